@@ -1,4 +1,4 @@
-//! Admission: which instances may join, and what their coming and going changes.
+//! Decides which instances may join the pool, and handles their links opening and closing.
 
 use std::sync::Arc;
 
@@ -20,42 +20,45 @@ use crate::{
     platform::observe::PlatformObserver,
 };
 
-/// Why an instance is not admitted.
+/// The reason that an instance is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
-    #[error("node {node} speaks {protocols}, this is {}", Protocols::OURS)]
+    #[error(
+        "node {node} supports {protocols}, but this proxy supports {}",
+        Protocols::OURS
+    )]
     Protocol { node: String, protocols: Protocols },
-    #[error("there is no node {0:?} in the pool")]
+    #[error("node {0:?} is not in the pool")]
     Unknown(String),
-    #[error("node {0} answers no wake of this proxy, or without proof of the secret")]
+    #[error("node {0} has the wrong secret, or was not woken by this proxy")]
     Unproven(String),
-    #[error("node {0} has another instance by now")]
+    #[error("this instance of node {0} has been replaced")]
     Replaced(String),
-    #[error("node {node} follows a later run of the proxy, {epoch}")]
+    #[error("node {node} follows a newer leader with epoch {epoch}")]
     Fenced { node: String, epoch: u64 },
 }
 
-/// An instance that may come in.
+/// An instance that has passed admission.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     pub(crate) member: Arc<Member>,
     kind: AdmissionKind,
-    /// What it is answered.
+    /// The reply to its hello.
     pub(crate) welcome: Welcome,
 }
 
-/// What an instance is that may come in.
+/// The relation of an admitted instance to the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AdmissionKind {
-    /// It was no member before.
+    /// It was not a member before.
     New,
-    /// It is a member.
+    /// It is a member that has reconnected.
     Known,
-    /// It has been replaced, and may hold what a run before this one has left.
+    /// It has been replaced, but may hold chunks from a previous leader.
     Replaced,
 }
 
-/// What admits instances, and follows their links.
+/// The component that admits instances and tracks their links.
 #[derive(Debug)]
 pub struct Admission {
     pub(crate) secret: Secret,
@@ -73,7 +76,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Checks a hello and makes its instance a member, or finds that it is one.
+    /// Validates a hello, and returns the existing member for its instance or a new one.
     fn admit_member(&self, hello: &Hello) -> Result<(Arc<Member>, AdmissionKind), AdmissionError> {
         let unknown = || AdmissionError::Unknown(hello.node.clone());
         let index = self.nodes.find(&hello.node).ok_or_else(unknown)?;
@@ -84,7 +87,7 @@ impl Admission {
             .current()
             .filter(|it| it.instance == hello.instance)
             .map(|it| it.id);
-        // A member of a name that is gone comes back to be emptied; no other instance of it may.
+        // A member of an unlisted node may reconnect to be evacuated. New instances may not join.
         if same.is_none() && !state.listed {
             return Err(unknown());
         }
@@ -99,20 +102,20 @@ impl Admission {
                 protocols: hello.protocols,
             });
         }
-        // Names are not locks: an instance of an older session that has been replaced stays out.
-        let is_known = match same {
+        // Several instances can run under one name. The session keeps a replaced one out.
+        let has_session = match same {
             Some(_) => state
                 .wake_sessions
                 .admits_again(&hello.session, hello.instance),
             None => state.wake_sessions.admits(&hello.session, hello.instance),
         };
-        let is_succeeded = !is_known && same.is_none() && state.lifecycle.current().is_some();
-        if !(is_known || is_succeeded) {
+        let is_replaced = !has_session && same.is_none() && state.lifecycle.current().is_some();
+        if !(has_session || is_replaced) {
             return Err(AdmissionError::Unproven(hello.node.clone()));
         }
-        // But no wake of a new run reaches it, and all that it holds would be lost if the platform
-        // has replaced all nodes together with the proxy.
-        if is_succeeded && !self.prepare.is_recovering() {
+        // Recovery is the exception: a new leader's wakes never reach a replaced instance, and its
+        // chunks would be lost if Kubernetes replaced all nodes together with the proxy.
+        if is_replaced && !self.prepare.is_recovering() {
             return Err(AdmissionError::Replaced(hello.node.clone()));
         }
         self.check_epoch(hello)?;
@@ -121,18 +124,18 @@ impl Admission {
         }
         let id = self.members.next_id();
         let member = Arc::new(Member::new(id, index, state.class, hello));
-        if is_succeeded {
+        if is_replaced {
             return Ok((member, AdmissionKind::Replaced));
         }
         state.capacity = hello.capacity;
         Ok((member, AdmissionKind::New))
     }
 
-    /// A run that has decided nothing yet goes on as one later than any it hears of; any
-    /// other has been replaced.
+    /// Checks that the instance does not follow a newer leader. If it does, a leader that has
+    /// decided nothing yet raises its epoch and continues. Any other leader is fenced.
     fn check_epoch(&self, hello: &Hello) -> Result<(), AdmissionError> {
         let epoch = self.epoch.get();
-        // The same is what this run has told it before, or what another goes by as well.
+        // An equal epoch is either our own, or that of another leader that chose the same number.
         let is_ours = hello.run == self.run || fail_point("distinct_epochs");
         let is_highest =
             hello.epoch < epoch || hello.epoch == epoch && is_ours || fail_point("highest_epoch");
@@ -146,10 +149,11 @@ impl Admission {
         })
     }
 
-    /// Admits an instance that said hello; what to answer it.
+    /// Admits an instance, and returns the signed reply to its hello.
     pub(crate) fn admit(&self, hello: &Hello) -> Result<Admitted, AdmissionError> {
         let (member, kind) = self.admit_member(hello)?;
-        // Before it is known which chunks count, no member drops anything.
+        // A fresh member drops all its chunks. That must not happen during recovery, when it is not
+        // yet known which chunks are valid.
         let fresh = kind == AdmissionKind::New && !self.prepare.is_recovering();
         let welcome = Welcome {
             protocol: hello.protocols.common(Protocols::OURS).unwrap_or_default(),
@@ -168,7 +172,7 @@ impl Admission {
         })
     }
 
-    /// A member has been welcomed and is linked from now on.
+    /// Registers the link of a member that has been welcomed, and starts adding it to the view.
     pub(crate) fn linked(self: &Arc<Self>, admitted: &Admitted, hello: &Hello, mux: &Mux) {
         let Admitted {
             member,
@@ -193,10 +197,10 @@ impl Admission {
         match kind {
             _ if self.prepare.is_recovering() => self.read_state(member, hello),
             AdmissionKind::New if welcome.fresh => self.join_once_empty(member),
-            // It may hold anything: what was under way when its link broke may or may not have
-            // reached it, and it may have come before this run knew what there is.
+            // Its contents are unknown, so it must be reconciled: requests in flight when its link
+            // broke may or may not have arrived, or it may have been welcomed during recovery.
             AdmissionKind::New | AdmissionKind::Known => self.membership.returned(member),
-            // Too late to be believed.
+            // Recovery ended during the handshake, so its chunks can no longer be trusted.
             AdmissionKind::Replaced => self
                 .actions
                 .act(member.node, LifecycleAction::Lost(member.id)),
@@ -205,8 +209,8 @@ impl Admission {
         self.observer.see_member(member);
     }
 
-    /// Lets the chunks of a new member count once it answers: by then it has dropped all that it
-    /// held, perhaps as a member that was taken for gone.
+    /// Adds a new member to the view once it replies to a ping. The reply proves that it has
+    /// dropped its old chunks, which it may have held as a member that was declared lost.
     fn join_once_empty(&self, member: &Arc<Member>) {
         let Some(link) = member.link() else { return };
         if fail_point("emptied_before_joining") {
@@ -218,33 +222,35 @@ impl Admission {
             if pings.exchange(&member, &link).await {
                 membership.join(&member);
             } else {
-                // It is reconciled when it has another link.
+                // Closing the link makes it reconnect, and it is reconciled then.
                 link.mux().close();
             }
         });
     }
 
-    /// Asks a member what it remembers of the runs before this one.
+    /// Asks a member for the view and the leases that it has stored for previous leaders.
     fn read_state(self: &Arc<Self>, member: &Arc<Member>, hello: &Hello) {
         let Some(link) = member.link() else { return };
         let (admission, member, node) = (self.clone(), member.clone(), hello.node.clone());
+        // Read the epoch before sending: if it is raised meanwhile, the reply must be discarded.
         let epoch = self.epoch.get();
         task::spawn(async move {
             let promise = match link.call(Request::ReadState).await {
                 Reply::Done { bytes, .. } => PromiseInfo::from_bytes(&bytes),
                 reply => {
-                    // It dials again when its link has ended.
-                    debug!(node, ?reply, "node remembers nothing");
+                    // Closing the link makes it reconnect, and it is asked again then.
+                    debug!(node, ?reply, "cannot read the node's state");
                     return link.mux().close();
                 }
             };
             let promise = match promise {
                 Ok(promise) => promise,
-                Err(error) => return warn!(node, %error, "unreadable promise"),
+                Err(error) => return warn!(node, %error, "node sent an invalid promise"),
             };
             admission.clock.not_before(promise.told_ms);
             let is_late = admission.prepare.heard(&node, &member, promise, epoch);
             if is_late {
+                // The prepare phase has ended, so reconcile it like any returning member.
                 admission.membership.returned(&member);
             } else {
                 admission.membership.announce();
@@ -252,13 +258,14 @@ impl Admission {
         });
     }
 
-    /// A member's link has ended.
+    /// Handles the end of a member's link.
     pub(crate) fn unlinked(&self, member: &Arc<Member>) {
+        // The member may already have reconnected over a new link.
         if !member.drop_ended_link() {
             return;
         }
         let node = self.nodes.at(member.node);
-        info!(node = %node.name, member = %member.id, "node's link ended");
+        info!(node = %node.name, member = %member.id, "node disconnected");
         let (action, is_current) = {
             let mut state = node.state();
             let action = state.lifecycle.unlinked(member.id, clock::now());
@@ -272,6 +279,7 @@ impl Admission {
         };
         match action {
             Some(action) => self.actions.act(member.node, action),
+            // Wakes reach only the current instance, so a replaced one cannot be brought back.
             None if !is_current => self
                 .actions
                 .act(member.node, LifecycleAction::Lost(member.id)),
@@ -280,7 +288,7 @@ impl Admission {
         node.tell();
     }
 
-    /// A member says goodbye.
+    /// Handles a member's goodbye message.
     pub(crate) fn goodbye(&self, member: &Arc<Member>, reason: &ByeReason) {
         self.actions.departures.goodbye(member, reason);
     }

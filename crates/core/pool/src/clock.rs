@@ -1,8 +1,8 @@
 //! The wall clock of a pool.
 //!
-//! Times to live and epochs are times of this clock. Every run of the proxy tells its members what
-//! it reads, and a later run on a host that is behind goes on from there: what has expired stays
-//! expired, and a later epoch is a larger number.
+//! Expiry times and epochs are based on this clock. Every leader sends its reading to its members,
+//! and a newer leader whose host clock is behind continues from there. Expired values therefore
+//! stay expired, and newer epochs are larger.
 
 use std::sync::{
     Arc,
@@ -11,25 +11,25 @@ use std::sync::{
 
 use infinicache_host::{clock, fail_point};
 
-/// The wall clock of a pool. Clones are handles to the same.
+/// The wall clock of a pool. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct PoolClock {
-    /// By how many milliseconds the host's clock is behind what an earlier run has told.
+    /// How far the host's clock is behind that of a previous leader, in milliseconds.
     behind: Arc<AtomicU64>,
 }
 
 impl PoolClock {
-    /// Milliseconds since 1970, and never less than what an earlier run has told its members.
+    /// Returns the milliseconds since the Unix epoch, never less than a previous leader reported.
     pub fn unix_ms(&self) -> u64 {
         clock::unix_ms().saturating_add(self.behind.load(Relaxed))
     }
 
-    /// An earlier run has told a member that it was `told_ms`.
-    pub fn not_before(&self, told_ms: u64) {
+    /// Advances the clock to at least `reported_ms`, a time that a previous leader reported.
+    pub fn not_before(&self, reported_ms: u64) {
         if fail_point("told_time") {
             return;
         }
-        let behind = told_ms.saturating_sub(clock::unix_ms());
+        let behind = reported_ms.saturating_sub(clock::unix_ms());
         self.behind.fetch_max(behind, Relaxed);
     }
 }
@@ -41,15 +41,15 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn it_goes_on_from_the_latest_time_that_an_earlier_run_has_told() {
-        let (clock, told) = (PoolClock::default(), clock::unix_ms() + HOUR);
-        clock.not_before(told);
-        clock.not_before(told - HOUR / 2);
-        assert!((told..told + HOUR / 2).contains(&clock.unix_ms()));
+    fn clock_continues_from_latest_reported_time() {
+        let (clock, reported) = (PoolClock::default(), clock::unix_ms() + HOUR);
+        clock.not_before(reported);
+        clock.not_before(reported - HOUR / 2);
+        assert!((reported..reported + HOUR / 2).contains(&clock.unix_ms()));
     }
 
     #[test]
-    fn it_is_the_host_s_clock_where_that_is_ahead() {
+    fn host_clock_is_used_if_it_is_ahead() {
         let clock = PoolClock::default();
         clock.not_before(clock::unix_ms() - HOUR);
         assert!(clock.unix_ms() < clock::unix_ms() + HOUR / 2);

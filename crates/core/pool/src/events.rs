@@ -1,7 +1,7 @@
-//! What happens to members, for the rest of the proxy.
+//! The queue of member events that the cache consumes.
 //!
-//! An event says that something is so, and the task that takes it looks at how it is by then. So the
-//! pool does not queue an event that waits already: at most one of each kind waits for each member.
+//! An event is only a notification: the consumer reads the member's current state. Duplicates are
+//! therefore dropped, so that at most one event of each kind is queued per member.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -14,23 +14,24 @@ use tokio::sync::Notify;
 
 use super::member::Member;
 
-/// What happens to a member.
+/// A change in the state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PoolEvent {
-    /// It is gone, with all that it held.
+    /// It is lost, with all its chunks.
     Lost,
-    /// It is silent.
+    /// It is unresponsive.
     Suspected,
-    /// It is about to go.
+    /// Its chunks must be moved to other members.
     Draining,
-    /// It is there again, and may have missed something.
+    /// It is reachable again, and may have missed changes.
     Returned,
 }
 
-/// Events that the pool has queued and no task has taken yet.
+/// A queue of events without duplicates.
 #[derive(Debug, Default)]
 pub struct PoolEvents {
     waiting: Mutex<WaitingEvents>,
+    // RENAME told notify
     told: Notify,
 }
 
@@ -41,7 +42,8 @@ struct WaitingEvents {
 }
 
 impl PoolEvents {
-    /// Something happens to a member, unless that is known and not taken yet.
+    /// Queues an event, unless the same one is already queued for this member.
+    // RENAME tell push
     pub(crate) fn tell(&self, event: PoolEvent, member: &Arc<Member>) {
         {
             let mut waiting = self.waiting();
@@ -53,7 +55,7 @@ impl PoolEvents {
         self.told.notify_one();
     }
 
-    /// Waits for the oldest event, and takes it. For the one task that follows the events.
+    /// Waits for the oldest event and removes it. Only one task may call this.
     pub async fn next(&self) -> (PoolEvent, Arc<Member>) {
         loop {
             if let Some(event) = self.take() {
@@ -80,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_event_of_a_member_waits_once_and_can_wait_again_once_a_task_has_taken_it() {
+    fn queued_events_are_deduplicated() {
         let events = PoolEvents::default();
         let [one, other] = [1, 2].map(|id| Arc::new(Member::of(MemberId(id))));
         for _ in 0..1000 {
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_an_event_gets_it() {
+    async fn waiting_consumer_receives_event() {
         let events = PoolEvents::default();
         let member = Arc::new(Member::of(MemberId(1)));
         let mut next = std::pin::pin!(events.next());

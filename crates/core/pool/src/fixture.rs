@@ -33,6 +33,7 @@ use tokio::{
 use super::{member::Member, *};
 use crate::node::lifecycle::LifecycleTimings;
 
+/// Timings with frequent pings, and timeouts that tests do not reach by accident.
 pub const TIMING: LifecycleTimings = LifecycleTimings {
     ping_every: Duration::from_millis(100),
     lost_after: Duration::from_secs(60),
@@ -47,23 +48,27 @@ pub(crate) fn secret() -> Secret {
     Secret::new(b"a secret of the tests").unwrap()
 }
 
-/// What a node does besides following the protocol.
+/// Switches and counters of the scripted node.
 #[derive(Debug, Default)]
+// RENAME Whims NodeScript
 pub(crate) struct Whims {
-    /// It accepts wakes, and does nothing.
+    /// Makes it accept wakes without connecting.
+    // RENAME stays_away never_connects
     pub(crate) stays_away: AtomicBool,
-    /// It reads, and does not answer.
+    /// Makes it read requests without replying.
     pub(crate) is_silent: AtomicBool,
     pub(crate) wakes: AtomicUsize,
-    /// How often it dialled, and was not welcomed.
+    /// The number of its connections that were rejected.
     pub(crate) refusals: AtomicUsize,
-    /// How many processes there have been before the one that is woken.
+    /// The number of instances that preceded the current one.
+    // RENAME before restarts
     pub(crate) before: AtomicU64,
-    /// It says that its session is over.
+    /// Makes it announce the end of its session.
+    // RENAME tires end_session
     pub(crate) tires: Notify,
-    /// It speaks only what is to come.
+    /// Makes it support only future protocol versions.
     pub(crate) is_newer: AtomicBool,
-    /// What it tells that it holds, to runs that ask.
+    /// The inventory that it reports.
     pub(crate) inventory: Mutex<Bytes>,
     pub(crate) freed: AtomicUsize,
 }
@@ -73,7 +78,7 @@ impl Whims {
         self.wakes.load(Relaxed)
     }
 
-    /// To an earlier run it was the only member.
+    /// Returns a promise in which this instance was a previous leader's only member.
     pub(crate) fn promise(&self) -> PromiseInfo {
         let member = ViewMember {
             learner: false,
@@ -100,12 +105,12 @@ impl Whims {
         }
     }
 
-    /// The process that is woken.
+    /// Returns the ID of the current instance.
     pub(crate) fn instance(&self) -> InstanceId {
         InstanceId(self.before.load(Relaxed) + 1)
     }
 
-    /// The pod that it runs in.
+    /// Returns the name of the current instance's pod.
     pub(crate) fn pod(&self) -> String {
         match self.before.load(Relaxed) {
             0 => "n-pod".into(),
@@ -114,26 +119,29 @@ impl Whims {
     }
 }
 
+/// A running pool with one scripted node.
 pub struct Pool {
+    /// The pool under test.
     pub nodes: Nodes,
-    /// Where the one node is woken.
+    /// The node's wake URL.
     pub(crate) url: Uri,
-    pub(crate) whims: Arc<Whims>,
+    pub(crate) script: Arc<Whims>,
 }
 
 impl Pool {
-    /// A pool of one node, which is configured.
+    /// Starts a pool with one configured node.
     pub async fn new(timing: LifecycleTimings) -> Self {
         Self::found(timing, true).await
     }
 
-    /// A pool of one node, which is configured or has yet to be observed.
+    /// Starts a pool whose one node is either `configured` or has yet to be discovered.
+    // RENAME found start
     pub(crate) async fn found(timing: LifecycleTimings, configured: bool) -> Self {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = (Ipv4Addr::LOCALHOST, 0).into();
         let node_listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
         let (node_listener, platform) = (node_listener.await.unwrap(), bind().await);
-        let whims = Arc::new(Whims::default());
+        let script = Arc::new(Whims::default());
         let settings = Settings {
             timing,
             secret: secret(),
@@ -158,48 +166,53 @@ impl Pool {
         let nodes = Nodes::new(settings, addresses);
         tokio::spawn(accept_nodes(node_listener, nodes.admission().clone()));
         tokio::spawn(nodes.clone().live());
-        tokio::spawn(run_node(platform, whims.clone()));
-        Self { nodes, url, whims }
+        tokio::spawn(run_node(platform, script.clone()));
+        Self { nodes, url, script }
     }
 
-    pub(crate) async fn ensure(&self, patience: Duration) -> Option<Arc<Member>> {
+    pub(crate) async fn ensure(&self, timeout: Duration) -> Option<Arc<Member>> {
         self.nodes
             .availability()
-            .ensure(0, Instant::now() + patience)
+            .ensure(0, Instant::now() + timeout)
             .await
     }
 
+    /// Wakes the node and returns its member.
     pub async fn awake(&self) -> Arc<Member> {
         let awake = self.ensure(Duration::from_secs(30)).await;
         awake.expect("the node wakes up")
     }
 
-    /// From now on the node tells later runs that it holds this.
+    /// Sets the inventory that the node reports.
+    // RENAME holds set_inventory
     pub fn holds(&self, inventory: Bytes) {
-        *self.whims.inventory.lock().unwrap() = inventory;
+        *self.script.inventory.lock().unwrap() = inventory;
     }
 
-    /// How many chunks the proxy has told the node to free.
+    /// Returns the number of `Free` requests that the node has received.
     pub fn freed(&self) -> usize {
-        self.whims.freed.load(Relaxed)
+        self.script.freed.load(Relaxed)
     }
 
-    /// From now on the node reads, and does not answer.
+    /// Makes the node stop replying to requests.
+    // RENAME fall_silent stop_replying
     pub fn fall_silent(&self) {
-        self.whims.is_silent.store(true, Relaxed);
+        self.script.is_silent.store(true, Relaxed);
     }
 
-    /// The process of a member ends, and the next wake starts another.
+    /// Simulates the exit of a member's process. The next wake starts a new instance.
+    // RENAME end kill
     pub fn end(&self, member: &Member) {
-        self.whims.before.fetch_add(1, Relaxed);
+        self.script.before.fetch_add(1, Relaxed);
         member.link().unwrap().mux().close();
     }
 
-    /// The member, whose session is over.
+    /// Wakes the node, ends its session and returns its member.
     pub(crate) async fn resting(&self) -> Arc<Member> {
         let member = self.awake().await;
-        self.whims.tires.notify_one();
-        self.until("it rests", |pool| pool.view().resting).await;
+        self.script.tires.notify_one();
+        self.until("the session ends", |pool| pool.view().resting)
+            .await;
         member
     }
 
@@ -207,44 +220,52 @@ impl Pool {
         self.nodes.availability().status().remove(0)
     }
 
-    pub(crate) fn counted(&self, what: &str) -> u64 {
+    // RENAME counted metric
+    pub(crate) fn counted(&self, name: &str) -> u64 {
         let mut registry = Registry::with_prefix("infinicache_proxy");
         self.nodes.register_metrics(&mut registry);
         let text = infinicache_daemon::exposition::text(&registry);
-        let line = text.lines().find(|line| line.starts_with(what));
+        let line = text.lines().find(|line| line.starts_with(name));
         let count = line.and_then(|line| line.rsplit(' ').next());
-        count.expect("it is shown from the start").parse().unwrap()
+        count
+            .expect("the metric is exported from the start")
+            .parse()
+            .unwrap()
     }
 
-    /// Waits for what has to come.
-    pub(crate) async fn until(&self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
+    /// Waits until `condition` is true. Panics after 30 seconds.
+    pub(crate) async fn until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         let waiting = async {
-            while !holds(self) {
+            while !condition(self) {
                 time::sleep(Duration::from_millis(5)).await;
             }
         };
         let waited = time::timeout(Duration::from_secs(30), waiting).await;
-        assert!(waited.is_ok(), "{what}: {:?}", self.view());
+        assert!(
+            waited.is_ok(),
+            "timed out waiting until {what}: {:?}",
+            self.view()
+        );
     }
 }
 
-/// Answers wakes, one request a connection, and dials back.
-pub(crate) async fn run_node(platform: TcpListener, whims: Arc<Whims>) {
+/// Serves wake requests, one per connection, and connects back to the proxy.
+pub(crate) async fn run_node(platform: TcpListener, script: Arc<Whims>) {
     let mut last = None;
     loop {
         let (mut stream, _) = platform.accept().await.unwrap();
         let wake = read_wake(&mut stream).await;
-        whims.wakes.fetch_add(1, Relaxed);
-        let woken = Some((wake.session.clone(), whims.instance()));
+        script.wakes.fetch_add(1, Relaxed);
+        let woken = Some((wake.session.clone(), script.instance()));
         let linked = woken == last;
-        let stays_away = whims.stays_away.load(Relaxed);
+        let stays_away = script.stays_away.load(Relaxed);
         if !stays_away {
             last = woken;
         }
         let answer = WakeAnswer {
             protocol: PROTOCOL_VERSION,
             node: wake.node.clone(),
-            instance: whims.instance(),
+            instance: script.instance(),
             session: wake.session.clone(),
             linked,
             held: false,
@@ -259,7 +280,7 @@ pub(crate) async fn run_node(platform: TcpListener, whims: Arc<Whims>) {
         let answer = [head.as_bytes(), &line].concat();
         stream.write_all(&answer).await.unwrap();
         if !linked && !stays_away {
-            tokio::spawn(dial(wake, whims.clone()));
+            tokio::spawn(dial(wake, script.clone()));
         }
     }
 }
@@ -277,14 +298,14 @@ pub(crate) async fn read_wake(stream: &mut TcpStream) -> Wake {
     }
 }
 
-pub(crate) async fn dial(wake: Wake, whims: Arc<Whims>) {
+pub(crate) async fn dial(wake: Wake, script: Arc<Whims>) {
     let mut stream = TcpStream::connect(&wake.proxy).await.unwrap();
     let hello = Hello {
-        protocols: whims.protocols(),
+        protocols: script.protocols(),
         node: wake.node,
-        instance: whims.instance(),
+        instance: script.instance(),
         session: wake.session,
-        pod: whims.pod(),
+        pod: script.pod(),
         host: String::new(),
         zone: String::new(),
         capacity: 1 << 30,
@@ -300,13 +321,13 @@ pub(crate) async fn dial(wake: Wake, whims: Arc<Whims>) {
     send(&mut stream, hello.signed(&secret()).to_frame()).await;
     let mut decoder = Decoder::new();
     let Some(welcome) = next(&mut stream, &mut decoder).await else {
-        whims.refusals.fetch_add(1, Relaxed);
+        script.refusals.fetch_add(1, Relaxed);
         return;
     };
     Welcome::from_frame(&welcome).unwrap();
     loop {
         tokio::select! {
-            () = whims.tires.notified() => {
+            () = script.tires.notified() => {
                 send(&mut stream, ByeReason::SessionOver.to_frame()).await;
             }
             frame = next(&mut stream, &mut decoder) => {
@@ -317,7 +338,8 @@ pub(crate) async fn dial(wake: Wake, whims: Arc<Whims>) {
                     Request::Ping { .. } | Request::StoreView(_) => {
                         Reply::Done { bytes: Bytes::from_static(b"{}"), checksum: 0 }
                     }
-                    // Of every chunk it has the first unit, and sealed it wrong if it is chunk 1.
+                    // Only the first unit of each chunk exists. Its checksum is valid for chunk 0
+                    // only.
                     Request::Get { chunk, unit: 0, want } => {
                         let bytes = Bytes::from(vec![7; want as usize]);
                         let sealed = checksum(chunk, 0, &bytes) + u64::from(chunk.index);
@@ -326,23 +348,23 @@ pub(crate) async fn dial(wake: Wake, whims: Arc<Whims>) {
                     Request::Get { .. } => Reply::NotFound,
                     Request::Finish { .. } => Reply::DONE,
                     Request::Free { .. } => {
-                        whims.freed.fetch_add(1, Relaxed);
+                        script.freed.fetch_add(1, Relaxed);
                         Reply::Done { bytes: Bytes::new(), checksum: 0 }
                     }
                     Request::ReadState => {
-                        let bytes = whims.promise().to_bytes();
+                        let bytes = script.promise().to_bytes();
                         Reply::Done { bytes, checksum: 0 }
                     }
                     Request::Inventory { after } => {
-                        let mut bytes = whims.inventory.lock().unwrap().clone();
+                        let mut bytes = script.inventory.lock().unwrap().clone();
                         if after.is_some() {
                             bytes.clear();
                         }
                         Reply::Done { bytes, checksum: 0 }
                     }
-                    other => panic!("the proxy never asks for {other:?} here"),
+                    other => panic!("unexpected request: {other:?}"),
                 };
-                if !whims.is_silent.load(Relaxed) {
+                if !script.is_silent.load(Relaxed) {
                     send(&mut stream, reply.into_frame(id)).await;
                 }
             }
@@ -353,7 +375,7 @@ pub(crate) async fn dial(wake: Wake, whims: Arc<Whims>) {
 pub(crate) async fn send(stream: &mut TcpStream, frame: Frame) {
     let mut outbox = Outbox::new();
     outbox.push(frame);
-    // The proxy may have closed it.
+    // The proxy may have closed the connection.
     let _ = stream.write_all_buf(&mut outbox).await;
 }
 

@@ -1,4 +1,4 @@
-//! TODO
+//! Failure detection: pings members, and removes those that leave or stop responding.
 
 pub(crate) mod departures;
 pub(crate) mod ping;

@@ -1,26 +1,26 @@
-//! The pool of nodes: which are awake, which are members, and how to reach them.
+//! The leader's pool of nodes: wakes them, tracks which are members, and holds the leader lease.
 //!
-//! A `Lifecycle` decides, one for each node; the parts of this module carry its
-//! decisions out. Each has its own state, and is given the parts that it needs (`parts`): none
-//! knows the whole, which is [`Nodes`]. From those that need no other part down:
+//! [`Nodes`] is the entry point. Each node has a pure lifecycle state machine that decides what to
+//! do, and the other components carry out its actions. Each component has its own state, and holds
+//! only the components that it needs. The rules for views and leases are in
+//! [`infinicache_membership`].
 //!
-//! - `settings`, `lifecycle` (the pure state machine), `member`, `member_link` and `member_memory` (one
-//!   instance while its chunks count), `events` (what happens to members, for the rest of the proxy),
-//!   `step_down` (the end of this run), `lease` (whether it may answer);
-//! - `node_list`: a lifecycle for each name; `members`: by number, and how they are asked;
-//! - `observed_state`: what the platform showed last; `shortage`: for how long there have been too
-//!   few nodes;
-//! - `membership`: whose chunks count; `prepare_phase`: what is known of the run before;
-//! - `wake`: the POST; `wake_attempt`: what becomes of the life that wanted it; `ping`: signs of
-//!   life, asked for, and how long they are waited for;
-//! - `pre_vote`: whether another run may lead, before this one begins;
-//! - `leader_record`: what the witness says of this run; `resignation`: it gives up the lead;
-//! - `departures`: members go; `suspicion`: who is silent, and can be done without; `predecessors`:
-//!   who was replaced, and is still there;
-//! - `actions`: what a lifecycle decided is done; `ticks`: time passes for all;
-//! - `listener`: the listener and the handshake; `admit`: who may come in; `wake_sessions`: with
-//!   what; `observe`: the pool follows its platform; `inherit`: or the previous leader, until that answers;
-//! - `availability`: which nodes can be used; `routes`: how smart clients reach them.
+//! This crate knows nothing about keys, values or client protocols.
+//!
+//! In reading order:
+//!
+//! - `settings`, `nodes` and `parts`: the configuration, the public handle and its construction;
+//! - `node`: the list of nodes, their lifecycles, and which of them can take chunks;
+//! - `wake`: the HTTP request that starts a node or keeps it running;
+//! - `listener` and `admit`: the handshake, and which instances may join;
+//! - `member` and `members`: the instances that have joined, with their links and memory;
+//! - `membership`: replicating the membership view;
+//! - `leadership`: the pre-vote, the prepare phase, the lease, the witness and stepping down;
+//! - `health`: pings, failure detection and draining;
+//! - `platform`: applying the nodes and pods that Kubernetes reports;
+//! - `events`: notifying the cache of changes to members;
+//! - `routes`: direct access to members for smart clients;
+//! - `clock` and `metrics`: the pool's wall clock and its metrics.
 #![forbid(unsafe_code)]
 
 mod admit;
@@ -82,13 +82,13 @@ use crate::{
     wake::attempt::Wakes,
 };
 
-/// The nodes of the pool, by their parts. Clones are handles to the same.
+/// A handle to the pool and its components. Clones share the same pool.
 #[derive(Clone, Debug)]
 pub struct Nodes(Arc<PoolParts>);
 
 #[derive(Debug)]
 struct PoolParts {
-    records: Records,
+    shared: Records,
     actions: Arc<Actions>,
     observer: Arc<PlatformObserver>,
     admission: Arc<Admission>,
@@ -100,142 +100,143 @@ struct PoolParts {
 }
 
 impl Nodes {
-    /// The nodes at `addresses`, all asleep as far as is known.
+    /// Creates a pool of the nodes at `addresses`, which are assumed to be asleep.
     pub fn new(settings: Settings, addresses: Vec<NodeAddress>) -> Self {
-        let records = Records::new(settings, addresses, Arc::default(), Arc::default());
-        let actions = records.actions();
-        let observer = records.observer(&actions);
+        let shared = Records::new(settings, addresses, Arc::default(), Arc::default());
+        let actions = shared.actions();
+        let observer = shared.observer(&actions);
         let termination = Arc::<Termination>::default();
-        let leader_record = records.leader_record(&termination);
+        let leader_record = shared.leader_record(&termination);
         Self(Arc::new(PoolParts {
-            admission: records.admission(&actions, &observer),
-            ticker: records.ticker(&actions, &termination),
-            availability: records.availability(&actions),
-            routes: records.routes(),
-            resignation: records.resignation(&actions, leader_record),
-            records,
+            admission: shared.admission(&actions, &observer),
+            ticker: shared.ticker(&actions, &termination),
+            availability: shared.availability(&actions),
+            routes: shared.routes(),
+            resignation: shared.resignation(&actions, leader_record),
+            shared,
             actions,
             observer,
             termination,
         }))
     }
 
-    /// Tells the time to all of it, until this run has to end.
+    /// Runs the pool's periodic work until the leader must step down.
+    // RENAME live run
     pub async fn live(self) {
         self.0.ticker.run().await;
     }
 
     /// Adds the pool's metrics to `registry`.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        self.0.records.metrics.register(registry);
+        self.0.shared.metrics.register(registry);
     }
 
     /// Updates the pool's gauges. Call it before encoding the registry.
     pub fn refresh_metrics(&self) {
-        self.0.records.metrics.set_view(self.membership().view());
+        self.0.shared.metrics.set_view(self.membership().view());
     }
 
     /// Counts a Kubernetes watch that failed.
     pub fn record_watch_failure(&self, reason: &'static str) {
-        self.0.records.metrics.watch_failed(reason);
+        self.0.shared.metrics.watch_failed(reason);
     }
 
     /// Returns the recent response times of members.
     pub fn latencies(&self) -> &Arc<LatencyTracker> {
-        &self.0.records.latencies
+        &self.0.shared.latencies
     }
 
-    /// The pool's clock.
+    /// Returns the pool's wall clock.
     pub fn clock(&self) -> &PoolClock {
-        &self.0.records.settings.clock
+        &self.0.shared.settings.clock
     }
 
-    /// The names, and what is behind them.
+    /// Returns the list of nodes.
     pub fn list(&self) -> &NodeList {
-        &self.0.records.nodes
+        &self.0.shared.nodes
     }
 
-    /// The members by number, and how they are asked.
+    /// Returns the instances that have joined.
     pub fn members(&self) -> &Arc<Members> {
-        &self.0.records.members
+        &self.0.shared.members
     }
 
-    /// Whose chunks count.
+    /// Returns the membership view.
     pub fn membership(&self) -> &Arc<Membership> {
-        &self.0.records.membership
+        &self.0.shared.membership
     }
 
-    /// Whether this run may answer.
+    /// Returns the leader lease.
     pub fn lease(&self) -> &AnswerLease {
-        &self.0.records.lease
+        &self.0.shared.lease
     }
 
-    /// What the witness says of this run, if there is one.
+    /// Returns this leader's record at the witness, if there is a witness.
     pub fn leader_record(&self) -> Option<&Arc<LeaderRecord>> {
         self.0.resignation.record.as_ref()
     }
 
-    /// Gives up the lead for good. What is being answered has to be answered before.
+    /// Resigns leadership permanently. Requests in progress must be answered before this is called.
     pub async fn resign(&self) {
         self.0.resignation.resign().await;
     }
 
-    /// What is known of the run before, while this one finds out what there is.
+    /// Returns the prepare phase, which collects the previous leader's state during recovery.
     pub fn prepare_phase(&self) -> &PreparePhase {
-        &self.0.records.prepare
+        &self.0.shared.prepare
     }
 
-    /// What the platform showed last.
+    /// Returns the latest state observed in Kubernetes.
     pub fn platform(&self) -> &ObservedPlatform {
-        &self.0.records.platform
+        &self.0.shared.platform
     }
 
-    /// What takes in what the platform shows.
+    /// Returns the component that applies Kubernetes observations to the pool.
     pub fn observer(&self) -> &PlatformObserver {
         &self.0.observer
     }
 
-    /// For how long there have been too few nodes.
+    /// Returns the record of how long there have been too few nodes.
     pub fn shortage(&self) -> &Shortage {
-        &self.0.records.shortage
+        &self.0.shared.shortage
     }
 
-    /// What happens to members.
+    /// Returns the queue of member events.
     pub fn events(&self) -> &PoolEvents {
-        &self.0.records.events
+        &self.0.shared.events
     }
 
-    /// Which nodes can be used.
+    /// Returns the component that finds usable nodes.
     pub fn availability(&self) -> &Availability {
         &self.0.availability
     }
 
-    /// How smart clients reach members.
+    /// Returns the component that issues direct routes to smart clients.
     pub fn routes(&self) -> &Routes {
         &self.0.routes
     }
 
-    /// What wakes nodes.
+    /// Returns the component that wakes nodes.
     pub fn wakes(&self) -> &Arc<Wakes> {
         &self.0.actions.wakes
     }
 
-    /// Who is silent.
+    /// Returns the component that tracks unresponsive members.
     pub fn suspicion(&self) -> &Suspicion {
         &self.0.actions.suspicion
     }
 
-    /// What lets members go.
+    /// Returns the component that drains and removes members.
     pub fn departures(&self) -> &Departures {
         &self.0.actions.departures
     }
 
-    /// Who may come in.
+    /// Returns the component that admits instances.
     pub fn admission(&self) -> &Arc<Admission> {
         &self.0.admission
     }
 
-    /// Whether this run has to end.
+    /// Returns the signal that the leader must step down.
     pub fn termination(&self) -> &Termination {
         &self.0.termination
     }

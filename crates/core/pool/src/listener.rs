@@ -1,4 +1,4 @@
-//! The listener that nodes dial, and the handshake.
+//! Accepts connections from nodes and performs the handshake.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,22 +18,26 @@ use super::admit::{Admission, AdmissionError};
 /// How long a handshake may take.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Handshakes that may be under way at once.
+/// The maximum number of concurrent handshakes.
 const HANDSHAKES: usize = 256;
 
-/// Accepts nodes for ever.
+/// Accepts connections from nodes. Never returns.
 pub async fn open(listener: Listener, admission: Arc<Admission>) {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
     let quiet_links = SharedTask::start();
     loop {
-        let slot = slots.clone().acquire_owned().await.expect("never closed");
+        let slot = slots
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
         let (stream, peer) = infinicache_socket::accept(&listener).await;
         let (admission, quiet_links) = (admission.clone(), quiet_links.clone());
         task::spawn(async move {
             match time::timeout(HANDSHAKE_DEADLINE, admit(stream, &admission, quiet_links)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => warn!(%peer, %error, "node not admitted"),
-                Err(_) => warn!(%peer, "node not admitted: no hello in time"),
+                Ok(Err(error)) => warn!(%peer, %error, "node rejected"),
+                Err(_) => warn!(%peer, "node rejected: handshake timed out"),
             }
             drop(slot);
         });
@@ -50,9 +54,9 @@ async fn admit(
     let frame = read_frame(&mut stream, &mut decoder).await?;
     let hello = Hello::from_frame(&frame).map_err(invalid)?;
     let admitted = match admission.admit(&hello) {
-        // It goes on trying for a while, if its platform leaves it running.
+        // A replaced instance keeps retrying until it is stopped, so this is not worth a warning.
         Err(error @ AdmissionError::Replaced(_)) => {
-            debug!(%error, "node not admitted");
+            debug!(%error, "node rejected");
             return Ok(());
         }
         admitted => admitted.map_err(invalid)?,
@@ -65,15 +69,15 @@ async fn admit(
     stream.write_all_buf(&mut outbox).await?;
 
     let (reader, writer) = stream.into_split();
-    let (leaver, leaving) = (admission.clone(), member.clone());
+    let (bye_admission, bye_member) = (admission.clone(), member.clone());
     let mux = Mux::start_on(
         Some(quiet_links),
         reader,
         writer,
         decoder,
         move |frame: Frame| match ByeReason::from_frame(&frame) {
-            Some(reason) => leaver.goodbye(&leaving, &reason),
-            None => debug!(kind = ?frame.header.kind, "frame that answers nothing"),
+            Some(reason) => bye_admission.goodbye(&bye_member, &reason),
+            None => debug!(kind = ?frame.header.kind, "ignoring an unsolicited frame"),
         },
     );
     admission.linked(&admitted, &hello, &mux);

@@ -1,4 +1,4 @@
-//! A member: one instance of one node, while its chunks count.
+//! A member: one instance of a node that has joined the pool.
 
 pub(crate) mod link;
 pub(crate) mod memory;
@@ -22,25 +22,28 @@ use self::{link::MemberLink, memory::MemberMemory};
 /// An instance that joined the pool.
 #[derive(Debug)]
 pub struct Member {
+    /// Its ID, which this leader never reuses.
     pub id: MemberId,
-    /// Its place in the list of nodes.
+    /// The index of its node in the node list.
     pub node: usize,
+    /// Its storage class.
     pub class: NodeClass,
+    /// The ID of its process.
     pub instance: InstanceId,
     /// The pod it runs in, or the empty string.
     pub(crate) pod: String,
-    /// `host:port` at which other nodes reach it, or the empty string.
+    /// The `host:port` at which other nodes reach it, or the empty string.
     pub direct: String,
-    /// When it said hello, and by that gave its first lease: by the clock of leases.
+    /// The time of its hello, which granted its first lease, by the lease clock.
     pub(crate) since: Instant,
-    /// The latest version that it knows to be gone of the run that it followed, if it has told.
+    /// The highest version that it knows its previous leader to have removed, if it reported one.
     pub removed: Option<Version>,
-    /// What is placed on it.
+    /// The accounting of its memory.
     pub memory: MemberMemory,
     draining: AtomicBool,
     left: AtomicBool,
     surplus: AtomicBool,
-    /// When it was suspected last.
+    /// The last time that it was suspected.
     suspected: Mutex<Option<Instant>>,
     link: Mutex<MemberLink>,
     report: Mutex<NodeReport>,
@@ -78,13 +81,13 @@ impl Member {
         }
     }
 
-    /// One that nothing is known of.
+    /// Creates a placeholder member for tests.
     #[cfg(any(test, feature = "testing"))]
     pub fn of(id: MemberId) -> Self {
         Self::with_capacity(id, 1)
     }
 
-    /// The same, but of how much it may hold.
+    /// Creates a placeholder member with a capacity in bytes, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub fn with_capacity(id: MemberId, capacity: u64) -> Self {
         let hello = serde_json::json!({
@@ -95,16 +98,17 @@ impl Member {
             id,
             0,
             NodeClass::Memory,
-            &serde_json::from_value(hello).expect("a hello"),
+            &serde_json::from_value(hello).expect("the hello is valid"),
         )
     }
 
-    /// Where it runs.
+    /// Returns its host and zone.
     pub fn site(&self) -> Site {
         lock(&self.site).clone()
     }
 
-    /// The platform tells where it runs; what it does not know it leaves as it is.
+    /// Updates its host and zone from Kubernetes. Empty fields keep their current values.
+    // RENAME locate update_site
     pub(crate) fn locate(&self, seen: &Site) {
         let Site { host, zone } = &mut *lock(&self.site);
         for (known, seen) in [(host, &seen.host), (zone, &seen.zone)] {
@@ -114,12 +118,12 @@ impl Member {
         }
     }
 
-    /// The way to it, while it is linked.
+    /// Returns its link, if it is connected.
     pub fn link(&self) -> Option<MuxLink> {
         lock(&self.link).current().cloned()
     }
 
-    /// Whether nothing was heard over its link for so long, or it has none.
+    /// Returns whether it has no link, or has sent nothing for `silence`.
     pub(crate) fn is_silent_for(&self, silence: Duration, now: Instant) -> bool {
         let heard = self.link().map(|link| link.mux().heard());
         heard.is_none_or(|heard| now >= heard + silence)
@@ -129,12 +133,13 @@ impl Member {
         lock(&self.link).replace(link);
     }
 
-    /// Sends it a request ahead of the next one, whichever link that takes; alone at `latest`.
+    /// Queues a request to be sent before the next one, even over a new link. If there is no other
+    /// request by `latest`, it is sent alone.
     pub fn piggyback(&self, request: Request, latest: Instant) {
         lock(&self.link).piggyback(request.into_frame(NO_REPLY_ID, self.id), latest);
     }
 
-    /// Forgets the link if it is one that has ended; whether it was.
+    /// Drops the link if it is closed, and returns whether it was.
     pub(crate) fn drop_ended_link(&self) -> bool {
         let mut link = lock(&self.link);
         let ended = link.current().is_some_and(|link| link.mux().is_closed());
@@ -144,27 +149,28 @@ impl Member {
         ended
     }
 
-    /// Ends the link.
+    /// Closes the link.
+    // RENAME cut disconnect
     pub(crate) fn cut(&self) {
         lock(&self.link).cut();
     }
 
-    /// Whether it is about to go.
+    /// Returns whether it is about to exit, or has been replaced.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Relaxed)
     }
 
-    /// Whether what it holds is to be moved away: it is about to go, or the pool needs fewer.
+    /// Returns whether its chunks must be moved, because it is draining or surplus.
     pub fn must_evacuate(&self) -> bool {
         self.is_draining() || self.is_surplus()
     }
 
-    /// Whether the pool needs fewer members than there are, and this is the one too many.
+    /// Returns whether it has been chosen for removal in a scale-down.
     pub fn is_surplus(&self) -> bool {
         self.surplus.load(Relaxed)
     }
 
-    /// Makes it one too many, or one that is needed.
+    /// Marks it as surplus, or clears that mark.
     pub fn set_surplus(&self, surplus: bool) {
         self.surplus.store(surplus, Relaxed);
     }
@@ -173,7 +179,7 @@ impl Member {
         self.draining.store(true, Relaxed);
     }
 
-    /// Whether it said goodbye: once its link has ended it does not come back.
+    /// Returns whether it has said goodbye, and so will not reconnect once its link closes.
     pub(crate) fn has_left(&self) -> bool {
         self.left.load(Relaxed)
     }
@@ -182,12 +188,12 @@ impl Member {
         self.left.store(true, Relaxed);
     }
 
-    /// Whether it was suspected so lately.
+    /// Returns whether it was suspected within `time` before `now`.
     pub(crate) fn was_suspected_within(&self, now: Instant, time: Duration) -> bool {
         lock(&self.suspected).is_some_and(|last| now < last + time)
     }
 
-    /// Notes that it is suspected now, unless it was within `pause` before; whether it was not.
+    /// Records a suspicion and returns `true`, unless there was one within the last `pause`.
     pub(crate) fn suspect(&self, now: Instant, pause: Duration) -> bool {
         let mut suspected = lock(&self.suspected);
         let is_due = suspected.is_none_or(|last| now >= last + pause);
@@ -197,7 +203,7 @@ impl Member {
         is_due
     }
 
-    /// What it last told of itself.
+    /// Returns its latest report.
     pub fn report(&self) -> NodeReport {
         *lock(&self.report)
     }
@@ -208,6 +214,5 @@ impl Member {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each holds one value that is replaced as a whole.
     mutex.lock()
 }

@@ -1,4 +1,4 @@
-//! The members by their numbers, and how they are asked.
+//! The table of members by ID, and helpers for sending them requests.
 
 use std::{
     sync::{
@@ -19,13 +19,15 @@ use tokio::time;
 use super::member::Member;
 use crate::{member::memory::MemberMemory, node::list::NodeEntryState};
 
-/// How long to wait before looking whether a broken link has been dialled anew.
+/// How often to check whether a member has reconnected.
+// RENAME REDIALLING RECONNECT_POLL_INTERVAL
 const REDIALLING: Duration = Duration::from_millis(50);
 
-/// How long members that are asked at once may take before they are waited for one by one.
+/// The timeout for a concurrent round of requests, after which members are retried individually.
+// RENAME AT_ONCE FAN_OUT_TIMEOUT
 const AT_ONCE: Duration = Duration::from_millis(250);
 
-/// The instances that joined and are not lost. A number is given once.
+/// The instances that have joined and are not lost. IDs are never reused.
 #[derive(Debug)]
 pub struct Members {
     all: IdDashMap<MemberId, Arc<Member>>,
@@ -40,7 +42,7 @@ impl Members {
         }
     }
 
-    /// A number that no member has had.
+    /// Returns an unused member ID.
     pub(crate) fn next_id(&self) -> MemberId {
         MemberId(self.last.fetch_add(1, Relaxed) + 1)
     }
@@ -53,42 +55,44 @@ impl Members {
         self.all.remove(&id).map(|(_, member)| member)
     }
 
-    /// A member, linked or not.
+    /// Returns a member, whether or not it is connected.
     pub fn get(&self, id: MemberId) -> Option<Arc<Member>> {
         self.all.get(&id).map(|member| member.value().clone())
     }
 
-    /// Reads or changes the memory of a member. No member joins or leaves meanwhile.
+    /// Calls `act` with a member's memory, if the member exists. It cannot be removed meanwhile.
     pub fn with_memory(&self, id: MemberId, act: impl FnOnce(&MemberMemory)) {
         if let Some(member) = self.all.get(&id) {
             act(&member.memory);
         }
     }
 
+    /// Returns whether a member exists.
     pub fn contains(&self, id: MemberId) -> bool {
         self.all.contains_key(&id)
     }
 
-    /// All members.
+    /// Returns all members.
     pub fn all(&self) -> Vec<Arc<Member>> {
         let members = self.all.iter();
         members.map(|member| member.value().clone()).collect()
     }
 
-    /// A member and the way to it, if it is linked.
+    /// Returns a member and its link, if it is connected.
     pub(crate) fn linked(&self, id: MemberId) -> Option<(Arc<Member>, MuxLink)> {
         let member = self.get(id)?;
         let link = member.link()?;
         Some((member, link))
     }
 
+    /// Returns the member with this instance ID.
     pub fn of_instance(&self, instance: InstanceId) -> Option<Arc<Member>> {
         let mut members = self.all.iter();
         let found = members.find(|member| member.instance == instance);
         found.map(|member| member.value().clone())
     }
 
-    /// The member behind a name, whose lifecycle learns what its link has heard.
+    /// Returns a node's current member, and updates its lifecycle with the link's last activity.
     pub(crate) fn current_of(&self, state: &mut NodeEntryState) -> Option<Arc<Member>> {
         let id = state.lifecycle.current()?.id;
         let member = self.get(id)?;
@@ -98,9 +102,10 @@ impl Members {
         Some(member)
     }
 
-    /// Asks a member, again and again while its link is broken; `None` once it is gone for good.
+    /// Sends a request to a member, retrying while its link is down. Returns `None` once the member
+    /// is lost.
     ///
-    /// For requests that may be repeated, by callers who do not wait for ever.
+    /// The request must be idempotent, and the caller must apply its own timeout.
     pub async fn ask(&self, id: MemberId, request: Request) -> Option<Reply> {
         loop {
             let member = self.get(id)?;
@@ -114,10 +119,12 @@ impl Members {
         }
     }
 
-    /// Asks members at once, for as long as healthy ones take at most; `None` for each of whom
-    /// nothing is known then, and nothing at all if one of them is not linked.
+    /// Sends requests to several members concurrently, with a timeout that suffices for healthy
+    /// ones. A member that does not reply yields `None`. If any member is not connected, nothing is
+    /// sent and the result is empty.
     ///
-    /// A caller that has to know asks the others [again](Self::ask).
+    /// Callers that need the missing replies retry with [`ask`](Self::ask).
+    // RENAME ask_at_once ask_concurrently
     pub async fn ask_at_once(
         &self,
         asked: impl Iterator<Item = (MemberId, Request)>,

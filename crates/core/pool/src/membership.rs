@@ -1,7 +1,7 @@
-//! The membership view, kept with real members over real links.
+//! Replicates the membership view to the members over their links.
 //!
-//! What is wanted of the view is entered at once and sent out; callers who may
-//! go on only when it is committed wait for that. See [`infinicache_membership`] for the rules.
+//! A change is recorded and proposed immediately. Callers that depend on it wait until it is
+//! committed. See [`infinicache_membership`] for the rules.
 
 mod view_state;
 
@@ -30,14 +30,15 @@ use super::{
 };
 use crate::{leadership::lease::AnswerLease, node::list::NodeList};
 
-/// How much longer a removal may take to be committed than a silent member to be lost. In a
-/// pool of few members the silent ones may be needed for it, until they are.
+/// The time allowed for committing a removal, in addition to `lost_after`. In a small pool, the
+/// quorum may need the unresponsive members until they are declared lost.
 const REMOVAL_MARGIN: Duration = Duration::from_secs(3);
 
-/// How often a command that waits for the lease looks for it.
+/// How often a waiting request checks the lease.
+// RENAME LOOK LEASE_POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Whose chunks count.
+/// The membership view, which lists the members whose chunks are valid.
 #[derive(Debug)]
 pub struct Membership {
     state: Mutex<ViewState>,
@@ -48,12 +49,12 @@ pub struct Membership {
     events: Arc<PoolEvents>,
     metrics: Arc<Metrics>,
     removal_deadline: Duration,
-    /// The length of a lease, if another proxy takes over when that has ended.
+    /// The lease length, if there are peers that take over when it expires.
     lease_with_peers: Option<Duration>,
 }
 
 impl Membership {
-    /// No member counts yet.
+    /// Creates an empty view.
     pub(crate) fn new(
         settings: &Settings,
         lease: &Arc<AnswerLease>,
@@ -81,35 +82,37 @@ impl Membership {
         self.state.lock()
     }
 
-    /// Whether whose chunks count does not change here any more.
+    /// Returns whether the view must no longer change, because this leader is fenced.
+    // RENAME keeps_its_view is_frozen
     fn keeps_its_view(&self) -> bool {
         self.lease.is_fenced() && !fail_point("fenced_keeps_its_view")
     }
 
-    /// Whether all members were lost in silence, so that it is not known which run leads.
+    /// Returns whether all members were lost without a goodbye, so that the leader is unknown.
     pub(crate) fn is_isolated(&self) -> bool {
         self.state().is_isolated()
     }
 
-    /// Waits until the proxy may answer.
+    /// Waits until the proxy may serve requests.
     pub async fn until_may_answer(&self) {
         while !self.lease.may_answer() {
-            // Answers to pings are not told of.
+            // Ping replies renew the lease without a notification, so poll as well.
             let _ = time::timeout(LOOK, self.changes().changed()).await;
         }
     }
 
-    /// Whether the chunks of a member count.
+    /// Returns whether a member is in the committed view, so that its chunks are valid.
+    // RENAME counts is_in_view
     pub fn counts(&self, member: &Member) -> bool {
         self.state().view.contains(member.instance) || fail_point("holders_in_force")
     }
 
-    /// Whether the chunks of a member count, or may come to.
+    /// Returns whether a member is in the view, or may yet enter it.
     pub fn may_be_member(&self, member: MemberId) -> bool {
         self.state().may_be_member(member)
     }
 
-    /// How many members count, and how that came to be.
+    /// Returns a summary of the view.
     pub fn view(&self) -> ViewSummary {
         let state = self.state();
         let view = &state.view;
@@ -120,54 +123,58 @@ impl Membership {
         }
     }
 
-    /// Told of every change of the committed view.
+    /// Returns a receiver that is notified of every change to the committed view.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Callers may be waiting for changes of members.
+    /// Wakes all tasks that wait on [`changes`](Self::changes).
+    // RENAME announce notify_waiters
     pub fn announce(&self) {
         self.changed.send_replace(());
     }
 
-    /// With no members this run does not answer before one has joined: who was heard of while it
-    /// found out what there is may follow another by now.
+    /// Prevents a leader without members from serving requests until one has joined. The instances
+    /// that replied during recovery may follow another leader by now.
     pub fn isolate(&self) {
         let mut state = self.state();
         state.isolate();
         self.lease.renew(state.lease());
     }
 
-    /// Begins with the members that a run before had: those of `heard` are linked, unless they have
-    /// gone since, and the others gone.
-    pub fn succeed(self: &Arc<Self>, last: &Document, heard: &[Arc<Member>]) {
+    /// Inherits the previous leader's view. The members in `replied` are kept unless they have been
+    /// lost since, and all others are treated as lost.
+    // RENAME succeed inherit_view
+    pub fn succeed(self: &Arc<Self>, last: &Document, replied: &[Arc<Member>]) {
         {
             let mut state = self.state();
-            // Who goes from here on is removed once this lock is free.
-            let there = heard.iter().filter(|it| self.members.get(it.id).is_some());
-            let there: Vec<&Arc<Member>> = there.collect();
-            let is_there = |instance| there.iter().any(|it| it.instance == instance);
-            state.inherit(last, is_there);
-            for member in there {
+            // Check under the lock: a member that is lost after this is removed by `remove_lost`.
+            let present = replied
+                .iter()
+                .filter(|it| self.members.get(it.id).is_some());
+            let present: Vec<&Arc<Member>> = present.collect();
+            let is_present = |instance| present.iter().any(|it| it.instance == instance);
+            state.inherit(last, is_present);
+            for member in present {
                 state.enter(member, &self.nodes.name(member.node));
             }
         }
         self.advance();
     }
 
-    /// There are no members any more: what this run went by is out of date.
+    /// Discards the view, because the state that it was derived from is stale.
     pub fn reset_view(&self) {
         self.state().reset();
-        // No member will store what is waited for.
+        // Wake the tasks that wait for a commit, which will now never happen.
         self.announce();
     }
 
-    /// The chunks of an instance that has none shall count.
+    /// Proposes adding an empty member to the view.
     pub(crate) fn join(self: &Arc<Self>, member: &Member) {
         let name = self.nodes.name(member.node);
         {
             let mut state = self.state();
-            // Nothing would ever remove one that has gone since it answered.
+            // If it was lost since it replied, nothing would ever remove it from the view again.
             if self.members.get(member.id).is_some() {
                 state.enter_alone(member, &name);
             }
@@ -175,8 +182,8 @@ impl Membership {
         self.advance();
     }
 
-    /// The chunks of a member shall count again, if it `fits` the metadata and was not removed
-    /// meanwhile.
+    /// Proposes adding a reconciled member back to the view, if it `fits` the metadata and was not
+    /// removed again in the meantime.
     pub fn readmit(self: &Arc<Self>, member: &Member, fits: bool) -> ReadmissionOutcome {
         let name = self.nodes.name(member.node);
         let outcome = {
@@ -187,33 +194,35 @@ impl Membership {
         outcome
     }
 
-    /// The chunks of `members` shall count no longer; whether that is committed in time.
+    /// Removes unresponsive `members` from the view. Returns whether that was committed in time.
+    // RENAME remove_silent remove_unresponsive
     pub async fn remove_silent(self: &Arc<Self>, members: &[MemberId]) -> bool {
         let may_be_member = |member: &MemberId| self.may_be_member(*member);
         let members: Vec<_> = members.iter().copied().filter(may_be_member).collect();
         if members.is_empty() {
             return true;
         }
-        // Who is gone has no place among those that may come back: a view without it is under way.
-        let is_there = |id: &MemberId| self.members.get(*id).is_some();
-        let there: Vec<_> = members.iter().copied().filter(is_there).collect();
-        // Members that are about to go are soon gone: where all go at once, that is waited for.
+        // Lost members cannot return, and a view without them has already been proposed.
+        let is_present = |id: &MemberId| self.members.get(*id).is_some();
+        let present: Vec<_> = members.iter().copied().filter(is_present).collect();
+        // Draining members will exit soon. If too many are draining to remove them, wait for that.
         let stays = |id: &MemberId| self.members.get(*id).is_some_and(|it| !it.is_draining());
-        let staying: Vec<_> = there.iter().copied().filter(stays).collect();
+        let staying: Vec<_> = present.iter().copied().filter(stays).collect();
         if self.keeps_its_view() {
-            warn!("members do not answer this run, which a later one has fenced");
+            warn!("cannot remove unresponsive members: fenced by a newer leader");
             return false;
         }
         let class = |id| self.members.get(id).map(|it| it.class).unwrap_or_default();
-        let removed = self.state().remove_silent(&there, &staying, class);
+        let removed = self.state().remove_silent(&present, &staying, class);
         let removed = match removed {
             Ok(removed) => removed,
             Err(TooManyRemoved(too_many)) => {
                 warn!(
                     too_many,
-                    "members do not answer, but cannot be done without"
+                    "cannot remove unresponsive members: that would exceed the parity"
                 );
-                // This run may be the one that is cut off. Then it ends, and fronts ask the next.
+                // This leader may be the partitioned one. Delay the error for a lease: if the term
+                // ends meanwhile, fronts retry with the next leader instead of failing.
                 if let Some(lease) = self
                     .lease_with_peers
                     .filter(|_| !fail_point("errors_wait_for_the_lease"))
@@ -225,18 +234,19 @@ impl Membership {
             }
         };
         for (member, instance) in removed {
-            warn!(%member, %instance, "member removed: it does not answer");
+            warn!(%member, %instance, "removing an unresponsive member from the view");
             self.metrics.member_removed();
         }
         self.advance();
         if fail_point("removal_committed") {
             return true;
         }
+        // Until the removal is committed, a new leader could still trust these members' chunks.
         let removed = self.until_gone(&members);
         time::timeout(self.removal_deadline, removed).await.is_ok()
     }
 
-    /// Members that hold nothing, and are there, shall count no longer.
+    /// Proposes removing `members`, which are empty but still connected, from the view.
     pub(crate) fn remove_drained(self: &Arc<Self>, members: &[MemberId]) {
         if !members.is_empty() {
             self.state().remove(members);
@@ -244,7 +254,7 @@ impl Membership {
         }
     }
 
-    /// A member is gone for good.
+    /// Proposes removing a permanently lost member from the view.
     pub(crate) fn remove_lost(self: &Arc<Self>, member: &Member) {
         let was_entered = self.state().remove_lost(member);
         if was_entered {
@@ -252,7 +262,8 @@ impl Membership {
         }
     }
 
-    /// Waits until none of `members` can come to count.
+    /// Waits until none of `members` is in the view or may enter it.
+    // RENAME until_gone until_removed
     pub async fn until_gone(&self, members: &[MemberId]) {
         let mut changes = self.changes();
         while members.iter().any(|member| self.may_be_member(*member)) {
@@ -262,7 +273,7 @@ impl Membership {
         }
     }
 
-    /// Waits until all that is wanted of the view is committed.
+    /// Waits until all requested changes are committed.
     pub async fn until_stable(&self) {
         let mut changes = self.changes();
         while !self.state().view.is_stable() {
@@ -272,7 +283,8 @@ impl Membership {
         }
     }
 
-    /// A member answered a ping that was sent at `sent`.
+    /// Records a member's reply to a ping sent at `sent`, and renews the lease.
+    // RENAME answered record_ping_reply
     pub(crate) fn answered(&self, member: &Arc<Member>, sent: Instant) {
         let returns = {
             let mut state = self.state();
@@ -281,25 +293,27 @@ impl Membership {
             returns
         };
         if returns {
-            info!(member = %member.id, "member answers again");
+            info!(member = %member.id, "removed member is responding again");
             self.events.tell(PoolEvent::Returned, member);
         }
     }
 
-    /// A member is linked again, or may have missed something for another reason.
+    /// Requests the reconciliation of a member that has reconnected, or may have missed changes for
+    /// another reason.
     pub fn returned(&self, member: &Arc<Member>) {
         if self.state().readmission.reconnected(member.id) {
             self.events.tell(PoolEvent::Returned, member);
         }
     }
 
-    /// Asks linked members that have not stored the view that is proposed.
+    /// Sends the proposed view to the connected members that have not stored it yet.
     pub(crate) fn propagate(self: &Arc<Self>) {
         if self.keeps_its_view() {
             return;
         }
         let mut state = self.state();
         if !state.may_have_members() {
+            // The witness must learn of members first, or a new leader would skip recovery.
             return;
         }
         let Some((number, document, to)) = state.proposal() else {
@@ -321,19 +335,20 @@ impl Membership {
         }
     }
 
-    /// A member answered whether it has stored a view.
+    /// Handles a member's reply to a request to store a view.
+    // RENAME asked handle_store_reply
     fn asked(self: &Arc<Self>, instance: InstanceId, number: u64, reply: &Reply) {
         let is_stored = matches!(reply, Reply::Done { .. });
         self.state().asked(instance, number, is_stored);
         if is_stored {
             self.advance();
         } else {
-            // With the next tick it is asked again.
-            debug!(%instance, ?reply, "view not stored");
+            // The next tick retries.
+            debug!(%instance, ?reply, "member did not store the view");
         }
     }
 
-    /// Goes on with the view after something has changed.
+    /// Commits the proposed view if it has a quorum, and proposes the next one if needed.
     fn advance(self: &Arc<Self>) {
         if self.keeps_its_view() {
             return;
@@ -348,19 +363,20 @@ impl Membership {
                 }
                 return self.propagate();
             }
+            // The voters may have changed, and with them the majority that grants the lease.
             self.lease.renew(state.lease());
             if state.was_unsafe() {
                 let members = state.view.members().len();
                 tracing::error!(
                     event = "unsafe_view_change",
                     members,
-                    "too many members are lost for a quorum to store the view: the pool goes on with the rest"
+                    "too few members are left for a quorum; changing the view without one"
                 );
             }
             state.forget(|member| self.members.get(member).is_some());
             state.settled()
         };
-        // That it is committed need not reach every member: it spares a later run a question.
+        // Announcing the commit is best effort: it only saves the next leader some queries.
         for member in settled.iter().flat_map(|_| self.members.all()) {
             let (Some(link), Some(document)) = (member.link(), settled.clone()) else {
                 continue;
@@ -376,7 +392,8 @@ impl Membership {
     }
 }
 
-/// Members have answered requests: each may be relied on from when the last of them was sent.
+/// Renews the lease from the members' replies to ordinary requests. Each reply counts from the time
+/// that its request was sent.
 pub(crate) fn renew_lease(membership: &Membership) {
     let members = membership.members.all();
     let mut state = membership.state();
@@ -388,7 +405,7 @@ pub(crate) fn renew_lease(membership: &Membership) {
     membership.lease.renew(state.lease());
 }
 
-/// The members that grant the lease.
+/// Returns the members that grant the lease.
 pub fn voters(membership: &Membership) -> Vec<Arc<Member>> {
     let mut members = membership.members.all();
     let state = membership.state();
@@ -396,8 +413,9 @@ pub fn voters(membership: &Membership) -> Vec<Arc<Member>> {
     members
 }
 
-/// This run leads no more, and never answers again.
+/// Ends the lease permanently.
 pub(crate) fn give_up_lease(membership: &Membership) {
+    // Renewals hold this lock, so none can overwrite the resignation.
     let _no_renewal = membership.state();
     membership.lease.resign();
 }
@@ -407,30 +425,34 @@ pub(crate) fn give_up_lease(membership: &Membership) {
 pub(crate) struct WitnessedMembership(pub(super) Arc<Membership>);
 
 impl WitnessedMembership {
-    /// Whether any member counts.
+    /// Returns whether the view has any members.
     pub(crate) fn has_members(&self) -> bool {
         self.0.view().members > 0
     }
 
-    /// Told of every change of the committed view, and when one waits for the witness.
+    /// Returns a receiver that is notified when the committed view changes, or a change waits for
+    /// the witness.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.0.changes()
     }
 
-    /// What the witness is to say.
+    /// Returns the electorate that the witness should record.
     pub(crate) fn electorate(&self) -> WantedElectorate {
         self.0.state().electorate()
     }
 
-    /// It is about to.
+    /// Records that `electorate` is about to be written to the witness.
+    // RENAME expect before_write
     pub(crate) fn expect(&self, electorate: Electorate) {
-        // That there are members holds once it is written, that there are none from now on.
+        // A write may succeed even if its reply is lost. So joins are blocked before "no members"
+        // is written, but allowed only after "members" is confirmed.
         if electorate == Electorate::Nobody {
             self.0.state().witness = Some(electorate);
         }
     }
 
-    /// It does.
+    /// Records that the witness has stored `wanted`, and commits any change that waited for it.
+    // RENAME says after_write
     pub(crate) fn says(&self, wanted: WantedElectorate) {
         self.0.state().witnessed(wanted);
         self.0.advance();

@@ -97,12 +97,13 @@ impl Metrics {
         self.unsafe_view_changes.set(view.unsafe_changes as i64);
     }
 
-    /// A wake was answered, or failed.
+    /// Records the duration of a wake request, whether it succeeded or failed.
+    // RENAME wake_answered record_wake_duration
     pub(crate) fn wake_answered(&self, elapsed: Duration) {
         self.wake_duration.observe(elapsed.as_secs_f64());
     }
 
-    /// A wake was accepted: `woken`, `kept_awake` or `resumed`.
+    /// Counts a wake by result: `woken`, `kept_awake`, `resumed` or `failed`.
     pub(crate) fn wake(&self, result: &'static str) {
         self.wakes.get_or_create(&ByResult { result }).inc();
     }
@@ -113,14 +114,14 @@ impl Metrics {
         self.wake_failures.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// The platform could not be watched.
+    /// Counts a Kubernetes watch that failed.
     pub(crate) fn watch_failed(&self, reason: &'static str) {
         self.watch_failures
             .get_or_create(&ByReason { reason })
             .inc();
     }
 
-    /// A preflight was `sent`, `answered` or `late`, or its node `rewoken`.
+    /// Counts a preflight by result: `sent`, `answered`, `late` or `rewoken`.
     pub(crate) fn preflight(&self, result: &'static str) {
         self.preflights.get_or_create(&ByResult { result }).inc();
     }
@@ -129,7 +130,7 @@ impl Metrics {
         let reason = match reason {
             ByeReason::SessionOver => "session_over",
             ByeReason::Terminated => "terminated",
-            // Nodes do not choose the labels.
+            // Nodes must not be able to create label values.
             ByeReason::Other(_) => "other",
         };
         self.byes.get_or_create(&ByReason { reason }).inc();
@@ -139,12 +140,12 @@ impl Metrics {
         self.joined.inc();
     }
 
-    /// An instance is silent.
+    /// Counts a suspicion of an unresponsive instance.
     pub(crate) fn node_suspected(&self) {
         self.suspected.inc();
     }
 
-    /// An instance is gone, as it was meant to be or not.
+    /// Counts an instance as having left if `is_planned`, and as lost otherwise.
     pub(crate) fn node_gone(&self, is_planned: bool) {
         if is_planned {
             self.left.inc();

@@ -1,4 +1,4 @@
-//! TODO
+//! The list of nodes, the lifecycle of each, and the ticker that drives them.
 
 pub(crate) mod actions;
 pub(crate) mod availability;

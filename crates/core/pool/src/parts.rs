@@ -1,4 +1,4 @@
-//! The parts of the pool, each made of those that it needs.
+//! Constructs the pool's components, and connects each to those that it depends on.
 
 use std::sync::Arc;
 
@@ -30,8 +30,9 @@ use crate::{
     wake::attempt::Wakes,
 };
 
-/// What is known of nodes and members, and kept: most of the other parts need most of it.
+/// The shared state of nodes and members, from which the other components are built.
 #[derive(Clone, Debug)]
+// RENAME Records SharedState
 pub(crate) struct Records {
     pub(crate) settings: Settings,
     pub(crate) nodes: Arc<NodeList>,
@@ -47,7 +48,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// All nodes are asleep, as far as is known.
+    /// Creates the state of a pool whose nodes are assumed to be asleep.
     pub(crate) fn new(
         settings: Settings,
         addresses: Vec<NodeAddress>,

@@ -1,4 +1,4 @@
-//! TODO
+//! Keeps the pool in sync with the nodes and pods that Kubernetes reports.
 
 pub(crate) mod inherit;
 pub(crate) mod observe;

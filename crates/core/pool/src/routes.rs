@@ -1,4 +1,4 @@
-//! How smart clients reach members directly.
+//! Issues the routes over which smart clients reach members directly.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use infinicache_wire::{
 use super::members::Members;
 use crate::clock::PoolClock;
 
-/// How long a smart client may use a route, and so how long a read lease lasts.
+/// How long a smart client may use a route, which is also the length of a read lease.
 pub const ROUTE_LIFETIME: Duration = Duration::from_secs(300);
 
-/// What gives the routes.
+/// The component that issues routes.
 #[derive(Debug)]
 pub struct Routes {
     pub(crate) secret: Secret,
@@ -23,20 +23,20 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Routes to those of `members` that can be reached directly, with tokens for a write that are
-    /// good for as long as a read lease: a client that takes longer goes on through the relay.
+    /// Returns routes to those `members` that have a direct address, with tokens for `write`. They
+    /// expire after [`ROUTE_LIFETIME`], and a slower client then continues through the relay.
     pub fn to(
         &self,
         members: impl IntoIterator<Item = MemberId>,
         write: WriteId,
-        right: Permission,
+        permission: Permission,
     ) -> Vec<Route> {
         let ttl_ms = ROUTE_LIFETIME.as_millis() as u64;
         let until_ms = self.clock.unix_ms() + ttl_ms;
         let route = |id| {
             let member = self.members.get(id)?;
             let secret = &self.secret;
-            let token = || Token::new(secret, member.instance, write, right, until_ms);
+            let token = || Token::new(secret, member.instance, write, permission, until_ms);
             (!member.direct.is_empty()).then(|| Route {
                 member: id,
                 address: member.direct.clone(),

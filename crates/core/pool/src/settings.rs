@@ -1,4 +1,4 @@
-//! What the pool is given: the nodes that are configured, and how to deal with nodes.
+//! The pool's configuration: node addresses and settings.
 
 use std::{str::FromStr, sync::Arc, time::Duration};
 
@@ -9,14 +9,14 @@ use infinicache_wire::{NodeClass, RunId, Secret, wake::Lifetimes};
 
 use crate::{clock::PoolClock, node::lifecycle::LifecycleTimings};
 
-/// A node as it is configured.
+/// The name, class and wake URL of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its class.
+    /// The node's storage class.
     pub class: NodeClass,
-    /// Where to POST its wakes.
+    /// The URL that wake requests are sent to.
     pub url: Uri,
 }
 
@@ -24,7 +24,7 @@ impl FromStr for NodeAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, url) = text.split_once('=').ok_or("not of the form NAME=URL")?;
+        let (name, url) = text.split_once('=').ok_or("expected NAME=URL")?;
         let (class, name) = name.split_once('/').unwrap_or(("memory", name));
         let url: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
         match (name.is_empty(), url.scheme_str(), url.host()) {
@@ -33,29 +33,35 @@ impl FromStr for NodeAddress {
                 class: class.parse().map_err(|error| format!("{class}: {error}"))?,
                 url,
             }),
-            _ => Err(format!("{text}: a name and an http:// URL are needed")),
+            _ => Err(format!(
+                "{text}: expected a non-empty name and an http:// URL"
+            )),
         }
     }
 }
 
-/// How the pool deals with its nodes.
+/// The settings of a pool.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The intervals and timeouts of node lifecycles.
     pub timing: LifecycleTimings,
+    /// The secret with which the proxy and its nodes authenticate each other.
     pub secret: Secret,
-    /// `host:port` that nodes dial.
+    /// The `host:port` that nodes connect to.
     pub advertise: String,
+    /// This leader's epoch.
     pub epoch: Epoch,
-    /// This process: nodes follow no other of the same epoch.
+    /// This leader's ID. Nodes reject any other leader with the same epoch.
     pub run: RunId,
-    /// How many members may be lost at once.
+    /// The number of simultaneous member failures to tolerate.
     pub parity: usize,
-    /// How long the proxy may rely on a member that answered.
+    /// How long a member's reply extends the leader lease.
     pub lease: Duration,
-    /// Of the sessions that wakes begin.
+    /// The lifetimes of the sessions that wakes start.
     pub lifetimes: Lifetimes,
+    /// The pool's wall clock.
     pub clock: PoolClock,
-    /// What says who leads where there are no members, if more than one proxy may.
+    /// The witness that decides who leads when there are no members, if there are several proxies.
     pub witness: Option<Arc<dyn Witness>>,
 }
 
@@ -64,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_a_name_and_a_url() {
+    fn node_address_is_parsed() {
         let node: NodeAddress = "node-0=http://127.0.0.1:8080/node-0".parse().unwrap();
         assert_eq!(node.name, "node-0");
         for wrong in ["node-0", "=http://h", "n=ftp://h", "n=/path", "n=http://"] {

@@ -21,12 +21,12 @@ use crate::node::lifecycle::LifecycleTimings;
 mod observed;
 
 #[tokio::test]
-async fn a_node_is_woken_once_for_all_who_need_it() {
+async fn concurrent_callers_share_one_wake() {
     let pool = Pool::new(TIMING).await;
     let all = (0..50).map(|_| pool.awake());
     let members = futures_util::future::join_all(all).await;
     assert!(members.iter().all(|member| member.id == members[0].id));
-    assert_eq!(pool.whims.wakes(), 1);
+    assert_eq!(pool.script.wakes(), 1);
     assert_eq!(
         pool.counted("infinicache_proxy_wakes_total{result=\"woken\"}"),
         1
@@ -34,13 +34,13 @@ async fn a_node_is_woken_once_for_all_who_need_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_never_dials_back_holds_up_no_caller_and_the_proxy_reports_it() {
-    let hasty = LifecycleTimings {
+async fn node_that_never_connects_is_reported() {
+    let short_deadline = LifecycleTimings {
         wake_deadline: Duration::from_millis(300),
         ..TIMING
     };
-    let pool = Pool::new(hasty).await;
-    pool.whims.stays_away.store(true, Relaxed);
+    let pool = Pool::new(short_deadline).await;
+    pool.script.stays_away.store(true, Relaxed);
     assert!(pool.ensure(Duration::from_millis(100)).await.is_none());
     pool.until("the wake counts as failed", |pool| {
         pool.view().wake_failure == Some(WakeFailure::NeverDialled)
@@ -49,8 +49,8 @@ async fn a_node_that_never_dials_back_holds_up_no_caller_and_the_proxy_reports_i
     let failures = "infinicache_proxy_wake_failures_total{reason=\"never_dialled\"}";
     assert!(pool.counted(failures) >= 1);
 
-    pool.whims.stays_away.store(false, Relaxed);
-    pool.until("it can be tried again", |pool| {
+    pool.script.stays_away.store(false, Relaxed);
+    pool.until("the backoff elapses", |pool| {
         !pool.nodes.availability().usable().is_empty()
     })
     .await;
@@ -59,12 +59,12 @@ async fn a_node_that_never_dials_back_holds_up_no_caller_and_the_proxy_reports_i
 }
 
 #[tokio::test]
-async fn a_node_that_speaks_no_protocol_of_this_proxy_is_refused_and_counted() {
+async fn incompatible_node_is_rejected_and_counted() {
     let pool = Pool::new(TIMING).await;
-    pool.whims.is_newer.store(true, Relaxed);
+    pool.script.is_newer.store(true, Relaxed);
     assert!(pool.ensure(Duration::from_millis(10)).await.is_none());
-    pool.until("it is refused", |pool| {
-        pool.whims.refusals.load(Relaxed) == 1
+    pool.until("the node is rejected", |pool| {
+        pool.script.refusals.load(Relaxed) == 1
     })
     .await;
     assert_eq!(
@@ -75,11 +75,11 @@ async fn a_node_that_speaks_no_protocol_of_this_proxy_is_refused_and_counted() {
 }
 
 #[tokio::test]
-async fn a_new_member_counts_only_once_it_answers_for_it_may_hold_something_until_then() {
+async fn new_member_joins_the_view_only_after_replying() {
     let pool = Pool::new(TIMING).await;
     pool.fall_silent();
     assert!(pool.ensure(Duration::from_millis(10)).await.is_none());
-    pool.until("it is linked", |pool| {
+    pool.until("the node connects", |pool| {
         !pool.nodes.members().all().is_empty()
     })
     .await;
@@ -92,7 +92,7 @@ async fn a_new_member_counts_only_once_it_answers_for_it_may_hold_something_unti
 }
 
 #[tokio::test]
-async fn who_waits_for_the_right_to_answer_has_it_once_a_majority_vouches_for_the_run() {
+async fn lease_is_granted_after_majority_ack() {
     let pool = Pool::new(TIMING).await;
     pool.nodes.membership().isolate();
     let mut waiting = std::pin::pin!(pool.nodes.membership().until_may_answer());
@@ -102,7 +102,7 @@ async fn who_waits_for_the_right_to_answer_has_it_once_a_majority_vouches_for_th
 }
 
 #[tokio::test]
-async fn an_instance_that_joins_anew_counts_as_the_member_that_it_is_now_alone() {
+async fn rejoining_instance_loses_its_old_member_id() {
     let pool = Pool::new(TIMING).await;
     let before = pool.awake().await.id;
     let now = Arc::new(Member::of(MemberId(before.0 + 1)));
@@ -115,24 +115,24 @@ async fn an_instance_that_joins_anew_counts_as_the_member_that_it_is_now_alone()
 }
 
 #[tokio::test]
-async fn removing_a_member_that_is_gone_takes_nothing() {
+async fn removing_an_unknown_member_succeeds() {
     let pool = Pool::new(TIMING).await;
     let nobody = MemberId(pool.awake().await.id.0 + 1);
     assert!(pool.nodes.membership().remove_silent(&[nobody]).await);
 }
 
 #[tokio::test]
-async fn a_member_that_answers_pings_needs_no_preflight() {
+async fn responsive_member_needs_no_preflight() {
     let pool = Pool::new(TIMING).await;
     let member = pool.awake().await;
     let until = Instant::now() + TIMING.preflight_freshness * 3;
     while Instant::now() < until {
         time::sleep(Duration::from_millis(20)).await;
     }
-    pool.until("it was heard of lately", |pool| !pool.view().slow)
+    pool.until("the member is fresh", |pool| !pool.view().slow)
         .await;
     assert_eq!(pool.awake().await.id, member.id);
-    assert_eq!(pool.whims.wakes(), 1);
+    assert_eq!(pool.script.wakes(), 1);
     assert_eq!(
         pool.nodes.availability().usable()[0]
             .member
@@ -144,12 +144,12 @@ async fn a_member_that_answers_pings_needs_no_preflight() {
 }
 
 #[tokio::test]
-async fn a_silent_member_is_pinged_then_woken_and_is_the_member_that_it_was() {
+async fn unresponsive_member_is_woken_and_keeps_its_id() {
     let pool = Pool::new(TIMING).await;
     let member = pool.awake().await;
     let before = pool.nodes.availability().link(member.id).unwrap();
     pool.fall_silent();
-    pool.until("it is ranked behind those that are heard", |pool| {
+    pool.until("the member counts as slow", |pool| {
         pool.view().slow && pool.nodes.availability().usable()[0].member.is_none()
     })
     .await;
@@ -157,87 +157,88 @@ async fn a_silent_member_is_pinged_then_woken_and_is_the_member_that_it_was() {
         pool.nodes.availability().link(member.id).is_some(),
         "the caller does not wait"
     );
-    pool.until("it is woken", |pool| pool.whims.wakes() == 2)
+    pool.until("the node is woken", |pool| pool.script.wakes() == 2)
         .await;
     assert!(pool.counted("infinicache_proxy_preflights_total{result=\"sent\"}") >= 1);
     assert!(pool.counted("infinicache_proxy_preflights_total{result=\"late\"}") >= 1);
     assert!(pool.counted("infinicache_proxy_preflights_total{result=\"rewoken\"}") >= 1);
 
-    pool.whims.is_silent.store(false, Relaxed);
+    pool.script.is_silent.store(false, Relaxed);
     assert_eq!(pool.awake().await.id, member.id);
-    pool.until("the old link gives way to the new one", |_| {
-        before.mux().is_closed()
-    })
-    .await;
+    pool.until("the old link is closed", |_| before.mux().is_closed())
+        .await;
     assert_eq!(pool.counted("infinicache_proxy_nodes_lost_total"), 0);
 }
 
 #[tokio::test]
-async fn a_member_that_answers_its_preflight_is_not_woken() {
+async fn successful_preflight_causes_no_wake() {
     let rarely = LifecycleTimings {
         ping_every: Duration::from_secs(600),
         ..TIMING
     };
     let pool = Pool::new(rarely).await;
     let member = pool.awake().await;
-    pool.until("it is silent", |pool| pool.view().slow).await;
-    assert_eq!(pool.awake().await.id, member.id);
-    assert_eq!(pool.whims.wakes(), 1);
-    let answered = "infinicache_proxy_preflights_total{result=\"answered\"}";
-    pool.until("it is counted", |pool| pool.counted(answered) == 1)
+    pool.until("the member counts as slow", |pool| pool.view().slow)
         .await;
+    assert_eq!(pool.awake().await.id, member.id);
+    assert_eq!(pool.script.wakes(), 1);
+    let answered = "infinicache_proxy_preflights_total{result=\"answered\"}";
+    pool.until("the preflight is counted", |pool| {
+        pool.counted(answered) == 1
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn a_member_that_rests_is_woken_over_the_link_that_is_there_when_it_is_needed() {
+async fn resting_member_is_resumed_over_its_link() {
     let pool = Pool::new(TIMING).await;
     let member = pool.resting().await;
     assert_eq!(pool.view().state, NodeState::Active);
-    assert_eq!(pool.whims.wakes(), 1, "no caller needs it");
+    assert_eq!(pool.script.wakes(), 1, "no caller needs it");
 
     let link = pool
         .nodes
         .availability()
         .link(member.id)
         .expect("the caller does not wait");
-    pool.until("it is woken", |pool| pool.whims.wakes() == 2)
+    pool.until("the node is woken", |pool| pool.script.wakes() == 2)
         .await;
     let resumed = "infinicache_proxy_wakes_total{result=\"resumed\"}";
-    pool.until("it is counted", |pool| pool.counted(resumed) == 1)
+    pool.until("the wake is counted", |pool| pool.counted(resumed) == 1)
         .await;
     assert!(!pool.view().resting);
-    assert!(!link.mux().is_closed(), "its session is the one it had");
+    assert!(!link.mux().is_closed(), "the session is unchanged");
     let goodbyes = "infinicache_proxy_node_byes_total{reason=\"session_over\"}";
     assert_eq!(pool.counted(goodbyes), 1);
 }
 
 #[tokio::test]
-async fn an_instance_that_answers_in_a_members_place_comes_with_a_session_of_its_own() {
+async fn replacement_instance_gets_its_own_session() {
     let pool = Pool::new(TIMING).await;
     let first = pool.resting().await;
-    // The platform has put another process in its place, which the next wake reaches.
-    pool.whims.before.store(1, Relaxed);
+    // Knative has started another instance, which the next wake reaches.
+    pool.script.before.store(1, Relaxed);
     pool.nodes
         .availability()
         .link(first.id)
         .expect("the caller does not wait");
-    pool.until("it dials with the session that is taken", |pool| {
-        pool.whims.refusals.load(Relaxed) == 1
+    pool.until("the new instance is rejected for the old session", |pool| {
+        pool.script.refusals.load(Relaxed) == 1
     })
     .await;
-    pool.until("it is a member", |pool| {
+    pool.until("the new instance joins", |pool| {
         pool.nodes.members().all().len() == 2
     })
     .await;
     let second = pool.awake().await;
     assert_ne!(second.instance, first.instance);
-    assert_eq!(pool.whims.wakes(), 3);
+    assert_eq!(pool.script.wakes(), 3);
     let joined = "infinicache_proxy_nodes_joined_total";
-    assert_eq!(pool.counted(joined), 2, "over one link each");
+    assert_eq!(pool.counted(joined), 2, "each instance joined once");
 }
 
 #[tokio::test]
-async fn a_member_that_is_asked_to_dial_anew_and_does_not_is_woken() {
+async fn member_that_does_not_reconnect_is_woken() {
     let preflight_freshness = Duration::from_millis(500);
     let pool = Pool::new(LifecycleTimings {
         preflight_freshness,
@@ -246,12 +247,12 @@ async fn a_member_that_is_asked_to_dial_anew_and_does_not_is_woken() {
     .await;
     let member = pool.awake().await;
     pool.nodes.prepare_phase().restart();
-    pool.until("it is linked again", |_| member.link().is_some())
+    pool.until("the member reconnects", |_| member.link().is_some())
         .await;
 }
 
 #[tokio::test]
-async fn a_member_that_is_gone_before_it_joins_stays_out_of_the_view() {
+async fn lost_member_cannot_join_the_view() {
     let pool = Pool::new(TIMING).await;
     let (membership, gone) = (pool.nodes.membership(), Arc::new(Member::of(MemberId(9))));
     membership.join(&gone);

@@ -1,10 +1,9 @@
-//! The POST that wakes a node, and what is made of its answer.
+//! Sends the HTTP request that wakes a node, and validates the response.
 //!
-//! Anything may stand behind a URL: a platform that says 200 by itself, a node
-//! of another name, a body without an end. So an answer counts only if the node
-//! that was meant has signed it. The one exception are wakes held open for their
-//! session: there the headers are the answer, as platforms may keep the body
-//! back; what the body says is looked at when it comes, in the background.
+//! A URL can lead to anything: an ingress that returns 200 by itself, another node, or an endless
+//! body. A response is therefore accepted only if the intended node has signed it. Wakes that are
+//! held open for their session are the exception. Their headers count as success, because the
+//! platform may buffer the body, and the body is validated in the background when it arrives.
 
 use std::{
     io,
@@ -34,36 +33,36 @@ pub(crate) mod sessions;
 #[cfg(test)]
 mod tests;
 
-/// How much longer than the maximum of its session a response may stay open.
+/// How long a response may stay open beyond the maximum session length.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// How much of a refusal is shown.
+/// The maximum number of characters quoted from a rejection.
 const MAX_TEXT: usize = 200;
 
-/// Why a node could not be woken.
+/// The reason that a wake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WakeError {
-    #[error("cannot be reached: {0}")]
+    #[error("cannot connect: {0}")]
     Unreachable(#[from] io::Error),
-    #[error("the answer broke off: {0}")]
+    #[error("HTTP request failed: {0}")]
     Broken(#[from] hyper::Error),
-    #[error("is not in the pool any more")]
+    #[error("node is no longer in the pool")]
     Unlisted,
-    #[error("did not answer in time")]
+    #[error("request timed out")]
     TimedOut,
-    #[error("answered {status}: {text}")]
+    #[error("rejected with {status}: {text}")]
     Refused { status: StatusCode, text: String },
-    #[error("follows a proxy of epoch {0}")]
+    #[error("node is fenced at epoch {0}")]
     Fenced(u64),
-    #[error("is led by another proxy, of epoch {0}")]
+    #[error("node has another leader with epoch {0}")]
     OtherLeader(u64),
-    #[error("speaks {0}, this is {ours}", ours = Protocols::OURS)]
+    #[error("node supports {0}, but this proxy supports {ours}", ours = Protocols::OURS)]
     Incompatible(Protocols),
-    #[error("answered more than {MAX_ANSWER} bytes")]
+    #[error("response exceeds {MAX_ANSWER} bytes")]
     TooLong,
     #[error(transparent)]
     Answer(#[from] AnswerError),
-    #[error("instance {found} answered for {member}")]
+    #[error("instance {found} responded instead of {member}")]
     OtherInstance {
         member: InstanceId,
         found: InstanceId,
@@ -71,7 +70,7 @@ pub(crate) enum WakeError {
 }
 
 impl WakeError {
-    /// What went wrong, in one word.
+    /// Returns the category of the error, for metrics and status reports.
     pub(crate) fn failure(&self) -> WakeFailure {
         match self {
             Self::Unreachable(_) | Self::Broken(_) | Self::Unlisted => WakeFailure::Unreachable,
@@ -90,7 +89,7 @@ impl WakeError {
     }
 }
 
-/// The host that a URL names, as an ingress knows it: without the port that HTTP has by default.
+/// Returns the `Host` header for `url`. It omits the default port, as ingresses expect.
 fn host(url: &Uri) -> &str {
     match url.port_u16() {
         None | Some(80) => url.host().unwrap_or_default(),
@@ -101,13 +100,13 @@ fn host(url: &Uri) -> &str {
 /// A wake that was accepted.
 #[derive(Debug)]
 pub(crate) enum Woken {
-    /// The node said who it is.
+    /// The node has identified itself.
     Answered(WakeAnswer),
-    /// It was let in, and will say so while its session lasts.
+    /// The response is held open, and the node will identify itself in its body.
     Held(HeldWake),
 }
 
-/// Sends wake documents.
+/// The HTTP client for wake requests.
 #[derive(Clone, Debug)]
 pub(crate) struct WakeClient {
     connect_deadline: Duration,
@@ -122,7 +121,7 @@ impl WakeClient {
         }
     }
 
-    /// Posts `wake` to the node at `url`, and waits `until` then for the answer.
+    /// Posts `wake` to the node at `url`, and waits for the response until the deadline `until`.
     pub(crate) async fn wake(
         &self,
         url: &Uri,
@@ -136,19 +135,19 @@ impl WakeClient {
 
     async fn post(&self, url: &Uri, wake: Wake) -> Result<Woken, WakeError> {
         let wake = wake.signed(&self.secret);
-        let body = serde_json::to_vec(&wake).expect("plain data has a JSON form");
+        let body = serde_json::to_vec(&wake).expect("a wake is serializable");
         let request = Request::post(format!("{}/wake", url.path().trim_end_matches('/')))
             .header(header::HOST, host(url))
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::<Bytes>::new(body.into()))
             .expect("a node's URL was checked when it was configured");
 
-        // Wakes of a node are seconds apart: a connection that is kept would be closed meanwhile.
+        // Connections are not reused: wakes are seconds apart, so an idle one would be closed.
         let stream = TokioIo::new(self.connect(url).await?);
         let (mut sender, connection) = handshake(stream).await?;
         let connection = AbortOnDropHandle::new(task::spawn(async move {
             if let Err(error) = connection.await {
-                debug!(%error, "connection of a wake failed");
+                debug!(%error, "wake connection failed");
             }
         }));
         let (head, body) = sender.send_request(request).await?.into_parts();
@@ -208,14 +207,14 @@ pub(crate) struct HeldWake {
 }
 
 impl HeldWake {
-    /// Who answered.
+    /// Reads and verifies the node's reply.
     pub(crate) async fn answer(&mut self) -> Result<WakeAnswer, WakeError> {
         let line = time::timeout_at(self.until.into(), self.lines.line()).await;
         let line = line.unwrap_or(Err(WakeError::TimedOut))?;
         Ok(WakeAnswer::parse(&line, &self.wake, &self.secret)?)
     }
 
-    /// Waits for the end of the response; why the session ended, if the node said so.
+    /// Waits for the response to end. Returns why the session ended, if the node reported that.
     pub(crate) async fn ended(mut self) -> Option<SessionEnd> {
         let rest = time::timeout_at(self.until.into(), self.lines.rest()).await;
         SessionEnd::find(&rest.ok()?)
@@ -241,7 +240,7 @@ impl ResponseLines {
         }
     }
 
-    /// The next line, or what there is of it when the body ends.
+    /// Returns the next line, or the remaining bytes if the body ends first.
     async fn line(&mut self) -> Result<Vec<u8>, WakeError> {
         loop {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
@@ -254,12 +253,13 @@ impl ResponseLines {
         }
     }
 
-    /// All that follows, as far as it can be had.
+    /// Returns the rest of the body, up to the first error or the size limit.
     async fn rest(&mut self) -> Vec<u8> {
         while let Ok(true) = self.more().await {}
         std::mem::take(&mut self.read)
     }
 
+    // RENAME more read_more
     async fn more(&mut self) -> Result<bool, WakeError> {
         let Some(frame) = self.body.frame().await else {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! Members that go: told to, of their own accord, or lost.
+//! Handles members that leave the pool, whether they are drained, say goodbye or are lost.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,10 +16,11 @@ use crate::{
     node::list::NodeList,
 };
 
-/// What lets members go.
+/// The component that drains and removes members.
 #[derive(Debug)]
 pub struct Departures {
-    /// Who was suspected within this time was not let go.
+    /// A departure counts as unplanned if the member was suspected within this time.
+    // RENAME silence suspicion_window
     pub(crate) silence: Duration,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
@@ -30,16 +31,17 @@ pub struct Departures {
 }
 
 impl Departures {
-    /// A member is gone, with all that it held.
+    /// Removes a member permanently, and reports the loss of its chunks.
     pub(crate) fn lose(&self, id: MemberId) {
         let Some(member) = self.members.remove(id) else {
             return;
         };
         let (node, chunks) = (self.nodes.name(member.node), member.memory.chunks());
-        // One that said goodbye, or counts no longer, was let go; one that is silent was not.
+        // A departure is planned if the member is empty and responsive, and has either said goodbye
+        // or already left the view.
         let is_silent = member.was_suspected_within(clock::now(), self.silence);
-        let was_let_go = member.has_left() || !self.membership.may_be_member(id);
-        let is_planned = chunks == 0 && was_let_go && !is_silent;
+        let was_released = member.has_left() || !self.membership.may_be_member(id);
+        let is_planned = chunks == 0 && was_released && !is_silent;
         self.metrics.node_gone(is_planned);
         if is_planned {
             info!(%node, member = %id, "member left");
@@ -52,7 +54,7 @@ impl Departures {
         self.events.tell(PoolEvent::Lost, &member);
     }
 
-    /// What a member holds is to be moved away.
+    /// Marks a member as draining, and requests the evacuation of its chunks.
     pub(crate) fn evacuate(&self, id: MemberId) {
         if let Some(member) = self.members.get(id) {
             member.drain();
@@ -60,7 +62,7 @@ impl Departures {
         }
     }
 
-    /// A member is about to go.
+    /// Stops placing chunks on a member that is about to exit, and evacuates it.
     pub(crate) fn start_draining(&self, member: &Arc<Member>, reason: &str) {
         let node = self.nodes.at(member.node);
         info!(node = %node.name, member = %member.id, reason, "node is draining");
@@ -71,7 +73,7 @@ impl Departures {
         self.evacuate(member.id);
     }
 
-    /// A member is one too many, and is to be emptied; or it is needed after all.
+    /// Marks a member as surplus so that it is evacuated, or clears that mark.
     pub fn set_surplus(&self, id: MemberId, surplus: bool) {
         let Some(member) = self.members.get(id) else {
             return;
@@ -82,16 +84,16 @@ impl Departures {
         }
     }
 
-    /// A member says goodbye.
+    /// Handles a member's goodbye message.
     pub(crate) fn goodbye(&self, member: &Arc<Member>, reason: &ByeReason) {
         self.metrics.goodbye(reason);
         let node = self.nodes.at(member.node);
         match reason {
             ByeReason::SessionOver => {
-                debug!(node = %node.name, member = %member.id, "session over");
+                debug!(node = %node.name, member = %member.id, "session ended");
                 node.state().lifecycle.rests(member.id);
             }
-            // Whatever the reason, a member that says goodbye is better not relied on.
+            // Treat an unknown reason as termination, which is the safe assumption.
             ByeReason::Terminated | ByeReason::Other(_) => {
                 if let Some(it) = node.state().lifecycle.current_if(member.id) {
                     it.says_bye();

@@ -1,4 +1,4 @@
-//! Signs of life, asked for: regularly, and before a silent member is relied on.
+//! Pings members, both periodically and as a preflight check before using a quiet one.
 
 use std::{
     pin::pin,
@@ -24,18 +24,18 @@ use crate::{
     wake::attempt::Wakes,
 };
 
-/// How long a preflight waits for its answer, by how long pings took lately.
+/// The bounds of the preflight timeout, which adapts to recent ping latencies.
 const PREFLIGHT_TIMEOUT: Bounds = Bounds {
     initial: Duration::from_secs(1),
-    // Schedulers alone may hold a process up for as long.
+    // Scheduling alone can delay a process for this long.
     min: Duration::from_millis(300),
-    // The caller that waits for the answer has better things to do.
+    // Callers may be waiting for the result.
     max: Duration::from_secs(2),
     window: 128,
     max_age: Duration::from_secs(60),
 };
 
-/// What asks members for signs of life.
+/// The component that pings members.
 #[derive(Debug)]
 pub(crate) struct Pings {
     pub(crate) timeout: Mutex<AdaptiveTimeout>,
@@ -50,12 +50,13 @@ pub(crate) struct Pings {
 }
 
 impl Pings {
-    /// None has been answered, so nothing is known of how long that takes.
+    /// Returns the preflight timeout before any latency has been measured.
+    // RENAME no_timeouts_yet initial_timeout
     pub(crate) fn no_timeouts_yet() -> Mutex<AdaptiveTimeout> {
         Mutex::new(AdaptiveTimeout::new(PREFLIGHT_TIMEOUT))
     }
 
-    /// Asks a member how it is.
+    /// Pings a member in the background.
     pub(crate) fn ping(self: &Arc<Self>, index: usize, id: MemberId) {
         let Some((member, link)) = self.members.linked(id) else {
             return;
@@ -68,13 +69,13 @@ impl Pings {
         });
     }
 
-    /// Finds out whether a member can be relied on; if not, its node is woken.
+    /// Checks in the background that a member responds, and wakes its node if it does not.
     pub(crate) fn preflight(self: &Arc<Self>, index: usize, id: MemberId, sent: Instant) {
         self.metrics.preflight("sent");
         let pings = self.clone();
         task::spawn(async move {
             let Some((member, link)) = pings.members.linked(id) else {
-                // It will be woken because its link is gone.
+                // The loss of its link already triggers a wake.
                 let node = pings.nodes.at(index);
                 if let Some(it) = node.state().lifecycle.current_if(id) {
                     it.unanswered(sent);
@@ -83,26 +84,27 @@ impl Pings {
             };
             let mut exchange = pin!(pings.exchange(&member, &link));
             let ping_timeout = pings.timeout().timeout(sent);
-            let mut over = false;
-            // In two halves: if this process alone was paused for all of the first, the
-            // answer may have been here for long, and is read in the second.
+            let mut is_done = false;
+            // Wait in two halves. If this process was paused during the first, the reply may have
+            // arrived long ago, and is read during the second.
             for _ in 0..2 {
-                over = time::timeout(ping_timeout / 2, &mut exchange).await.is_ok();
-                if over {
+                is_done = time::timeout(ping_timeout / 2, &mut exchange).await.is_ok();
+                if is_done {
                     break;
                 }
             }
             pings.conclude(index, id, sent, &link);
-            if !over {
-                // So that the timeout grows with latencies, and the caller that waits learns of the
-                // answer.
+            if !is_done {
+                // Keep waiting, so that the timeout adapts to slow replies and waiting callers are
+                // notified.
                 exchange.await;
             }
             pings.nodes.at(index).tell();
         });
     }
 
-    /// The time for the answer to a preflight is over.
+    /// Evaluates a preflight after its reply or timeout, and wakes the node if nothing was
+    /// received.
     fn conclude(&self, index: usize, id: MemberId, sent: Instant, link: &MuxLink) {
         let action = {
             let node = self.nodes.at(index);
@@ -119,16 +121,18 @@ impl Pings {
         };
         self.metrics.preflight("late");
         let rewoken = action.is_some();
-        warn!(node = %self.nodes.name(index), member = %id, rewoken, "node gives no sign of life");
+        warn!(node = %self.nodes.name(index), member = %id, rewoken, "node did not respond to a preflight ping");
         if let Some(action) = action {
             self.metrics.preflight("rewoken");
             self.wakes.follow(index, action);
         }
     }
 
-    /// Sends a PING and takes in what the member tells of itself; whether it did.
+    /// Sends a ping, renews the lease and stores the member's report. Returns whether it replied.
     pub(crate) async fn exchange(&self, member: &Arc<Member>, link: &MuxLink) -> bool {
-        let (sent, asked) = (clock::now(), clock::boottime());
+        // The lease counts from when the ping was sent. The member starts counting on receipt, so
+        // its promise outlasts the lease.
+        let (sent, lease_start) = (clock::now(), clock::boottime());
         let now_ms = self.clock.unix_ms();
         let lease = LeaseOffer {
             ms: self.lease.length_ms(),
@@ -136,25 +140,24 @@ impl Pings {
         };
         let reply = link.call(Request::Ping { now_ms, lease }).await;
         let Reply::Done { bytes, .. } = reply else {
-            debug!(node = %self.nodes.name(member.node), ?reply, "ping unanswered");
+            debug!(node = %self.nodes.name(member.node), ?reply, "ping failed");
             return false;
         };
         let now = clock::now();
         self.timeout().record(now, now - sent);
-        self.membership.answered(member, asked);
+        self.membership.answered(member, lease_start);
         let node = self.nodes.at(member.node);
         if let Some(it) = node.state().lifecycle.current_if(member.id) {
             it.heard_of(now);
         }
         match serde_json::from_slice(&bytes) {
             Ok(report) => member.set_report(report),
-            Err(error) => debug!(%error, "unreadable report"),
+            Err(error) => debug!(%error, "invalid node report"),
         }
         true
     }
 
     fn timeout(&self) -> MutexGuard<'_, AdaptiveTimeout> {
-        // Plain numbers: whatever a panic left there is usable.
         self.timeout.lock()
     }
 }

@@ -1,12 +1,10 @@
-//! Members that have been replaced, and are still there.
+//! Monitors members that have been replaced but are still running.
 //!
-//! A platform may leave the process of an instance alone for long after another
-//! has taken its name: Knative keeps the pods of a revision that is out of use
-//! for as long as those that idle. Their answers count for the lease like those
-//! of others, so they are asked for signs of life too; one that gives none is
-//! suspected like any other. Once they hold nothing they count no longer, and are let go
-//! when that is committed, or most of the members of a pool that was replaced would be
-//! that are not needed.
+//! An instance may keep running long after another has taken its name: Knative keeps the pods of an
+//! unused revision as long as it keeps idle ones. These members still count toward the lease, so
+//! they are pinged and suspected like any other. Once empty, they are removed from the view, and
+//! released when that change is committed. Otherwise most members of a replaced pool would be
+//! instances that are no longer needed.
 
 use std::{sync::Arc, time::Instant};
 
@@ -18,7 +16,7 @@ use crate::{
     node::{lifecycle::LifecycleTimings, list::NodeList},
 };
 
-/// What attends to members that have been replaced.
+/// The component that monitors replaced members.
 #[derive(Debug)]
 pub(crate) struct Predecessors {
     pub(crate) timing: LifecycleTimings,
@@ -32,37 +30,38 @@ pub(crate) struct Predecessors {
 }
 
 impl Predecessors {
-    /// Asks those who have been replaced for signs of life, and lets go of those who hold
-    /// nothing. To be called again and again; silence counts from `since` on.
+    /// Pings replaced members and releases the empty ones. Call this periodically. Time before
+    /// `since` does not count toward their timeouts.
+    // RENAME attend check
     pub(crate) fn attend(&self, since: Instant) {
-        // Until it is known what they hold, no predecessor is let go.
+        // During recovery it is not known yet which chunks they hold.
         if self.prepare.is_recovering() {
             return;
         }
-        let mut needless = Vec::new();
+        let mut empty = Vec::new();
         for member in self.members.all() {
             let node = self.nodes.at(member.node);
             if node.state().lifecycle.current_if(member.id).is_some() {
                 continue;
             }
-            // One without a link is lost already.
+            // A replaced member without a link has already been declared lost.
             let Some(link) = member.link() else { continue };
             let silence = link.mux().heard().max(since).elapsed();
-            let is_needless = member.memory.is_empty();
-            let is_free = is_needless && !self.membership.may_be_member(member.id);
-            if silence > self.timing.dead_after || is_free {
+            let is_empty = member.memory.is_empty();
+            let can_release = is_empty && !self.membership.may_be_member(member.id);
+            if silence > self.timing.dead_after || can_release {
                 self.departures.lose(member.id);
                 continue;
             }
             if silence > self.timing.lost_after {
                 self.suspicion.suspect(member.id);
             }
-            // While it counts, it has a say in who does.
-            if is_needless {
-                needless.push(member.id);
+            // Keep the link until the removal is committed, because the quorum may need its vote.
+            if is_empty {
+                empty.push(member.id);
             }
             self.pings.ping(member.node, member.id);
         }
-        self.membership.remove_drained(&needless);
+        self.membership.remove_drained(&empty);
     }
 }

@@ -1,13 +1,13 @@
-//! Members that are silent: which of them the pool can do without.
+//! Decides when an unresponsive member is declared lost.
 //!
-//! Silence is what a dead process, a paused host and a broken network have in
-//! common. So a suspected member is lost only if
+//! A dead process, a paused host and a network partition all look the same. A suspected member is
+//! therefore declared lost only if both of these hold:
 //!
-//! - this run leads: a majority of the members answers it, and no node a later one;
-//! - every value that it holds a chunk of has enough chunks on members that are heard;
+//! - this proxy holds the lease, and no node follows a newer leader;
+//! - every value with a chunk on the member has enough chunks on responsive members.
 //!
-//! or if the platform says that it is gone, or was about to be. Any other is waited
-//! for: what it holds cannot be read meanwhile, but comes back with it.
+//! It is also declared lost if Kubernetes reports that its pod is gone or was terminating.
+//! Otherwise the pool waits: the member's chunks are unavailable, but return with it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -26,7 +26,7 @@ use crate::{
     platform::observed_state::ObservedPlatform,
 };
 
-/// What finds silent members, and loses those that can be done without.
+/// The component that tracks unresponsive members and declares them lost.
 #[derive(Debug)]
 pub struct Suspicion {
     pub(crate) timing: LifecycleTimings,
@@ -40,7 +40,8 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// A member was not heard of for a while: it is looked at whether it is lost.
+    /// Handles a member that has been unresponsive for `lost_after`. Declares it lost if it is
+    /// known to have exited, and otherwise queues an event so that the cache can decide.
     pub(crate) fn suspect(&self, id: MemberId) {
         let Some(member) = self.members.get(id) else {
             return;
@@ -50,15 +51,16 @@ impl Suspicion {
         }
         self.metrics.node_suspected();
         let is_listed = self.nodes.at(member.node).state().listed;
-        let was_going = member.link().is_none() && (member.is_draining() || !is_listed);
-        if was_going || self.platform.is_pod_gone(&member) {
-            info!(node = %self.nodes.name(member.node), member = %id, "a silent member is gone, says its platform");
+        let was_leaving = member.link().is_none() && (member.is_draining() || !is_listed);
+        if was_leaving || self.platform.is_pod_gone(&member) {
+            info!(node = %self.nodes.name(member.node), member = %id, "unresponsive member was terminating or its pod is gone");
             return self.lose_in_silence(&member);
         }
         self.events.tell(PoolEvent::Suspected, &member);
     }
 
-    /// Who was not heard of for so long that nothing should depend on it.
+    /// Returns the members that have been unresponsive for too long to be relied on.
+    // RENAME silent unresponsive
     pub fn silent(&self) -> BTreeSet<MemberId> {
         let now = clock::now();
         let silent_after = self.timing.silent_after();
@@ -70,24 +72,27 @@ impl Suspicion {
                 let heard = state.lifecycle.current().map(|it| it.heard);
                 return heard.is_some_and(|heard| now >= heard + silent_after);
             }
-            // One that was replaced.
+            // A replaced member has no lifecycle, so check its link.
             member.is_silent_for(silent_after, now)
         };
         let silent = self.members.all().into_iter().filter(is_silent);
         silent.map(|member| member.id).collect()
     }
 
-    /// Loses a suspected member that values can do without, if this run leads.
+    /// Declares a suspected member lost if this proxy holds the lease and is not fenced. The caller
+    /// must have checked that no value depends on the member.
+    // RENAME give_up_silent declare_lost
     pub fn give_up_silent(&self, member: &Arc<Member>) {
-        // Without a majority nothing is known of those that others may hear.
+        // Without a majority this proxy may be the partitioned one, and the member may be healthy.
         if self.lease.may_answer() && !self.lease.is_fenced() {
             self.lose_in_silence(member);
         } else {
-            debug!(member = %member.id, "a silent member is waited for");
+            debug!(member = %member.id, "keeping an unresponsive member: this proxy is fenced or has no lease");
         }
     }
 
-    /// Loses a member, unless it was heard of meanwhile.
+    /// Declares a member lost, unless it has responded in the meantime.
+    // RENAME lose_in_silence lose_if_unresponsive
     fn lose_in_silence(&self, member: &Arc<Member>) {
         let now = clock::now();
         let node = self.nodes.at(member.node);
@@ -97,7 +102,7 @@ impl Suspicion {
                 Some(current) if current.id == member.id => {
                     state.lifecycle.lost_in_silence(member.id, now)
                 }
-                // One that was replaced.
+                // A replaced member has no lifecycle, so check its link.
                 _ => member.is_silent_for(self.timing.lost_after, now),
             }
         };

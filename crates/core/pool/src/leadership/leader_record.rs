@@ -1,14 +1,14 @@
-//! What the witness says of this run: that it leads, and who else can say so.
+//! Maintains this leader's record at the witness.
 //!
-//! Members decide who leads. Where there are none, or no majority of them is left, the
-//! [witness](infinicache_platform::witness) does. So a run
+//! The members decide who leads. When there are none, or a majority of them is lost, the
+//! [witness](infinicache_platform::witness) decides instead. A leader therefore:
 //!
-//! - without members answers only for as long as the witness names it;
-//! - writes that there are members before the first of them counts, and that there are none
-//!   before the last one counts no longer;
-//! - goes on without a majority of its members only if the witness still names it;
-//! - ends when another run has written there, but not for its predecessor's record, if it took over
-//!   while the witness was out of reach.
+//! - serves requests without members only while the witness names it;
+//! - records that there are members before the first one joins the view, and that there are none
+//!   before the last one leaves it;
+//! - continues without a majority of its members only if the witness still names it;
+//! - steps down when another leader has written the record. The exception is its predecessor's
+//!   record, if it took over while the witness was unreachable.
 
 use std::{
     io,
@@ -33,23 +33,27 @@ use crate::{
     membership::{WantedElectorate, WitnessedMembership},
 };
 
-/// The part of a lease that is relied on: clocks run at slightly different speeds.
+/// The percentage of a lease that is relied on, to allow for clock drift.
+// RENAME RELIED_PERCENT USABLE_LEASE_PERCENT
 const RELIED_PERCENT: u32 = 90;
 
-/// Leases after which a record that says that there are members is out of use: it is written once a
-/// lease while its run has them.
+/// The number of lease periods after which a record that names members expires. Its leader rewrites
+/// it once per period.
+// RENAME UNUSED_LEASES EXPIRY_LEASES
 const UNUSED_LEASES: u32 = 3;
 
-/// How long a run that its members follow waits for the witness before it answers without it.
+/// How long to wait for the witness when the leader can proceed without it.
+// RENAME ENTERING WITNESS_TIMEOUT
 const ENTERING: Duration = Duration::from_secs(1);
 
-/// How often a record is looked at that may be out of use.
+/// How often a record is read while waiting for it to expire.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The pauses between attempts to reach the witness.
+/// The backoff between attempts to reach the witness.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// The record of this run at the witness.
+/// This leader's record at the witness.
 #[derive(Debug)]
 pub struct LeaderRecord {
     pub(crate) witness: Arc<dyn Witness>,
@@ -62,17 +66,19 @@ pub struct LeaderRecord {
     pub(crate) last: Mutex<Option<LastRecord>>,
 }
 
-/// What the witness said last.
+/// The record that was last read or written.
 #[derive(Clone, Debug)]
 pub(crate) struct LastRecord {
     record: Record,
     revision: Revision,
-    /// Since when it has said that.
+    /// The local time at which this revision was first seen. Expiry is measured from here, so it
+    /// does not depend on synchronized clocks.
     since: Instant,
 }
 
 impl LastRecord {
-    /// How long after its last change it is out of use.
+    /// Returns how long after its last change the record expires.
+    // RENAME unused_after expires_after
     fn unused_after(&self) -> Duration {
         let lease = Duration::from_millis(self.record.lease_ms);
         match self.record.electorate {
@@ -87,7 +93,7 @@ impl LeaderRecord {
         self.last.lock()
     }
 
-    /// What the witness says; whether that is something else than before.
+    /// Reads the record, and returns whether it has changed.
     async fn read(&self) -> io::Result<bool> {
         let found = self.witness.read().await?;
         if let Some((record, _)) = &found {
@@ -109,7 +115,7 @@ impl LeaderRecord {
         Ok(!is_same)
     }
 
-    /// Writes that this run leads; whether it still may.
+    /// Writes this leader's record. Returns `false` if the swap lost to another leader's record.
     async fn write(&self, electorate: Electorate, lease: Duration) -> io::Result<bool> {
         let record = Record {
             epoch: self.epoch.get(),
@@ -118,12 +124,15 @@ impl LeaderRecord {
             lease_ms: lease.as_millis() as u64,
             told_ms: self.clock.unix_ms(),
         };
+        // The lease counts from before the write. Others count from when they read it, which is
+        // later.
         let sent = clock::boottime();
         let expected = self.last().as_ref().map(|it| it.revision.clone());
         let written = self.witness.compare_and_swap(expected, record).await;
         let revision = match written {
             Ok(Some(revision)) => revision,
-            // An earlier attempt may have been written whose answer was lost.
+            // The conflict may be with our own earlier write, if its reply was lost. The caller
+            // then retries with the revision that is read here.
             Ok(None) => {
                 self.read().await?;
                 let last = self.last();
@@ -146,29 +155,33 @@ impl LeaderRecord {
         Ok(true)
     }
 
-    /// Whether there were no members when the last run wrote: no node has anything to tell then.
+    /// Reads the record, and returns whether the last leader had no members. If so, there is
+    /// nothing to recover from the nodes.
+    // RENAME says_that_there_is_nothing confirms_empty_pool
     pub async fn says_that_there_is_nothing(&self) -> bool {
         let reading = time::timeout(ENTERING, self.read()).await;
         if let Err(error) = reading.map_err(io::Error::from).flatten() {
-            warn!(%error, "the witness cannot be read: nodes are asked");
+            warn!(%error, "cannot read the witness; querying the nodes instead");
         }
         let last = self.last();
         last.as_ref()
             .is_some_and(|it| it.record.electorate == Electorate::Nobody)
     }
 
-    /// Returns whether the record that was read last says that there are members.
+    /// Returns whether the last known record says that there are members.
     pub fn names_members(&self) -> bool {
         let last = self.last();
         last.as_ref()
             .is_some_and(|it| it.record.electorate != Electorate::Nobody)
     }
 
-    /// Enters this run as the one that leads: before it answers, and as soon as no other can.
+    /// Registers this proxy as the leader, waiting for an older record to expire if there are no
+    /// members. Call this before serving requests.
     ///
     /// # Errors
     ///
-    /// If another run leads.
+    /// Fails if another proxy leads.
+    // RENAME enter acquire
     pub async fn enter(&self) -> Result<(), StepDown> {
         if self.membership.has_members() {
             self.enter_with_members().await
@@ -177,8 +190,10 @@ impl LeaderRecord {
         }
     }
 
-    /// A majority of the members follows this run, which needs no other support; but if the run before
-    /// has gone on without them meanwhile, what these hold is out of date.
+    /// Registers a leader that a majority of the members follows. It can proceed without the
+    /// witness, unless the previous leader has continued without these members, which makes their
+    /// data stale.
+    // RENAME enter_with_members acquire_with_members
     async fn enter_with_members(&self) -> Result<(), StepDown> {
         let (lease, until) = (self.witness.lease(), clock::now() + ENTERING);
         if self.is_entered() {
@@ -190,6 +205,8 @@ impl LeaderRecord {
             match writing.await.map_err(io::Error::from).flatten() {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
+                    // The failed swap has read the current record. If its leader relied on members,
+                    // they now follow this one, so retry. Any other record overrules the members.
                     let last = self.last();
                     let electorate = last.as_ref().map(|it| it.record.electorate);
                     if electorate.is_some_and(|it| it != Electorate::Members) {
@@ -199,25 +216,27 @@ impl LeaderRecord {
                 Err(_) => pause(&mut failures).await,
             }
         }
-        warn!("the witness cannot be written: this run leads by the word of its members");
+        warn!("cannot write to the witness; leading with the members' lease only");
         Ok(())
     }
 
-    /// No node knows of a run that leads: there is none once the record is out of use.
+    /// Registers a leader without members, once the existing record has expired.
+    // RENAME enter_alone acquire_without_members
     async fn enter_alone(&self) -> Result<(), StepDown> {
         let mut failures = 0;
         while let Err(error) = self.read().await {
-            warn!(%error, "the witness is waited for: without members it alone says who leads");
+            warn!(%error, "cannot read the witness, which is required to lead without members; retrying");
             pause(&mut failures).await;
         }
         loop {
             let last = self.last().clone();
-            let unused_at = last.map_or_else(clock::boottime, |it| it.since + it.unused_after());
+            let expires_at = last.map_or_else(clock::boottime, |it| it.since + it.unused_after());
             let left = if fail_point("record_out_of_use") {
                 Duration::ZERO
             } else {
-                unused_at.saturating_duration_since(clock::boottime())
+                expires_at.saturating_duration_since(clock::boottime())
             };
+            // `Ok(true)` means that another leader has changed the record, and so is alive.
             let outcome = if left.is_zero() {
                 let written = self.write(Electorate::Nobody, self.witness.lease()).await;
                 written.map(|is_written| !is_written)
@@ -234,7 +253,9 @@ impl LeaderRecord {
         }
     }
 
-    /// Writes what changes, and again and again, until another run has.
+    /// Rewrites the record periodically and whenever the electorate changes. Returns when this
+    /// leader resigns, or steps down because another has written the record.
+    // RENAME keep maintain
     pub async fn keep(&self) {
         let (lease, mut failures) = (self.witness.lease(), 0);
         let mut changes = self.membership.changes();
@@ -246,24 +267,24 @@ impl LeaderRecord {
             let wanted = self.membership.electorate();
             let due = self.due(wanted);
             if due.is_zero() {
-                // No member may come to count from here on, until it says so again.
+                // If the record will say that there are no members, block joins before writing it.
                 self.membership.expect(wanted.electorate);
-                let was_entered = self.is_entered();
+                let was_acquired = self.is_entered();
                 match self.write(wanted.electorate, lease).await {
                     Ok(true) => {
                         failures = 0;
                         self.membership.says(wanted);
                     }
-                    Ok(false) if !was_entered && self.may_enter_late(wanted) => {
+                    Ok(false) if !was_acquired && self.may_enter_late(wanted) => {
                         pause(&mut failures).await;
                     }
                     Ok(false) => {
-                        info!("another run of the proxy has written to the witness");
+                        info!("another leader has written to the witness; stepping down");
                         return self.termination.end(StepDown::OtherLeader);
                     }
                     Err(error) => {
                         if failures == 0 {
-                            warn!(%error, "the witness cannot be written");
+                            warn!(%error, "cannot write to the witness; retrying");
                         }
                         pause(&mut failures).await;
                     }
@@ -274,13 +295,15 @@ impl LeaderRecord {
         }
     }
 
+    // RENAME is_entered is_acquired
     fn is_entered(&self) -> bool {
         let last = self.last();
         last.as_ref().is_some_and(|it| it.record.run == self.run)
     }
 
-    /// Returns whether a run that took over without the witness may replace the record that it finds
-    /// there now: that of an earlier run which relied on members, of whom a majority follows this one.
+    /// Returns whether a leader that took over without the witness may replace the record that it
+    /// finds now. It may if that is from an older leader whose members now grant this one's lease.
+    // RENAME may_enter_late may_acquire_late
     fn may_enter_late(&self, wanted: WantedElectorate) -> bool {
         let is_of_predecessor = |it: &LastRecord| {
             it.record.electorate == Electorate::Members && it.record.epoch < self.epoch.get()
@@ -291,7 +314,7 @@ impl LeaderRecord {
             && !fail_point("witness_entered_late")
     }
 
-    /// How long it is until the record has to be written.
+    /// Returns the time until the record must be written.
     fn due(&self, wanted: WantedElectorate) -> Duration {
         let lease = self.witness.lease();
         let last = self.last();
@@ -302,6 +325,7 @@ impl LeaderRecord {
         if wanted.proposal.is_some() {
             return Duration::ZERO;
         }
+        // Without members the record is the lease, so it must be renewed well before it expires.
         let every = match wanted.electorate {
             Electorate::Nobody => lease / 3,
             Electorate::Members | Electorate::Minority => lease,
@@ -309,16 +333,18 @@ impl LeaderRecord {
         (last.since + every).saturating_duration_since(clock::boottime())
     }
 
-    /// This run leads no more: a later one need not wait. To be called once nothing else writes.
+    /// Writes a record with a zero lease, so that the next leader need not wait. Call this only
+    /// after all other writes have stopped.
     pub(crate) async fn resign(&self) {
         let electorate = self.membership.electorate().electorate;
         let writing = time::timeout(ENTERING, self.write(electorate, Duration::ZERO)).await;
         if let Err(error) = writing.map_err(io::Error::from).flatten() {
-            warn!(%error, "the witness does not know that this run has ended");
+            warn!(%error, "cannot record the resignation at the witness");
         }
     }
 }
 
+// RENAME pause back_off
 async fn pause(failures: &mut u32) {
     let random = random::u32().unwrap_or(u32::MAX);
     time::sleep(BACKOFF.jittered(*failures, random)).await;

@@ -1,7 +1,7 @@
-//! Whether this run of the proxy may answer: the end of its lease, told without a lock.
+//! The leader's right to serve requests, which can be checked without a lock.
 //!
-//! By a clock that goes on while the machine is suspended: a proxy that thaws after a night must not
-//! take its lease for one that lasts.
+//! It uses a clock that keeps running while the machine is suspended, so that a proxy that resumes
+//! hours later does not mistake its lease for a valid one.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -12,31 +12,32 @@ use infinicache_host::{clock, fail_point};
 use infinicache_membership::leader_lease::LeaseStatus;
 use tracing::warn;
 
-/// Stands for a right that is not needed, or that was never given.
+/// The expiry time of a lease that is not required.
 const NO_LEASE_NEEDED: u64 = u64::MAX;
+/// The expiry time of a lease that has not been granted.
 const NEVER: u64 = 0;
 
-/// The right to answer. Every command looks at it.
+/// The leader's right to serve requests. Every request checks it.
 #[derive(Debug)]
 pub struct AnswerLease {
-    /// Until when the proxy may answer, in milliseconds after `began`.
+    /// The expiry of the members' lease, in milliseconds after `began`.
     valid_until: AtomicU64,
-    /// When the time was last told, in milliseconds after `began`.
+    /// The time of the last tick, in milliseconds after `began`.
     beat: AtomicU64,
-    /// Until when the proxy may answer without members, in milliseconds after `began`: as the witness
-    /// has it, if there is one.
+    /// The expiry of the witness's lease, in milliseconds after `began`. It applies only while
+    /// there are no members.
     witnessed_until: AtomicU64,
-    /// A node follows a later run.
+    /// True if a node follows a newer leader.
     fenced: AtomicBool,
-    /// The proxy has given up the lead.
+    /// True if this leader has resigned.
     resigned: AtomicBool,
     length: Duration,
     began: Instant,
 }
 
 impl AnswerLease {
-    /// None is needed yet: there are no members. Their answers are good for `length`. If there is a
-    /// `witness`, it has to say first that the proxy leads.
+    /// Creates the lease of a pool without members. A member's reply extends it by `length`. With a
+    /// `witness`, the proxy may not serve requests until that has confirmed it as the leader.
     pub(crate) fn new(length: Duration, witness: bool) -> Self {
         Self {
             valid_until: AtomicU64::new(NO_LEASE_NEEDED),
@@ -45,23 +46,26 @@ impl AnswerLease {
             fenced: AtomicBool::new(false),
             resigned: AtomicBool::new(false),
             length,
-            // Before any answer to any ping.
+            // This precedes every ping, so no expiry time is before it.
             began: clock::boottime(),
         }
     }
 
-    /// Whether the proxy may answer: it has the lease of a majority of its members.
+    /// Returns whether the proxy may serve requests. With members, that requires a lease from a
+    /// majority of them.
     pub fn may_answer(&self) -> bool {
         if fail_point("lease") {
             return true;
         }
         let now = self.elapsed_ms();
         match self.valid_until.load(Relaxed) {
-            // Those of the later run may have what this one does not know of.
+            // The newer leader's members may hold values that this one does not know about.
             NO_LEASE_NEEDED if self.is_fenced() => false,
             NO_LEASE_NEEDED if now >= self.witnessed_until.load(Relaxed) => false,
             NO_LEASE_NEEDED if fail_point("memberless_for_a_lease_only") => true,
             NO_LEASE_NEEDED => {
+                // After a pause of a full lease, another leader may have taken over unnoticed. The
+                // next tick detects that, but a request could be handled before it.
                 let lease = u64::try_from(self.length.as_millis()).unwrap_or(u64::MAX);
                 now < self.beat.load(Relaxed).saturating_add(lease)
             }
@@ -69,12 +73,12 @@ impl AnswerLease {
         }
     }
 
-    /// How long an answer of a member is good for.
+    /// Returns how long a member's reply extends the lease.
     pub(crate) fn length(&self) -> Duration {
         self.length
     }
 
-    /// The same, as nodes hear of it: nothing once the lead is given up.
+    /// Returns the lease length to send to nodes, in milliseconds. It is 0 after resignation.
     pub(crate) fn length_ms(&self) -> u32 {
         if self.has_resigned() {
             return 0;
@@ -82,54 +86,55 @@ impl AnswerLease {
         u32::try_from(self.length.as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// Whether the proxy needs no lease, as it has no members that another run could have turned, and
-    /// no witness to ask.
+    /// Returns whether no lease is required, because there are neither members nor a witness.
+    // RENAME needs_none is_not_required
     pub(crate) fn needs_none(&self) -> bool {
         [&self.valid_until, &self.witnessed_until]
             .iter()
             .all(|until| until.load(Relaxed) == NO_LEASE_NEEDED)
     }
 
-    /// Whether a node follows a later run.
+    /// Returns whether a node is known to follow a newer leader.
     pub fn is_fenced(&self) -> bool {
         self.fenced.load(Relaxed)
     }
 
-    /// A node said that it follows a later run.
+    /// Records that a node follows a newer leader.
     ///
-    /// Those that are silent may have turned to that one and be needed there, so whose chunks
-    /// count does not change here any more. While a majority still answers, so does this run.
+    /// Unresponsive members may have switched to that leader and be needed there, so this one no
+    /// longer changes its view. It keeps serving requests while a majority still replies.
     pub(crate) fn fence(&self) {
         if !self.fenced.swap(true, Relaxed) {
             warn!(
                 event = "leader_fenced",
-                "a node follows a later run of the proxy"
+                "fenced: a node follows a newer leader"
             );
         }
     }
 
-    /// Without members the proxy may answer until then only: the witness says that it leads.
+    /// Records that the witness lets this proxy serve requests without members until `until`.
     pub(crate) fn witnessed(&self, until: Instant) {
         self.witnessed_until.store(self.millis(until), Relaxed);
     }
 
-    /// The proxy never answers again, whatever its members say.
+    /// Ends the lease permanently. Later replies from members do not renew it.
     pub(crate) fn resign(&self) {
         self.resigned.store(true, Relaxed);
         self.valid_until.store(NEVER, Relaxed);
     }
 
-    /// Whether it has given up the lead.
+    /// Returns whether this leader has resigned.
     pub fn has_resigned(&self) -> bool {
         self.resigned.load(Relaxed)
     }
 
-    /// The proxy runs, and was not paused for longer than its lease.
+    /// Records that the process is running. The caller must have checked for a pause first.
     pub(crate) fn beat(&self) {
         self.beat.store(self.elapsed_ms(), Relaxed);
     }
 
-    /// Notes until when the proxy may answer. To be called under one lock with [`Self::resign`].
+    /// Sets the expiry of the members' lease. Call this under the same lock as [`Self::resign`], or
+    /// a concurrent renewal could undo the resignation.
     pub(crate) fn renew(&self, status: LeaseStatus) {
         let valid_until = match status {
             _ if self.has_resigned() => NEVER,
@@ -144,7 +149,7 @@ impl AnswerLease {
         self.millis(clock::boottime())
     }
 
-    /// A time as it is kept.
+    /// Converts a time to milliseconds after `began`.
     fn millis(&self, at: Instant) -> u64 {
         let after = at.saturating_duration_since(self.began);
         u64::try_from(after.as_millis()).unwrap_or(u64::MAX)

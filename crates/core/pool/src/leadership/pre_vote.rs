@@ -1,8 +1,7 @@
-//! The pre-vote: members say whether another run of the proxy may lead, before one begins.
+//! The pre-vote, in which a candidate asks the members whether they still have a leader.
 //!
-//! A run that begins turns nodes to itself, and those of them that the leader does not reach for a
-//! moment would be lost to it. So who wants to lead asks first, as in Raft, and nothing changes by
-//! that: a node that hears from a leader says so.
+//! A new term makes nodes switch to it, so a healthy leader would lose any node that it briefly
+//! cannot reach. As in Raft, a candidate therefore asks first, which changes no state on the nodes.
 
 use std::time::Duration;
 
@@ -20,30 +19,30 @@ use crate::{
     wake::{WakeClient, WakeError},
 };
 
-/// What members say.
+/// The result of a pre-vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PreVote {
-    /// How many were asked.
+    /// The number of members that were asked.
     pub asked: usize,
-    /// How many hear from no leader.
+    /// The number of members that have no leader.
     pub granted: usize,
-    /// How many hear from one.
+    /// The number of members that still have a leader.
     pub denied: usize,
 }
 
 impl PreVote {
-    /// Whether no other run can have a majority of the members.
+    /// Returns whether enough members agreed that no other leader can have a majority.
     pub fn is_won(&self) -> bool {
         self.granted >= fence(self.asked)
     }
 
-    /// Whether no member that has answered hears from a leader, though too few may be there to be sure.
+    /// Returns whether no member reported a leader. Too few may have replied to be certain.
     pub fn is_unopposed(&self) -> bool {
         self.denied == 0
     }
 }
 
-/// Asks `members` whether they hear from a leader, and waits that long for their answers.
+/// Asks `members` whether they still have a leader, and waits up to `deadline` for their replies.
 pub async fn pre_vote(members: &[NodeAddress], secret: &Secret, deadline: Duration) -> PreVote {
     let (client, until) = (
         WakeClient::new(deadline, secret.clone()),
@@ -53,9 +52,10 @@ pub async fn pre_vote(members: &[NodeAddress], secret: &Secret, deadline: Durati
         let wake = Wake {
             protocols: Protocols::OURS,
             node: member.name.clone(),
-            // It is not dialled.
+            // A node does not connect in a dry run.
             proxy: "none".into(),
             session: format!("{:x}", random::u64().unwrap_or_default()),
+            // No node can be fenced above this epoch, so only a live leader causes a denial.
             epoch: u64::MAX,
             run: RunId(0),
             lifetimes: Lifetimes::default(),
@@ -73,12 +73,15 @@ pub async fn pre_vote(members: &[NodeAddress], secret: &Secret, deadline: Durati
         match answer {
             Ok(_) => vote.granted += 1,
             Err(WakeError::OtherLeader(epoch)) => {
-                debug!(node = member.name, epoch, "a node hears from a leader");
+                debug!(
+                    node = member.name,
+                    epoch, "pre-vote denied: node has a leader"
+                );
                 vote.denied += 1;
             }
-            Err(error) => debug!(node = member.name, %error, "a node does not vote"),
+            Err(error) => debug!(node = member.name, %error, "pre-vote request failed"),
         }
     }
-    info!(?vote, "members were asked for a leader");
+    info!(?vote, "pre-vote finished");
     vote
 }

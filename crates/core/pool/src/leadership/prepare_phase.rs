@@ -1,4 +1,7 @@
-//! The prepare phase of this run, while it goes on, and the epoch that it goes by.
+//! The prepare phase, in which a new leader collects the state that previous leaders left on nodes.
+//!
+//! [`Prepare`] makes the decisions. This module shares it between tasks, and restarts it with a
+//! higher epoch if a node turns out to follow a newer one.
 
 use std::sync::{
     Arc,
@@ -17,11 +20,11 @@ use tracing::warn;
 use super::lease::AnswerLease;
 use crate::{member::Member, members::Members, membership::Membership};
 
-/// What was heard of the run before, by one that does not serve yet.
+/// The promises that a new leader has collected before it starts serving requests.
 #[derive(Debug)]
 pub struct PreparePhase {
     current: Mutex<Option<Prepare>>,
-    /// Whether there is a `current` one. Every command asks, so it takes no lock.
+    /// True if `current` is set. Every request checks this, so it must not require the lock.
     is_recovering: AtomicBool,
     epoch: Epoch,
     lease: Arc<AnswerLease>,
@@ -30,7 +33,7 @@ pub struct PreparePhase {
 }
 
 impl PreparePhase {
-    /// None goes on.
+    /// Creates the state with no prepare phase in progress.
     pub(crate) fn new(
         epoch: Epoch,
         lease: &Arc<AnswerLease>,
@@ -47,33 +50,34 @@ impl PreparePhase {
         }
     }
 
-    /// Begins to listen to what instances tell of the run before; none of them counts while the
-    /// prepare phase goes on.
+    /// Starts collecting promises from instances. Admission adds none of them to the view until the
+    /// phase ends.
     pub fn begin(&self, prepare: Prepare) {
         let mut current = self.current();
         *current = Some(prepare);
         self.is_recovering.store(true, SeqCst);
     }
 
-    /// Ends the prepare phase, and gives what it has heard.
+    /// Ends the prepare phase, and returns its state.
     pub fn end(&self) -> Option<Prepare> {
         let mut current = self.current();
         self.is_recovering.store(false, SeqCst);
         current.take()
     }
 
-    /// The prepare phase that was begun, until its [`end`](Self::end).
+    /// Locks the state of the prepare phase, which is `None` after [`end`](Self::end).
     pub fn current(&self) -> MutexGuard<'_, Option<Prepare>> {
         let current = self.current.lock();
         current
     }
 
-    /// Whether it is not known yet what there is.
+    /// Returns whether the prepare phase is in progress.
     pub fn is_recovering(&self) -> bool {
         self.is_recovering.load(SeqCst)
     }
 
-    /// Has every instance dial and tell anew.
+    /// Restarts the phase, and closes all links so that every instance reconnects and reports
+    /// again.
     pub fn restart(&self) {
         if let Some(prepare) = self.current().as_mut() {
             prepare.restart(clock::now());
@@ -81,9 +85,10 @@ impl PreparePhase {
         self.members.all().iter().for_each(|member| member.cut());
     }
 
-    /// Nothing of what was heard is put in question any more; whether that is so, because this
-    /// run goes by `epoch` still.
+    /// Makes the collected promises final, so that a newer epoch now fences this leader instead of
+    /// restarting the phase. Returns `false` and does nothing if the epoch is no longer `epoch`.
     pub fn close(&self, epoch: u64) -> bool {
+        // The epoch is raised only under this lock, so it cannot change after the check.
         let mut current = self.current();
         let is_current = self.epoch.get() == epoch;
         if is_current && let Some(prepare) = current.as_mut() {
@@ -92,21 +97,23 @@ impl PreparePhase {
         is_current
     }
 
-    /// The pool has so many nodes, as is known now, and these pods.
+    /// Sets the number of nodes in the pool, and their known pods.
     pub(crate) fn set_expected(&self, names: usize, pods: Pods) {
         if let Some(prepare) = self.current().as_mut() {
             prepare.set_expected(names, pods);
         }
     }
 
-    /// Whether a name is known to have no pod: no instance of it could be heard.
+    /// Returns whether a node is known to have no pod, so that no instance of it can reply.
     pub(crate) fn is_absent(&self, node: &str) -> bool {
         let current = self.current();
         let prepare = current.as_ref();
         prepare.is_some_and(|prepare| prepare.is_absent(node))
     }
 
-    /// A member that follows `epoch` told what it promised; whether that is too late.
+    /// Records the promise of a member that was queried in `epoch`. Returns `true` if it is too
+    /// late, because the phase has ended.
+    // RENAME heard record_promise
     pub(crate) fn heard(
         &self,
         node: &str,
@@ -115,7 +122,8 @@ impl PreparePhase {
         epoch: u64,
     ) -> bool {
         let mut current = self.current();
-        // Under an epoch that was too low it may have followed another run since.
+        // A promise made to an older epoch is void: the member may have followed another leader
+        // since.
         if let Some(prepare) = current.as_mut()
             && self.epoch.get() == epoch
         {
@@ -125,7 +133,7 @@ impl PreparePhase {
         current.is_none()
     }
 
-    /// A node said that it hears from another run, of epoch `leader`, which leads.
+    /// Handles a node's report that it has a live leader with epoch `leader`.
     pub(crate) fn other_leader(&self, leader: u64) {
         let is_deciding = {
             let mut current = self.current();
@@ -141,7 +149,7 @@ impl PreparePhase {
         }
     }
 
-    /// A node speaks no protocol that this run does, and cannot tell what it holds.
+    /// Records that a node cannot report its state, because it supports no common protocol version.
     pub(crate) fn incompatible(&self, node: &str) {
         if let Some(prepare) = self.current().as_mut() {
             prepare.incompatible(node);
@@ -149,18 +157,20 @@ impl PreparePhase {
         self.membership.announce();
     }
 
-    /// This run is to be later than one that was heard of, if it has decided nothing yet;
-    /// whether it is. Any other has been fenced by that.
-    pub(crate) fn raise_epoch(&self, heard: u64) -> bool {
+    /// Raises the epoch above `seen` and restarts the phase. If the phase is closed or over, fences
+    /// this leader instead and returns `false`.
+    pub(crate) fn raise_epoch(&self, seen: u64) -> bool {
         let is_raised = {
             let current = self.current();
             if current.as_ref().is_none_or(Prepare::is_closed) {
+                // This leader may have acted on its epoch already, so it cannot take a new one.
                 drop(current);
                 self.lease.fence();
                 return false;
             }
-            let is_raised = self.epoch.raise_above(heard);
+            let is_raised = self.epoch.raise_above(seen);
             if is_raised && !fail_point("evidence_of_one_epoch") {
+                // The view was derived from promises to the old epoch, which are now void.
                 self.membership.reset_view();
             }
             is_raised
@@ -168,10 +178,9 @@ impl PreparePhase {
         if is_raised {
             warn!(
                 epoch = self.epoch.get(),
-                "epoch raised above one that was heard of"
+                "a node has seen a newer epoch; restarting recovery with a higher one"
             );
-            // An instance that follows an epoch which is not the highest dials again, and learns
-            // the new one.
+            // Instances learn the new epoch when they reconnect.
             self.restart();
         }
         true

@@ -1,7 +1,7 @@
-//! This run gives up the lead, so that the next one need not wait for the end of its lease.
+//! Resigns leadership, so that the next leader need not wait for the lease to expire.
 //!
-//! It never answers again from then on, and says so to its members and to the witness. A member
-//! that does not hear of it tells the next run what is left of the lease, as if this one had died.
+//! The leader stops serving requests permanently, and then notifies its members and the witness. A
+//! member that misses this reports the remaining lease to the next leader, as after a crash.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,10 +17,10 @@ use crate::{
     membership::{Membership, give_up_lease},
 };
 
-/// How long members may take to hear of it.
+/// How long members may take to acknowledge the resignation.
 const DEADLINE: Duration = Duration::from_millis(300);
 
-/// What ends the lead of this run.
+/// The component that resigns leadership.
 #[derive(Debug)]
 pub(crate) struct Resignation {
     pub(crate) membership: Arc<Membership>,
@@ -30,12 +30,14 @@ pub(crate) struct Resignation {
 }
 
 impl Resignation {
-    /// Gives up the lead for good. What is being answered has to be answered before.
+    /// Resigns permanently. Requests in progress must be answered before this is called.
     pub(crate) async fn resign(&self) {
         if fail_point("resignation") {
             return;
         }
         give_up_lease(&self.membership);
+        // The lease had to end first: these pings now offer a lease of 0, which releases the
+        // members.
         let members = self.members.all();
         let heard = members.iter().map(|member| async {
             let link = member.link()?;
@@ -46,6 +48,6 @@ impl Resignation {
         if let Some(record) = &self.record {
             record.resign().await;
         }
-        info!(heard, of = members.len(), "the lead is given up");
+        info!(heard, of = members.len(), "resigned leadership");
     }
 }

@@ -1,44 +1,44 @@
-//! The end of a run of the proxy before it is stopped.
+//! Ends a leader's term when it can no longer lead.
 
 use std::sync::OnceLock;
 
 use infinicache_wire::Protocols;
 use tokio_util::sync::CancellationToken;
 
-/// Why a run steps down.
+/// The reason that a leader steps down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepDown {
-    /// No member can say whether it leads.
-    #[error("paused for longer than the lease, with no member to renew it")]
+    /// It was paused, and has no members that could confirm that it still leads.
+    #[error("the proxy was paused for longer than its lease, and has no members to renew it")]
     NoLease,
-    /// Its members follow a later run.
-    #[error("a later run of the proxy has fenced this one, which has no majority any more")]
+    /// Its members follow a newer leader.
+    #[error("this proxy was fenced by a newer leader")]
     Fenced,
-    /// Another run was there first.
-    #[error("another proxy leads this pool, and there can be one only")]
+    /// Another proxy is already the leader.
+    #[error("another proxy leads this pool; only one leader is allowed")]
     OtherLeader,
-    /// What nodes hold would be lost to a proxy that cannot talk to them.
+    /// The nodes support no common protocol version, so continuing would lose their data.
     #[error(
-        "nodes speak no protocol that this proxy does, which is {}: start a version that they \
-         understand, or give up what they hold with --predecessor=none",
+        "the nodes do not support this proxy's protocol ({}): run a compatible version, or discard \
+         their data with --predecessor=none",
         Protocols::OURS
     )]
     Incompatible,
-    /// The same of one that cannot read what they hold.
+    /// The nodes' chunks have labels in a newer format, so continuing would lose their data.
     #[error(
         "nodes hold chunks with labels of format {0}, which this proxy cannot read: start a newer \
-         version, or give up what they hold with --predecessor=none"
+         version, or discard their data with --predecessor=none"
     )]
     NewerLabels(u8),
-    /// It can withdraw nothing any more.
-    #[error("another proxy has opened the log of the backing store: a store serves one cache")]
+    /// Another proxy owns the backing store's log, so this one can no longer record deletes.
+    #[error("another proxy has opened the backing store's log; each cache requires its own store")]
     StoreFenced,
-    /// It cannot know what there is.
-    #[error("the backing store cannot be used")]
+    /// The backing store's contents cannot be determined.
+    #[error("cannot use the backing store")]
     StoreUnusable,
 }
 
-/// Whether this run has to end. The first reason stays.
+/// A signal that the leader must step down. Only the first reason is kept.
 #[derive(Debug, Default)]
 pub struct Termination {
     why: OnceLock<StepDown>,
@@ -46,13 +46,14 @@ pub struct Termination {
 }
 
 impl Termination {
-    /// Why this run has to end; without end while it has not.
+    /// Waits until the leader must step down, and returns the reason.
+    // RENAME over wait
     pub async fn over(&self) -> StepDown {
         self.ended.cancelled().await;
         self.why.get().copied().unwrap_or(StepDown::NoLease)
     }
 
-    /// This run has to end.
+    /// Signals that the leader must step down.
     pub fn end(&self, why: StepDown) {
         let _ = self.why.set(why);
         self.ended.cancel();

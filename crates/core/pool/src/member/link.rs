@@ -1,7 +1,8 @@
-//! The link of a member, and the requests that go ahead of all others on it.
+//! A member's link, and the requests that must be sent before all others.
 //!
-//! A superseded chunk must leave its member before the chunk that covers it does. A link keeps the
-//! order of its requests. If it breaks, the next one begins with those that were not confirmed.
+//! A superseded chunk must be removed from its member before the chunk that supersedes it is. A
+//! link preserves the order of requests. If it breaks, the next link starts with the unconfirmed
+//! ones.
 
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use infinicache_wire::Frame;
 #[derive(Debug, Default)]
 pub(crate) struct MemberLink {
     current: Option<MuxLink>,
-    /// What the next link begins with, while there is none.
+    /// The frames to send first on the next link, while there is none.
     ahead: Vec<Frame>,
 }
 
@@ -21,7 +22,7 @@ impl MemberLink {
         self.current.as_ref()
     }
 
-    /// The member gets `frame` before any later one, and by `latest` if it is linked.
+    /// Queues `frame` before all later frames. It is sent by `latest` if the member is connected.
     pub(crate) fn piggyback(&mut self, frame: Frame, latest: Instant) {
         match &self.current {
             Some(link) => link.mux().piggyback(frame, latest),
@@ -29,7 +30,7 @@ impl MemberLink {
         }
     }
 
-    /// Ends the link that there is, and goes on with another.
+    /// Closes the current link, and resends its unconfirmed frames on `link`.
     pub(crate) fn replace(&mut self, link: MuxLink) {
         self.cut();
         if fail_point("superseded_go_first") {
@@ -41,6 +42,7 @@ impl MemberLink {
         self.current = Some(link);
     }
 
+    // RENAME cut close
     pub(crate) fn cut(&mut self) {
         if let Some(link) = self.current.take() {
             self.ahead = link.mux().close_with_unconfirmed();

@@ -1,9 +1,9 @@
-//! The memory of a member, as it is planned with.
+//! The leader's accounting of a member's memory.
 //!
 //! ```text
 //!   0 ......... used .................. planned .. capacity
-//!        | retired: free once values that were removed are read no more
-//!        |   | pinned: waited for in vain; claimed: writes wait for it
+//!        | retired: freed when the last reader of a removed value finishes
+//!        |   | pinned: waiting for it timed out; claimed: writes are waiting for it
 //! ```
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use infinicache_wire::footprint::max_disk_chunks;
 use tokio::sync::{Notify, futures::Notified};
 
-/// The part of a node's memory that is planned with: what frees memory may reach
-/// the node a little later than what takes it.
+/// The percentage of a node's capacity that is used for placement. The rest is slack, because a
+/// request that frees memory may reach the node after one that allocates it.
 const PLANNED_PERCENT: u64 = 97;
 
 /// Returns the bytes that can be placed on a node of this capacity.
@@ -20,24 +20,24 @@ pub fn planned_bytes(capacity: u64) -> u64 {
     capacity / 100 * PLANNED_PERCENT
 }
 
-/// What is placed on a member, and what it has room for.
+/// The used and free space of a member.
 #[derive(Debug)]
 pub struct MemberMemory {
     capacity: u64,
-    /// Its memory, if its capacity is that of a disk.
-    beside_disk: Option<u64>,
+    /// Its memory in bytes, if `capacity` refers to a disk.
+    disk_node_memory: Option<u64>,
     used: AtomicU64,
-    /// The part of `used` that is to be free once values which were removed are read no more.
+    /// The part of `used` that belongs to removed values that are still being read.
     retired: AtomicU64,
-    /// The part of `retired` that was waited for in vain.
+    /// The part of `retired` that was not freed in time.
     pinned: AtomicU64,
-    /// The part of `retired` that writes wait for.
+    /// The part of `retired` that writes are waiting for.
     claimed: AtomicU64,
     freed: Notify,
     chunks: AtomicU64,
 }
 
-/// Bytes that a write waits for, until this is dropped.
+/// A write's claim on retired bytes, which is released on drop.
 #[derive(Debug)]
 pub struct Claim<'a>(&'a MemberMemory, u64);
 
@@ -48,11 +48,11 @@ impl Drop for Claim<'_> {
 }
 
 impl MemberMemory {
-    /// That of a member which may hold so many bytes, and holds none.
-    pub(crate) fn new(capacity: u64, beside_disk: Option<u64>) -> Self {
+    /// Creates the accounting for an empty member.
+    pub(crate) fn new(capacity: u64, disk_node_memory: Option<u64>) -> Self {
         Self {
             capacity,
-            beside_disk,
+            disk_node_memory,
             used: AtomicU64::new(0),
             retired: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
@@ -62,98 +62,101 @@ impl MemberMemory {
         }
     }
 
-    /// Bytes that it may hold.
+    /// Returns its capacity in bytes.
     pub fn capacity(&self) -> u64 {
         self.capacity
     }
 
-    /// Bytes that are placed on it.
+    /// Returns the number of bytes placed on it.
     pub fn used(&self) -> u64 {
         self.used.load(Relaxed)
     }
 
-    /// Chunks that are placed on it.
+    /// Returns the number of chunks placed on it.
     pub(crate) fn chunks(&self) -> u64 {
         self.chunks.load(Relaxed)
     }
 
-    /// Bytes that can be placed on it in all.
+    /// Returns the total number of bytes that can be placed on it.
     pub fn planned(&self) -> u64 {
         planned_bytes(self.capacity)
     }
 
-    /// Bytes that can still be placed on it.
+    /// Returns the number of bytes that can still be placed on it. This is 0 for a disk node that
+    /// has reached its limit on chunks.
     pub fn free(&self) -> u64 {
-        match self.beside_disk {
+        match self.disk_node_memory {
             Some(memory) if self.chunks() >= max_disk_chunks(memory, self.capacity) => 0,
             _ => self.planned().saturating_sub(self.used()),
         }
     }
 
-    /// Bytes of memory that its platform keeps ready for it.
+    /// Returns the memory provisioned for it, in bytes.
     pub fn provisioned(&self) -> u64 {
-        self.beside_disk.unwrap_or(self.capacity)
+        self.disk_node_memory.unwrap_or(self.capacity)
     }
 
-    /// Enters bytes that are placed on it.
+    /// Records that `bytes` were placed on it.
+    // RENAME take allocate
     pub fn take(&self, bytes: u64) {
         self.used.fetch_add(bytes, Relaxed);
     }
 
-    /// Enters bytes that are freed on it.
+    /// Records that `bytes` were freed, and wakes waiting writes.
+    // RENAME give_back release
     pub fn give_back(&self, bytes: u64) {
         lessen(&self.used, bytes);
         self.freed.notify_waiters();
     }
 
-    /// Completes when bytes are freed on it.
+    /// Returns a future that completes when bytes are next freed.
     pub fn freed(&self) -> Notified<'_> {
         self.freed.notified()
     }
 
-    /// Enters bytes of a value that was removed: they are freed once it is read no more.
+    /// Records that `bytes` belong to a removed value, and will be freed after its last read.
     pub fn retire(&self, bytes: u64) {
         self.retired.fetch_add(bytes, Relaxed);
     }
 
-    /// Enters that such bytes are freed.
+    /// Records that retired bytes were freed, and wakes waiting writes.
     pub fn free_retired(&self, bytes: u64) {
         lessen(&self.used, bytes);
         self.unretire(bytes);
-        // After both: a write that looks now sees what is left.
+        // Notify only after both updates, so that a woken write sees consistent counters.
         self.freed.notify_waiters();
     }
 
-    /// Enters that such bytes are not freed by that.
+    /// Records that `bytes` are no longer retired, without freeing them.
     pub fn unretire(&self, bytes: u64) {
         lessen(&self.retired, bytes);
-        // Whether it is these that were waited for is not known; no more are than there are.
+        // These bytes may or may not be the pinned ones, so only keep `pinned` within `retired`.
         self.pinned.fetch_min(self.retired(), Relaxed);
     }
 
-    /// Bytes of values that were removed, and are still read.
+    /// Returns the bytes of removed values that are still being read.
     pub fn retired(&self) -> u64 {
         self.retired.load(Relaxed)
     }
 
-    /// Those of them that can be expected to be freed soon, and that no write waits for.
+    /// Returns the retired bytes that are expected to be freed soon, and that no write has claimed.
     pub fn being_freed(&self) -> u64 {
         let (pinned, claimed) = (self.pinned.load(Relaxed), self.claimed.load(Relaxed));
         self.retired().saturating_sub(pinned + claimed)
     }
 
-    /// Enters that a write waits for so many of them.
+    /// Records that a write is waiting for `bytes` of the retired bytes.
     pub fn claim(&self, bytes: u64) -> Claim<'_> {
         self.claimed.fetch_add(bytes, Relaxed);
         Claim(self, bytes)
     }
 
-    /// What is being freed has been waited for long enough: its readers do not make progress.
+    /// Stops expecting the retired bytes to be freed soon, because their readers have stalled.
     pub fn count_as_pinned(&self) {
         self.pinned.store(self.retired(), Relaxed);
     }
 
-    /// Enters a chunk, or one less.
+    /// Increments the number of chunks if `more` is true, and decrements it otherwise.
     pub fn count_chunk(&self, more: bool) {
         let change = |chunks: u64| {
             Some(if more {
@@ -165,12 +168,13 @@ impl MemberMemory {
         let _ = self.chunks.fetch_update(Relaxed, Relaxed, change);
     }
 
-    /// Whether nothing is placed on it.
+    /// Returns whether nothing is placed on it.
     pub fn is_empty(&self) -> bool {
         self.chunks() == 0 && self.used() == 0
     }
 }
 
+// RENAME lessen saturating_decrease
 fn lessen(counter: &AtomicU64, bytes: u64) {
     let less = |count: u64| Some(count.saturating_sub(bytes));
     let _ = counter.fetch_update(Relaxed, Relaxed, less);

@@ -1,4 +1,4 @@
-//! What is known and wanted of the membership view, behind one lock.
+//! The committed and desired state of the membership view, which one lock protects.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,37 +20,38 @@ use infinicache_wire::{
 
 use crate::member::Member;
 
-/// The view by instances, and which members these are.
+/// The view, which lists instances, and the mapping of members to those instances.
 #[derive(Debug)]
 pub(super) struct ViewState {
     pub(super) view: JointView<InstanceId>,
     pub(super) readmission: Readmission<MemberId>,
     lease: LeaderLease<InstanceId>,
-    /// The names behind instances.
+    /// The node name of each instance.
     names: BTreeMap<InstanceId, String>,
-    /// The instances behind members, for as long as they may count.
+    /// The instance of each member that is in the view or may enter it.
     instances: BTreeMap<MemberId, InstanceId>,
-    /// Who is being asked to store which view.
+    /// The requests to store a view that are in flight, by instance and view number.
+    // RENAME asking in_flight
     asking: BTreeSet<(InstanceId, u64)>,
     unsafe_changes: u64,
     epoch: Epoch,
     parity: usize,
-    /// What the witness says, if there is one.
+    /// The electorate that the witness has recorded, if there is a witness.
     pub(super) witness: Option<Electorate>,
 }
 
-/// What the witness is to say.
+/// The electorate that the witness should record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WantedElectorate {
     pub(crate) electorate: Electorate,
-    /// The view that is not committed before it does.
+    /// The number of a proposal that cannot be committed until it has.
     pub(crate) proposal: Option<u64>,
 }
 
 impl ViewState {
-    /// `witness`: whether there is one.
+    /// Creates an empty view. `witness` is true if the pool has one.
     pub(super) fn new(parity: usize, lease: Duration, epoch: Epoch, witness: bool) -> Self {
-        let most_removed = if fail_point("no_more_removed_than_parity") {
+        let max_removed = if fail_point("no_more_removed_than_parity") {
             usize::MAX
         } else {
             parity
@@ -58,7 +59,7 @@ impl ViewState {
         let view = JointView::new(parity);
         Self {
             view: if witness { view.witnessed() } else { view },
-            readmission: Readmission::new(most_removed),
+            readmission: Readmission::new(max_removed),
             lease: LeaderLease::new(lease),
             names: BTreeMap::new(),
             instances: BTreeMap::new(),
@@ -70,7 +71,7 @@ impl ViewState {
         }
     }
 
-    /// What the witness is to say.
+    /// Returns the electorate that the witness should record.
     pub(super) fn electorate(&self) -> WantedElectorate {
         let proposal = self.view.unconfirmed();
         let electorate = if self.view.is_about_to_be_empty() {
@@ -86,7 +87,7 @@ impl ViewState {
         }
     }
 
-    /// The witness says it.
+    /// Records that the witness has stored `wanted`.
     pub(super) fn witnessed(&mut self, wanted: WantedElectorate) {
         self.witness = self.witness.map(|_| wanted.electorate);
         if let Some(number) = wanted.proposal {
@@ -94,23 +95,23 @@ impl ViewState {
         }
     }
 
-    /// Whether members may be asked to count: the witness says that there are some.
+    /// Returns whether views may be proposed. A witness must first record that there are members.
     pub(super) fn may_have_members(&self) -> bool {
         self.witness != Some(Electorate::Nobody) || fail_point("members_are_witnessed")
     }
 
-    /// Whether the chunks of a member count, or may come to.
+    /// Returns whether a member is in the view, or may yet enter it.
     pub(super) fn may_be_member(&self, member: MemberId) -> bool {
         let instance = self.instances.get(&member);
         let may_be_member = instance.is_some_and(|instance| self.view.may_be_member(*instance));
-        // A member that is being reconciled has to hear of every change meanwhile.
+        // A member must receive every change while it is being reconciled.
         may_be_member || self.readmission.is_returning(member)
     }
 
-    /// Until when the members let the proxy answer.
+    /// Returns the status of the lease that the members grant.
     pub(super) fn lease(&self) -> LeaseStatus {
         match self.lease.status(self.view.voters()) {
-            // The witness says who leads.
+            // Without members, the witness decides who leads.
             LeaseStatus::None if self.witness.is_some() && self.view.members().is_empty() => {
                 LeaseStatus::NotNeeded
             }
@@ -118,42 +119,47 @@ impl ViewState {
         }
     }
 
-    /// Whether all members were lost in silence, so that it is not known which run leads.
+    /// Returns whether all members were lost without a goodbye, so that the leader is unknown.
     pub(super) fn is_isolated(&self) -> bool {
         self.view.members().is_empty() && self.lease() == LeaseStatus::None
     }
 
-    /// Without members nothing is known of who leads.
+    /// Records that all known members may have switched to another leader.
     pub(super) fn isolate(&mut self) {
         if !fail_point("no_lease_after_losing_all") {
             self.lease.isolate();
         }
     }
 
-    /// Begins with the members of the run before, of whom only some are there.
-    pub(super) fn inherit(&mut self, last: &MembershipView, is_there: impl Fn(InstanceId) -> bool) {
+    /// Inherits the previous leader's view. Members that are not present are marked as lost.
+    pub(super) fn inherit(
+        &mut self,
+        last: &MembershipView,
+        is_present: impl Fn(InstanceId) -> bool,
+    ) {
         let instances = |entries: &[ViewMember]| entries.iter().map(|it| it.instance).collect();
         let (members, old_members) = (instances(&last.members), instances(&last.old_members));
         self.view.inherit(members, old_members);
         self.view
             .inherit_voters([&last.members, &last.old_members].map(|it| instances(&voters(it))));
-        // That there are some was written before the first of them counted.
+        // The previous leader wrote to the witness before it added its first member.
         self.witness = self.witness.map(|_| Electorate::Members);
         for entry in last.members.iter().chain(&last.old_members) {
             self.names.insert(entry.instance, entry.node.clone());
-            if !is_there(entry.instance) {
+            if !is_present(entry.instance) {
                 self.view.lost(entry.instance);
             }
         }
     }
 
-    /// There are no members any more.
+    /// Removes all members.
     pub(super) fn reset(&mut self) {
         self.view.reset_view();
         self.instances.clear();
     }
 
-    /// The chunks of a member shall count.
+    /// Requests that a member be added to the view.
+    // RENAME enter add
     pub(super) fn enter(&mut self, member: &Member, name: &str) {
         self.names.insert(member.instance, name.to_owned());
         self.instances.insert(member.id, member.instance);
@@ -162,15 +168,16 @@ impl ViewState {
         self.view.classify(member.instance, member.class);
     }
 
-    /// The same of one that holds what is listed, and nothing else: what its instance held as
-    /// another member is gone.
+    /// Requests that a member be added, and forgets any earlier member ID of its instance. The
+    /// chunks that it held under that ID are gone.
+    // RENAME enter_alone add_replacing
     pub(super) fn enter_alone(&mut self, member: &Member, name: &str) {
         self.instances
             .retain(|_, instance| *instance != member.instance);
         self.enter(member, name);
     }
 
-    /// A member was reconciled, or could not be; it counts again if it fits the metadata.
+    /// Records the end of a reconciliation. The member rejoins the view if it `fits` the metadata.
     pub(super) fn readmit(
         &mut self,
         member: &Member,
@@ -184,16 +191,17 @@ impl ViewState {
         outcome
     }
 
-    /// Members that are `there` and do not answer shall count no longer; if that are too many, only
-    /// those that are `staying`. Who is removed, with their instances.
+    /// Requests the removal of the unresponsive members in `present`, or only of those in `staying`
+    /// if that would be too many. Returns the removed members with their instances.
+    // RENAME remove_silent remove_unresponsive
     pub(super) fn remove_silent(
         &mut self,
-        there: &[MemberId],
+        present: &[MemberId],
         staying: &[MemberId],
         class: impl Fn(MemberId) -> NodeClass,
     ) -> Result<Vec<(MemberId, InstanceId)>, TooManyRemoved> {
-        let removed = match self.readmission.remove(there, &class) {
-            Ok(()) => there,
+        let removed = match self.readmission.remove(present, &class) {
+            Ok(()) => present,
             Err(_) if self.readmission.remove(staying, &class).is_ok() => staying,
             Err(too_many) => return Err(too_many),
         };
@@ -205,7 +213,7 @@ impl ViewState {
         Ok(removed)
     }
 
-    /// Members shall count no longer.
+    /// Requests that `members` be removed from the view.
     pub(super) fn remove(&mut self, members: &[MemberId]) {
         for member in members {
             if let Some(instance) = self.instances.get(member) {
@@ -214,7 +222,7 @@ impl ViewState {
         }
     }
 
-    /// A member is gone for good; whether it was ever entered.
+    /// Records that a member is permanently lost. Returns whether it had been added.
     pub(super) fn remove_lost(&mut self, member: &Member) -> bool {
         self.readmission.forget(member.id);
         let Some(instance) = self.instances.get(&member.id).copied() else {
@@ -225,7 +233,8 @@ impl ViewState {
         } else {
             self.view.lost(instance);
         }
-        // It may have said goodbye long ago, to a run that was paused.
+        // Trust a goodbye only while the member's lease is valid. If this leader was paused, the
+        // goodbye may be old, and the member may have followed another leader since.
         let said_goodbye =
             member.is_draining() && self.lease.is_follower(instance, clock::boottime());
         if said_goodbye || fail_point("no_lease_after_losing_all") {
@@ -236,23 +245,25 @@ impl ViewState {
         true
     }
 
-    /// A member answered a ping that was sent at `sent`; whether it is to be reconciled.
+    /// Records a reply to a ping sent at `sent`. Returns whether to start reconciling the member.
+    // RENAME answered record_ping_reply
     pub(super) fn answered(&mut self, member: &Member, sent: Instant) -> bool {
         self.lease.record_ping(member.instance, sent);
         let is_known = self.instances.contains_key(&member.id);
-        // Not before it is out: what relies on that may still be acknowledged.
+        // Wait until its removal is committed: operations that rely on the removal may still be
+        // acknowledged.
         let is_out = !self.view.may_be_member(member.instance);
         let is_out = is_known && (is_out || fail_point("readmitted_after_removal"));
         let may_join = is_out && !member.is_draining();
         self.readmission.record_reply(member.id, may_join)
     }
 
-    /// A member answered a request that was sent at `sent`.
+    /// Records a member's reply to another request sent at `sent`.
     pub(super) fn renewed(&mut self, member: &Member, sent: Instant) {
         self.lease.renewed(member.instance, sent);
     }
 
-    /// The view that is proposed, and those who have yet to be asked to store it.
+    /// Returns the proposed view with its number, and the instances that have yet to store it.
     pub(super) fn proposal(&self) -> Option<(u64, MembershipView, Vec<InstanceId>)> {
         let (proposal, to) = self.view.to_send()?;
         let number = proposal.number;
@@ -264,12 +275,14 @@ impl ViewState {
         Some((number, document, to))
     }
 
-    /// Whether an instance is to be asked to store a view: it is not being asked already.
+    /// Records a request to store a view. Returns `false` if the same one is already in flight.
+    // RENAME begin_to_ask begin_store
     pub(super) fn begin_to_ask(&mut self, instance: InstanceId, number: u64) -> bool {
         self.asking.insert((instance, number))
     }
 
-    /// An instance has stored a view, or has not.
+    /// Records the result of a request to store a view.
+    // RENAME asked finish_store
     pub(super) fn asked(&mut self, instance: InstanceId, number: u64, is_stored: bool) {
         self.asking.remove(&(instance, number));
         if is_stored {
@@ -277,14 +290,14 @@ impl ViewState {
         }
     }
 
-    /// Whether changes were committed since that fewer than a quorum have stored.
+    /// Returns whether a change was committed without a quorum since the last call.
     pub(super) fn was_unsafe(&mut self) -> bool {
         let unsafe_changes = self.view.unsafe_changes();
         unsafe_changes > std::mem::replace(&mut self.unsafe_changes, unsafe_changes)
     }
 
-    /// Forgets who cannot count any more, and is not `there`.
-    pub(super) fn forget(&mut self, is_there: impl Fn(MemberId) -> bool) {
+    /// Drops the entries of members that are not present and can no longer enter the view.
+    pub(super) fn forget(&mut self, is_present: impl Fn(MemberId) -> bool) {
         let Self {
             view,
             names,
@@ -292,13 +305,13 @@ impl ViewState {
             ..
         } = self;
         let may_be_member = |instance: &InstanceId| view.may_be_member(*instance);
-        instances.retain(|id, instance| may_be_member(instance) || is_there(*id));
+        instances.retain(|id, instance| may_be_member(instance) || is_present(*id));
         names.retain(|instance, _| {
             may_be_member(instance) || instances.values().any(|known| known == instance)
         });
     }
 
-    /// The committed view, if no other is wanted.
+    /// Returns the committed view, unless a change is pending.
     pub(super) fn settled(&self) -> Option<MembershipView> {
         let is_settled = self.view.to_send().is_none();
         is_settled.then(|| {

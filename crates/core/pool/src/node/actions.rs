@@ -1,4 +1,4 @@
-//! The actions that a lifecycle decided on are done.
+//! Dispatches the actions that lifecycles return.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::{
     wake::attempt::Wakes,
 };
 
-/// Who does which.
+/// The components that perform lifecycle actions.
 #[derive(Debug)]
 pub(crate) struct Actions {
     pub(crate) wakes: Arc<Wakes>,
@@ -18,7 +18,7 @@ pub(crate) struct Actions {
 }
 
 impl Actions {
-    /// Does what the lifecycle of a node decided on.
+    /// Performs an action for the node at `index`.
     pub(crate) fn act(&self, index: usize, action: LifecycleAction) {
         match action {
             LifecycleAction::Wake

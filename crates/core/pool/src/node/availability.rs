@@ -1,4 +1,4 @@
-//! Which nodes can be used: to place chunks on, to be woken for that, to be asked now.
+//! Finds the nodes that can take chunks or serve requests, and wakes them on demand.
 
 use std::{sync::Arc, time::Instant};
 
@@ -20,22 +20,23 @@ use crate::{member::Member, members::Members, membership::Membership};
 /// A node that chunks can be placed on.
 #[derive(Debug)]
 pub struct Usable {
-    /// Its place in the list of nodes.
+    /// Its index in the node list.
     pub node: usize,
+    /// Its storage class.
     pub class: NodeClass,
-    /// The member behind it, if it is awake, was heard of lately, and counts.
+    /// Its member, if that is awake, has responded recently and is in the view.
     pub member: Option<Arc<Member>>,
-    /// What it can hold, as far as is known.
+    /// Its last known capacity in bytes.
     pub capacity: u64,
-    /// Where it runs, or ran when it was awake last.
+    /// Its current or last known host and zone.
     pub site: Site,
-    /// Whether it is about to be awake.
+    /// True if it is being woken.
     pub waking: bool,
-    /// Whether it is better not waited for.
+    /// True if its wakes fail or its member is unresponsive, so that waiting for it is unwise.
     pub doubtful: bool,
 }
 
-/// What knows of nodes whether they can be used.
+/// The component that finds usable nodes.
 #[derive(Debug)]
 pub struct Availability {
     pub(crate) nodes: Arc<NodeList>,
@@ -46,22 +47,24 @@ pub struct Availability {
 }
 
 impl Availability {
-    /// The route to a member, if it is linked.
+    /// Returns a member's link, if it is connected.
     ///
-    /// The caller relies on the member, so it is made sure of; the caller does not wait for that.
+    /// Starts a preflight or a wake in the background if the member needs one.
     pub fn link(&self, id: MemberId) -> Option<MuxLink> {
         let member = self.members.get(id)?;
         self.rely_on(&member, clock::now()).map(|(link, _)| link)
     }
 
-    /// A member, if chunks can be placed on it without a wait. It is made sure of too.
+    /// Returns a member if it can take chunks immediately. Starts a preflight or a wake in the
+    /// background if the member needs one.
     pub fn ready(&self, id: MemberId, now: Instant) -> Option<Arc<Member>> {
         let member = self.members.get(id).filter(|it| !it.must_evacuate())?;
         let (_, is_awake) = self.rely_on(&member, now)?;
         (is_awake && self.membership.counts(&member)).then_some(member)
     }
 
-    /// Its link, and whether it is the instance of a usable node and was heard of lately.
+    /// Records that a member is about to be used. Returns its link, and whether it is the active
+    /// instance of a usable node and has responded recently.
     fn rely_on(&self, member: &Member, now: Instant) -> Option<(MuxLink, bool)> {
         let link = member.link()?;
         let node = self.nodes.at(member.node);
@@ -80,7 +83,7 @@ impl Availability {
         Some((link, is_awake))
     }
 
-    /// The member that has taken the place of one that goes, if it takes chunks.
+    /// Returns the member that has replaced `of`, if it can take chunks.
     pub fn successor(&self, of: &Member) -> Option<Arc<Member>> {
         let node = self.nodes.at(of.node);
         let mut state = node.state();
@@ -92,7 +95,7 @@ impl Availability {
         (takes_chunks && current.id != of.id && current.class == of.class).then_some(current)
     }
 
-    /// The nodes that chunks can be placed on.
+    /// Returns the nodes that chunks can be placed on.
     pub fn usable(&self) -> Vec<Usable> {
         let now = clock::now();
         let usable = |(index, node): (usize, &Arc<NodeEntry>)| {
@@ -115,14 +118,15 @@ impl Availability {
         nodes.iter().enumerate().filter_map(usable).collect()
     }
 
-    /// Those of them that are of one class.
+    /// Returns the nodes of `class` that chunks can be placed on.
     pub fn usable_in(&self, class: NodeClass) -> Vec<Usable> {
         let mut usable = self.usable();
         usable.retain(|it| it.class == class);
         usable
     }
 
-    /// Gets a node to be awake, and to show that it is, waiting until `deadline` at most.
+    /// Wakes a node if necessary, and waits until its member is responsive and in the view. Returns
+    /// `None` if the node cannot be used, or at `deadline`.
     pub async fn ensure(&self, index: usize, deadline: Instant) -> Option<Arc<Member>> {
         let node = self.nodes.at(index);
         let mut changed = node.changed.subscribe();
@@ -155,7 +159,7 @@ impl Availability {
         }
     }
 
-    /// Each node, as its user sees it.
+    /// Returns the status of each node, for reports.
     pub fn status(&self) -> Vec<NodeStatus> {
         let now = clock::now();
         let view = |node: &Arc<NodeEntry>| {

@@ -6,24 +6,23 @@
 //!     ▲                    │ failed                    │ leaving        ▲
 //!     │◀───────────────────┘                           ▼                │ joined (a newer instance)
 //!     │                                             Draining ───────────┘
-//!     └──────────── lost (replaced, gone, or silent and not needed) ◀──┘
+//!     └──────────── lost (replaced, exited, or unresponsive) ◀─────────┘
 //! ```
 //!
-//! Events and the time come in, actions go out. A member whose link broke stays a member
-//! for a while: its process may be alive and dial again. It is woken at once, which tells: a live
-//! process dials back, a dead one is replaced by a new instance, and then the old one's chunks are
-//! lost.
+//! It takes events and the time, and returns actions.
 //!
-//! A member that is relied on after it was silent for a while is pinged first;
-//! if nothing comes back in time it is woken as if its link had broken, but the
-//! link stays, for it may only have been slow. One whose session is over *rests*:
-//! it serves as before, but nothing keeps its platform from stopping it, so it is
-//! woken, in the background, when it is relied on next.
+//! A member whose link breaks stays a member for a while, because its process may reconnect. The
+//! node is woken immediately to find out: a live process connects back, while a dead one is
+//! replaced by a new instance, and its chunks are then lost.
 //!
-//! Silence is no death: a host that pauses, or a network that breaks, gives its
-//! members back. A member that is silent for a while is *suspected*, and lost if
-//! the pool can do without it (`pool::suspicion`); otherwise only once it was
-//! silent for so long that it is taken for dead.
+//! A member that has been quiet is pinged before it is used. If it does not reply in time, it is
+//! woken as if its link had broken, but the link stays open because it may only be slow. A member
+//! whose session has ended is *resting*: it still serves requests, but Knative may stop it, so it
+//! is woken in the background when it is next used.
+//!
+//! An unresponsive member is not necessarily dead, because paused hosts resume and partitions heal.
+//! After `lost_after` it is *suspected*, and declared lost if no value depends on it (see
+//! `health::suspicion`). Otherwise it is declared lost only after `dead_after`.
 
 mod current_member;
 mod timings;
@@ -42,26 +41,26 @@ use self::{
     current_member::CurrentMember, wake_backoff::WakeBackoff, wakes_under_way::WakesUnderWay,
 };
 
-/// What to do next.
+/// An action that a lifecycle requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LifecycleAction {
-    /// POST a wake with a new session.
+    /// Send a wake with a new session.
     Wake,
-    /// POST a wake with the session that the member has.
+    /// Send a wake with the member's current session.
     KeepAwake,
-    /// The same, because the member rests and is relied on.
+    /// Send a wake with the current session, because a resting member is being used.
     Resume,
-    /// Send a PING to the member.
+    /// Ping the member.
     Ping(MemberId),
-    /// Send a PING that tells whether the member can be relied on.
+    /// Ping the member to check that it can be used.
     Preflight(MemberId, Instant),
-    /// A wake was accepted, but no instance dialled back: that is to be reported.
+    /// Report that a wake was accepted, but no instance connected.
     NeverDialled,
-    /// The member is silent: it is lost if the pool can do without it.
+    /// Declare the unresponsive member lost if no value depends on it.
     Suspect(MemberId),
-    /// The member is gone, with all that it held.
+    /// Remove the member, whose chunks are lost.
     Lost(MemberId),
-    /// The member has a successor: what it holds is to be moved away.
+    /// Move the chunks off the member, which has been replaced.
     Evacuate(MemberId),
 }
 
@@ -72,19 +71,19 @@ enum LifecyclePhase {
     Member(CurrentMember),
 }
 
-/// The life of one node.
+/// The state machine of one node.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     timing: LifecycleTimings,
     phase: LifecyclePhase,
     wakes: WakesUnderWay,
     backoff: WakeBackoff,
-    /// Its member was lost while a wake was unanswered, and no instance has joined since.
+    /// True if its member was lost while a wake was pending, and no instance has joined since.
     is_unanswered: bool,
 }
 
 impl Lifecycle {
-    /// A node that is asleep, as far as is known. `seed` spreads its attempts.
+    /// Creates the lifecycle of a node that is assumed to be asleep. `seed` jitters its backoff.
     pub(crate) fn new(timing: LifecycleTimings, seed: u64) -> Self {
         Self {
             timing,
@@ -95,7 +94,7 @@ impl Lifecycle {
         }
     }
 
-    /// The state, in the words of the wire.
+    /// Returns the state as it appears in status reports.
     pub(crate) fn state(&self) -> NodeState {
         match self.phase {
             LifecyclePhase::Asleep if self.backoff.has_failed() => NodeState::Lost,
@@ -106,7 +105,7 @@ impl Lifecycle {
         }
     }
 
-    /// The member behind the name, linked or not.
+    /// Returns the node's current member, whether or not it is connected.
     pub(crate) fn current(&self) -> Option<&CurrentMember> {
         match &self.phase {
             LifecyclePhase::Member(it) => Some(it),
@@ -114,7 +113,7 @@ impl Lifecycle {
         }
     }
 
-    /// The same, if it is `member`: what is learnt of one that was replaced changes nothing here.
+    /// Returns the current member if it is `member`, so that events of a replaced one are ignored.
     pub(crate) fn current_if(&mut self, member: MemberId) -> Option<&mut CurrentMember> {
         match &mut self.phase {
             LifecyclePhase::Member(it) if it.id == member => Some(it),
@@ -122,24 +121,24 @@ impl Lifecycle {
         }
     }
 
-    /// The member that takes chunks, if it is linked.
+    /// Returns the current member if it is connected and not draining.
     pub(crate) fn active(&self) -> Option<MemberId> {
         let active = self.current().filter(|it| it.takes_chunks());
         active.map(|it| it.id)
     }
 
-    /// The wakes that failed.
+    /// Returns the backoff state of failed wakes.
     pub(crate) fn backoff(&self) -> &WakeBackoff {
         &self.backoff
     }
 
-    /// Whether the member was heard of so lately that it can be relied on.
+    /// Returns whether the member has responded recently enough to be used without a preflight.
     pub(crate) fn is_fresh(&self, now: Instant) -> bool {
         let freshness = self.timing.preflight_freshness;
         self.current().is_some_and(|it| now < it.heard + freshness)
     }
 
-    /// Whether it is better not waited for: its wakes fail, or its member gives no sign of life.
+    /// Returns whether its wakes fail or its member is unresponsive.
     pub(crate) fn is_doubtful(&self, now: Instant) -> bool {
         self.is_failing() || (self.active().is_some() && !self.is_fresh(now))
     }
@@ -149,13 +148,14 @@ impl Lifecycle {
         self.backoff.has_failed() || self.is_unanswered
     }
 
-    /// Whether chunks can be placed on it, perhaps after a wake.
+    /// Returns whether chunks can be placed on it, possibly after a wake.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
-        // The name of one that goes can have a successor.
+        // Even if its member is draining, a wake can start a successor.
         self.active().is_some() || !self.backoff.waits(now)
     }
 
-    /// The proxy itself was paused for so long: that it heard from no node meanwhile says nothing.
+    /// Extends the timeouts after the proxy itself was paused, when it could not receive anything.
+    // RENAME held_up discount_pause
     pub(crate) fn held_up(&mut self, by: Duration) {
         if let LifecyclePhase::Member(it) = &mut self.phase {
             it.heard += by;
@@ -163,7 +163,7 @@ impl Lifecycle {
         self.wakes.held_up(by);
     }
 
-    /// A write wants to place chunks on it.
+    /// Handles a write's request to place chunks on the node.
     pub(crate) fn wanted(&mut self, now: Instant) -> Option<LifecycleAction> {
         match self.phase {
             LifecyclePhase::Asleep => {
@@ -176,7 +176,7 @@ impl Lifecycle {
         }
     }
 
-    /// A request is about to rely on the member, and need not wait for what is to be done.
+    /// Handles a request that is about to use the member. The request need not wait for the action.
     pub(crate) fn relied_on(&mut self, now: Instant) -> Option<LifecycleAction> {
         let is_fresh = self.is_fresh(now);
         let may_renew = self.wakes.renewing.is_none() && !self.backoff.waits(now);
@@ -195,13 +195,13 @@ impl Lifecycle {
         is_due.then(|| self.renew(now, LifecycleAction::Resume))
     }
 
-    /// The member gives no sign of life, though its link seems to be there.
+    /// Handles a member that is unresponsive although its link appears to be open.
     pub(crate) fn doubted(&mut self, member: MemberId, now: Instant) -> Option<LifecycleAction> {
         let may_wake = self.active() == Some(member);
         may_wake.then(|| self.wake(now)).flatten()
     }
 
-    /// Wakes the node for a new session, though its member may be there and is not to be relied on.
+    /// Requests a wake with a new session, unless one is pending or the backoff has not elapsed.
     fn wake(&mut self, now: Instant) -> Option<LifecycleAction> {
         if self.backoff.waits(now) || self.wakes.awaited.is_some() {
             return None;
@@ -210,10 +210,10 @@ impl Lifecycle {
         Some(LifecycleAction::Wake)
     }
 
-    /// A wake for a new session failed.
+    /// Records that a wake for a new session failed.
     ///
-    /// `false`, if none was under way any more: the node may have dialled before its platform
-    /// gave up on its answer.
+    /// Returns `false` if no wake was pending: the node may have connected before the HTTP request
+    /// failed.
     pub(crate) fn wake_failed(&mut self, failure: WakeFailure, now: Instant) -> bool {
         let was_awaited = self.wakes.awaited.take().is_some();
         if was_awaited {
@@ -225,16 +225,16 @@ impl Lifecycle {
         was_awaited
     }
 
-    /// A wake for the session that the member has was answered by it.
+    /// Records that the member replied to a wake for its current session.
     pub(crate) fn renewed(&mut self) {
         self.wakes.renewing = None;
         self.backoff.succeeded();
     }
 
-    /// A wake for the session that the member has failed: it is owed one.
+    /// Records that a wake for the current session failed, so that it must be retried.
     ///
-    /// If another process answered in the member's place, with the member's session, the two could
-    /// not be told apart by that, so the newer one gets a session of its own.
+    /// If another instance replied, the two now share a session and cannot be distinguished by it.
+    /// The newer one is therefore woken with its own session.
     pub(crate) fn renewal_failed(
         &mut self,
         failure: WakeFailure,
@@ -261,13 +261,14 @@ impl Lifecycle {
         action
     }
 
-    /// The response to a wake is held open for its session: nothing else is needed to keep
-    /// the platform from stopping the node.
+    /// Records that a wake's response is being held open, which keeps the node running without
+    /// further wakes.
     pub(crate) fn held_open(&mut self) {
         self.wakes.hold();
     }
 
-    /// A response that was held open has ended, whatever the reason.
+    /// Records that a held response has ended, for any reason.
+    // RENAME let_go hold_ended
     pub(crate) fn let_go(&mut self, now: Instant) {
         let is_last = self.wakes.let_go(now);
         if let LifecyclePhase::Member(it) = &mut self.phase
@@ -277,7 +278,9 @@ impl Lifecycle {
         }
     }
 
-    /// The member said that its session is over.
+    /// Records that the member announced the end of its session. This is ignored during a renewal,
+    /// which the announcement may have crossed.
+    // RENAME rests session_ended
     pub(crate) fn rests(&mut self, member: MemberId) {
         let is_renewing = self.wakes.renewing.is_some();
         if let Some(it) = self.current_if(member) {
@@ -285,10 +288,11 @@ impl Lifecycle {
         }
     }
 
-    /// An instance dialled and proved itself: as `member`, unless it is the member that it was.
+    /// Records that an authenticated instance has connected as `member`, which may be the current
+    /// one.
     ///
-    /// What becomes of the member that it succeeds is returned: one that is linked goes on
-    /// serving what it holds until that has moved, the chunks of any other are lost.
+    /// Returns the action for the member that it replaces. A connected one keeps serving its chunks
+    /// until they are moved. The chunks of a disconnected one are lost.
     pub(crate) fn joined(
         &mut self,
         instance: InstanceId,
@@ -300,7 +304,7 @@ impl Lifecycle {
             before.filter(|old| old.id == member),
             before.filter(|old| old.id != member),
         );
-        // Who is about to go stays so, whatever wakes it.
+        // A draining member stays draining when it reconnects.
         let draining = same.is_some_and(|old| old.draining);
         self.phase = LifecyclePhase::Member(CurrentMember {
             draining,
@@ -310,7 +314,7 @@ impl Lifecycle {
         self.is_unanswered = false;
         self.backoff.succeeded();
         if draining {
-            // It was woken for a successor, and there is none yet.
+            // The wake was meant to start a successor, but reached the old instance. Back off.
             self.backoff.failed(WakeFailure::OtherInstance, now);
         }
         match other? {
@@ -320,8 +324,8 @@ impl Lifecycle {
         }
     }
 
-    /// The pool can do without a member that was suspected; whether it still is silent, and lost
-    /// by that.
+    /// Drops a suspected member if it is still unresponsive, and returns whether it did.
+    // RENAME lost_in_silence lose_if_unresponsive
     pub(crate) fn lost_in_silence(&mut self, member: MemberId, now: Instant) -> bool {
         let lost_after = self.timing.lost_after;
         let is_lost = self
@@ -334,7 +338,7 @@ impl Lifecycle {
         is_lost
     }
 
-    /// The member's link broke.
+    /// Handles the loss of the member's link.
     pub(crate) fn unlinked(&mut self, member: MemberId, now: Instant) -> Option<LifecycleAction> {
         let it = self.current_if(member)?;
         it.linked = false;
@@ -351,7 +355,7 @@ impl Lifecycle {
         self.wanted(now)
     }
 
-    /// Time has passed. `holds_data`: whether the member is needed for what it holds.
+    /// Returns the actions that are due at `now`. `holds_data` is true if the member has chunks.
     pub(crate) fn tick(&mut self, now: Instant, holds_data: bool) -> Vec<LifecycleAction> {
         let mut actions = Vec::new();
         if self.wakes.is_overdue(now, self.timing.wake_deadline) {
@@ -376,7 +380,7 @@ impl Lifecycle {
         let it = *it;
         if silence >= timing.lost_after {
             actions.push(LifecycleAction::Suspect(it.id));
-            // Its platform starts a successor if the process is gone, which tells that it is.
+            // If the process is dead, a wake starts a successor, which confirms the loss.
             if it.linked && holds_data {
                 actions.extend(self.wake(now));
             }
@@ -384,8 +388,8 @@ impl Lifecycle {
         if is_ping_due {
             actions.push(LifecycleAction::Ping(it.id));
         }
-        // A wake that met the dying process was in vain. Until one succeeds it is not known
-        // whether what the member holds is lost.
+        // The last wake may have reached the dying process. Keep retrying, because only a
+        // successful wake shows whether the member's chunks are lost.
         if !it.linked && holds_data {
             actions.extend(self.wanted(now));
             return actions;

@@ -1,8 +1,8 @@
-//! The list of nodes: it grows, and a name keeps its place in it.
+//! The append-only list of nodes.
 //!
-//! All other modules refer to a node by its index. One that is not in the pool any
-//! more stays in the list, unlisted, so that no index ever means another node;
-//! if its name comes back it is the same again.
+//! All other modules refer to a node by its index. A node that leaves the pool stays in the list,
+//! marked as unlisted, so that an index never refers to another node. If its name returns, it gets
+//! the same index.
 
 use std::{
     collections::BTreeMap,
@@ -23,10 +23,11 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::lifecycle::{Lifecycle, LifecycleTimings};
 use crate::{settings::NodeAddress, wake::sessions::WakeSessions};
 
-/// Most names that there may have been in the life of a proxy.
+/// The maximum number of distinct node names during one term.
+// RENAME MOST_NAMES MAX_NAMES
 const MOST_NAMES: usize = 4096;
 
-/// A name in the pool, and what is behind it.
+/// A node's name and state.
 #[derive(Debug)]
 pub(crate) struct NodeEntry {
     pub(crate) name: Arc<str>,
@@ -37,38 +38,39 @@ pub(crate) struct NodeEntry {
 #[derive(Debug)]
 pub(crate) struct NodeEntryState {
     pub(crate) lifecycle: Lifecycle,
-    /// Where to POST its wakes.
+    /// Its wake URL.
     pub(crate) url: Uri,
-    /// That of its next instance.
+    /// The class of its next instance.
     pub(crate) class: NodeClass,
-    /// Whether it is in the pool.
+    /// True if it is in the pool.
     pub(crate) listed: bool,
-    /// Whether its platform can serve it, as far as it says. What is linked needs no platform.
+    /// True if Knative reports its service as ready. A connected member is usable regardless.
     pub(crate) ready: bool,
-    /// With what its processes may come.
+    /// The sessions with which its instances may connect.
     pub(crate) wake_sessions: WakeSessions,
-    /// What the last instance could hold: the best guess for the next.
+    /// The capacity of the last instance, as an estimate for the next.
     pub(crate) capacity: u64,
-    /// Where the last instance ran: the best guess for the next.
+    /// The host and zone of the last instance, as an estimate for the next.
     pub(crate) site: Site,
 }
 
 impl NodeEntryState {
-    /// Whether chunks can be placed on it, perhaps after a wake.
+    /// Returns whether chunks can be placed on it, possibly after a wake.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
-        let is_there = self.lifecycle.active().is_some();
-        self.listed && (self.ready || is_there) && self.lifecycle.is_usable(now)
+        let is_active = self.lifecycle.active().is_some();
+        self.listed && (self.ready || is_active) && self.lifecycle.is_usable(now)
     }
 
-    /// Whether it takes chunks, or may come to.
+    /// Returns whether it takes chunks, or is expected to after a wake.
     pub(crate) fn is_viable(&self) -> bool {
-        let is_there = self.lifecycle.active().is_some();
-        // Nothing says that its wakes are in vain.
-        let may_come = is_there || !self.lifecycle.is_failing();
-        self.listed && (self.ready || is_there) && may_come
+        let is_active = self.lifecycle.active().is_some();
+        // Assume that a wake will succeed unless the last one failed.
+        let can_wake = is_active || !self.lifecycle.is_failing();
+        self.listed && (self.ready || is_active) && can_wake
     }
 
-    /// Whether there is anything to tell of it.
+    /// Returns whether it appears in status reports: it is in the pool, or still has a member.
+    // RENAME is_shown is_reported
     pub(crate) fn is_shown(&self) -> bool {
         self.listed || self.lifecycle.current().is_some()
     }
@@ -79,6 +81,8 @@ impl NodeEntry {
         self.state.lock()
     }
 
+    /// Wakes the tasks that wait for this node to change.
+    // RENAME tell notify
     pub(crate) fn tell(&self) {
         self.changed.send_replace(());
     }
@@ -94,7 +98,7 @@ pub struct NodeList {
 }
 
 impl NodeList {
-    /// None yet, for the run of `epoch`.
+    /// Creates an empty list for the leader with this epoch.
     pub(crate) fn new(timing: LifecycleTimings, epoch: Epoch) -> Self {
         Self {
             all: RwLock::default(),
@@ -104,25 +108,25 @@ impl NodeList {
         }
     }
 
-    /// All nodes as of now, unlisted ones too.
+    /// Returns a snapshot of all nodes, including unlisted ones.
     pub(crate) fn all(&self) -> Arc<Vec<Arc<NodeEntry>>> {
         let all = self.all.read();
         all.clone()
     }
 
-    /// The node at an index that was given out before.
+    /// Returns the node at `index`. Panics if that is out of range.
     pub(crate) fn at(&self, index: usize) -> Arc<NodeEntry> {
         let all = self.all.read();
         all[index].clone()
     }
 
-    /// The index of a name, whether it is listed or not.
+    /// Returns the index of a node, whether or not it is listed.
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
         let all = self.all.read();
         all.iter().position(|node| &*node.name == name)
     }
 
-    /// The name of a node, and where it is woken now.
+    /// Returns a node's name, class and current wake URL.
     pub fn address(&self, index: usize) -> NodeAddress {
         let node = self.at(index);
         let state = node.state();
@@ -133,12 +137,12 @@ impl NodeList {
         }
     }
 
-    /// The name of a node.
+    /// Returns a node's name.
     pub fn name(&self, index: usize) -> Arc<str> {
         self.at(index).name.clone()
     }
 
-    /// The state of each node that there is anything to tell of.
+    /// Returns the state of each node that is in the pool or still has a member.
     pub fn states(&self) -> Vec<NodeState> {
         let state = |node: &Arc<NodeEntry>| {
             let state = node.state();
@@ -147,7 +151,7 @@ impl NodeList {
         self.all().iter().filter_map(state).collect()
     }
 
-    /// The nodes that are not in the pool any more.
+    /// Returns the indices of the nodes that are no longer in the pool.
     pub fn unlisted(&self) -> Vec<usize> {
         let all = self.all();
         let nodes = all.iter().enumerate();
@@ -155,17 +159,18 @@ impl NodeList {
         unlisted.map(|(index, _)| index).collect()
     }
 
-    /// Who waits for any node looks again.
+    /// Wakes the tasks that wait for any node to change.
+    // RENAME tell_all notify_all
     pub(crate) fn tell_all(&self) {
         self.all().iter().for_each(|node| node.tell());
     }
 
-    /// How many nodes of each class take chunks, or may come to.
+    /// Returns the number of nodes per class that take chunks, or are expected to after a wake.
     pub fn viable(&self) -> BTreeMap<NodeClass, usize> {
         self.count(NodeEntryState::is_viable)
     }
 
-    /// How many nodes of each class are in the pool.
+    /// Returns the number of nodes per class in the pool.
     pub fn classes(&self) -> BTreeMap<NodeClass, usize> {
         self.count(|state| state.listed)
     }
@@ -179,24 +184,25 @@ impl NodeList {
         classes
     }
 
-    /// Whether there ever was another class than memory.
+    /// Returns whether the pool has ever had a class other than memory.
     pub fn has_classes(&self) -> bool {
         self.has_classes.load(Relaxed)
     }
 
+    // RENAME note_class record_class
     pub(crate) fn note_class(&self, class: NodeClass) {
         self.has_classes.fetch_or(!class.is_memory(), Relaxed);
     }
 
-    /// How many nodes are in the pool.
+    /// Returns the number of nodes in the pool.
     pub fn listed(&self) -> usize {
         let all = self.all();
         all.iter().filter(|node| node.state().listed).count()
     }
 
-    /// Appends a node that has not been there before; `false` if there have been too many.
+    /// Appends a new node. Returns `false` if the list is full.
     pub(crate) fn add(&self, address: NodeAddress) -> bool {
-        // It spreads the attempts of nodes.
+        // The seed jitters the node's wake backoff.
         let seed = random::u64().unwrap_or(self.epoch.get());
         let mut all = self.all.write();
         if all.len() >= MOST_NAMES {

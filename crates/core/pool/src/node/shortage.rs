@@ -1,7 +1,7 @@
-//! Shortage: for how long there have been too few nodes.
+//! Tracks how long there have been too few nodes.
 //!
-//! A node that fails its wakes counts as one that will never be again, until it
-//! is: between two attempts it may seem usable for a moment, which says nothing.
+//! A node whose wakes fail counts as missing until one succeeds, even though it briefly appears
+//! usable between attempts.
 
 use std::{
     collections::BTreeMap,
@@ -12,12 +12,13 @@ use infinicache_host::clock;
 use infinicache_wire::NodeClass;
 use parking_lot::{Mutex, MutexGuard};
 
-/// Whether a class has too few nodes, and for how long.
+/// The record of how long each class has had too few nodes.
 #[derive(Debug, Default)]
 pub struct Shortage(Mutex<BTreeMap<NodeClass, NodeShortage>>);
 
 impl Shortage {
-    /// Each class may have so many nodes from now on.
+    /// Sets the number of nodes that each class can have.
+    // RENAME admit set_pool_size
     pub(crate) fn admit(&self, classes: BTreeMap<NodeClass, usize>) {
         let (mut state, now) = (self.state(), clock::now());
         for (class, nodes) in classes {
@@ -28,14 +29,15 @@ impl Shortage {
         }
     }
 
-    /// There are so many that take chunks, or may come to.
+    /// Records the current number of viable nodes per class.
     pub fn observe(&self, viable: &BTreeMap<NodeClass, usize>) {
         for (class, shortage) in self.state().iter_mut() {
             shortage.observe(viable.get(class).copied().unwrap_or(0), clock::now());
         }
     }
 
-    /// For how long a class has had fewer than `wanted` such nodes.
+    /// Returns how long `class` has had fewer than `wanted` viable nodes, or [`Duration::MAX`] if
+    /// the pool was never that large.
     pub fn fewer_for(&self, class: NodeClass, wanted: usize) -> Duration {
         self.state()
             .get(&class)
@@ -47,35 +49,36 @@ impl Shortage {
     }
 }
 
-/// When there last were how many nodes.
+/// The last time that a class had at least each number of nodes.
 #[derive(Debug)]
 struct NodeShortage {
-    /// By number of nodes.
+    /// Indexed by the number of nodes.
     last: Vec<Instant>,
 }
 
 impl NodeShortage {
-    /// A pool that may have `nodes` nodes.
+    /// Creates the record for a pool of `nodes` nodes.
     fn new(nodes: usize, now: Instant) -> Self {
         let last = vec![now; nodes + 1];
         Self { last }
     }
 
-    /// The pool may have `nodes` nodes from now on.
+    /// Extends the record to a pool of `nodes` nodes.
     ///
-    /// If they become fewer, that is only time without enough: names that are gone may come back.
+    /// It never shrinks: removed nodes may return, so they count as a shortage like any other.
+    // RENAME admit grow
     fn admit(&mut self, nodes: usize, now: Instant) {
         let length = self.last.len().max(nodes + 1);
         self.last.resize(length, now);
     }
 
-    /// There are so many.
+    /// Records that there are `nodes` viable nodes.
     fn observe(&mut self, nodes: usize, now: Instant) {
         let nodes = nodes.min(self.last.len() - 1);
         self.last[..=nodes].fill(now);
     }
 
-    /// For how long there have been fewer than `wanted`.
+    /// Returns how long there have been fewer than `wanted` nodes.
     fn fewer_for(&self, wanted: usize, now: Instant) -> Duration {
         let last = self.last.get(wanted);
         last.map_or(Duration::MAX, |last| now.saturating_duration_since(*last))
@@ -87,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_without_enough_nodes_counts_from_the_last_moment_with_enough() {
+    fn shortage_counts_from_last_time_with_enough_nodes() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut shortage = NodeShortage::new(6, start);

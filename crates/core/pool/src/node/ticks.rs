@@ -1,4 +1,4 @@
-//! Time passes for the pool: lifecycles are ticked, the lease and the view are looked after.
+//! The pool's periodic work: ticks the lifecycles, renews the lease and resends the view.
 
 use std::{
     sync::Arc,
@@ -27,14 +27,16 @@ use crate::{
 /// How often the lifecycles of nodes are ticked.
 const TICK: Duration = Duration::from_millis(200);
 
-/// How late a tick may be before it is this process that is late.
+/// The delay of a timer beyond which this process is assumed to have been paused.
+// RENAME HELD_UP PAUSE_THRESHOLD
 pub const HELD_UP: Duration = Duration::from_secs(1);
 
-/// How often a node is looked for that would be a member, where there is none. A platform may
-/// refuse the wake that makes it start one.
+/// How often a leader that has lost all members tries to wake a node. Retries are needed because
+/// Knative may reject the wake that starts one.
+// RENAME SEEKING ISOLATED_WAKE_INTERVAL
 const SEEKING: Duration = Duration::from_secs(1);
 
-/// What tells the time to the pool.
+/// The task that performs the pool's periodic work.
 #[derive(Debug)]
 pub(crate) struct Ticker {
     pub(crate) timing: LifecycleTimings,
@@ -47,21 +49,25 @@ pub(crate) struct Ticker {
     pub(crate) termination: Arc<Termination>,
 }
 
-/// When what was done last.
+/// The times at which each periodic job last ran.
+// RENAME LastDone TickState
 struct LastDone {
     tick: Instant,
-    /// The same by the clock of leases.
+    /// The last tick by the lease clock.
     beat: Instant,
-    /// When nodes had reason to be silent last.
+    /// The end of this process's last pause.
+    // RENAME held_up resumed
     held_up: Instant,
+    // RENAME attended predecessors_checked
     attended: Instant,
+    // RENAME sought isolated_wake
     sought: Instant,
-    /// For how long the run has been fenced, and could not answer.
+    /// How long the leader has been both fenced and impaired.
     fenced: Duration,
 }
 
 impl Ticker {
-    /// Tells the time to every life, until this run has to end.
+    /// Ticks until the leader must step down.
     pub(crate) async fn run(&self) {
         let mut ticks = time::interval(TICK);
         ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
@@ -83,7 +89,7 @@ impl Ticker {
     }
 
     fn tick(&self, last: &mut LastDone) -> Result<(), StepDown> {
-        // No node was silent while the whole machine was suspended, but leases ended.
+        // A suspended machine counts against the lease but not against nodes, hence two clocks.
         let gap = (clock::boottime() - last.beat).saturating_sub(TICK);
         last.beat = clock::boottime();
         self.check_lease(last, gap)?;
@@ -109,9 +115,10 @@ impl Ticker {
         Ok(())
     }
 
-    /// Whether this run goes on, after a pause of so long.
+    /// Checks whether the leader may continue, after this tick was delayed by `gap`.
     fn check_lease(&self, last: &mut LastDone, gap: Duration) -> Result<(), StepDown> {
         if gap >= self.lease.length() && self.lease.needs_none() {
+            // Another leader may have taken over, and no member or witness can confirm otherwise.
             return Err(StepDown::NoLease);
         }
         self.lease.beat();
@@ -123,8 +130,9 @@ impl Ticker {
         Ok(())
     }
 
-    /// For how long this run goes on though a node follows a later one; `None` if nothing is wrong
-    /// with that: a run that a user started by mistake may get nodes that are not needed.
+    /// Returns how long a fenced leader continues before it steps down, or `None` if it need not. A
+    /// proxy that was started by mistake may have taken only nodes that this one does not need.
+    // RENAME fencing fenced_time_limit
     fn fencing(&self) -> Option<Duration> {
         if !self.lease.is_fenced() {
             return None;
@@ -132,7 +140,8 @@ impl Ticker {
         if !self.lease.may_answer() {
             return Some(self.lease.length());
         }
-        // Members that have turned to a run which is no more follow only one that is later.
+        // Members that switched to a newer leader never return to this epoch, even if that leader
+        // has exited. Only a new term can get them back.
         let silent = self.actions.suspicion.silent();
         let members = self.members.all();
         let mut members = members.iter();
@@ -140,11 +149,9 @@ impl Ticker {
         is_split.then_some(self.timing.lost_after)
     }
 
+    // RENAME hold_up discount_pause
     fn hold_up(&self, gap: Duration) {
-        warn!(
-            ?gap,
-            "this proxy was paused: its nodes' silence does not count"
-        );
+        warn!(?gap, "this proxy was paused; extending node timeouts");
         for node in self.nodes.all().iter() {
             node.state().lifecycle.held_up(gap);
         }
@@ -159,7 +166,8 @@ impl Ticker {
                 .as_ref()
                 .is_some_and(|member| member.memory.used() > 0);
             let mut actions = state.lifecycle.tick(now, holds_data);
-            // It has not dialled again since this run cut its link: it may have the session of another.
+            // It has not reconnected since this leader closed its link. It may still have another
+            // leader's session, so wake it with a new one.
             let cut = member.filter(|it| it.link().is_none() && !state.lifecycle.is_fresh(now));
             actions.extend(cut.and_then(|it| state.lifecycle.doubted(it.id, now)));
             actions

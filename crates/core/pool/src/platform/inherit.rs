@@ -1,8 +1,8 @@
-//! The nodes that the previous leader knew, for a takeover while the platform does not answer.
+//! Inherits the previous leader's nodes, so that a takeover works while Kubernetes is unreachable.
 //!
-//! That list may be out of date, so it is trusted only for where to send wakes. It says nothing about
-//! pods: no member counts as gone because of it, and no recovery ends empty on it. The first
-//! observation replaces it.
+//! That list may be stale, so it is trusted only for where to send wakes. It has no information on
+//! pods: it never causes a member to be declared lost, or recovery to find the pool empty. The
+//! first observation replaces it.
 
 use infinicache_membership::prepare::Pods;
 
@@ -10,7 +10,7 @@ use super::observe::PlatformObserver;
 use crate::{node::list::NodeList, settings::NodeAddress};
 
 impl PlatformObserver {
-    /// Adds the nodes of the previous leader. To be called before the platform is watched.
+    /// Adds the previous leader's nodes. Call this before starting to watch Kubernetes.
     pub fn inherit(&self, nodes: &[NodeAddress]) {
         if nodes.is_empty() {
             return;
@@ -29,12 +29,12 @@ impl PlatformObserver {
 impl NodeList {
     /// Returns the nodes for the next leader to inherit: those that have a member or can start one.
     pub fn for_successor(&self) -> Vec<NodeAddress> {
-        let is_of_use = |index: &usize| {
+        let is_useful = |index: &usize| {
             let node = self.at(*index);
             let state = node.state();
             state.lifecycle.current().is_some() || (state.listed && state.ready)
         };
-        let nodes = (0..self.all().len()).filter(is_of_use);
+        let nodes = (0..self.all().len()).filter(is_useful);
         nodes.map(|index| self.address(index)).collect()
     }
 }

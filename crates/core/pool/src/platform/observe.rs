@@ -1,8 +1,7 @@
-//! What the platform tells of the pool is taken in.
+//! Applies observations of Kubernetes to the pool.
 //!
-//! `discovery` reports the whole platform again and again; the list of nodes
-//! follows it. Nothing is done twice: what is known already changes nothing.
-//! Until something else is said, the last that was said holds.
+//! Each observation is a full snapshot, and applying it is idempotent. It stays in effect until the
+//! next one arrives.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +25,7 @@ use crate::{
     settings::NodeAddress,
 };
 
-/// What has the pool follow its platform.
+/// The component that applies Kubernetes observations to the pool.
 #[derive(Debug)]
 pub struct PlatformObserver {
     pub(crate) platform: Arc<ObservedPlatform>,
@@ -38,10 +37,9 @@ pub struct PlatformObserver {
 }
 
 impl PlatformObserver {
-    /// The platform looks like this now.
+    /// Applies a snapshot of the pool's services and pods.
     ///
-    /// Names that are new join, names that are gone are emptied and leave, and so do pods
-    /// that are about to be stopped.
+    /// New nodes are added. The members of removed nodes and of terminating pods are drained.
     pub fn observe(&self, seen: Observation) {
         for (name, service) in &seen.services {
             self.see_service(name, service);
@@ -57,7 +55,8 @@ impl PlatformObserver {
         }
     }
 
-    /// What is known of a member's pod is known of the member, and of its node.
+    /// Updates a member and its node from the last observation of its pod.
+    // RENAME see_member sync_member
     pub(crate) fn see_member(&self, member: &Arc<Member>) {
         self.see_pod(member);
         let node = self.nodes.at(member.node);
@@ -71,6 +70,7 @@ impl PlatformObserver {
         }
     }
 
+    // RENAME see_pod sync_pod
     fn see_pod(&self, member: &Arc<Member>) {
         let node = self.nodes.at(member.node);
         let pod = self.platform.pod(member);
@@ -78,17 +78,19 @@ impl PlatformObserver {
             return;
         };
         member.locate(&pod.site);
-        // One that was lost and has come back is the node again, and has to be reported again.
+        // A member that was lost and has reconnected is current again, so its lifecycle must be
+        // marked as draining again.
         let stays = || {
             let mut state = node.state();
             let current = state.lifecycle.current_if(member.id);
             current.is_some_and(|it| !it.is_draining())
         };
         if pod.leaving && (!member.is_draining() || stays()) {
-            self.departures.start_draining(member, "its pod is deleted");
+            self.departures.start_draining(member, "pod is terminating");
         }
     }
 
+    // RENAME see_service sync_service
     fn see_service(&self, name: &str, seen: &ObservedService) {
         if self.platform.fixed().contains(name) {
             return;
@@ -102,15 +104,11 @@ impl PlatformObserver {
             state.class = seen.class;
             self.nodes.note_class(seen.class);
             if !state.listed {
-                info!(node = name, url = %seen.url, "node is in the pool again");
+                info!(node = name, url = %seen.url, "node was added to the pool again");
             } else if state.url != seen.url {
-                info!(node = name, url = %seen.url, "node is woken elsewhere");
+                info!(node = name, url = %seen.url, "node URL changed");
             } else if state.ready != seen.ready {
-                info!(
-                    node = name,
-                    ready = seen.ready,
-                    "node's platform has changed its mind"
-                );
+                info!(node = name, ready = seen.ready, "node readiness changed");
             } else {
                 return;
             }
@@ -121,6 +119,7 @@ impl PlatformObserver {
         node.tell();
     }
 
+    // RENAME enlist add_node
     fn enlist(&self, name: &str, seen: &ObservedService) {
         let address = NodeAddress {
             name: name.to_owned(),
@@ -130,16 +129,16 @@ impl PlatformObserver {
         if !self.nodes.add(address) {
             return warn!(
                 node = name,
-                "too many names have been in the pool: not added"
+                "cannot add node: the limit on distinct node names is reached"
             );
         }
         if let Some(index) = self.nodes.find(name) {
             self.nodes.at(index).state().ready = seen.ready;
         }
-        info!(node = name, url = %seen.url, ready = seen.ready, "node is in the pool");
+        info!(node = name, url = %seen.url, ready = seen.ready, "node was added to the pool");
     }
 
-    /// Who is in the pool and is not among `services` leaves.
+    /// Unlists and drains the discovered nodes that are not in `services`.
     fn unlist_others(&self, services: &BTreeMap<String, ObservedService>) {
         for (index, node) in self.nodes.all().iter().enumerate() {
             let is_kept =
@@ -147,32 +146,36 @@ impl PlatformObserver {
             if is_kept || !std::mem::replace(&mut node.state().listed, false) {
                 continue;
             }
-            info!(node = %node.name, "node is not in the pool any more");
+            info!(node = %node.name, "node was removed from the pool");
             self.empty(index, node);
         }
     }
 
+    // RENAME empty drain_node
     fn empty(&self, index: usize, node: &NodeEntry) {
         for member in self.members.all() {
             if member.node == index && !member.is_draining() {
-                self.departures.start_draining(&member, "its name is gone");
+                self.departures
+                    .start_draining(&member, "node was removed from the pool");
             }
         }
         node.tell();
     }
 }
 
-/// The pods of each name but those that are `fixed`, if all are known.
+/// Returns the pods of each node that is not in `fixed`, or nothing if the list of pods is
+/// incomplete.
+// RENAME pods_of_names pods_by_node
 fn pods_of_names(seen: &Observation, fixed: &BTreeSet<String>) -> Pods {
     if !seen.all_pods {
         return Pods::new();
     }
     let names = seen.services.keys().filter(|name| !fixed.contains(*name));
-    let mut of_names: Pods = names.map(|name| (name.clone(), BTreeSet::new())).collect();
+    let mut by_node: Pods = names.map(|name| (name.clone(), BTreeSet::new())).collect();
     for (name, pod) in &seen.pods {
-        if let Some(pods) = of_names.get_mut(&pod.node) {
+        if let Some(pods) = by_node.get_mut(&pod.node) {
             pods.insert(name.clone());
         }
     }
-    of_names
+    by_node
 }

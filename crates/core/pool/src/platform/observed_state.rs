@@ -1,4 +1,4 @@
-//! What the platform showed last. Until something else is said, that holds.
+//! Stores the latest observation of Kubernetes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,10 +11,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::member::Member;
 
-/// The pods and names of the platform, as far as they were observed.
+/// The last observed state of the pool's nodes and pods.
 #[derive(Debug)]
 pub struct ObservedPlatform {
-    /// Of the names that were configured: they are in the pool whatever the platform says.
+    /// The statically configured nodes, which stay in the pool regardless of observations.
     fixed: BTreeSet<String>,
     state: Mutex<ObservedState>,
 }
@@ -23,26 +23,27 @@ pub struct ObservedPlatform {
 struct ObservedState {
     pods: BTreeMap<String, ObservedPod>,
     observed: watch::Sender<Observed>,
-    /// Whether the names are those of the previous leader, as the platform has not listed any yet.
+    /// True if the nodes come from the previous leader, because Kubernetes has not listed any yet.
     is_inherited: bool,
-    /// Since when there have been no names, as far as is known.
+    /// The time since which the pool has been observed to have no nodes.
     empty_since: Option<Instant>,
     max_nodes: usize,
 }
 
-/// How much of the platform has been observed.
+/// The extent to which Kubernetes has been observed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Observed {
+    /// Nothing has been listed yet.
     #[default]
     Nothing,
-    /// All names in the pool.
+    /// All of the pool's services have been listed.
     Services,
-    /// And all pods behind them.
+    /// All of the pool's services and their pods have been listed.
     Pods,
 }
 
 impl ObservedPlatform {
-    /// Nothing was observed yet beside the names that are configured.
+    /// Creates the state before any observation, with the `configured` node names.
     pub(crate) fn new(configured: impl IntoIterator<Item = String>) -> Self {
         Self {
             fixed: configured.into_iter().collect(),
@@ -50,12 +51,12 @@ impl ObservedPlatform {
         }
     }
 
-    /// The names that were configured.
+    /// Returns the names of the statically configured nodes.
     pub(crate) fn fixed(&self) -> &BTreeSet<String> {
         &self.fixed
     }
 
-    /// This was observed, and by that there are so many names in the pool.
+    /// Stores an observation, after which the pool has `listed` nodes.
     pub(crate) fn set(&self, seen: Observation, listed: usize) {
         let mut state = self.state();
         let limits = seen.services.values().filter_map(|it| it.max_nodes);
@@ -74,40 +75,40 @@ impl ObservedPlatform {
         };
     }
 
-    /// Returns how many memory nodes an operator may create in all, or 0 if there is no operator.
+    /// Returns the total number of memory nodes that the operator may create, or 0 without one.
     pub fn max_nodes(&self) -> usize {
         self.state().max_nodes
     }
 
-    /// Records that the names come from the previous leader.
+    /// Records that the nodes come from the previous leader.
     pub(crate) fn inherit(&self) {
         self.state().is_inherited = true;
     }
 
-    /// Returns whether the names come from the previous leader, and may be out of date.
+    /// Returns whether the nodes come from the previous leader, and may be stale.
     pub fn is_inherited(&self) -> bool {
         self.state().is_inherited
     }
 
-    /// For how long there have been no names in the pool, as the platform tells.
+    /// Returns how long the pool has been observed to have no nodes.
     pub fn empty_for(&self) -> Duration {
         let since = self.state().empty_since;
         since.map_or(Duration::ZERO, |since| clock::now() - since)
     }
 
-    /// Waits until so much of the platform has been observed.
-    pub async fn until_observed(&self, much: Observed) {
+    /// Waits until Kubernetes has been observed to at least `level`.
+    pub async fn until_observed(&self, level: Observed) {
         let mut observed = self.state().observed.subscribe();
-        // It lives as long as the nodes do.
-        let _ = observed.wait_for(|observed| *observed >= much).await;
+        // This cannot fail, because `self` owns the sender.
+        let _ = observed.wait_for(|observed| *observed >= level).await;
     }
 
-    /// The pod that a member runs in, if it is known.
+    /// Returns a member's pod, if it is known.
     pub(crate) fn pod(&self, member: &Member) -> Option<ObservedPod> {
         self.state().pods.get(&member.pod).cloned()
     }
 
-    /// Whether the platform, which knows of the pods, knows of a member's no more.
+    /// Returns whether all pods have been listed, and the member's is not among them.
     pub(crate) fn is_pod_gone(&self, member: &Member) -> bool {
         let state = self.state();
         let is_observed = state.observed.borrow() == Observed::Pods;
@@ -115,7 +116,6 @@ impl ObservedPlatform {
     }
 
     fn state(&self) -> MutexGuard<'_, ObservedState> {
-        // Replaced as a whole.
         self.state.lock()
     }
 }

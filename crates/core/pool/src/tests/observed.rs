@@ -1,4 +1,4 @@
-//! Nodes that the platform tells of.
+//! Tests of nodes that are discovered through Kubernetes.
 
 use infinicache_membership::prepare::{Prepare, PrepareTimeouts};
 use infinicache_platform::{Observation, ObservedPod, ObservedService, Site};
@@ -10,7 +10,7 @@ use tracing::{
 
 use super::*;
 
-/// Counts what is logged as alarming about wakes, by whatever runs on this thread.
+/// A subscriber that counts the warnings and errors about wakes on this thread.
 #[derive(Clone, Default)]
 struct Alarms(Arc<AtomicUsize>);
 
@@ -39,7 +39,7 @@ impl Subscriber for Alarms {
 }
 
 impl Pool {
-    /// The node, as its platform tells of it.
+    /// Returns the scripted node's service.
     fn service(&self) -> ObservedService {
         ObservedService {
             max_nodes: None,
@@ -49,10 +49,12 @@ impl Pool {
         }
     }
 
+    // RENAME sees observe
     fn sees(&self, services: &[(&str, ObservedService)], pods: &[(&str, ObservedPod)]) {
         self.observes(services, pods, false);
     }
 
+    // RENAME observes observe_with
     fn observes(
         &self,
         services: &[(&str, ObservedService)],
@@ -70,7 +72,7 @@ impl Pool {
         });
     }
 
-    /// Begins to find out what there is.
+    /// Starts the prepare phase.
     fn begin_prepare(&self) {
         let timeouts = PrepareTimeouts {
             lease: Some(Duration::from_secs(5)),
@@ -98,7 +100,7 @@ fn pod(node: &str, leaving: bool) -> ObservedPod {
 }
 
 #[tokio::test]
-async fn a_name_that_is_observed_joins_and_can_be_woken() {
+async fn discovered_node_is_listed_and_can_be_woken() {
     let pool = Pool::found(TIMING, false).await;
     assert!(pool.nodes.availability().usable().is_empty());
     pool.sees(&[("n", pool.service())], &[]);
@@ -114,12 +116,12 @@ async fn a_name_that_is_observed_joins_and_can_be_woken() {
     assert_eq!(
         *pool.nodes.list().name(member.node),
         *"n",
-        "an index means one name for ever"
+        "node indices are stable"
     );
 }
 
 #[tokio::test]
-async fn a_name_that_is_gone_is_emptied_and_forgotten_once_it_is() {
+async fn removed_node_is_drained_then_forgotten() {
     let soon_lost = LifecycleTimings {
         lost_after: Duration::from_secs(1),
         ..TIMING
@@ -129,37 +131,39 @@ async fn a_name_that_is_gone_is_emptied_and_forgotten_once_it_is() {
     let member = pool.awake().await;
     pool.sees(&[], &[]);
     assert!(member.must_evacuate());
-    let told = pool.nodes.events().take();
-    assert!(told.is_some_and(|told| told.0 == PoolEvent::Draining && told.1.id == member.id));
+    let event = pool.nodes.events().take();
+    assert!(event.is_some_and(|event| event.0 == PoolEvent::Draining && event.1.id == member.id));
     assert!(pool.nodes.availability().usable().is_empty());
     assert_eq!(
         pool.view().state,
         NodeState::Draining,
-        "it still holds what it held"
+        "the member still holds its chunks"
     );
     member.link().unwrap().mux().close();
-    pool.until("it is gone", |pool| pool.nodes.list().states().is_empty())
-        .await;
+    pool.until("the node is forgotten", |pool| {
+        pool.nodes.list().states().is_empty()
+    })
+    .await;
     assert!(pool.nodes.availability().status().is_empty());
-    assert_eq!(pool.whims.wakes(), 1, "what is gone is not woken");
+    assert_eq!(pool.script.wakes(), 1, "a removed node is not woken");
 
     let before = member.node;
     pool.sees(&[("n", pool.service())], &[]);
-    assert_eq!(pool.awake().await.node, before, "it is what it was");
+    assert_eq!(pool.awake().await.node, before, "the node keeps its index");
 }
 
 #[tokio::test]
-async fn the_proxy_does_not_wake_a_name_that_is_gone() {
+async fn removed_node_is_not_woken() {
     let pool = Pool::found(TIMING, false).await;
     pool.sees(&[("n", pool.service())], &[]);
     pool.sees(&[], &[]);
     pool.nodes.wakes().wake_all();
     assert!(pool.ensure(Duration::from_secs(30)).await.is_none());
-    assert_eq!(pool.whims.wakes(), 0);
+    assert_eq!(pool.script.wakes(), 0);
 }
 
 #[tokio::test]
-async fn a_name_that_is_not_ready_is_listed_and_not_used_until_it_is() {
+async fn unready_node_is_listed_but_not_used() {
     let pool = Pool::found(TIMING, false).await;
     let unready = ObservedService {
         ready: false,
@@ -175,14 +179,15 @@ async fn a_name_that_is_not_ready_is_listed_and_not_used_until_it_is() {
     assert_eq!(
         pool.nodes.availability().usable().len(),
         1,
-        "what is linked needs no platform"
+        "a connected member is usable even if its service is not ready"
     );
 }
 
 #[tokio::test]
-async fn a_wake_that_fails_before_the_platform_is_ready_raises_no_alarm() {
-    // Where there is but one, tracing asks the thread that comes by first, which may be another.
-    let _beside = Dispatch::new(Alarms::default());
+async fn failed_wake_of_unready_node_logs_no_warning() {
+    // With only one dispatcher, tracing caches a callsite's interest from whichever thread reaches
+    // it first, which may be another test's.
+    let _second = Dispatch::new(Alarms::default());
     let alarms = Alarms::default();
     let _guard = tracing::subscriber::set_default(alarms.clone());
     let pool = Pool::found(TIMING, false).await;
@@ -196,7 +201,7 @@ async fn a_wake_that_fails_before_the_platform_is_ready_raises_no_alarm() {
     for (ready, alarmed) in [(false, 0), (true, 1)] {
         pool.sees(&[("n", nowhere(ready))], &[]);
         let before = pool.counted(failures);
-        pool.until("it can be tried", |pool| {
+        pool.until("a wake fails", |pool| {
             pool.nodes.wakes().wake_all();
             pool.counted(failures) > before
         })
@@ -207,7 +212,7 @@ async fn a_wake_that_fails_before_the_platform_is_ready_raises_no_alarm() {
 }
 
 #[tokio::test]
-async fn a_new_run_wakes_the_names_that_have_pods_and_those_of_which_it_does_not_know() {
+async fn recovery_wakes_nodes_that_may_have_pods() {
     let pool = Pool::found(TIMING, false).await;
     pool.begin_prepare();
     pool.observes(&[("n", pool.service())], &[], true);
@@ -233,11 +238,15 @@ async fn a_new_run_wakes_the_names_that_have_pods_and_those_of_which_it_does_not
     pool.observes(&[("n", pool.service())], &[], true);
     pool.nodes.wakes().wake_all();
     let state = pool.view().state;
-    assert_eq!(state, NodeState::Waking, "its platform is another");
+    assert_eq!(
+        state,
+        NodeState::Waking,
+        "a configured node is not run by Kubernetes"
+    );
 }
 
 #[tokio::test]
-async fn it_is_known_for_how_long_a_pool_has_had_no_names() {
+async fn time_without_nodes_is_tracked() {
     let pool = Pool::found(TIMING, false).await;
     assert!(
         pool.nodes.platform().empty_for().is_zero(),
@@ -258,23 +267,23 @@ async fn it_is_known_for_how_long_a_pool_has_had_no_names() {
 }
 
 #[tokio::test]
-async fn a_name_that_is_not_ready_can_be_used_once_a_wake_has_succeeded() {
+async fn unready_node_is_usable_after_successful_wake() {
     let pool = Pool::found(TIMING, false).await;
     let unready = ObservedService {
         ready: false,
         ..pool.service()
     };
     pool.sees(&[("n", unready)], &[]);
-    // A new run asks every member what it holds.
+    // A new leader wakes every node to read its inventory.
     pool.nodes.wakes().wake_all();
-    pool.until("it is used", |pool| {
+    pool.until("the node is usable", |pool| {
         pool.nodes.availability().usable().len() == 1
     })
     .await;
 }
 
 #[tokio::test]
-async fn wakes_go_to_the_url_that_was_seen_last() {
+async fn wakes_use_the_latest_url() {
     let pool = Pool::found(TIMING, false).await;
     let elsewhere = ObservedService {
         max_nodes: None,
@@ -284,9 +293,9 @@ async fn wakes_go_to_the_url_that_was_seen_last() {
     };
     pool.sees(&[("n", elsewhere)], &[]);
     assert!(pool.ensure(Duration::from_millis(200)).await.is_none());
-    assert_eq!(pool.whims.wakes(), 0);
+    assert_eq!(pool.script.wakes(), 0);
     pool.sees(&[("n", pool.service())], &[]);
-    pool.until("it can be tried again", |pool| {
+    pool.until("the backoff elapses", |pool| {
         !pool.nodes.availability().usable().is_empty()
     })
     .await;
@@ -294,7 +303,7 @@ async fn wakes_go_to_the_url_that_was_seen_last() {
 }
 
 #[tokio::test]
-async fn what_is_configured_stays_whatever_is_observed() {
+async fn configured_node_ignores_observations() {
     let pool = Pool::new(TIMING).await;
     let elsewhere = ObservedService {
         max_nodes: None,
@@ -309,7 +318,7 @@ async fn what_is_configured_stays_whatever_is_observed() {
 }
 
 #[tokio::test]
-async fn a_member_is_where_its_pod_is() {
+async fn member_takes_host_and_zone_from_its_pod() {
     let pool = Pool::new(TIMING).await;
     pool.sees(
         &[],
@@ -334,40 +343,43 @@ async fn a_member_is_where_its_pod_is() {
     assert_eq!(
         pool.view().zone,
         "zone-1",
-        "what is not known stays as it was"
+        "an unknown zone keeps its value"
     );
     assert!(!member.must_evacuate());
 }
 
 #[tokio::test]
-async fn a_member_whose_pod_is_deleted_takes_no_chunks_and_is_to_be_emptied() {
+async fn member_of_terminating_pod_is_drained() {
     let pool = Pool::new(TIMING).await;
     let member = pool.awake().await;
     pool.sees(&[], &[("n-pod", pod("m", true)), ("m-pod", pod("n", true))]);
-    assert!(!member.must_evacuate(), "they are the pods of others");
+    assert!(
+        !member.must_evacuate(),
+        "these pods belong to other members"
+    );
     for _ in 0..2 {
         pool.sees(&[], &[("n-pod", pod("n", true))]);
     }
     assert!(member.must_evacuate());
     assert_eq!(pool.view().state, NodeState::Draining);
     assert!(member.link().is_some(), "it can be read and copied from");
-    let told = pool.nodes.events().take();
-    assert!(told.is_some_and(|told| told.0 == PoolEvent::Draining && told.1.id == member.id));
+    let event = pool.nodes.events().take();
+    assert!(event.is_some_and(|event| event.0 == PoolEvent::Draining && event.1.id == member.id));
     assert!(
         pool.nodes.events().take().is_none(),
         "the pool reports it once"
     );
-    // Its process is still there, so a wake brings no other.
+    // Its process is still running, so a wake does not start a successor.
     assert!(pool.ensure(Duration::from_millis(200)).await.is_none());
     assert_eq!(pool.view().state, NodeState::Draining);
 }
 
 #[tokio::test]
-async fn a_member_that_joins_from_a_pod_that_is_deleted_leaves_at_once() {
+async fn member_joining_from_terminating_pod_is_drained() {
     let pool = Pool::new(TIMING).await;
     pool.sees(&[], &[("n-pod", pod("n", true))]);
     assert!(pool.ensure(Duration::from_millis(500)).await.is_none());
-    pool.until("it is to be emptied", |pool| {
+    pool.until("the member is draining", |pool| {
         pool.nodes
             .members()
             .all()
@@ -379,24 +391,31 @@ async fn a_member_that_joins_from_a_pod_that_is_deleted_leaves_at_once() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_succeeded_is_asked_for_signs_of_life_and_let_go_once_it_holds_nothing() {
+async fn replaced_member_is_pinged_and_released_when_empty() {
     let pool = Pool::new(TIMING).await;
     let old = pool.awake().await;
     old.memory.take(1);
     pool.sees(&[], &[("n-pod", pod("n", true))]);
-    pool.whims.before.store(1, Relaxed);
+    pool.script.before.store(1, Relaxed);
     let new = pool.awake().await;
     assert_ne!(old.instance, new.instance);
     let succeeded = Instant::now();
-    let heard = || old.link().expect("it is linked").mux().heard();
-    pool.until("it gives signs of life", |_| heard() > succeeded)
+    let heard = || {
+        old.link()
+            .expect("the old member is connected")
+            .mux()
+            .heard()
+    };
+    pool.until("the old member replies to a ping", |_| heard() > succeeded)
         .await;
     assert_eq!(pool.nodes.members().all().len(), 2);
     assert_eq!(pool.nodes.membership().view().members, 2);
     old.memory.give_back(1);
-    pool.until("it is let go", |pool| pool.nodes.members().all().len() == 1)
-        .await;
-    pool.until("it does not count", |pool| {
+    pool.until("the old member is released", |pool| {
+        pool.nodes.members().all().len() == 1
+    })
+    .await;
+    pool.until("the old member leaves the view", |pool| {
         pool.nodes.membership().view().members == 1
     })
     .await;

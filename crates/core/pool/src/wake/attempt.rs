@@ -1,8 +1,8 @@
-//! Wake attempts, from the lifecycle that wants one to their result.
+//! Runs the wakes that lifecycles request, and reports their results back.
 //!
-//! A wake is under way once for each node, and for a bounded number of nodes at
-//! once. Waiting for its turn is part of its time. No request that needs a node waits
-//! here: they wait for the node to dial, each until a deadline of its own.
+//! The number of concurrent wakes is limited, and time spent queuing counts toward a wake's
+//! deadline. Requests that need a node do not wait here. They wait for the node to connect, each
+//! with its own deadline.
 
 use std::{
     sync::Arc,
@@ -32,25 +32,26 @@ use crate::{
     settings::Settings,
 };
 
-/// Wakes that may be under way at once.
+/// The maximum number of concurrent wakes.
 const PARALLEL_WAKES: usize = 32;
 
-/// How much less time a wake has than its node has to dial, so that it is known why it did not.
+/// How much earlier a wake request times out than its node's deadline to connect, so that the more
+/// specific error is reported.
 const MARGIN: Duration = Duration::from_millis(200);
 
-/// What a wake is for.
+/// The purpose of a wake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WakePurpose {
-    /// A process is to dial.
+    /// Make an instance connect.
     NewSession,
-    /// The platform is to know that the member is needed.
+    /// Keep Knative from stopping the member.
     KeepAwake,
-    /// The same, as the member's session is over.
+    /// Keep Knative from stopping a member whose session has ended.
     Resume,
 }
 
 impl WakePurpose {
-    /// How it is counted once it is answered.
+    /// Returns the metric label for a successful wake.
     fn as_str(self) -> &'static str {
         match self {
             Self::NewSession => "woken",
@@ -60,17 +61,17 @@ impl WakePurpose {
     }
 }
 
-/// What wakes nodes.
+/// The component that wakes nodes.
 #[derive(Debug)]
 pub struct Wakes {
     client: WakeClient,
     slots: Semaphore,
-    /// `host:port` that nodes dial.
+    /// The `host:port` that nodes connect to.
     advertise: String,
     epoch: Epoch,
     run: RunId,
     lifetimes: Lifetimes,
-    /// How long a woken node may take to dial back.
+    /// How long a woken node may take to connect.
     deadline: Duration,
     nodes: Arc<NodeList>,
     prepare: Arc<PreparePhase>,
@@ -102,8 +103,7 @@ impl Wakes {
         }
     }
 
-    /// Wakes every node that may hold something, to hear what it is: all but those that are known
-    /// to have no pod.
+    /// Wakes every node that may hold data, which is all but those known to have no pod.
     pub fn wake_all(self: &Arc<Self>) {
         for (index, node) in self.nodes.all().iter().enumerate() {
             if !self.prepare.is_absent(&node.name) {
@@ -112,8 +112,9 @@ impl Wakes {
         }
     }
 
-    /// Wakes a node, unless one is on its way to be a member: without members it is not known which
-    /// run leads.
+    /// Wakes one node, unless one is already joining. An isolated leader needs a member to confirm
+    /// that it still leads.
+    // RENAME wake_somebody wake_any
     pub(crate) fn wake_somebody(self: &Arc<Self>) {
         let (nodes, now) = (self.nodes.all(), clock::now());
         let is_coming = |node: &Arc<NodeEntry>| {
@@ -126,8 +127,9 @@ impl Wakes {
         }
     }
 
-    /// Wakes a node whose wakes have failed, while there is anything to be lost: a write shall not
-    /// be the one to find out whether it works again.
+    /// Retries a node whose wakes have failed, so that no write has to find out whether it has
+    /// recovered.
+    // RENAME try_again retry_failed
     pub(crate) fn try_again(self: &Arc<Self>, index: usize, node: &NodeEntry) {
         let is_failing = node.state().lifecycle.state() == NodeState::Lost;
         if is_failing {
@@ -135,7 +137,8 @@ impl Wakes {
         }
     }
 
-    /// Wakes a node that is in the pool, if its lifecycle agrees; whether it is woken.
+    /// Wakes a listed node if its lifecycle allows that. Returns whether a wake was started.
+    // RENAME want request_wake
     fn want(self: &Arc<Self>, index: usize, node: &NodeEntry) -> bool {
         let action = {
             let mut state = node.state();
@@ -149,7 +152,8 @@ impl Wakes {
         action.is_some()
     }
 
-    /// Wakes a node if its lifecycle decided on that.
+    /// Performs `action` if it concerns wakes, and ignores it otherwise.
+    // RENAME follow perform
     pub(crate) fn follow(self: &Arc<Self>, index: usize, action: LifecycleAction) {
         match action {
             LifecycleAction::Wake => self.wake(index, WakePurpose::NewSession),
@@ -160,10 +164,10 @@ impl Wakes {
         }
     }
 
-    /// Wakes a node, in the background.
+    /// Wakes a node in the background.
     fn wake(self: &Arc<Self>, index: usize, purpose: WakePurpose) {
         if self.lease.has_resigned() {
-            // The nodes are for the next run.
+            // Leave the nodes to the next leader.
             return;
         }
         let member = match purpose {
@@ -184,10 +188,10 @@ impl Wakes {
         task::spawn(attempt.run().instrument(span));
     }
 
-    /// A node accepted a wake, and no instance dialled.
+    /// Reports that a node accepted a wake, but no instance connected.
     fn never_dialled(&self, index: usize) {
         self.metrics.wake_failed(WakeFailure::NeverDialled);
-        warn!(node = %self.nodes.name(index), "woken node did not dial back");
+        warn!(node = %self.nodes.name(index), "node was woken but did not connect");
     }
 }
 
@@ -196,7 +200,7 @@ struct WakeAttempt {
     wakes: Arc<Wakes>,
     index: usize,
     purpose: WakePurpose,
-    /// The instance that is to answer, if the proxy expects a particular one.
+    /// The instance that must respond, if a particular one is expected.
     member: Option<InstanceId>,
 }
 
@@ -228,7 +232,7 @@ impl WakeAttempt {
         let slot = time::timeout_at(until.into(), wakes.slots.acquire()).await;
         let _slot = slot
             .map_err(|_| WakeError::TimedOut)?
-            .expect("never closed");
+            .expect("the semaphore is never closed");
         let (session, url) = {
             let mut state = node.state();
             if !state.listed {
@@ -254,7 +258,7 @@ impl WakeAttempt {
         wakes.client.wake(&url, wake, until).await
     }
 
-    /// Whether the one answered that was meant, or one that is the member by now.
+    /// Checks that the response is from the expected instance, or from the node's current member.
     fn check(&self, answer: &WakeAnswer) -> Result<(), WakeError> {
         let found = answer.instance;
         let Some(member) = self.member.filter(|&member| member != found) else {
@@ -270,14 +274,15 @@ impl WakeAttempt {
         }
     }
 
-    /// Looks at the body of a response that stays open until the session is over.
+    /// Reads a response that is held open, until the session ends.
+    // RENAME follow read_held
     async fn follow(self, mut held: HeldWake) {
         self.node().state().lifecycle.held_open();
         self.succeeded();
         match held.answer().await.and_then(|answer| self.check(&answer)) {
             Ok(()) => {
                 let ended = held.ended().await.map(|ended| ended.ended);
-                debug!(node = %self.name(), ended, "wake held open has ended");
+                debug!(node = %self.name(), ended, "held wake ended");
             }
             Err(error) => self.failed(&error),
         }
@@ -316,19 +321,19 @@ impl WakeAttempt {
             (matters, state.ready, action)
         };
         if matches!(error, WakeError::Unlisted) {
-            debug!(node = %self.name(), "a name that is gone is not woken");
+            debug!(node = %self.name(), "skipping wake: node is no longer in the pool");
             return node.tell();
         }
         if !matters {
-            debug!(node = %self.name(), %error, "wake of a node that has dialled meanwhile failed");
+            debug!(node = %self.name(), %error, "wake failed, but is no longer pending");
             return;
         }
         self.wakes.metrics.wake_failed(failure);
         let (name, error, purpose) = (self.name(), chain(error), self.purpose);
         if ready {
-            warn!(node = %name, error, ?purpose, "node cannot be woken");
+            warn!(node = %name, error, ?purpose, "cannot wake node");
         } else {
-            debug!(node = %name, error, ?purpose, "node cannot be woken, as its platform says");
+            debug!(node = %name, error, ?purpose, "cannot wake node: its service is not ready");
         }
         if let Some(action) = action {
             self.wakes.follow(self.index, action);
@@ -347,6 +352,6 @@ impl WakeAttempt {
 
 fn random_session() -> String {
     let mut bytes = [0; 16];
-    random::fill(&mut bytes).expect("the system has randomness");
+    random::fill(&mut bytes).expect("the system provides random numbers");
     format!("{:032x}", u128::from_le_bytes(bytes))
 }

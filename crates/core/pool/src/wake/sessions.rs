@@ -1,28 +1,28 @@
-//! The sessions of the last wakes of a node, and which instance has dialled with them.
+//! Tracks the session IDs of a node's latest wakes, and which instance has used them.
 //!
-//! A session lets in one process. A wake that keeps a session may reach another
-//! than the one it is for, which dials with it as well, and the one that it
-//! replaced dials again with it when it is let go: the second one is woken for a
-//! session of its own.
+//! A session admits only one instance. A wake that renews a session may reach another instance,
+//! which then connects with the same ID, as may the replaced instance after it is released. The
+//! second instance is therefore rejected, and woken with its own session.
 //!
-//! A wake that no instance has come of may still be on its way: a platform that
-//! starts a process late hands it all wakes at once, in any order. So a session
-//! stays the same until an instance has come with it.
+//! An unanswered wake may still be in transit: if Knative starts a process late, it delivers all
+//! queued wakes together, in any order. The session ID therefore changes only after an instance has
+//! connected with it.
 
 use infinicache_wire::InstanceId;
 
-/// Of the last wake, and of the one before it.
+/// The current and the previous session of a node.
 #[derive(Debug, Default)]
 pub(crate) struct WakeSessions {
     last: String,
+    // RENAME before previous
     before: String,
-    /// Who has come with the last.
+    /// The instance that has connected with the current session.
     taken: Option<InstanceId>,
 }
 
 impl WakeSessions {
-    /// The session of a wake that is to bring an instance: the last one until an instance has
-    /// come with it, then a `new` one.
+    /// Returns the session for a wake that should start an instance. Reuses the current one until
+    /// an instance has connected with it, and then calls `new`.
     pub(crate) fn begin(&mut self, new: impl FnOnce() -> String) -> &str {
         if self.last.is_empty() || self.taken.take().is_some() {
             self.before = std::mem::replace(&mut self.last, new());
@@ -30,12 +30,13 @@ impl WakeSessions {
         &self.last
     }
 
-    /// The session of the last wake, or the empty string.
+    /// Returns the session of the last wake, or the empty string.
     pub(crate) fn last(&self) -> &str {
         &self.last
     }
 
-    /// Lets in the member again, which may not have heard of the last session yet.
+    /// Returns whether the current member may reconnect with `session`. The previous session is
+    /// accepted too, because the latest wake may not have reached the member yet.
     pub(crate) fn admits_again(&mut self, session: &str, member: InstanceId) -> bool {
         if session == self.last {
             self.taken.get_or_insert(member);
@@ -43,7 +44,8 @@ impl WakeSessions {
         !session.is_empty() && (session == self.last || session == self.before)
     }
 
-    /// Lets in an instance that is no member, if no other has come with its session.
+    /// Returns whether a new instance may connect with `session`, and if so claims it for that
+    /// instance.
     pub(crate) fn admits(&mut self, session: &str, instance: InstanceId) -> bool {
         let is_last = !session.is_empty() && session == self.last;
         is_last && *self.taken.get_or_insert(instance) == instance
@@ -58,7 +60,7 @@ mod tests {
     const SECOND: InstanceId = InstanceId(2);
 
     #[test]
-    fn a_session_lets_in_one_instance_however_often_it_comes() {
+    fn session_admits_only_one_instance() {
         let mut wake_sessions = WakeSessions::default();
         wake_sessions.begin(|| "1".into());
         assert!(wake_sessions.admits("1", FIRST));
@@ -66,23 +68,29 @@ mod tests {
         assert!(wake_sessions.admits("1", FIRST));
 
         wake_sessions.begin(|| "2".into());
-        assert!(!wake_sessions.admits("1", SECOND), "it is not the last");
+        assert!(
+            !wake_sessions.admits("1", SECOND),
+            "the session is outdated"
+        );
         assert!(wake_sessions.admits("2", SECOND));
     }
 
     #[test]
-    fn a_session_stays_until_an_instance_has_come_with_it() {
+    fn session_is_reused_until_an_instance_connects() {
         let mut wake_sessions = WakeSessions::default();
         assert_eq!(wake_sessions.begin(|| "1".into()), "1");
         assert_eq!(
             wake_sessions.begin(|| "2".into()),
             "1",
-            "it was not answered"
+            "no instance has connected"
         );
-        assert!(wake_sessions.admits("1", FIRST), "its first wake came late");
+        assert!(
+            wake_sessions.admits("1", FIRST),
+            "the first wake arrived late"
+        );
         assert!(
             !wake_sessions.admits("1", SECOND),
-            "and its second elsewhere"
+            "the second wake reached another instance"
         );
         assert_eq!(wake_sessions.begin(|| "2".into()), "2");
         assert!(!wake_sessions.admits("1", FIRST), "its wake is replayed");
@@ -90,27 +98,30 @@ mod tests {
     }
 
     #[test]
-    fn the_member_may_come_again_with_either_session() {
+    fn member_may_reconnect_with_either_session() {
         let mut wake_sessions = WakeSessions::default();
         wake_sessions.begin(|| "1".into());
         assert!(wake_sessions.admits("1", FIRST));
         wake_sessions.begin(|| "2".into());
         assert!(wake_sessions.admits_again("1", FIRST));
         assert!(wake_sessions.admits_again("2", FIRST));
-        assert!(!wake_sessions.admits("2", SECOND), "it is taken by that");
+        assert!(
+            !wake_sessions.admits("2", SECOND),
+            "the member has claimed the session"
+        );
         wake_sessions.begin(|| "3".into());
         assert!(!wake_sessions.admits_again("1", FIRST));
     }
 
     #[test]
-    fn the_proxy_admits_no_instance_of_a_node_that_it_has_not_woken() {
+    fn empty_session_is_rejected() {
         let mut wake_sessions = WakeSessions::default();
         assert!(!wake_sessions.admits("", FIRST));
         assert!(!wake_sessions.admits_again("", FIRST));
         wake_sessions.begin(|| "1".into());
         assert!(
             !wake_sessions.admits_again("", FIRST),
-            "there was none before"
+            "there is no previous session"
         );
     }
 }

@@ -47,14 +47,15 @@ fn answer() -> WakeAnswer {
     }
 }
 
-/// What follows the answer.
+/// The server's behavior after it has sent the body.
 enum Then {
     Close,
     Hang,
     Repeat,
 }
 
-/// A server that answers one request with `status`, unless that is empty, and `body`.
+/// Starts a server that responds to one request with `status` and `body`, or hangs if `status` is
+/// empty.
 async fn server(status: &'static str, body: impl Into<Vec<u8>>, then: Then) -> Uri {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/n", listener.local_addr().unwrap());
@@ -79,31 +80,31 @@ async fn server(status: &'static str, body: impl Into<Vec<u8>>, then: Then) -> U
     url.parse().unwrap()
 }
 
-async fn post(url: &Uri, held: bool, patience: Duration) -> Result<Woken, WakeError> {
+async fn post(url: &Uri, held: bool, timeout: Duration) -> Result<Woken, WakeError> {
     let waker = WakeClient::new(LONG, secret());
-    waker.wake(url, wake(held), Instant::now() + patience).await
+    waker.wake(url, wake(held), Instant::now() + timeout).await
 }
 
-/// Why a wake that is answered like that fails.
+/// Returns the failure of a wake that gets this response.
 async fn failure(status: &'static str, body: impl Into<Vec<u8>>, then: Then) -> WakeFailure {
     let url = server(status, body, then).await;
     post(&url, false, LONG).await.unwrap_err().failure()
 }
 
 #[tokio::test]
-async fn a_node_that_signs_its_answer_is_woken() {
+async fn signed_response_is_accepted() {
     for then in [Then::Close, Then::Hang] {
         let signed = answer().signed(&secret());
         let url = server("200 OK", signed.to_line(), then).await;
         let Ok(Woken::Answered(read)) = post(&url, false, LONG).await else {
-            panic!("it answered");
+            panic!("expected a signed response");
         };
         assert_eq!(read, signed);
     }
 }
 
 #[tokio::test]
-async fn a_200_that_is_no_answer_wakes_no_node() {
+async fn invalid_200_response_is_rejected() {
     for body in ["", "OK", "<html>welcome</html>", "{}", "{\"version\":1}"] {
         assert_eq!(
             failure("200 OK", body, Then::Close).await,
@@ -128,7 +129,7 @@ async fn a_200_that_is_no_answer_wakes_no_node() {
 }
 
 #[tokio::test]
-async fn an_endless_answer_is_given_up() {
+async fn endless_response_is_aborted() {
     let garbage = failure("200 OK", vec![b'x'; 4096], Then::Repeat).await;
     assert_eq!(garbage, WakeFailure::Malformed);
     let refused = failure("500 Oops", vec![b'\n'; 4096], Then::Repeat).await;
@@ -136,17 +137,17 @@ async fn an_endless_answer_is_given_up() {
 }
 
 #[tokio::test]
-async fn the_proxy_waits_for_a_silent_node_until_the_deadline() {
-    let patience = Duration::from_millis(100);
+async fn stalled_response_times_out() {
+    let timeout = Duration::from_millis(100);
     for (status, body) in [("", ""), ("200 OK", "{\"version\"")] {
         let url = server(status, body, Then::Hang).await;
-        let error = post(&url, false, patience).await.unwrap_err();
+        let error = post(&url, false, timeout).await.unwrap_err();
         assert_eq!(error.failure(), WakeFailure::TimedOut, "{status}");
     }
 }
 
 #[tokio::test]
-async fn an_address_where_no_node_listens_is_unreachable() {
+async fn closed_port_is_unreachable() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
@@ -155,7 +156,7 @@ async fn an_address_where_no_node_listens_is_unreachable() {
 }
 
 #[tokio::test]
-async fn the_proxy_tells_a_refusal_because_of_a_later_epoch_from_others() {
+async fn only_signed_fencing_refusal_is_trusted() {
     let fenced = WakeRefusal::fenced(&wake(false), 9, &secret());
     let url = server("409 Conflict", fenced.to_line(), Then::Close).await;
     let error = post(&url, false, LONG).await.unwrap_err();
@@ -173,16 +174,19 @@ async fn the_proxy_tells_a_refusal_because_of_a_later_epoch_from_others() {
 }
 
 #[tokio::test]
-async fn the_proxy_quotes_a_refusal_if_its_words_are_few() {
+async fn refusal_text_is_quoted_and_truncated() {
     let refusal = WakeRefusal::new(WakeRefusalKind::Leaving, "going");
     let url = server("503 Busy", refusal.to_line(), Then::Close).await;
     let error = post(&url, false, LONG).await.unwrap_err();
-    assert_eq!(error.to_string(), "answered 503 Service Unavailable: going");
+    assert_eq!(
+        error.to_string(),
+        "rejected with 503 Service Unavailable: going"
+    );
     let url = server("502 Bad", vec![b'x'; 5_000], Then::Close).await;
     assert!(post(&url, false, LONG).await.unwrap_err().to_string().len() < 300);
 }
 
-/// A response held open, of which the headers and `body` have come.
+/// Returns a held response whose headers and `body` have been sent.
 async fn held(body: impl Into<Vec<u8>>, then: Then) -> HeldWake {
     let url = server("200 OK", body, then).await;
     match post(&url, true, LONG).await {
@@ -192,13 +196,13 @@ async fn held(body: impl Into<Vec<u8>>, then: Then) -> HeldWake {
 }
 
 #[tokio::test]
-async fn the_headers_of_a_response_held_open_are_the_answer() {
+async fn held_wake_succeeds_on_headers() {
     let url = server("200 OK", "", Then::Hang).await;
     assert!(matches!(post(&url, true, LONG).await, Ok(Woken::Held(_))));
 }
 
 #[tokio::test]
-async fn the_end_of_a_session_is_read_whatever_the_platform_appends() {
+async fn session_end_is_parsed_despite_trailing_text() {
     let over = SessionEnd::because(&ByeReason::SessionOver);
     let lines = [answer().signed(&secret()).to_line(), over.to_line()].concat();
     for junk in ["", "activator request timeout", "\nrequest timeout\n"] {
@@ -210,7 +214,7 @@ async fn the_end_of_a_session_is_read_whatever_the_platform_appends() {
 }
 
 #[tokio::test]
-async fn a_response_that_the_platform_cut_has_ended_without_a_reason() {
+async fn truncated_held_response_has_no_end_reason() {
     let line = answer().signed(&secret()).to_line();
     let body = [&line[..], b"activator request timeout"].concat();
     let mut cut = held(body, Then::Close).await;
@@ -219,7 +223,7 @@ async fn a_response_that_the_platform_cut_has_ended_without_a_reason() {
 }
 
 #[tokio::test]
-async fn what_is_said_over_a_response_held_open_has_to_be_an_answer() {
+async fn invalid_held_response_is_rejected() {
     for (body, then) in [("OK\n", Then::Hang), ("garbage", Then::Repeat)] {
         let error = held(body, then).await.answer().await.unwrap_err();
         assert_eq!(error.failure(), WakeFailure::Malformed);
@@ -227,7 +231,7 @@ async fn what_is_said_over_a_response_held_open_has_to_be_an_answer() {
 }
 
 #[tokio::test]
-async fn a_response_held_open_is_read_no_longer_than_its_session_can_last() {
+async fn held_response_times_out_after_session_maximum() {
     let mut held = held(answer().signed(&secret()).to_line(), Then::Hang).await;
     let rest = held.until.saturating_duration_since(Instant::now());
     let maximum = Duration::from_millis(held.wake.lifetimes.maximum_ms.into());
@@ -238,7 +242,7 @@ async fn a_response_held_open_is_read_no_longer_than_its_session_can_last() {
 }
 
 #[test]
-fn an_ingress_is_asked_for_the_host_without_the_default_port() {
+fn host_header_omits_default_port() {
     for (url, expected) in [
         (
             "http://node-0.cache.svc.cluster.local",

@@ -1,29 +1,30 @@
-//! The member behind a name, as its lifecycle sees it.
+//! A lifecycle's record of the node's current member.
 
 use std::time::Instant;
 
 use infinicache_wire::{InstanceId, MemberId};
 
-/// Who it is, and what it last gave to know.
+/// The identity and last known state of a node's current member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CurrentMember {
     pub(crate) id: MemberId,
     pub(crate) instance: InstanceId,
-    /// When something last came from it.
+    /// The last time that anything was received from it.
+    // RENAME heard last_seen
     pub(crate) heard: Instant,
-    /// Its session is over.
+    /// True if its session has ended.
     pub(crate) resting: bool,
     pub(super) pinged: Instant,
     pub(super) linked: bool,
     pub(super) draining: bool,
-    /// It said so itself, and ends once its link does.
+    /// True if it has announced its exit, so that it is lost once its link closes.
     pub(super) said_bye: bool,
-    /// When the preflight was sent that is under way.
+    /// The send time of the pending preflight.
     pub(super) preflight: Option<Instant>,
 }
 
 impl CurrentMember {
-    /// One that has just been linked.
+    /// Creates the record of a member that has just connected.
     pub(super) fn linked(id: MemberId, instance: InstanceId, now: Instant) -> Self {
         Self {
             id,
@@ -38,35 +39,37 @@ impl CurrentMember {
         }
     }
 
-    /// Whether chunks may be placed on it.
+    /// Returns whether chunks may be placed on it.
     pub(crate) fn takes_chunks(&self) -> bool {
         self.linked && !self.draining
     }
 
-    /// Whether it is known to be about to go.
+    /// Returns whether it is known to be about to exit.
     pub(crate) fn is_draining(&self) -> bool {
         self.draining
     }
 
-    /// Something came from it, then; an answer to a preflight is as good as any other.
+    /// Records that something was received at `then`. Any message satisfies an earlier preflight.
+    // RENAME heard_of record_activity
     pub(crate) fn heard_of(&mut self, then: Instant) {
         self.heard = self.heard.max(then);
         self.preflight = self.preflight.filter(|sent| *sent >= then);
     }
 
-    /// The preflight that was sent at `sent` was not answered in time; whether nothing else came
-    /// either.
+    /// Ends the preflight sent at `sent`. Returns whether nothing has been received since then.
+    // RENAME unanswered expire_preflight
     pub(crate) fn unanswered(&mut self, sent: Instant) -> bool {
         self.preflight.take_if(|it| *it == sent).is_some()
     }
 
-    /// It is about to go, as its platform says: its process may know nothing of it, and dial again
-    /// if its link breaks.
+    /// Records that Kubernetes is about to stop it. The process may not know that yet, and may
+    /// reconnect if its link breaks.
     pub(crate) fn start_draining(&mut self) {
         self.draining = true;
     }
 
-    /// It said itself that it is about to go.
+    /// Records that it has announced its exit.
+    // RENAME says_bye record_bye
     pub(crate) fn says_bye(&mut self) {
         self.draining = true;
         self.said_bye = true;

@@ -19,7 +19,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// A node whose first instance has just joined.
+/// Returns a node whose first instance has just joined, and the time of that.
 fn active() -> (Lifecycle, Instant) {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
@@ -28,12 +28,14 @@ fn active() -> (Lifecycle, Instant) {
     (lifecycle, start)
 }
 
+// RENAME heard_of receive_from_first
 fn heard_of(lifecycle: &mut Lifecycle, then: Instant) {
     if let Some(it) = lifecycle.current_if(FIRST) {
         it.heard_of(then);
     }
 }
 
+// RENAME unanswered preflight_expires
 fn unanswered(lifecycle: &mut Lifecycle, sent: Instant) -> bool {
     let current = lifecycle.current_if(FIRST);
     current.is_some_and(|it| it.unanswered(sent))
@@ -45,7 +47,7 @@ fn stays(lifecycle: &Lifecycle, member: MemberId) -> bool {
 }
 
 #[test]
-fn however_many_want_a_sleeping_node_it_is_woken_once() {
+fn sleeping_node_is_woken_only_once() {
     let now = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
     assert_eq!(lifecycle.state(), NodeState::Asleep);
@@ -58,7 +60,7 @@ fn however_many_want_a_sleeping_node_it_is_woken_once() {
 }
 
 #[test]
-fn a_wake_that_no_node_answers_fails_and_is_not_repeated_at_once() {
+fn unanswered_wake_fails_and_backs_off() {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
     lifecycle.wanted(start);
@@ -83,7 +85,7 @@ fn a_wake_that_no_node_answers_fails_and_is_not_repeated_at_once() {
     assert_eq!(
         lifecycle.wanted(start + seconds(7)),
         None,
-        "the back-off doubles"
+        "the backoff doubles"
     );
     assert_eq!(
         lifecycle.wanted(start + seconds(8)),
@@ -92,7 +94,7 @@ fn a_wake_that_no_node_answers_fails_and_is_not_repeated_at_once() {
 }
 
 #[test]
-fn a_silent_member_is_pinged_and_then_suspected() {
+fn unresponsive_member_is_pinged_then_suspected() {
     let (mut lifecycle, start) = active();
     assert_eq!(
         lifecycle.tick(start + seconds(1), false),
@@ -110,11 +112,15 @@ fn a_silent_member_is_pinged_and_then_suspected() {
         LifecycleAction::Ping(FIRST),
     ];
     assert_eq!(lifecycle.tick(start + seconds(11), false), suspected);
-    assert_eq!(lifecycle.state(), NodeState::Active, "it may come back");
+    assert_eq!(
+        lifecycle.state(),
+        NodeState::Active,
+        "the member may recover"
+    );
 }
 
 #[test]
-fn a_suspected_member_is_lost_if_the_pool_can_do_without_it_and_it_is_still_silent() {
+fn suspected_member_is_lost_if_still_unresponsive() {
     let (mut lifecycle, start) = active();
     assert!(!lifecycle.lost_in_silence(FIRST, start + seconds(9)));
     assert!(!lifecycle.lost_in_silence(SECOND, start + seconds(10)));
@@ -123,7 +129,7 @@ fn a_suspected_member_is_lost_if_the_pool_can_do_without_it_and_it_is_still_sile
 }
 
 #[test]
-fn a_member_that_is_silent_for_very_long_is_dead() {
+fn member_is_lost_after_dead_timeout() {
     let (mut lifecycle, start) = active();
     let almost = start + seconds(899);
     assert!(
@@ -139,7 +145,7 @@ fn a_member_that_is_silent_for_very_long_is_dead() {
 }
 
 #[test]
-fn a_suspected_member_with_data_is_woken_so_that_a_successor_tells_if_it_is_dead() {
+fn suspected_member_with_data_is_woken() {
     let (mut lifecycle, start) = active();
     let actions = lifecycle.tick(start + seconds(10), true);
     assert!(actions.contains(&LifecycleAction::Wake), "{actions:?}");
@@ -155,7 +161,7 @@ fn a_suspected_member_with_data_is_woken_so_that_a_successor_tells_if_it_is_dead
 }
 
 #[test]
-fn only_a_node_with_data_is_kept_awake() {
+fn only_node_with_data_is_kept_awake() {
     let (mut lifecycle, start) = active();
     heard_of(&mut lifecycle, start + seconds(30));
     let with_data = lifecycle.tick(start + seconds(20), true);
@@ -173,7 +179,7 @@ fn only_a_node_with_data_is_kept_awake() {
 }
 
 #[test]
-fn a_process_that_dials_again_is_the_member_that_it_was() {
+fn reconnecting_instance_keeps_its_member_id() {
     let (mut lifecycle, start) = active();
     assert_eq!(
         lifecycle.unlinked(FIRST, start),
@@ -190,7 +196,7 @@ fn a_process_that_dials_again_is_the_member_that_it_was() {
 }
 
 #[test]
-fn a_successor_of_a_dead_process_ends_its_membership() {
+fn disconnected_member_is_lost_when_replaced() {
     let (mut lifecycle, start) = active();
     lifecycle.unlinked(FIRST, start);
     assert_eq!(
@@ -202,12 +208,12 @@ fn a_successor_of_a_dead_process_ends_its_membership() {
     assert_eq!(
         lifecycle.current().map(|it| it.heard),
         Some(start),
-        "the old one has no say any more"
+        "the replaced member's activity is ignored"
     );
 }
 
 #[test]
-fn a_successor_of_a_live_process_takes_over_what_that_one_holds() {
+fn connected_member_is_evacuated_when_replaced() {
     let (mut lifecycle, start) = active();
     assert_eq!(
         lifecycle.joined(NEW, SECOND, start),
@@ -217,7 +223,7 @@ fn a_successor_of_a_live_process_takes_over_what_that_one_holds() {
 }
 
 #[test]
-fn an_unlinked_member_that_stays_away_is_suspected() {
+fn disconnected_member_is_suspected() {
     let (mut lifecycle, start) = active();
     lifecycle.unlinked(FIRST, start);
     lifecycle.wake_failed(REFUSED, start);
@@ -229,7 +235,7 @@ fn an_unlinked_member_that_stays_away_is_suspected() {
 }
 
 #[test]
-fn an_unlinked_member_with_data_is_woken_again_and_again() {
+fn disconnected_member_with_data_is_woken_repeatedly() {
     let (mut lifecycle, start) = active();
     assert_eq!(
         lifecycle.unlinked(FIRST, start),
@@ -237,7 +243,7 @@ fn an_unlinked_member_with_data_is_woken_again_and_again() {
     );
     assert!(
         lifecycle.tick(start + seconds(1), true).is_empty(),
-        "under way"
+        "a wake is pending"
     );
     lifecycle.wake_failed(REFUSED, start + seconds(1));
     assert!(
@@ -246,7 +252,7 @@ fn an_unlinked_member_with_data_is_woken_again_and_again() {
     );
     assert!(
         lifecycle.tick(start + seconds(2), false).is_empty(),
-        "not needed"
+        "the member holds no data"
     );
     assert_eq!(
         lifecycle.tick(start + seconds(2), true),
@@ -259,24 +265,24 @@ fn an_unlinked_member_with_data_is_woken_again_and_again() {
 }
 
 #[test]
-fn a_draining_member_takes_no_chunks_and_lives_beside_its_successor() {
+fn draining_member_coexists_with_its_successor() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     assert_eq!(lifecycle.state(), NodeState::Draining);
     assert_eq!(lifecycle.active(), None);
-    assert!(lifecycle.is_usable(start), "its name can have a successor");
+    assert!(lifecycle.is_usable(start), "a wake can start a successor");
     assert_eq!(lifecycle.wanted(start), Some(LifecycleAction::Wake));
     assert_eq!(lifecycle.joined(NEW, SECOND, start), None);
     assert_eq!(lifecycle.active(), Some(SECOND));
     assert_eq!(
         lifecycle.unlinked(FIRST, start),
         None,
-        "no longer this life's concern"
+        "the member has been replaced"
     );
 }
 
 #[test]
-fn back_offs_are_spread_over_their_second_half() {
+fn backoff_is_jittered_over_its_second_half() {
     let start = Instant::now();
     let waits: Vec<Duration> = (0..100)
         .map(|seed| {
@@ -298,7 +304,7 @@ fn back_offs_are_spread_over_their_second_half() {
 }
 
 #[test]
-fn a_failure_that_comes_after_the_node_dialled_counts_for_nothing() {
+fn wake_failure_after_connecting_is_ignored() {
     let (mut lifecycle, start) = active();
     assert!(!lifecycle.wake_failed(WakeFailure::TimedOut, start));
     assert_eq!(lifecycle.backoff().failure(), None);
@@ -306,7 +312,7 @@ fn a_failure_that_comes_after_the_node_dialled_counts_for_nothing() {
 }
 
 #[test]
-fn a_lifecycle_reports_why_a_wake_failed_until_one_succeeds() {
+fn wake_failure_is_reported_until_a_wake_succeeds() {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
     lifecycle.wanted(start);
@@ -319,7 +325,7 @@ fn a_lifecycle_reports_why_a_wake_failed_until_one_succeeds() {
 }
 
 #[test]
-fn a_member_that_was_heard_of_lately_is_relied_on_without_a_preflight() {
+fn recently_active_member_needs_no_preflight() {
     let (mut lifecycle, start) = active();
     let just_fresh = start + seconds(2) - Duration::from_millis(1);
     assert!(lifecycle.is_fresh(just_fresh));
@@ -333,7 +339,7 @@ fn a_member_that_was_heard_of_lately_is_relied_on_without_a_preflight() {
 }
 
 #[test]
-fn however_many_rely_on_a_silent_member_it_is_pinged_once() {
+fn only_one_preflight_is_pending_at_a_time() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     assert!(!lifecycle.is_fresh(sent));
@@ -352,7 +358,7 @@ fn however_many_rely_on_a_silent_member_it_is_pinged_once() {
 }
 
 #[test]
-fn a_member_that_does_not_answer_a_preflight_is_woken_and_stays_a_member() {
+fn failed_preflight_wakes_but_keeps_the_member() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     lifecycle.relied_on(sent);
@@ -376,7 +382,7 @@ fn a_member_that_does_not_answer_a_preflight_is_woken_and_stays_a_member() {
 }
 
 #[test]
-fn a_member_whose_preflight_wakes_another_instance_is_left_to_that() {
+fn failed_preflight_can_lead_to_replacement() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     lifecycle.relied_on(sent);
@@ -391,7 +397,7 @@ fn a_member_whose_preflight_wakes_another_instance_is_left_to_that() {
 }
 
 #[test]
-fn a_wake_of_a_silent_member_that_fails_is_backed_off() {
+fn failed_wake_of_unresponsive_member_backs_off() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     lifecycle.relied_on(sent);
@@ -407,26 +413,23 @@ fn a_wake_of_a_silent_member_that_fails_is_backed_off() {
 }
 
 #[test]
-fn a_draining_member_that_answers_in_its_successors_place_goes_on_draining() {
+fn draining_member_stays_draining_when_woken() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     assert_eq!(lifecycle.wanted(start), Some(LifecycleAction::Wake));
     assert_eq!(lifecycle.joined(OLD, FIRST, start), None);
     assert_eq!(lifecycle.state(), NodeState::Draining);
     assert_eq!(lifecycle.active(), None);
-    assert!(
-        !lifecycle.is_usable(start),
-        "not before it is gone, or some time has passed"
-    );
+    assert!(!lifecycle.is_usable(start), "the node is backing off");
     assert!(lifecycle.is_usable(start + seconds(2)));
 }
 
 #[test]
-fn a_member_that_knows_nothing_of_its_end_may_dial_again_and_goes_on_draining() {
+fn draining_member_stays_draining_after_reconnect() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     assert_eq!(lifecycle.wanted(start), Some(LifecycleAction::Wake));
-    // It is woken in its successor's place, and closes its link before it dials.
+    // The wake for its successor reaches it, and it closes its link before reconnecting.
     assert_eq!(lifecycle.unlinked(FIRST, start), None);
     assert_eq!(lifecycle.joined(OLD, FIRST, start), None);
     assert_eq!(lifecycle.state(), NodeState::Draining);
@@ -440,7 +443,7 @@ fn a_member_that_knows_nothing_of_its_end_may_dial_again_and_goes_on_draining() 
 }
 
 #[test]
-fn a_member_that_said_goodbye_is_gone_once_its_link_is() {
+fn member_is_lost_on_disconnect_after_goodbye() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     lifecycle.current_if(FIRST).unwrap().says_bye();
@@ -453,7 +456,7 @@ fn a_member_that_said_goodbye_is_gone_once_its_link_is() {
 }
 
 #[test]
-fn a_successor_takes_the_place_of_one_whose_link_is_gone() {
+fn successor_replaces_disconnected_draining_member() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     assert_eq!(lifecycle.unlinked(FIRST, start), None);
@@ -466,7 +469,7 @@ fn a_successor_takes_the_place_of_one_whose_link_is_gone() {
 }
 
 #[test]
-fn an_empty_member_whose_pod_stops_without_a_goodbye_is_not_woken() {
+fn empty_draining_member_is_not_woken() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     assert_eq!(lifecycle.unlinked(FIRST, start), None);
@@ -477,7 +480,7 @@ fn an_empty_member_whose_pod_stops_without_a_goodbye_is_not_woken() {
 }
 
 #[test]
-fn a_node_stays_doubtful_from_the_loss_of_its_member_until_its_wake_is_answered() {
+fn node_is_doubtful_until_pending_wake_is_answered() {
     let (mut lifecycle, start) = active();
     let late = start + TIMING.lost_after;
     assert!(lifecycle.tick(late, true).contains(&LifecycleAction::Wake));
@@ -488,7 +491,7 @@ fn a_node_stays_doubtful_from_the_loss_of_its_member_until_its_wake_is_answered(
 }
 
 #[test]
-fn a_draining_member_is_pinged_but_not_woken() {
+fn draining_member_is_pinged_but_not_woken() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
     let sent = start + seconds(2);
@@ -501,12 +504,12 @@ fn a_draining_member_is_pinged_but_not_woken() {
 }
 
 #[test]
-fn a_member_that_rests_is_woken_once_when_it_is_relied_on() {
+fn resting_member_is_resumed_once_on_use() {
     let (mut lifecycle, start) = active();
     assert_eq!(lifecycle.relied_on(start), None);
     lifecycle.rests(FIRST);
     assert!(lifecycle.current().is_some_and(|it| it.resting));
-    assert_eq!(lifecycle.active(), Some(FIRST), "it serves as before");
+    assert_eq!(lifecycle.active(), Some(FIRST), "it still serves requests");
     assert_eq!(lifecycle.relied_on(start), Some(LifecycleAction::Resume));
     assert!(!lifecycle.current().is_some_and(|it| it.resting));
     assert_eq!(lifecycle.relied_on(start), None);
@@ -515,12 +518,12 @@ fn a_member_that_rests_is_woken_once_when_it_is_relied_on() {
     lifecycle.rests(SECOND);
     assert!(
         !lifecycle.current().is_some_and(|it| it.resting),
-        "another member rests"
+        "another member's session ended"
     );
 }
 
 #[test]
-fn a_goodbye_that_crosses_the_wake_after_it_is_out_of_date() {
+fn session_end_during_renewal_is_ignored() {
     let (mut lifecycle, start) = active();
     lifecycle.rests(FIRST);
     lifecycle.relied_on(start);
@@ -529,7 +532,7 @@ fn a_goodbye_that_crosses_the_wake_after_it_is_out_of_date() {
 }
 
 #[test]
-fn a_member_that_cannot_be_resumed_is_tried_again_after_a_while() {
+fn failed_resume_is_retried_after_backoff() {
     let (mut lifecycle, start) = active();
     lifecycle.rests(FIRST);
     lifecycle.relied_on(start);
@@ -546,7 +549,7 @@ fn a_member_that_cannot_be_resumed_is_tried_again_after_a_while() {
 }
 
 #[test]
-fn a_member_that_rests_is_kept_awake_for_what_it_holds() {
+fn resting_member_with_data_is_kept_awake() {
     let (mut lifecycle, start) = active();
     lifecycle.rests(FIRST);
     heard_of(&mut lifecycle, start + seconds(20));
@@ -556,7 +559,7 @@ fn a_member_that_rests_is_kept_awake_for_what_it_holds() {
 }
 
 #[test]
-fn while_a_wake_is_held_open_no_other_is_needed_and_then_the_member_rests() {
+fn held_wake_suspends_keep_awake() {
     let (mut lifecycle, start) = active();
     lifecycle.held_open();
     heard_of(&mut lifecycle, start + seconds(50));
@@ -570,7 +573,7 @@ fn while_a_wake_is_held_open_no_other_is_needed_and_then_the_member_rests() {
 }
 
 #[test]
-fn a_response_that_a_later_one_took_over_from_ends_no_session() {
+fn session_lasts_until_last_held_wake_ends() {
     let (mut lifecycle, start) = active();
     lifecycle.held_open();
     lifecycle.held_open();
@@ -581,7 +584,7 @@ fn a_response_that_a_later_one_took_over_from_ends_no_session() {
 }
 
 #[test]
-fn one_wake_for_a_session_is_under_way_at_a_time() {
+fn only_one_renewal_is_pending_at_a_time() {
     let (mut lifecycle, start) = active();
     heard_of(&mut lifecycle, start + seconds(40));
     let first = lifecycle.tick(start + seconds(20), true);
@@ -593,7 +596,7 @@ fn one_wake_for_a_session_is_under_way_at_a_time() {
 }
 
 #[test]
-fn an_instance_that_answers_in_a_members_place_gets_a_session_of_its_own() {
+fn other_instance_gets_its_own_session() {
     let (mut lifecycle, start) = active();
     assert_eq!(
         lifecycle.renewal_failed(WakeFailure::OtherInstance, start),
@@ -615,7 +618,7 @@ fn an_instance_that_answers_in_a_members_place_gets_a_session_of_its_own() {
 }
 
 #[test]
-fn a_proxy_that_was_held_up_gives_up_no_member_for_it() {
+fn proxy_pause_does_not_count_against_members() {
     let (mut lifecycle, start) = active();
     let gap = seconds(60);
     lifecycle.held_up(gap);
@@ -633,7 +636,7 @@ fn a_proxy_that_was_held_up_gives_up_no_member_for_it() {
 }
 
 #[test]
-fn a_node_whose_wakes_fail_is_doubtful_until_one_succeeds() {
+fn node_is_doubtful_until_a_wake_succeeds() {
     let now = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
     assert!(!lifecycle.is_doubtful(now));
@@ -644,5 +647,5 @@ fn a_node_whose_wakes_fail_is_doubtful_until_one_succeeds() {
     lifecycle.wanted(later);
     lifecycle.joined(OLD, FIRST, later);
     assert!(!lifecycle.is_doubtful(later));
-    assert!(lifecycle.is_doubtful(later + seconds(3)), "silent");
+    assert!(lifecycle.is_doubtful(later + seconds(3)), "unresponsive");
 }

@@ -1,29 +1,30 @@
-//! When a lifecycle does what.
+//! The intervals and timeouts of a node's lifecycle.
 
 use std::time::Duration;
 
-/// When to do what.
+/// The intervals and timeouts of a node's lifecycle.
 #[derive(Clone, Copy, Debug)]
 pub struct LifecycleTimings {
-    /// A PING is sent this long after the last.
+    /// The interval between pings.
     pub ping_every: Duration,
-    /// A member that was not heard of for this long is lost if the pool can do without it.
+    /// The time after which an unresponsive member is lost, if no value depends on it.
     pub lost_after: Duration,
-    /// A member that was not heard of for this long is lost.
+    /// The time after which an unresponsive member is lost unconditionally.
     pub dead_after: Duration,
-    /// How long a woken node may take to dial back.
+    /// How long a woken node may take to connect.
     pub wake_deadline: Duration,
-    /// A member that was not heard of for this long is pinged before it is relied on.
+    /// The time without activity after which a member is pinged before it is used.
     pub preflight_freshness: Duration,
-    /// A failed wake is not repeated for about this long, doubled for each further failure.
+    /// The approximate backoff after a failed wake. It doubles with each further failure.
     pub wake_backoff: Duration,
-    /// A node with data is woken again this long after its last wake, or the platform would stop it.
+    /// The interval between wakes of a node with data, which keep Knative from stopping it.
     pub keep_awake_every: Duration,
 }
 
 impl LifecycleTimings {
-    /// A member that was not heard of for this long may be about to be suspected: longer than
-    /// between pings, so that it does not hold for one that is well.
+    /// Returns the time without activity after which a member counts as unresponsive. It spans two
+    /// pings if `lost_after` allows, so that a healthy member does not reach it.
+    // RENAME silent_after unresponsive_after
     pub(crate) fn silent_after(&self) -> Duration {
         let two_pings = 2 * self.ping_every;
         (self.lost_after / 2).max(two_pings).min(self.lost_after)

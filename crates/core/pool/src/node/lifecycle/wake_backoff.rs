@@ -1,15 +1,16 @@
-//! Wakes of a node that failed, and when the next may be tried.
+//! The backoff after failed wakes of a node.
 
 use std::time::{Duration, Instant};
 
 use infinicache_host::backoff::Backoff;
 use infinicache_wire::control::WakeFailure;
 
-/// The longest wait after failed wakes: a run that recovers tries a node several times before it
-/// does without.
+/// The maximum backoff. It is short enough for a recovering leader to try a node several times
+/// before it continues without it.
+// RENAME MOST_BACKOFF MAX_BACKOFF
 const MOST_BACKOFF: Duration = Duration::from_secs(4);
 
-/// The failures of wakes in a row.
+/// The consecutive failures of a node's wakes.
 #[derive(Debug)]
 pub(crate) struct WakeBackoff {
     first: Duration,
@@ -20,7 +21,7 @@ pub(crate) struct WakeBackoff {
 }
 
 impl WakeBackoff {
-    /// None has failed. About `first` is waited after one that does; `seed` spreads that.
+    /// Creates the state without failures. `first` is the initial backoff, and `seed` jitters it.
     pub(super) fn new(first: Duration, seed: u64) -> Self {
         Self {
             first,
@@ -31,23 +32,24 @@ impl WakeBackoff {
         }
     }
 
-    /// Why the last wake failed, until one succeeds.
+    /// Returns why the last wake failed, or `None` if it succeeded.
     pub(crate) fn failure(&self) -> Option<WakeFailure> {
         self.failure
     }
 
-    /// Whether a wake has failed since one succeeded.
+    /// Returns whether a wake has failed since the last success.
     pub(crate) fn has_failed(&self) -> bool {
         self.failures > 0
     }
 
-    /// Whether it is waited still.
+    /// Returns whether the backoff has yet to elapse.
+    // RENAME waits is_waiting
     pub(super) fn waits(&self, now: Instant) -> bool {
         self.retry_at.is_some_and(|at| at > now)
     }
 
     pub(super) fn failed(&mut self, failure: WakeFailure, now: Instant) {
-        // A node that another run leads is this one's as soon as that run has ended.
+        // Keep the backoff short: the node becomes available as soon as its other leader exits.
         let doublings = match failure {
             WakeFailure::OtherLeader => 1,
             _ => self.failures,
@@ -58,7 +60,7 @@ impl WakeBackoff {
         self.failure = Some(failure);
     }
 
-    /// A wake reached another process than the one that it was for: the next need not wait.
+    /// Records that a wake reached an unexpected instance. This causes no backoff.
     pub(super) fn reached_other(&mut self) {
         self.failure = Some(WakeFailure::OtherInstance);
     }
@@ -69,8 +71,8 @@ impl WakeBackoff {
         self.retry_at = None;
     }
 
-    /// Other bits each time, and of each seed: the nodes of a platform that comes back are not all
-    /// woken at once.
+    /// Returns pseudorandom bits for jitter, so that not all nodes are woken simultaneously after a
+    /// Knative outage.
     fn random_bits(&mut self) -> u32 {
         self.random = self
             .random

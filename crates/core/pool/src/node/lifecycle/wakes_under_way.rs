@@ -1,17 +1,19 @@
-//! The wakes of a node that are under way beside its member, and when the last was.
+//! Tracks the pending wakes of a node, and the time of the last one.
 
 use std::time::{Duration, Instant};
 
-/// When which wakes began.
+/// The start times of a node's pending wakes.
 #[derive(Debug, Default)]
+// RENAME WakesUnderWay PendingWakes
 pub(super) struct WakesUnderWay {
-    /// For a new session: an instance is to dial that has it, perhaps while an older one is there.
+    /// The wake for a new session, which is pending until an instance connects. An older instance
+    /// may still be connected.
     pub(super) awaited: Option<Instant>,
-    /// For the session that the member has.
+    /// The wake that renews the member's current session.
     pub(super) renewing: Option<Instant>,
-    /// Responses that are held open.
+    /// The number of responses that are held open.
     held: u32,
-    /// When the last began, or the last response that was held open ended.
+    /// The last time that a wake started or a held response ended.
     last: Option<Instant>,
 }
 
@@ -21,7 +23,7 @@ impl WakesUnderWay {
         self.last = Some(now);
     }
 
-    /// Whether an instance has taken longer than `deadline` to dial.
+    /// Returns whether an instance has taken longer than `deadline` to connect.
     pub(super) fn is_overdue(&self, now: Instant, deadline: Duration) -> bool {
         self.awaited.is_some_and(|since| now >= since + deadline)
     }
@@ -31,25 +33,27 @@ impl WakesUnderWay {
         self.last = Some(now);
     }
 
-    /// The response to a wake is held open.
+    /// Records that a wake's response is being held open.
     pub(super) fn hold(&mut self) {
         self.held += 1;
     }
 
-    /// A response that was held open has ended; whether nothing keeps the node awake now.
+    /// Records that a held response has ended. Returns whether nothing keeps the node awake now.
+    // RENAME let_go end_hold
     pub(super) fn let_go(&mut self, now: Instant) -> bool {
         self.held = self.held.saturating_sub(1);
         self.last = Some(now);
         self.held == 0 && self.renewing.is_none() && self.awaited.is_none()
     }
 
-    /// Whether the session of a member is to be renewed, so long after the last wake.
+    /// Returns whether the session must be renewed, because `every` has passed since the last wake.
     pub(super) fn is_renewal_due(&self, now: Instant, every: Duration) -> bool {
         let is_due = self.last.is_none_or(|last| now >= last + every);
         is_due && self.held == 0 && self.renewing.is_none()
     }
 
-    /// No time has passed meanwhile.
+    /// Extends the deadlines of pending wakes after the proxy was paused.
+    // RENAME held_up discount_pause
     pub(super) fn held_up(&mut self, by: Duration) {
         for since in [&mut self.awaited, &mut self.renewing] {
             *since = since.map(|since| since + by);
