@@ -23,6 +23,7 @@ use infinicache_wire::{
     wake::{Lifetimes, Wake},
     wake_answer::WakeAnswer,
 };
+use prometheus_client::registry::Registry;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -30,8 +31,7 @@ use tokio::{
     time,
 };
 
-use super::{member::Member, *};
-use crate::node::lifecycle::LifecycleTimings;
+use crate::{LifecycleTimings, Member, NodeAddress, Nodes, PoolClock, Settings, accept_nodes};
 
 /// Timings with frequent pings, and timeouts that tests do not reach by accident.
 pub const TIMING: LifecycleTimings = LifecycleTimings {

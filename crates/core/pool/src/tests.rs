@@ -1,11 +1,7 @@
 //! Tests of the pool with a scripted node.
 
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -15,8 +11,10 @@ use infinicache_wire::{
 };
 use tokio::time;
 
-use super::{fixture::*, member::Member, *};
-use crate::node::lifecycle::LifecycleTimings;
+use crate::{
+    LifecycleTimings, Member,
+    fixture::{Pool, TIMING},
+};
 
 mod observed;
 

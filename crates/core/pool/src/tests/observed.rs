@@ -1,14 +1,26 @@
 //! Tests of nodes that are discovered through Kubernetes.
 
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
 use infinicache_membership::prepare::{Prepare, PrepareTimeouts};
 use infinicache_platform::{Observation, ObservedPod, ObservedService, Site};
-use infinicache_wire::NodeClass;
+use infinicache_wire::{NodeClass, control::NodeState};
 use tracing::{
     Dispatch, Event as Record, Level, Metadata, Subscriber,
     span::{Attributes, Id, Record as Values},
 };
 
-use super::*;
+use crate::{
+    LifecycleTimings, Observed, PoolEvent,
+    fixture::{Pool, TIMING},
+};
 
 /// A subscriber that counts the warnings and errors about wakes on this thread.
 #[derive(Clone, Default)]

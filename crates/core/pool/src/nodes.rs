@@ -1,0 +1,188 @@
+//! The public handle to the pool, which owns its components.
+
+use std::sync::Arc;
+
+use infinicache_engine::LatencyTracker;
+use prometheus_client::registry::Registry;
+
+use crate::{
+    admit::Admission,
+    clock::PoolClock,
+    events::PoolEvents,
+    health::{departures::Departures, suspicion::Suspicion},
+    leadership::{
+        leader_record::LeaderRecord, lease::AnswerLease, prepare_phase::PreparePhase,
+        resignation::Resignation, step_down::Termination,
+    },
+    members::Members,
+    membership::Membership,
+    node::{
+        actions::Actions, availability::Availability, list::NodeList, shortage::Shortage,
+        ticks::Ticker,
+    },
+    parts::Records,
+    platform::{observe::PlatformObserver, observed_state::ObservedPlatform},
+    routes::Routes,
+    settings::{NodeAddress, Settings},
+    wake::attempt::Wakes,
+};
+
+/// A handle to the pool and its components. Clones share the same pool.
+#[derive(Clone, Debug)]
+pub struct Nodes(Arc<PoolParts>);
+
+#[derive(Debug)]
+struct PoolParts {
+    shared: Records,
+    actions: Arc<Actions>,
+    observer: Arc<PlatformObserver>,
+    admission: Arc<Admission>,
+    ticker: Ticker,
+    availability: Availability,
+    routes: Routes,
+    termination: Arc<Termination>,
+    resignation: Resignation,
+}
+
+impl Nodes {
+    /// Creates a pool of the nodes at `addresses`, which are assumed to be asleep.
+    pub fn new(settings: Settings, addresses: Vec<NodeAddress>) -> Self {
+        let shared = Records::new(settings, addresses, Arc::default(), Arc::default());
+        let actions = shared.actions();
+        let observer = shared.observer(&actions);
+        let termination = Arc::<Termination>::default();
+        let leader_record = shared.leader_record(&termination);
+        Self(Arc::new(PoolParts {
+            admission: shared.admission(&actions, &observer),
+            ticker: shared.ticker(&actions, &termination),
+            availability: shared.availability(&actions),
+            routes: shared.routes(),
+            resignation: shared.resignation(&actions, leader_record),
+            shared,
+            actions,
+            observer,
+            termination,
+        }))
+    }
+
+    /// Runs the pool's periodic work until the leader must step down.
+    // RENAME live run
+    pub async fn live(self) {
+        self.0.ticker.run().await;
+    }
+
+    /// Adds the pool's metrics to `registry`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.0.shared.metrics.register(registry);
+    }
+
+    /// Updates the pool's gauges. Call it before encoding the registry.
+    pub fn refresh_metrics(&self) {
+        self.0.shared.metrics.set_view(self.membership().view());
+    }
+
+    /// Counts a Kubernetes watch that failed.
+    pub fn record_watch_failure(&self, reason: &'static str) {
+        self.0.shared.metrics.watch_failed(reason);
+    }
+
+    /// Returns the recent response times of members.
+    pub fn latencies(&self) -> &Arc<LatencyTracker> {
+        &self.0.shared.latencies
+    }
+
+    /// Returns the pool's wall clock.
+    pub fn clock(&self) -> &PoolClock {
+        &self.0.shared.settings.clock
+    }
+
+    /// Returns the list of nodes.
+    pub fn list(&self) -> &NodeList {
+        &self.0.shared.nodes
+    }
+
+    /// Returns the instances that have joined.
+    pub fn members(&self) -> &Arc<Members> {
+        &self.0.shared.members
+    }
+
+    /// Returns the membership view.
+    pub fn membership(&self) -> &Arc<Membership> {
+        &self.0.shared.membership
+    }
+
+    /// Returns the leader lease.
+    pub fn lease(&self) -> &AnswerLease {
+        &self.0.shared.lease
+    }
+
+    /// Returns this leader's record at the witness, if there is a witness.
+    pub fn leader_record(&self) -> Option<&Arc<LeaderRecord>> {
+        self.0.resignation.record.as_ref()
+    }
+
+    /// Resigns leadership permanently. Requests in progress must be answered before this is called.
+    pub async fn resign(&self) {
+        self.0.resignation.resign().await;
+    }
+
+    /// Returns the prepare phase, which collects the previous leader's state during recovery.
+    pub fn prepare_phase(&self) -> &PreparePhase {
+        &self.0.shared.prepare
+    }
+
+    /// Returns the latest state observed in Kubernetes.
+    pub fn platform(&self) -> &ObservedPlatform {
+        &self.0.shared.platform
+    }
+
+    /// Returns the component that applies Kubernetes observations to the pool.
+    pub fn observer(&self) -> &PlatformObserver {
+        &self.0.observer
+    }
+
+    /// Returns the record of how long there have been too few nodes.
+    pub fn shortage(&self) -> &Shortage {
+        &self.0.shared.shortage
+    }
+
+    /// Returns the queue of member events.
+    pub fn events(&self) -> &PoolEvents {
+        &self.0.shared.events
+    }
+
+    /// Returns the component that finds usable nodes.
+    pub fn availability(&self) -> &Availability {
+        &self.0.availability
+    }
+
+    /// Returns the component that issues direct routes to smart clients.
+    pub fn routes(&self) -> &Routes {
+        &self.0.routes
+    }
+
+    /// Returns the component that wakes nodes.
+    pub fn wakes(&self) -> &Arc<Wakes> {
+        &self.0.actions.wakes
+    }
+
+    /// Returns the component that tracks unresponsive members.
+    pub fn suspicion(&self) -> &Suspicion {
+        &self.0.actions.suspicion
+    }
+
+    /// Returns the component that drains and removes members.
+    pub fn departures(&self) -> &Departures {
+        &self.0.actions.departures
+    }
+
+    /// Returns the component that admits instances.
+    pub fn admission(&self) -> &Arc<Admission> {
+        &self.0.admission
+    }
+
+    /// Returns the signal that the leader must step down.
+    pub fn termination(&self) -> &Termination {
+        &self.0.termination
+    }
+}
