@@ -55,7 +55,7 @@ pub use crate::{
     listener::open as accept_nodes,
     member::{Member, memory::planned_bytes},
     members::Members,
-    membership::{Membership, voters},
+    membership::Membership,
     node::{availability::Usable, lifecycle::LifecycleTimings, ticks::HELD_UP},
     nodes::Nodes,
     platform::observed_state::Observed,

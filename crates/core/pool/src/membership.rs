@@ -390,34 +390,34 @@ impl Membership {
         self.nodes.tell_all();
         self.propagate();
     }
-}
 
-/// Renews the lease from the members' replies to ordinary requests. Each reply counts from the time
-/// that its request was sent.
-pub(crate) fn renew_lease(membership: &Membership) {
-    let members = membership.members.all();
-    let mut state = membership.state();
-    for member in members {
-        if let Some(sent) = member.link().and_then(|link| link.mux().vouched()) {
-            state.renewed(&member, sent);
+    /// Renews the lease from the members' replies to ordinary requests. Each reply counts from the time
+    /// that its request was sent.
+    pub(crate) fn renew_lease(&self) {
+        let members = self.members.all();
+        let mut state = self.state();
+        for member in members {
+            if let Some(sent) = member.link().and_then(|link| link.mux().vouched()) {
+                state.renewed(&member, sent);
+            }
         }
+        self.lease.renew(state.lease());
     }
-    membership.lease.renew(state.lease());
-}
 
-/// Returns the members that grant the lease.
-pub fn voters(membership: &Membership) -> Vec<Arc<Member>> {
-    let mut members = membership.members.all();
-    let state = membership.state();
-    members.retain(|it| state.view.voters().contains(&it.instance));
-    members
-}
+    /// Returns the members that grant the lease.
+    pub fn voters(&self) -> Vec<Arc<Member>> {
+        let mut members = self.members.all();
+        let state = self.state();
+        members.retain(|it| state.view.voters().contains(&it.instance));
+        members
+    }
 
-/// Ends the lease permanently.
-pub(crate) fn give_up_lease(membership: &Membership) {
-    // Renewals hold this lock, so none can overwrite the resignation.
-    let _no_renewal = membership.state();
-    membership.lease.resign();
+    /// Ends the lease permanently.
+    pub(crate) fn give_up_lease(&self) {
+        // Renewals hold this lock, so none can overwrite the resignation.
+        let _no_renewal = self.state();
+        self.lease.resign();
+    }
 }
 
 /// The membership of a pool that has a witness.

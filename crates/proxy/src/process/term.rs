@@ -7,7 +7,7 @@ use infinicache_cache::Cache;
 use infinicache_connection::Shedder;
 use infinicache_host::watch;
 use infinicache_platform::witness::Witness;
-use infinicache_pool::{NodeAddress, Nodes, StepDown, voters};
+use infinicache_pool::{NodeAddress, Nodes, StepDown};
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
 
@@ -60,7 +60,9 @@ impl Term {
     pub(super) fn report(&self, nodes: &Nodes, cache: &Cache) {
         let status = (cache.epoch(), cache.is_open().is_ok());
         // A pre-vote is a wake: it would start a new pod for each node that is about to stop.
-        let members = voters(nodes.membership())
+        let members = nodes
+            .membership()
+            .voters()
             .into_iter()
             .filter(|it| !(it.is_draining() && it.memory.is_empty()))
             .map(|it| nodes.list().address(it.node));

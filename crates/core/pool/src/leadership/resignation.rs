@@ -11,11 +11,7 @@ use tokio::time;
 use tracing::info;
 
 use super::leader_record::LeaderRecord;
-use crate::{
-    health::ping::Pings,
-    members::Members,
-    membership::{Membership, give_up_lease},
-};
+use crate::{health::ping::Pings, members::Members, membership::Membership};
 
 /// How long members may take to acknowledge the resignation.
 const DEADLINE: Duration = Duration::from_millis(300);
@@ -35,7 +31,7 @@ impl Resignation {
         if fail_point("resignation") {
             return;
         }
-        give_up_lease(&self.membership);
+        self.membership.give_up_lease();
         // The lease had to end first: these pings now offer a lease of 0, which releases the
         // members.
         let members = self.members.all();

@@ -21,7 +21,7 @@ use crate::{
         step_down::{StepDown, Termination},
     },
     members::Members,
-    membership::{Membership, renew_lease},
+    membership::Membership,
 };
 
 /// How often the lifecycles of nodes are ticked.
@@ -103,7 +103,7 @@ impl Ticker {
             last.attended = last.tick;
             self.predecessors.attend(last.held_up);
         }
-        renew_lease(&self.membership);
+        self.membership.renew_lease();
         self.membership.propagate();
         for (index, node) in self.nodes.all().iter().enumerate() {
             self.tick_node(index, node);
