@@ -28,7 +28,7 @@ struct Alarms(Arc<AtomicUsize>);
 
 impl Subscriber for Alarms {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target().ends_with("::wake_attempt")
+        metadata.target().ends_with("::wake::attempt")
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
