@@ -305,6 +305,8 @@ async fn wakes_use_the_latest_url() {
     };
     pool.sees(&[("n", elsewhere)], &[]);
     assert!(pool.ensure(Duration::from_millis(200)).await.is_none());
+    pool.until("the wake fails", |pool| pool.view().wake_failure.is_some())
+        .await;
     assert_eq!(pool.script.wakes(), 0);
     pool.sees(&[("n", pool.service())], &[]);
     pool.until("the backoff elapses", |pool| {

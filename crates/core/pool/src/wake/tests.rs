@@ -4,7 +4,7 @@ use infinicache_wire::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    net::{TcpListener, TcpSocket},
 };
 
 use super::*;
@@ -148,9 +148,10 @@ async fn stalled_response_times_out() {
 
 #[tokio::test]
 async fn closed_port_is_unreachable() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
+    // Bound but not listening, so that no other test can take the port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
     let error = post(&url.parse().unwrap(), false, LONG).await.unwrap_err();
     assert_eq!(error.failure(), WakeFailure::Unreachable);
 }
@@ -236,8 +237,8 @@ async fn held_response_times_out_after_session_maximum() {
     let rest = held.until.saturating_duration_since(Instant::now());
     let maximum = Duration::from_millis(held.wake.lifetimes.maximum_ms.into());
     assert!(rest > maximum && rest <= maximum + MARGIN);
-    held.until = Instant::now() + Duration::from_millis(100);
     held.answer().await.unwrap();
+    held.until = Instant::now() + Duration::from_millis(100);
     assert_eq!(held.ended().await, None);
 }
 
