@@ -391,8 +391,8 @@ impl Membership {
         self.propagate();
     }
 
-    /// Renews the lease from the members' replies to ordinary requests. Each reply counts from the time
-    /// that its request was sent.
+    /// Renews the lease from the members' replies to ordinary requests. Each reply counts from the
+    /// time that its request was sent.
     pub(crate) fn renew_lease(&self) {
         let members = self.members.all();
         let mut state = self.state();
