@@ -1,5 +1,5 @@
-//! `docs/reference/configuration.md` has each flag and variable of the programs: its tables are made of their
-//! definitions. And what documents say of flags and commands is what the programs understand.
+//! Generates the tables in `docs/reference/configuration.md` from the programs' definitions, and
+//! checks that the flags and commands in all documents exist.
 
 use std::{collections::BTreeSet, env, fmt::Write, fs};
 
@@ -9,13 +9,13 @@ use infinicache_operator::OperatorSettings;
 
 use crate::documents::{code, documents, root};
 
-/// What stands between these lines is made of the definitions.
-const MARKS: [&str; 2] = ["<!-- the tables begin -->\n", "<!-- the tables end -->\n"];
+/// The lines that enclose the generated part of the page.
+const MARKERS: [&str; 2] = ["<!-- the tables begin -->\n", "<!-- the tables end -->\n"];
 
-/// The subcommands that are programs of their own in a cluster.
+/// The subcommands that are also separate binaries.
 const PROGRAMS: [(&str, &str); 2] = [("proxy", "infinicache-proxy"), ("node", "infinicache-node")];
 
-/// The heading of the flags that all commands have which talk to a cache.
+/// The help heading of the flags shared by all commands that connect to a cache.
 const CONNECTION: &str = "Connection";
 
 fn tables() -> String {
@@ -27,11 +27,23 @@ fn tables() -> String {
     }
     let operator = OperatorSettings::augment_args(Command::new("operator"));
     add(&mut text, "`infinicache-operator`", &operator, |_| true);
-    add(&mut text, "`infinicache up`", of("up"), |_| true);
+    let (up, proxy) = (of("up"), of("proxy"));
+    let is_inherited = |arg: &Arg| proxy.get_arguments().any(|it| is_identical(it, arg));
+    add(&mut text, "`infinicache up`", up, |arg| !is_inherited(arg));
+    let inherited: Vec<String> = up
+        .get_arguments()
+        .filter(|arg| is_listed(arg) && is_inherited(arg))
+        .map(|arg| format!("`--{}`", arg.get_long().unwrap()))
+        .collect();
+    let _ = writeln!(
+        text,
+        "\nIt also accepts these flags of the proxy: {}.",
+        inherited.join(", ")
+    );
     let is_shared = |arg: &Arg| arg.get_help_heading() == Some(CONNECTION);
     add(
         &mut text,
-        "Commands that talk to a cache",
+        "Commands that connect to a cache",
         of("get"),
         is_shared,
     );
@@ -55,66 +67,83 @@ fn tables() -> String {
     text + "\n"
 }
 
-/// Adds a table of the flags that are `wanted`, if there are any.
+/// Returns whether `arg` is a flag that the page lists.
+fn is_listed(arg: &Arg) -> bool {
+    !arg.is_hide_set() && !arg.is_positional()
+}
+
+/// Returns whether two flags have the same name, variable, default and help.
+fn is_identical(one: &Arg, other: &Arg) -> bool {
+    let help = |arg: &Arg| arg.get_help().map(|it| it.to_string());
+    one.get_long() == other.get_long()
+        && one.get_env() == other.get_env()
+        && one.get_default_values() == other.get_default_values()
+        && help(one) == help(other)
+}
+
+/// Appends a table of the `wanted` flags, if there are any. It has a column for variables only if
+/// one of the flags has a variable.
 fn add(text: &mut String, title: &str, command: &Command, wanted: impl Fn(&Arg) -> bool) {
-    let is_shown = |arg: &&Arg| !arg.is_hide_set() && !arg.is_positional() && wanted(arg);
+    let is_shown = |arg: &&Arg| is_listed(arg) && wanted(arg);
     let flags: Vec<&Arg> = command.get_arguments().filter(is_shown).collect();
     if flags.is_empty() {
         return;
     }
-    let _ = writeln!(
-        text,
-        "\n### {title}\n\n| flag | variable | default | |\n| --- | --- | --- | --- |"
-    );
+    let has_variables = flags.iter().any(|flag| flag.get_env().is_some());
+    let header = if has_variables {
+        "| flag | variable | default | |\n| --- | --- | --- | --- |"
+    } else {
+        "| flag | default | |\n| --- | --- | --- |"
+    };
+    let _ = writeln!(text, "\n### {title}\n\n{header}");
     for flag in flags {
-        let variable = flag.get_env().and_then(|it| it.to_str());
         let defaults = flag.get_default_values().iter();
         let default: Vec<&str> = defaults.filter_map(|it| it.to_str()).collect();
         let help = flag.get_help().unwrap().to_string().replace('|', "\\|");
         let help = match help.strip_suffix('.') {
-            // One that ends in dots goes on.
+            // Remove a final period, but keep an ellipsis.
             Some(rest) if !rest.ends_with('.') => rest,
             _ => &help,
         };
-        let _ = writeln!(
-            text,
-            "| `--{}` | {} | {} | {} |",
-            flag.get_long().unwrap(),
-            variable.map(|it| format!("`{it}`")).unwrap_or_default(),
-            default.join(","),
-            help
-        );
+        let mut cells = vec![format!("`--{}`", flag.get_long().unwrap())];
+        if has_variables {
+            let variable = flag.get_env().and_then(|it| it.to_str());
+            cells.push(variable.map(|it| format!("`{it}`")).unwrap_or_default());
+        }
+        cells.push(default.join(","));
+        cells.push(help.to_owned());
+        let _ = writeln!(text, "| {} |", cells.join(" | "));
     }
 }
 
 #[test]
-fn the_page_of_flags_and_variables_is_that_of_the_definitions() {
+fn configuration_page_is_up_to_date() {
     let path = root().join("docs/reference/configuration.md");
     let page = fs::read_to_string(&path).unwrap();
-    let (before, rest) = page.split_once(MARKS[0]).unwrap();
-    let (told, after) = rest.split_once(MARKS[1]).unwrap();
+    let (before, rest) = page.split_once(MARKERS[0]).unwrap();
+    let (actual, after) = rest.split_once(MARKERS[1]).unwrap();
     let tables = tables();
     if env::var("INFINICACHE_WRITE_DOCS").is_ok() {
-        let page = [before, MARKS[0], &tables, MARKS[1], after].concat();
+        let page = [before, MARKERS[0], &tables, MARKERS[1], after].concat();
         return fs::write(&path, page).unwrap();
     }
     assert_eq!(
-        told, tables,
-        "INFINICACHE_WRITE_DOCS=1 has this test write the page anew"
+        actual, tables,
+        "the page is out of date; regenerate it with INFINICACHE_WRITE_DOCS=1"
     );
 }
 
-/// The words of a shell line after the name of our program, if it is one of ours.
+/// Returns the arguments of a shell line, or `None` if it does not run `infinicache`.
 fn words(line: &str) -> Option<Vec<&str>> {
-    const BEGINNINGS: [&str; 4] = [
+    const PREFIXES: [&str; 4] = [
         "infinicache ",
         "cargo run --release -- ",
         "cargo run --release --features kubernetes -- ",
         "cargo run -- ",
     ];
     let line = line.trim_start().trim_start_matches("$ ");
-    let rest = BEGINNINGS.iter().find_map(|it| line.strip_prefix(it))?;
-    // Comments, redirections, pipes and what else is the shell's.
+    let rest = PREFIXES.iter().find_map(|it| line.strip_prefix(it))?;
+    // Stop at comments, redirections, pipes and other shell syntax.
     let end = rest.find(['#', '>', '<', '|', '&', ';']);
     Some(
         rest[..end.unwrap_or(rest.len())]
@@ -123,13 +152,13 @@ fn words(line: &str) -> Option<Vec<&str>> {
     )
 }
 
-/// What the program makes of the words that follow its name.
+/// Parses `words` as the arguments of `infinicache`.
 fn parse(words: Vec<&str>) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("infinicache").chain(words))
 }
 
 #[test]
-fn each_shell_line_of_a_document_is_one_that_the_program_understands() {
+fn shell_examples_parse() {
     let mut seen = 0;
     for (path, text) in documents() {
         let text = text.replace("\\\n", " ");
@@ -143,16 +172,16 @@ fn each_shell_line_of_a_document_is_one_that_the_program_understands() {
             seen += 1;
         }
     }
-    assert!(seen > 15, "{seen}");
+    assert!(seen > 15, "found only {seen} shell examples");
 }
 
 #[test]
-fn each_command_that_a_sentence_names_exists() {
+fn documented_commands_exist() {
     for (path, text) in documents() {
         for span in code(&text) {
             let Some(words) = words(&span) else { continue };
             let Err(error) = parse(words) else { continue };
-            // A sentence need not tell all that a command takes.
+            // Inline code may omit required arguments.
             let is_unknown = matches!(
                 error.kind(),
                 ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument
@@ -162,7 +191,7 @@ fn each_command_that_a_sentence_names_exists() {
     }
 }
 
-/// The long flags of a command and of those below it, hidden ones too.
+/// Collects the long flags of a command and its subcommands, including hidden ones.
 fn flags(command: &Command, all: &mut BTreeSet<String>) {
     let names = command.get_arguments().filter_map(Arg::get_long);
     all.extend(names.map(str::to_owned));
@@ -170,20 +199,20 @@ fn flags(command: &Command, all: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn each_flag_that_a_sentence_names_exists() {
+fn documented_flags_exist() {
     let mut all = BTreeSet::new();
     flags(&Cli::command(), &mut all);
     let operator = OperatorSettings::augment_args(Command::new("operator"));
     flags(&operator, &mut all);
-    // Those of cargo.
+    // A flag of Cargo.
     all.insert("features".into());
     let mut unknown = Vec::new();
     for (path, text) in documents() {
         let spans = code(&text).into_iter();
         let named = spans.filter_map(|it| Some(it.strip_prefix("--")?.to_owned()));
         let name = |it: String| it.split([' ', '=']).next().unwrap().to_owned();
-        let gone = named.map(name).filter(|it| !all.contains(it));
-        unknown.extend(gone.map(|it| format!("{path}: --{it}")));
+        let missing = named.map(name).filter(|it| !all.contains(it));
+        unknown.extend(missing.map(|it| format!("{path}: --{it}")));
     }
-    assert!(unknown.is_empty(), "{unknown:#?}");
+    assert!(unknown.is_empty(), "unknown flags: {unknown:#?}");
 }

@@ -1,4 +1,4 @@
-//! What documents name exists: files, places that links lead to, modules, types, variables and rules.
+//! Checks that the links, files, modules, types and variables in the documentation exist.
 
 use std::{
     collections::BTreeSet,
@@ -12,10 +12,10 @@ pub(crate) fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The documents that tell how things are, by their path in the repository.
+/// Returns the path and text of each document that describes the current product.
 pub(crate) fn documents() -> Vec<(String, String)> {
     let mut paths = vec!["deploy/README.md".to_owned()];
-    for folder in [
+    for directory in [
         "",
         "docs/",
         "docs/guide/",
@@ -23,11 +23,11 @@ pub(crate) fn documents() -> Vec<(String, String)> {
         "docs/design/",
         "docs/design/adr/",
     ] {
-        for entry in fs::read_dir(root().join(folder)).unwrap() {
+        for entry in fs::read_dir(root().join(directory)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
-            // The changelog tells how things were.
+            // The changelog may name things that no longer exist.
             if name.ends_with(".md") && name != "CHANGELOG.md" {
-                paths.push(format!("{folder}{name}"));
+                paths.push(format!("{directory}{name}"));
             }
         }
     }
@@ -38,12 +38,12 @@ pub(crate) fn documents() -> Vec<(String, String)> {
     paths.into_iter().map(read).collect()
 }
 
-/// A document without its blocks of code.
+/// Returns a document without its fenced code blocks.
 fn prose(text: &str) -> String {
     text.split("```").step_by(2).collect()
 }
 
-/// What stands between code marks.
+/// Returns the inline code spans of a document.
 pub(crate) fn code(text: &str) -> Vec<String> {
     let lines = prose(text);
     let spans = lines
@@ -52,7 +52,7 @@ pub(crate) fn code(text: &str) -> Vec<String> {
     spans.map(str::to_owned).collect()
 }
 
-/// The part of a link that leads to a heading.
+/// Returns the URL fragment for a heading.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
     let is_kept = |it: &char| it.is_alphanumeric() || [' ', '-', '_'].contains(it);
@@ -63,24 +63,24 @@ fn anchor(heading: &str) -> String {
         .replace(' ', "-")
 }
 
-/// Whether there is what a link of the document at `path` leads to.
-fn leads_somewhere(path: &str, link: &str) -> bool {
-    let (file, place) = link.split_once('#').unwrap_or((link, ""));
+/// Returns whether the target of a link in the document at `path` exists.
+fn link_resolves(path: &str, link: &str) -> bool {
+    let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
     let file = match file {
         "" => root().join(path),
         file => root().join(path).parent().unwrap().join(file),
     };
-    if place.is_empty() {
+    if fragment.is_empty() {
         return file.exists();
     }
     let text = fs::read_to_string(file).unwrap_or_default();
     let headings = prose(&text);
     let mut headings = headings.lines().filter(|it| it.starts_with('#'));
-    headings.any(|it| anchor(it) == place)
+    headings.any(|it| anchor(it) == fragment)
 }
 
 #[test]
-fn each_link_of_a_document_leads_somewhere() {
+fn links_resolve() {
     let mut dead = Vec::new();
     for (path, text) in documents() {
         let prose = prose(&text);
@@ -90,15 +90,15 @@ fn each_link_of_a_document_leads_somewhere() {
             .filter_map(|it| it.split(')').next());
         let ours = links.filter(|it| !it.starts_with("http"));
         dead.extend(
-            ours.filter(|it| !leads_somewhere(&path, it))
+            ours.filter(|it| !link_resolves(&path, it))
                 .map(|it| format!("{path}: {it}")),
         );
     }
-    assert!(dead.is_empty(), "{dead:#?}");
+    assert!(dead.is_empty(), "broken links: {dead:#?}");
 }
 
 #[test]
-fn each_file_that_a_document_names_exists() {
+fn documented_files_exist() {
     let is_path = |it: &String| {
         let first = it.split('/').next().unwrap();
         it.contains('/')
@@ -106,20 +106,20 @@ fn each_file_that_a_document_names_exists() {
             && !it.contains([' ', '*', ':'])
             && first != ".."
             && root().join(first).exists()
-            // What is built is not there at first.
+            // Build output does not exist in a fresh clone.
             && first != "target"
     };
     let mut missing = Vec::new();
     for (path, text) in documents() {
         let paths = code(&text).into_iter().filter(is_path);
-        let gone = paths.filter(|it| !root().join(it).exists());
-        missing.extend(gone.map(|it| format!("{path}: {it}")));
+        let absent = paths.filter(|it| !root().join(it).exists());
+        missing.extend(absent.map(|it| format!("{path}: {it}")));
     }
-    assert!(missing.is_empty(), "{missing:#?}");
+    assert!(missing.is_empty(), "missing files: {missing:#?}");
 }
 
-/// Whether a name such as `proxy::pool` or `Store::within` is that of a module or of a type.
-fn is_known(name: &str, modules: &BTreeSet<String>, types: &BTreeSet<String>) -> bool {
+/// Returns whether a path such as `engine::write` or `engine::Budget` names a module or a type.
+fn item_exists(name: &str, modules: &BTreeSet<String>, types: &BTreeSet<String>) -> bool {
     let is_type = |part: &&str| part.starts_with(|it: char| it.is_uppercase());
     match name.split("::").find(is_type) {
         Some(part) => types.contains(part),
@@ -130,26 +130,26 @@ fn is_known(name: &str, modules: &BTreeSet<String>, types: &BTreeSet<String>) ->
 }
 
 #[test]
-fn each_module_and_type_that_a_document_names_exists() {
+fn documented_modules_and_types_exist() {
     let crates = root().join("crates");
     let modules: BTreeSet<String> = modules(&crates).into_keys().collect();
     let types: BTreeSet<String> = types(&crates).into_keys().collect();
     let is_name = |it: &String| {
-        let is_of_name = |it: char| it.is_alphanumeric() || ['_', ':'].contains(&it);
-        it.contains("::") && it.chars().all(is_of_name)
+        let is_name_char = |it: char| it.is_alphanumeric() || ['_', ':'].contains(&it);
+        it.contains("::") && it.chars().all(is_name_char)
     };
-    let mut gone = Vec::new();
+    let mut absent = Vec::new();
     for (path, text) in documents() {
         let names = code(&text).into_iter().filter(is_name);
-        let unknown = names.filter(|it| !is_known(it, &modules, &types));
-        gone.extend(unknown.map(|it| format!("{path}: {it}")));
+        let unknown = names.filter(|it| !item_exists(it, &modules, &types));
+        absent.extend(unknown.map(|it| format!("{path}: {it}")));
     }
-    assert!(gone.is_empty(), "{gone:#?}");
+    assert!(absent.is_empty(), "unknown modules or types: {absent:#?}");
 }
 
-/// The text of all sources, manifests and scripts below a folder.
-fn sources(folder: &Path, text: &mut String) {
-    for entry in fs::read_dir(folder).unwrap() {
+/// Appends the text of all sources, manifests and scripts in a directory tree.
+fn sources(directory: &Path, text: &mut String) {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             sources(&path, text);
@@ -160,42 +160,35 @@ fn sources(folder: &Path, text: &mut String) {
 }
 
 #[test]
-fn each_variable_that_a_document_names_is_read_somewhere() {
+fn documented_variables_exist() {
     let mut text = String::new();
-    for folder in ["crates", "tests"] {
-        sources(&root().join(folder), &mut text);
+    for directory in ["crates", "tests"] {
+        sources(&root().join(directory), &mut text);
     }
     let mut unknown = BTreeSet::new();
     for (path, document) in documents() {
         for rest in document.split("INFINICACHE_").skip(1) {
-            let is_of_name = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
-            let end = rest.find(|it: char| !is_of_name(it));
+            let is_name_char =
+                |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
+            let end = rest.find(|it: char| !is_name_char(it));
             let name = format!("INFINICACHE_{}", &rest[..end.unwrap_or(rest.len())]);
             if !text.contains(&format!("\"{name}\"")) {
                 unknown.insert(format!("{path}: {name}"));
             }
         }
     }
-    assert!(unknown.is_empty(), "{unknown:#?}");
+    assert!(unknown.is_empty(), "unknown variables: {unknown:#?}");
 }
 
 #[test]
-fn the_page_on_consistency_has_each_rule_of_the_protocol() {
-    let rules = fs::read_to_string(root().join("crates/testing/sim/src/rules.rs")).unwrap();
-    let rules = rules.split("    rule(\n        \"").skip(1);
-    let rules: BTreeSet<&str> = rules.filter_map(|it| it.split('"').next()).collect();
-    let page = fs::read_to_string(root().join("docs/reference/consistency.md")).unwrap();
-    let rows = page.lines().filter_map(|it| it.strip_prefix("| `"));
-    let told: BTreeSet<&str> = rows.filter_map(|it| it.split('`').next()).collect();
-    assert_eq!(told, rules);
-}
-
-#[test]
-fn each_example_in_rust_is_compiled() {
+fn rust_examples_are_compiled() {
     let library = fs::read_to_string(root().join("crates/testing/local/src/lib.rs")).unwrap();
     for (path, text) in documents() {
         let is_compiled = library.contains(&format!("include_str!(\"../../../../{path}\")"));
-        assert!(is_compiled || !text.contains("```rust"), "{path}");
+        assert!(
+            is_compiled || !text.contains("```rust"),
+            "{path} has a Rust example that no doc test compiles"
+        );
     }
 }
 

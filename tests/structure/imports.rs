@@ -1,8 +1,8 @@
-//! Which modules of a crate import which, read from its sources.
+//! Builds the import graph within each crate by scanning its sources.
 //!
-//! A module is a file. It imports another if it names an item of it, wherever the name stands: in
-//! a `use`, or in a path after `crate`, `self`, `super`, a module that it declares or has brought
-//! in. A name that another module passes on is that module's.
+//! Each file is a module. It imports another if it names one of its items, either in a `use` or in
+//! a path that starts with `crate`, `self`, `super`, a child module or a module in scope. A
+//! re-exported item counts as an item of the module that re-exports it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,12 +12,12 @@ use std::{
 
 use super::modules;
 
-/// By module, those that it imports. What only tests import does not count.
+/// A map from each module to the modules that it imports, excluding test-only imports.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Imports(BTreeMap<String, BTreeSet<String>>);
 
 impl Imports {
-    /// Those of the modules of all crates below `crates`, and of the roots of these.
+    /// Reads the imports of all modules and crate roots under `crates`.
     pub(crate) fn of_files(crates: &Path) -> Self {
         let files = modules::modules(crates).into_iter();
         let roots = modules::roots(crates).into_iter();
@@ -39,8 +39,8 @@ impl Imports {
         Self(imports.collect())
     }
 
-    /// The imports of the modules at the top of crates, which have those of what is in them.
-    pub(crate) fn at_the_top(&self) -> Self {
+    /// Returns the graph of top-level modules, each merged with its submodules.
+    pub(crate) fn top_level(&self) -> Self {
         let top = |module: &str| {
             let mut names = module.splitn(3, "::");
             Some(format!("{}::{}", names.next()?, names.next()?))
@@ -56,7 +56,7 @@ impl Imports {
         folded
     }
 
-    /// The same without some modules, and what is in them.
+    /// Returns the graph without the modules in `left_out` and their submodules.
     pub(crate) fn without<'a>(&self, left_out: impl IntoIterator<Item = &'a str>) -> Self {
         let left_out: Vec<&str> = left_out.into_iter().collect();
         let mut rest = self.clone();
@@ -71,26 +71,26 @@ impl Imports {
         rest
     }
 
-    /// The circles: by module of one, those of the same that it imports.
-    pub(crate) fn circles(&self) -> Vec<Self> {
+    /// Returns the subgraph of each import cycle.
+    pub(crate) fn cycles(&self) -> Vec<Self> {
         let reached: BTreeMap<&str, _> =
             self.0.keys().map(|it| (&**it, self.reached(it))).collect();
-        let mut circles = BTreeMap::new();
+        let mut cycles = BTreeMap::new();
         for (module, imported) in &self.0 {
             let others = reached[&**module].iter();
             let others = others.filter(|it| reached[&***it].contains(module));
-            let circle: BTreeSet<&str> = others.map(|it| &**it).collect();
-            let imported = imported.iter().filter(|it| circle.contains(&***it));
+            let cycle: BTreeSet<&str> = others.map(|it| &**it).collect();
+            let imported = imported.iter().filter(|it| cycle.contains(&***it));
             let imported: BTreeSet<String> = imported.cloned().collect();
             if !imported.is_empty() {
-                let Self(circle) = circles.entry(circle).or_insert_with(Self::default);
-                circle.insert(module.clone(), imported);
+                let Self(cycle) = cycles.entry(cycle).or_insert_with(Self::default);
+                cycle.insert(module.clone(), imported);
             }
         }
-        circles.into_values().collect()
+        cycles.into_values().collect()
     }
 
-    /// Whatever a module imports, and that imports, and so on.
+    /// Returns the transitive imports of `module`.
     fn reached(&self, module: &str) -> BTreeSet<String> {
         let mut reached = BTreeSet::new();
         let mut next = vec![module];
@@ -106,7 +106,7 @@ impl Imports {
     }
 }
 
-/// What the names in the source of a module stand for.
+/// A resolver for the paths in one module.
 struct Names<'a> {
     module: &'a str,
     modules: &'a BTreeSet<&'a str>,
@@ -116,13 +116,13 @@ impl Names<'_> {
     fn imported_by(&self, source: &str) -> BTreeSet<String> {
         let code = code(source);
         let used: Vec<Vec<&str>> = uses(&code).flat_map(paths).collect();
-        let mut brought_in = BTreeMap::new();
+        let mut in_scope = BTreeMap::new();
         let mut imported = BTreeSet::new();
         for path in &used {
-            match self.named(path, &BTreeMap::new()) {
-                // A module that is brought in is imported once something of it is named.
+            match self.resolve(path, &BTreeMap::new()) {
+                // A module in scope counts as imported only once one of its items is named.
                 Some((module, [])) => {
-                    brought_in.insert(*path.last().unwrap(), module);
+                    in_scope.insert(*path.last().unwrap(), module);
                 }
                 Some((module, _)) => drop(imported.insert(module)),
                 None => {}
@@ -130,7 +130,7 @@ impl Names<'_> {
         }
         let text = without_uses(&code);
         for path in inline_paths(&text) {
-            if let Some((module, [_, ..])) = self.named(&path, &brought_in) {
+            if let Some((module, [_, ..])) = self.resolve(&path, &in_scope) {
                 imported.insert(module);
             }
         }
@@ -138,17 +138,17 @@ impl Names<'_> {
         imported
     }
 
-    /// The module that a path leads to, and what it names there.
-    fn named<'p>(
+    /// Resolves `path` to a module and the remaining segments.
+    fn resolve<'p>(
         &self,
         path: &'p [&'p str],
-        brought_in: &BTreeMap<&str, String>,
+        in_scope: &BTreeMap<&str, String>,
     ) -> Option<(String, &'p [&'p str])> {
         let (mut module, mut rest) = match *path.first()? {
             "crate" => (self.module.split("::").next()?.to_owned(), &path[1..]),
             "self" => (self.module.to_owned(), &path[1..]),
             "super" => (self.module.rsplit_once("::")?.0.to_owned(), &path[1..]),
-            first => match brought_in.get(first) {
+            first => match in_scope.get(first) {
                 Some(module) => (module.clone(), &path[1..]),
                 None => (self.child(self.module, first)?, &path[1..]),
             },
@@ -171,7 +171,7 @@ impl Names<'_> {
     }
 }
 
-/// A source without its comments, and without what is for tests only.
+/// Returns `source` without comments and test-only code.
 fn code(source: &str) -> String {
     let mut kept = Vec::new();
     let mut is_for_tests = false;
@@ -188,7 +188,7 @@ fn code(source: &str) -> String {
     kept.join("\n")
 }
 
-/// What follows each `use` of a source, up to its semicolon.
+/// Returns the text between each `use` and its semicolon.
 fn uses(code: &str) -> impl Iterator<Item = &str> {
     let begins = code.match_indices("use ").filter(|(at, _)| {
         let line = code[..*at].rsplit('\n').next().unwrap().trim_start();
@@ -205,14 +205,14 @@ fn without_uses(code: &str) -> String {
     text
 }
 
-/// The paths of a `use`, each from its beginning.
+/// Expands a `use` tree into full paths.
 fn paths(tree: &str) -> Vec<Vec<&str>> {
     let mut paths = Vec::new();
-    grow(tree, &[], &mut paths);
+    expand(tree, &[], &mut paths);
     paths
 }
 
-fn grow<'a>(tree: &'a str, stem: &[&'a str], paths: &mut Vec<Vec<&'a str>>) {
+fn expand<'a>(tree: &'a str, prefix: &[&'a str], paths: &mut Vec<Vec<&'a str>>) {
     let tree = tree.trim();
     if let Some(list) = tree.strip_prefix('{') {
         let (mut depth, mut begin) = (0, 0);
@@ -220,10 +220,10 @@ fn grow<'a>(tree: &'a str, stem: &[&'a str], paths: &mut Vec<Vec<&'a str>>) {
             match letter {
                 '{' => depth += 1,
                 ',' if depth == 0 => {
-                    grow(&list[begin..at], stem, paths);
+                    expand(&list[begin..at], prefix, paths);
                     begin = at + 1;
                 }
-                '}' if depth == 0 => return grow(&list[begin..at], stem, paths),
+                '}' if depth == 0 => return expand(&list[begin..at], prefix, paths),
                 '}' => depth -= 1,
                 _ => {}
             }
@@ -237,17 +237,17 @@ fn grow<'a>(tree: &'a str, stem: &[&'a str], paths: &mut Vec<Vec<&'a str>>) {
     if head.is_empty() {
         return;
     }
-    let mut stem = stem.to_vec();
-    if head != "self" || stem.is_empty() {
-        stem.push(head);
+    let mut prefix = prefix.to_vec();
+    if head != "self" || prefix.is_empty() {
+        prefix.push(head);
     }
     match rest {
-        Some(rest) => grow(rest, &stem, paths),
-        None => paths.push(stem),
+        Some(rest) => expand(rest, &prefix, paths),
+        None => paths.push(prefix),
     }
 }
 
-/// The paths that stand in code outside of `use`.
+/// Returns the paths in `code`, from which `use` declarations have been removed.
 fn inline_paths(code: &str) -> Vec<Vec<&str>> {
     let is_of_path = |it: char| it.is_alphanumeric() || it == '_' || it == ':';
     let words = code.split(|it| !is_of_path(it));
@@ -265,15 +265,15 @@ mod tests {
         Imports::of_sources(files.iter().map(owned).collect())
     }
 
-    /// The modules of each circle.
-    fn circles(imports: &Imports) -> Vec<Vec<String>> {
-        let modules = |Imports(circle): Imports| circle.into_keys().collect();
-        imports.circles().into_iter().map(modules).collect()
+    /// Returns the modules of each cycle.
+    fn cycles(imports: &Imports) -> Vec<Vec<String>> {
+        let modules = |Imports(cycle): Imports| cycle.into_keys().collect();
+        imports.cycles().into_iter().map(modules).collect()
     }
 
     #[test]
-    fn a_circle_is_found_however_its_imports_are_written() {
-        let found = circles(&imports(&[
+    fn finds_cycles_in_any_import_syntax() {
+        let found = cycles(&imports(&[
             ("", "mod leaf;"),
             ("::leaf", "use std::fmt;"),
             (
@@ -294,26 +294,26 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_that_uses_its_child_is_none_of_its_child_s_imports() {
+    fn parent_and_child_cycle_needs_both_imports() {
         let parent = (
             "::parent",
             "mod child;\nuse self::child::Child;\nstruct Parent(Child);",
         );
-        let found = circles(&imports(&[
+        let found = cycles(&imports(&[
             parent,
             ("::parent::child", "use super::Parent;"),
         ]));
         assert_eq!(found, [["it::parent", "it::parent::child"]]);
         let apart = ("::parent::child", "use super::sibling::Thing;");
         let sibling = ("::parent::sibling", "struct Thing;");
-        assert!(circles(&imports(&[parent, apart, sibling])).is_empty());
+        assert!(cycles(&imports(&[parent, apart, sibling])).is_empty());
         let unused = ("::parent", "mod child;\nstruct Parent;");
         let child = ("::parent::child", "use super::Parent;");
-        assert!(circles(&imports(&[unused, child])).is_empty());
+        assert!(cycles(&imports(&[unused, child])).is_empty());
     }
 
     #[test]
-    fn modules_may_be_in_no_circle_while_the_folders_that_they_are_in_are() {
+    fn finds_cycles_between_directories() {
         let imports = imports(&[
             ("::one", ""),
             ("::one::a", "use crate::two::a::A;"),
@@ -322,14 +322,14 @@ mod tests {
             ("::two::a", ""),
             ("::two::b", "use crate::one::b::B;"),
         ]);
-        assert!(imports.circles().is_empty());
-        let top = imports.at_the_top();
-        assert_eq!(circles(&top), [["it::one", "it::two"]]);
-        assert!(top.without(["it::two"]).circles().is_empty());
+        assert!(imports.cycles().is_empty());
+        let top = imports.top_level();
+        assert_eq!(cycles(&top), [["it::one", "it::two"]]);
+        assert!(top.without(["it::two"]).cycles().is_empty());
     }
 
     #[test]
-    fn what_tests_and_comments_say_is_no_import() {
+    fn ignores_tests_and_comments() {
         let two = "\
 /// See crate::one.
 struct Two;
@@ -337,7 +337,7 @@ struct Two;
 use crate::one::One;
 #[cfg(test)]
 mod tests { use crate::one::One; }";
-        let found = circles(&imports(&[
+        let found = cycles(&imports(&[
             ("::one", "use crate::two::Two;"),
             ("::two", two),
         ]));

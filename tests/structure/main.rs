@@ -1,4 +1,4 @@
-//! Checks that modules import each other in one direction, and that documents match the sources.
+//! Checks that imports have no cycles, and that the documentation matches the sources.
 
 mod configuration;
 mod documents;
@@ -15,7 +15,7 @@ fn crates() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A source up to its inline module of tests. A `mod model;` that is for tests does not end it.
+/// Returns `source` up to its inline test module. A test-only `mod model;` does not end it.
 fn without_tests(source: &str) -> &str {
     const FOR_TESTS: &str = "\n#[cfg(test)]\n";
     let is_inline_module = |at: &usize| {
@@ -27,7 +27,7 @@ fn without_tests(source: &str) -> &str {
 }
 
 #[test]
-fn only_an_inline_module_of_tests_ends_the_code() {
+fn only_an_inline_test_module_ends_the_code() {
     let code = "mod part;\n#[cfg(test)]\nmod model;\n#[cfg(test)]\nimpl Pool {\n}\nfn work() {}";
     assert_eq!(without_tests(code), code);
     for module in ["mod tests", "pub(crate) mod tests"] {
@@ -37,24 +37,24 @@ fn only_an_inline_module_of_tests_ends_the_code() {
 }
 
 #[test]
-fn no_modules_of_a_crate_import_each_other_in_a_circle() {
+fn top_level_modules_have_no_import_cycles() {
     let imports = Imports::of_files(&crates());
-    let circles = imports.at_the_top().circles();
-    assert!(circles.is_empty(), "{circles:#?}");
+    let cycles = imports.top_level().cycles();
+    assert!(cycles.is_empty(), "import cycles: {cycles:#?}");
 }
 
 #[test]
-fn the_crates_that_do_no_io_do_not_depend_on_a_runtime() {
+fn pure_crates_do_not_depend_on_tokio() {
     for name in ["base/erasure", "base/resp", "base/wire", "core/membership"] {
         let manifest = std::fs::read_to_string(crates().join(name).join("Cargo.toml")).unwrap();
         let without_tests = manifest.split("[dev-dependencies]").next().unwrap();
-        assert!(!without_tests.contains("tokio"), "{name}");
+        assert!(!without_tests.contains("tokio"), "{name} depends on tokio");
     }
 }
 
 #[test]
-fn no_files_of_a_crate_import_each_other_in_a_circle() {
+fn files_have_no_import_cycles() {
     let imports = Imports::of_files(&crates());
-    let circles = imports.circles();
-    assert!(circles.is_empty(), "{circles:#?}");
+    let cycles = imports.cycles();
+    assert!(cycles.is_empty(), "import cycles: {cycles:#?}");
 }

@@ -1,4 +1,4 @@
-//! The modules and types of the workspace, read from its sources.
+//! Finds the workspace's modules and types by scanning its sources.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,8 +8,7 @@ use std::{
 
 use super::without_tests;
 
-/// The modules of the crates below `crates` that are not for tests only, such as `proxy::pool`,
-/// with their files.
+/// Maps each module under `crates`, such as `engine::write`, to its file. Skips test-only modules.
 pub(crate) fn modules(crates: &Path) -> BTreeMap<String, PathBuf> {
     let mut modules = BTreeMap::new();
     for (name, root) in roots(crates) {
@@ -18,7 +17,7 @@ pub(crate) fn modules(crates: &Path) -> BTreeMap<String, PathBuf> {
     modules
 }
 
-/// The crates below `crates`, with the file of their root.
+/// Maps each crate under `crates` to its `lib.rs`.
 pub(crate) fn roots(crates: &Path) -> BTreeMap<String, PathBuf> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(crates).unwrap() {
@@ -33,7 +32,7 @@ pub(crate) fn roots(crates: &Path) -> BTreeMap<String, PathBuf> {
     found
 }
 
-/// Adds what the file of `parent` declares, and what that declares.
+/// Adds the modules that `parent` declares, recursively.
 fn add(parent: &str, file: &Path, directory: &Path, modules: &mut BTreeMap<String, PathBuf>) {
     let source = fs::read_to_string(file).unwrap();
     let mut is_for_tests = false;
@@ -48,7 +47,7 @@ fn add(parent: &str, file: &Path, directory: &Path, modules: &mut BTreeMap<Strin
     }
 }
 
-/// The name of the module that a line at the margin declares, and that has a file.
+/// Returns the module's name if `line` is an unindented `mod name;` declaration.
 fn declared(line: &str) -> Option<String> {
     let (visibility, name) = line.strip_suffix(';')?.rsplit_once("mod ")?;
     let is_declaration = visibility.is_empty() || visibility.starts_with("pub");
@@ -59,7 +58,7 @@ fn name(path: &Path) -> String {
     path.file_stem().unwrap().to_str().unwrap().to_owned()
 }
 
-/// Where each type is defined, by name, but for those of tests and of traits and their impls.
+/// Maps each type name to the files that define it. Skips test types and associated types.
 pub(crate) fn types(crates: &Path) -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut types: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
     for path in modules(crates).into_values() {
@@ -72,7 +71,7 @@ pub(crate) fn types(crates: &Path) -> BTreeMap<String, BTreeSet<PathBuf>> {
     types
 }
 
-/// The name of the type that a line at the margin defines.
+/// Returns the type's name if `line` is an unindented type definition.
 fn defined(line: &str) -> Option<String> {
     if line.starts_with(' ') {
         return None;
@@ -80,12 +79,12 @@ fn defined(line: &str) -> Option<String> {
     let mut words = line.split(' ').skip_while(|it| it.starts_with("pub"));
     let is_type = ["struct", "enum", "trait", "type"].contains(&words.next()?);
     let name = words.next().filter(|_| is_type)?;
-    let is_of_name = |it: &char| it.is_alphanumeric() || *it == '_';
-    Some(name.chars().take_while(is_of_name).collect())
+    let is_name_char = |it: &char| it.is_alphanumeric() || *it == '_';
+    Some(name.chars().take_while(is_name_char).collect())
 }
 
 #[test]
-fn a_definition_is_read_off_its_line() {
+fn parses_definitions_and_declarations() {
     assert_eq!(defined("pub(crate) struct Pool<T> {"), Some("Pool".into()));
     assert_eq!(defined("enum Kind {"), Some("Kind".into()));
     assert_eq!(defined("pub type Map = u8;"), Some("Map".into()));

@@ -1,45 +1,45 @@
-//! `crates/client/api.txt` lists what applications see of the Rust client, so that a reviewer sees
-//! each change of it.
+//! Checks that `crates/client/api.txt` lists the Rust client's public API, so that every change to
+//! it shows up in review.
 //!
-//! The compiler warns of a `pub` that cannot be reached from outside. So the public items are those
-//! that say `pub`, and the impls of traits for them.
+//! The compiler warns about unreachable `pub` items, so the public API consists of all `pub` items
+//! and their trait implementations.
 
 use std::{collections::BTreeSet, env, fs};
 
 use crate::{crates, documents::root, modules::modules, without_tests};
 
-/// What a line begins, and where it stands.
-enum Place {
+/// The item that encloses a line.
+enum Scope {
     Elsewhere,
-    /// In an inherent impl, a struct or an enum of this name.
+    /// A struct or inherent impl of the named type.
     Of(String),
-    /// In an enum, whose variants have no `pub`.
+    /// An enum, whose variants are public without `pub`.
     Variants(String),
 }
 
-/// The public items of a source, each as one line.
+/// Returns the public items in `source`, one line each.
 fn items(source: &str) -> BTreeSet<String> {
     let code = without_tests(source);
-    let (mut items, mut place) = (BTreeSet::new(), Place::Elsewhere);
+    let (mut items, mut scope) = (BTreeSet::new(), Scope::Elsewhere);
     let mut lines = code.lines();
     while let Some(line) = lines.next() {
-        let (is_at_margin, text) = (!line.starts_with(' '), line.trim());
+        let (is_top_level, text) = (!line.starts_with(' '), line.trim());
         let is_member = line.starts_with("    ") && !line.starts_with("     ");
         let is_code = text.starts_with(|it: char| it.is_alphabetic());
-        let is_item = match &place {
-            _ if is_at_margin => is_code && (text.starts_with("pub ") || text.starts_with("impl")),
-            Place::Elsewhere => false,
-            Place::Of(_) => is_member && text.starts_with("pub "),
-            Place::Variants(_) => is_member && is_code,
+        let is_item = match &scope {
+            _ if is_top_level => is_code && (text.starts_with("pub ") || text.starts_with("impl")),
+            Scope::Elsewhere => false,
+            Scope::Of(_) => is_member && text.starts_with("pub "),
+            Scope::Variants(_) => is_member && is_code,
         };
-        if is_at_margin && text == "}" {
-            place = Place::Elsewhere;
+        if is_top_level && text == "}" {
+            scope = Scope::Elsewhere;
         }
         if !is_item {
             continue;
         }
         let mut item = text.to_owned();
-        // That of a function may have commas in it.
+        // A comma ends a field, but not a function signature.
         let is_finished = |item: &str| {
             let is_field = !item.contains("fn ") && item.ends_with(',');
             is_field || item.ends_with(['{', '}', ';'])
@@ -48,15 +48,15 @@ fn items(source: &str) -> BTreeSet<String> {
             let Some(next) = lines.next() else { break };
             item = format!("{item} {}", next.trim());
         }
-        let item = plain(&item);
-        let (of, item) = match &place {
-            _ if is_at_margin => (String::new(), item),
-            Place::Elsewhere => continue,
-            Place::Of(name) | Place::Variants(name) => (format!("{name}: "), item),
+        let item = normalize(&item);
+        let (of, item) = match &scope {
+            _ if is_top_level => (String::new(), item),
+            Scope::Elsewhere => continue,
+            Scope::Of(name) | Scope::Variants(name) => (format!("{name}: "), item),
         };
         let is_inherent = item.starts_with("impl") && !item.contains(" for ");
-        if is_at_margin {
-            place = opened(&item);
+        if is_top_level {
+            scope = scope_of(&item);
         }
         if !is_inherent && !item.starts_with("pub use") {
             items.insert(format!("{of}{}", item.trim_start_matches("pub ")));
@@ -65,8 +65,8 @@ fn items(source: &str) -> BTreeSet<String> {
     items
 }
 
-/// An item without what callers do not see of it.
-fn plain(item: &str) -> String {
+/// Normalizes an item, and removes private fields and `mut self`.
+fn normalize(item: &str) -> String {
     let item = item.trim_end_matches([' ', '{', '}', ';', ',']);
     let item = item.replace("( ", "(").replace(", )", ")");
     match item.split_once('(') {
@@ -77,18 +77,18 @@ fn plain(item: &str) -> String {
     }
 }
 
-/// Where lines are that follow an item.
-fn opened(item: &str) -> Place {
+/// Returns the scope of the lines that follow `item`.
+fn scope_of(item: &str) -> Scope {
     let words: Vec<&str> = item.split([' ', '<', '(']).collect();
     match words[..] {
-        ["pub", "enum", name, ..] => Place::Variants(name.into()),
-        ["pub", "struct", name, ..] => Place::Of(name.into()),
-        ["impl", name] => Place::Of(name.into()),
-        _ => Place::Elsewhere,
+        ["pub", "enum", name, ..] => Scope::Variants(name.into()),
+        ["pub", "struct", name, ..] => Scope::Of(name.into()),
+        ["impl", name] => Scope::Of(name.into()),
+        _ => Scope::Elsewhere,
     }
 }
 
-/// Whether an item is an impl for a type that is none of the public ones.
+/// Returns whether `item` implements a trait for a private type.
 fn is_hidden(item: &str, items: &BTreeSet<String>) -> bool {
     let Some((_, of_type)) = item
         .strip_prefix("impl")
@@ -107,7 +107,7 @@ fn is_hidden(item: &str, items: &BTreeSet<String>) -> bool {
 }
 
 #[test]
-fn what_applications_see_of_the_client_is_what_its_list_says() {
+fn client_api_list_is_up_to_date() {
     let modules = modules(&crates());
     let files = modules
         .iter()
@@ -123,12 +123,12 @@ fn what_applications_see_of_the_client_is_what_its_list_says() {
     let before = fs::read_to_string(&file).unwrap_or_default();
     assert!(
         before == list,
-        "INFINICACHE_WRITE_DOCS=1 writes the list anew. It should be:\n{list}"
+        "api.txt is out of date; regenerate it with INFINICACHE_WRITE_DOCS=1. Expected:\n{list}"
     );
 }
 
 #[test]
-fn items_are_found_wherever_they_stand() {
+fn finds_items_in_every_scope() {
     let source = "\
 pub struct A<T> {
     pub size: T,

@@ -1,10 +1,10 @@
-//! What the simulation runs takes time, randomness, tasks and sockets from where it can stand in.
+//! Checks that simulated crates get time, randomness, tasks and sockets from `host` and `socket`.
 
 use std::{fs, path::Path};
 
 use super::without_tests;
 
-/// What is not to be used, and what is instead.
+/// Banned APIs, each with its replacement.
 const BANNED: &[(&str, &str)] = &[
     ("Instant::now()", "host::clock"),
     ("SystemTime::now()", "host::clock"),
@@ -20,55 +20,57 @@ const BANNED: &[(&str, &str)] = &[
     ("net::TcpListener", "socket"),
 ];
 
-/// The parts of the sources of a file that are not tests, with the numbers of their lines.
+/// Returns the numbered lines of a file, without its test module.
 fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(without_tests(text).lines())
 }
 
-/// What a file uses that a simulation cannot stand for.
-fn faults(name: &str, text: &str) -> Vec<String> {
-    let mut faults = Vec::new();
+/// Returns a message for each source of nondeterminism in a file.
+fn violations(name: &str, text: &str) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut lines = code(text).peekable();
     while let Some((number, line)) = lines.next() {
         if line.trim_start().starts_with("//") {
             continue;
         }
         let banned = BANNED.iter().find(|(banned, _)| line.contains(banned));
-        // tokio's clock stands still with its timers.
-        let is_tokio_s = !text.contains("Duration, Instant}") && !line.contains("std::time");
+        // tokio's `Instant` is allowed, because it follows the paused clock.
+        let is_tokio_clock = !text.contains("Duration, Instant}") && !line.contains("std::time");
         if let Some((banned, instead)) = banned
-            && !(*banned == "Instant::now()" && is_tokio_s)
+            && !(*banned == "Instant::now()" && is_tokio_clock)
         {
-            faults.push(format!("{name}:{number}: {banned}, not of {instead}"));
+            violations.push(format!(
+                "{name}:{number}: use {instead} instead of {banned}"
+            ));
         }
         if line.contains("select! {") {
             let mut body = lines.by_ref().map(|(_, line)| line.trim());
             let first = body.find(|line| !line.starts_with("//"));
             if first != Some("biased;") {
-                faults.push(format!("{name}:{number}: a choice that is left to chance"));
+                violations.push(format!("{name}:{number}: select! is not biased"));
             }
         }
     }
-    faults
+    violations
 }
 
-fn look(folder: &Path, found: &mut Vec<String>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn scan(directory: &Path, found: &mut Vec<String>) {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         if path.is_dir() {
             if name != "tests" {
-                look(&path, found);
+                scan(&path, found);
             }
         } else if !matches!(&*name, "tests.rs" | "fake.rs" | "fixture.rs" | "model.rs") {
             let text = fs::read_to_string(&path).unwrap();
-            found.extend(faults(&path.display().to_string(), &text));
+            found.extend(violations(&path.display().to_string(), &text));
         }
     }
 }
 
 #[test]
-fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
+fn simulated_crates_are_deterministic() {
     let roots = crate::modules::roots(&crate::crates());
     let mut found = Vec::new();
     for name in [
@@ -84,13 +86,13 @@ fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
         "remote",
         "tiers",
     ] {
-        look(roots[name].parent().unwrap(), &mut found);
+        scan(roots[name].parent().unwrap(), &mut found);
     }
     assert!(found.is_empty(), "{found:#?}");
 }
 
 #[test]
-fn a_clock_of_its_own_and_a_choice_left_to_chance_are_found() {
+fn finds_real_clocks_and_unbiased_selects() {
     let text = "\
 fn work() {
     let now = std::time::Instant::now();
@@ -108,5 +110,5 @@ mod tests {
     tokio::spawn(test);
 }
 ";
-    assert_eq!(faults("a.rs", text).len(), 2);
+    assert_eq!(violations("a.rs", text).len(), 2);
 }
