@@ -10,24 +10,25 @@ pub(crate) mod accounts;
 pub(crate) mod acl_file;
 pub(crate) mod acl_text;
 mod catalog;
-pub(crate) mod category;
 pub(crate) mod demand;
 pub(crate) mod denials;
-mod known_command;
+mod key_spec;
 mod password_hash;
 mod rule_error;
 pub(crate) mod selector;
 pub(crate) mod tenancy;
+mod unserved;
 pub(crate) mod user;
 pub(crate) mod users;
 
 use bytes::Bytes;
 
 use super::table;
+pub(crate) use super::table::category;
 
 /// The name of the command that `args` call; that of a subcommand is like `client|id`.
 pub(crate) fn name(args: &[Bytes]) -> Option<&'static str> {
-    Some(catalog::COMMANDS[catalog::called(args)?].name)
+    Some(catalog::COMMANDS[catalog::find_called(args)?].name)
 }
 
 /// The commands that are served, with their subcommands, by name.

@@ -1,470 +1,94 @@
-//! The commands that rules can name: those of Redis 7.2, of which not all are served here, later
-//! ones that are, and those of smart clients.
-//!
-//! So a list of users that was written for Redis is taken as it is. The rows are what
-//! `COMMAND INFO` of Redis tells. A command that may reach keys which it does not name is only for
-//! those who may do that to all keys: so it is with most commands of smart clients, which name a
-//! write and not its key.
+//! A sorted index of all commands that ACL rules can name, built from the [command table](table)
+//! and the list of [unserved](super::unserved) Redis commands.
+
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::{
-    category::*,
-    known_command::{Access, KeyPlace, KnownCommand},
+use super::{key_spec::KeySpec, unserved::UNSERVED};
+use crate::table::{
+    self,
+    category::Categories,
+    key_flags::{Access, KeyUse},
+    subcommands::SUBCOMMANDS,
 };
 
-const NO: Access = Access::NEITHER;
-const R: Access = Access::READ;
-const W: Access = Access::WRITE;
-const RW: Access = Access::BOTH;
+/// The limit on the length of [`COMMANDS`], which is the size of a selector's bit set.
+pub(super) const MAX_COMMANDS: usize = 512;
 
-const fn row(
-    name: &'static str,
-    categories: Categories,
-    keys: &'static [KeyPlace],
-) -> KnownCommand {
-    KnownCommand {
-        name,
-        categories,
-        keys,
+/// A command or subcommand that rules can name.
+#[derive(Debug)]
+pub(super) struct KnownCommand {
+    /// The lowercase name, such as `get` or `client|id`.
+    pub(super) name: &'static str,
+    pub(super) categories: Categories,
+    pub(super) keys: Vec<KeySpec>,
+    /// Computes the permissions required on the keys, if they depend on the arguments.
+    pub(super) access_by_options: Option<fn(&[Bytes]) -> Access>,
+    pub(super) has_subcommands: bool,
+}
+
+/// All commands and subcommands, sorted by name.
+pub(super) static COMMANDS: LazyLock<Vec<KnownCommand>> = LazyLock::new(|| {
+    let served = table::COMMANDS.iter().chain(SUBCOMMANDS);
+    let served = served.map(|spec| KnownCommand {
+        name: spec.name,
+        categories: spec.acl_categories(),
+        keys: KeySpec::of(spec),
+        access_by_options: match spec.key_use {
+            KeyUse::ByOptions { access, .. } => Some(access),
+            _ => None,
+        },
+        has_subcommands: false,
+    });
+    let unserved = UNSERVED.iter().flat_map(|&(categories, keys, names)| {
+        names.split(' ').map(move |name| KnownCommand {
+            name,
+            categories,
+            keys: keys.to_vec(),
+            access_by_options: None,
+            has_subcommands: false,
+        })
+    });
+    let mut commands: Vec<_> = served.chain(unserved).collect();
+    commands.sort_unstable_by_key(|command| command.name);
+    let parents = commands.iter().filter_map(|it| it.name.split_once('|'));
+    let parents: Vec<_> = parents.map(|(parent, _)| parent).collect();
+    for command in &mut commands {
+        command.has_subcommands = parents.contains(&command.name);
     }
-}
+    commands
+});
 
-const fn at(access: Access, index: usize) -> KeyPlace {
-    KeyPlace::Range(access, index, index as isize, 1)
-}
-
-const fn range(access: Access, first: usize, last: isize, step: usize) -> KeyPlace {
-    KeyPlace::Range(access, first, last, step)
-}
-
-const fn counted(access: Access, index: usize) -> KeyPlace {
-    KeyPlace::Counted(access, index, 1)
-}
-
-const fn any(access: Access) -> KeyPlace {
-    KeyPlace::Anywhere(access)
-}
-
-/// Where the command of a name is among [`COMMANDS`]: in any case, that of a subcommand as in
-/// `client|id`.
+/// Returns the index in [`COMMANDS`] of a case-insensitive name such as `get` or `client|id`.
 pub(super) fn find(name: &[u8]) -> Option<usize> {
     search(name.iter())
 }
 
-/// Where the command that `args` call is, which may be a subcommand.
-pub(super) fn called(args: &[Bytes]) -> Option<usize> {
+/// Returns the index in [`COMMANDS`] of the command or subcommand that `args` call.
+pub(super) fn find_called(args: &[Bytes]) -> Option<usize> {
     let name = args.first()?;
-    let subcommand = args.get(1).and_then(|second| {
-        let name = name.iter().chain(b"|").chain(second.iter());
-        search(name)
-    });
-    subcommand.or_else(|| find(name))
+    let command = find(name)?;
+    let second = args.get(1).filter(|_| COMMANDS[command].has_subcommands);
+    let subcommand = second.and_then(|second| search(name.iter().chain(b"|").chain(second.iter())));
+    subcommand.or(Some(command))
 }
 
 fn search<'a>(name: impl Iterator<Item = &'a u8> + Clone) -> Option<usize> {
     let name = name.map(u8::to_ascii_lowercase);
-    let is_before = |each: &KnownCommand| each.name.bytes().cmp(name.clone());
-    COMMANDS.binary_search_by(is_before).ok()
+    let compare = |each: &KnownCommand| each.name.bytes().cmp(name.clone());
+    COMMANDS.binary_search_by(compare).ok()
 }
-
-/// By name.
-#[rustfmt::skip]
-pub(super) static COMMANDS: &[KnownCommand] = &[
-    row("acl", SLOW, &[]),
-    row("acl|cat", SLOW, &[]),
-    row("acl|deluser", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|dryrun", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|genpass", SLOW, &[]),
-    row("acl|getuser", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|help", SLOW, &[]),
-    row("acl|list", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|load", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|log", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|save", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|setuser", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|users", ADMIN | SLOW | DANGEROUS, &[]),
-    row("acl|whoami", SLOW, &[]),
-    row("append", WRITE | STRING | FAST, &[at(W, 1)]),
-    row("asking", FAST | CONNECTION, &[]),
-    row("auth", FAST | CONNECTION, &[]),
-    row("bgrewriteaof", ADMIN | SLOW | DANGEROUS, &[]),
-    row("bgsave", ADMIN | SLOW | DANGEROUS, &[]),
-    row("bitcount", READ | BITMAP | SLOW, &[at(R, 1)]),
-    row("bitfield", WRITE | BITMAP | SLOW, &[at(RW, 1)]),
-    row("bitfield_ro", READ | BITMAP | FAST, &[at(R, 1)]),
-    row("bitop", WRITE | BITMAP | SLOW, &[at(W, 2), range(R, 3, -1, 1)]),
-    row("bitpos", READ | BITMAP | SLOW, &[at(R, 1)]),
-    row("blmove", WRITE | LIST | SLOW | BLOCKING, &[at(RW, 1), at(W, 2)]),
-    row("blmpop", WRITE | LIST | SLOW | BLOCKING, &[counted(RW, 2)]),
-    row("blpop", WRITE | LIST | SLOW | BLOCKING, &[range(RW, 1, -2, 1)]),
-    row("brpop", WRITE | LIST | SLOW | BLOCKING, &[range(RW, 1, -2, 1)]),
-    row("brpoplpush", WRITE | LIST | SLOW | BLOCKING, &[at(RW, 1), at(W, 2)]),
-    row("bzmpop", WRITE | SORTEDSET | SLOW | BLOCKING, &[counted(RW, 2)]),
-    row("bzpopmax", WRITE | SORTEDSET | FAST | BLOCKING, &[range(RW, 1, -2, 1)]),
-    row("bzpopmin", WRITE | SORTEDSET | FAST | BLOCKING, &[range(RW, 1, -2, 1)]),
-    row("client", SLOW, &[]),
-    row("client|caching", SLOW | CONNECTION, &[]),
-    row("client|getname", SLOW | CONNECTION, &[]),
-    row("client|getredir", SLOW | CONNECTION, &[]),
-    row("client|help", SLOW | CONNECTION, &[]),
-    row("client|id", SLOW | CONNECTION, &[]),
-    row("client|info", SLOW | CONNECTION, &[]),
-    row("client|kill", ADMIN | SLOW | DANGEROUS | CONNECTION, &[]),
-    row("client|list", ADMIN | SLOW | DANGEROUS | CONNECTION, &[]),
-    row("client|no-evict", ADMIN | SLOW | DANGEROUS | CONNECTION, &[]),
-    row("client|no-touch", SLOW | CONNECTION, &[]),
-    row("client|pause", ADMIN | SLOW | DANGEROUS | CONNECTION, &[]),
-    row("client|reply", SLOW | CONNECTION, &[]),
-    row("client|setinfo", SLOW | CONNECTION, &[]),
-    row("client|setname", SLOW | CONNECTION, &[]),
-    row("client|tracking", SLOW | CONNECTION, &[]),
-    row("client|trackinginfo", SLOW | CONNECTION, &[]),
-    row("client|unblock", ADMIN | SLOW | DANGEROUS | CONNECTION, &[]),
-    row("client|unpause", ADMIN | SLOW | DANGEROUS | CONNECTION, &[]),
-    row("cluster", SLOW, &[]),
-    row("cluster|addslots", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|addslotsrange", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|bumpepoch", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|count-failure-reports", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|countkeysinslot", SLOW, &[]),
-    row("cluster|delslots", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|delslotsrange", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|failover", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|flushslots", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|forget", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|getkeysinslot", SLOW, &[]),
-    row("cluster|help", SLOW, &[]),
-    row("cluster|info", SLOW, &[]),
-    row("cluster|keyslot", SLOW, &[]),
-    row("cluster|links", SLOW, &[]),
-    row("cluster|meet", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|myid", SLOW, &[]),
-    row("cluster|myshardid", SLOW, &[]),
-    row("cluster|nodes", SLOW, &[]),
-    row("cluster|replicas", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|replicate", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|reset", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|saveconfig", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|set-config-epoch", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|setslot", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|shards", SLOW, &[]),
-    row("cluster|slaves", ADMIN | SLOW | DANGEROUS, &[]),
-    row("cluster|slots", SLOW, &[]),
-    row("command", SLOW | CONNECTION, &[]),
-    row("command|count", SLOW | CONNECTION, &[]),
-    row("command|docs", SLOW | CONNECTION, &[]),
-    row("command|getkeys", SLOW | CONNECTION, &[]),
-    row("command|getkeysandflags", SLOW | CONNECTION, &[]),
-    row("command|help", SLOW | CONNECTION, &[]),
-    row("command|info", SLOW | CONNECTION, &[]),
-    row("command|list", SLOW | CONNECTION, &[]),
-    row("config", SLOW, &[]),
-    row("config|get", ADMIN | SLOW | DANGEROUS, &[]),
-    row("config|help", SLOW, &[]),
-    row("config|resetstat", ADMIN | SLOW | DANGEROUS, &[]),
-    row("config|rewrite", ADMIN | SLOW | DANGEROUS, &[]),
-    row("config|set", ADMIN | SLOW | DANGEROUS, &[]),
-    row("copy", KEYSPACE | WRITE | SLOW, &[at(R, 1), at(W, 2)]),
-    row("dbsize", KEYSPACE | READ | FAST, &[]),
-    row("debug", ADMIN | SLOW | DANGEROUS, &[]),
-    row("decr", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("decrby", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("del", KEYSPACE | WRITE | SLOW, &[range(W, 1, -1, 1)]),
-    row("delex", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("delifeq", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("digest", READ | STRING | FAST, &[at(R, 1)]),
-    row("discard", FAST | TRANSACTION, &[]),
-    row("dump", KEYSPACE | READ | SLOW, &[at(R, 1)]),
-    row("echo", FAST | CONNECTION, &[]),
-    row("eval", SLOW | SCRIPTING, &[counted(RW, 2)]),
-    row("eval_ro", SLOW | SCRIPTING, &[counted(R, 2)]),
-    row("evalsha", SLOW | SCRIPTING, &[counted(RW, 2)]),
-    row("evalsha_ro", SLOW | SCRIPTING, &[counted(R, 2)]),
-    row("exec", SLOW | TRANSACTION, &[]),
-    row("exists", KEYSPACE | READ | FAST, &[range(NO, 1, -1, 1)]),
-    row("expire", KEYSPACE | WRITE | FAST, &[at(W, 1)]),
-    row("expireat", KEYSPACE | WRITE | FAST, &[at(W, 1)]),
-    row("expiretime", KEYSPACE | READ | FAST, &[at(R, 1)]),
-    row("failover", ADMIN | SLOW | DANGEROUS, &[]),
-    row("fcall", SLOW | SCRIPTING, &[counted(RW, 2)]),
-    row("fcall_ro", SLOW | SCRIPTING, &[counted(R, 2)]),
-    row("flushall", KEYSPACE | WRITE | SLOW | DANGEROUS, &[]),
-    row("flushdb", KEYSPACE | WRITE | SLOW | DANGEROUS, &[]),
-    row("function", SLOW, &[]),
-    row("function|delete", WRITE | SLOW | SCRIPTING, &[]),
-    row("function|dump", SLOW | SCRIPTING, &[]),
-    row("function|flush", WRITE | SLOW | SCRIPTING, &[]),
-    row("function|help", SLOW | SCRIPTING, &[]),
-    row("function|kill", SLOW | SCRIPTING, &[]),
-    row("function|list", SLOW | SCRIPTING, &[]),
-    row("function|load", WRITE | SLOW | SCRIPTING, &[]),
-    row("function|restore", WRITE | SLOW | SCRIPTING, &[]),
-    row("function|stats", SLOW | SCRIPTING, &[]),
-    row("geoadd", WRITE | GEO | SLOW, &[at(W, 1)]),
-    row("geodist", READ | GEO | SLOW, &[at(R, 1)]),
-    row("geohash", READ | GEO | SLOW, &[at(R, 1)]),
-    row("geopos", READ | GEO | SLOW, &[at(R, 1)]),
-    row("georadius", WRITE | GEO | SLOW, &[at(R, 1), any(W)]),
-    row("georadius_ro", READ | GEO | SLOW, &[at(R, 1)]),
-    row("georadiusbymember", WRITE | GEO | SLOW, &[at(R, 1), any(W)]),
-    row("georadiusbymember_ro", READ | GEO | SLOW, &[at(R, 1)]),
-    row("geosearch", READ | GEO | SLOW, &[at(R, 1)]),
-    row("geosearchstore", WRITE | GEO | SLOW, &[at(W, 1), at(R, 2)]),
-    row("get", READ | STRING | FAST, &[at(R, 1)]),
-    row("getbit", READ | BITMAP | FAST, &[at(R, 1)]),
-    row("getdel", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("getex", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("getrange", READ | STRING | SLOW, &[at(R, 1)]),
-    row("getset", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("hdel", WRITE | HASH | FAST, &[at(W, 1)]),
-    row("hello", FAST | CONNECTION, &[]),
-    row("hexists", READ | HASH | FAST, &[at(NO, 1)]),
-    row("hget", READ | HASH | FAST, &[at(R, 1)]),
-    row("hgetall", READ | HASH | SLOW, &[at(R, 1)]),
-    row("hincrby", WRITE | HASH | FAST, &[at(RW, 1)]),
-    row("hincrbyfloat", WRITE | HASH | FAST, &[at(RW, 1)]),
-    row("hkeys", READ | HASH | SLOW, &[at(R, 1)]),
-    row("hlen", READ | HASH | FAST, &[at(NO, 1)]),
-    row("hmget", READ | HASH | FAST, &[at(R, 1)]),
-    row("hmset", WRITE | HASH | FAST, &[at(W, 1)]),
-    row("hrandfield", READ | HASH | SLOW, &[at(R, 1)]),
-    row("hscan", READ | HASH | SLOW, &[at(R, 1)]),
-    row("hset", WRITE | HASH | FAST, &[at(W, 1)]),
-    row("hsetnx", WRITE | HASH | FAST, &[at(W, 1)]),
-    row("hstrlen", READ | HASH | FAST, &[at(NO, 1)]),
-    row("hvals", READ | HASH | SLOW, &[at(R, 1)]),
-    row("ic.abort", WRITE | SLOW, &[any(RW)]),
-    row("ic.commit", WRITE | SLOW, &[any(RW)]),
-    row("ic.front", READ | WRITE | SLOW, &[any(RW)]),
-    row("ic.link", READ | WRITE | SLOW, &[any(RW)]),
-    row("ic.locate", READ | SLOW, &[at(R, 1)]),
-    row("ic.nodes", READ | SLOW, &[]),
-    row("ic.open", WRITE | SLOW, &[at(W, 1)]),
-    row("ic.refuse", SLOW, &[]),
-    row("ic.release", READ | SLOW, &[any(RW)]),
-    row("ic.replace", WRITE | SLOW, &[any(RW)]),
-    row("ic.reserve", WRITE | SLOW, &[any(RW)]),
-    row("incr", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("incrby", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("incrbyfloat", WRITE | STRING | FAST, &[at(RW, 1)]),
-    row("info", SLOW | DANGEROUS, &[]),
-    row("keys", KEYSPACE | READ | SLOW | DANGEROUS, &[]),
-    row("lastsave", ADMIN | FAST | DANGEROUS, &[]),
-    row("latency", SLOW, &[]),
-    row("latency|doctor", ADMIN | SLOW | DANGEROUS, &[]),
-    row("latency|graph", ADMIN | SLOW | DANGEROUS, &[]),
-    row("latency|help", SLOW, &[]),
-    row("latency|histogram", ADMIN | SLOW | DANGEROUS, &[]),
-    row("latency|history", ADMIN | SLOW | DANGEROUS, &[]),
-    row("latency|latest", ADMIN | SLOW | DANGEROUS, &[]),
-    row("latency|reset", ADMIN | SLOW | DANGEROUS, &[]),
-    row("lcs", READ | STRING | SLOW, &[range(R, 1, 2, 1)]),
-    row("lindex", READ | LIST | SLOW, &[at(R, 1)]),
-    row("linsert", WRITE | LIST | SLOW, &[at(W, 1)]),
-    row("llen", READ | LIST | FAST, &[at(NO, 1)]),
-    row("lmove", WRITE | LIST | SLOW, &[at(RW, 1), at(W, 2)]),
-    row("lmpop", WRITE | LIST | SLOW, &[counted(RW, 1)]),
-    row("lolwut", READ | FAST, &[]),
-    row("lpop", WRITE | LIST | FAST, &[at(RW, 1)]),
-    row("lpos", READ | LIST | SLOW, &[at(R, 1)]),
-    row("lpush", WRITE | LIST | FAST, &[at(W, 1)]),
-    row("lpushx", WRITE | LIST | FAST, &[at(W, 1)]),
-    row("lrange", READ | LIST | SLOW, &[at(R, 1)]),
-    row("lrem", WRITE | LIST | SLOW, &[at(W, 1)]),
-    row("lset", WRITE | LIST | SLOW, &[at(W, 1)]),
-    row("ltrim", WRITE | LIST | SLOW, &[at(W, 1)]),
-    row("memory", SLOW, &[]),
-    row("memory|doctor", SLOW, &[]),
-    row("memory|help", SLOW, &[]),
-    row("memory|malloc-stats", SLOW, &[]),
-    row("memory|purge", SLOW, &[]),
-    row("memory|stats", SLOW, &[]),
-    row("memory|usage", READ | SLOW, &[at(NO, 2)]),
-    row("mget", READ | STRING | FAST, &[range(R, 1, -1, 1)]),
-    row("migrate", KEYSPACE | WRITE | SLOW | DANGEROUS, &[at(RW, 3), any(RW)]),
-    row("module", SLOW, &[]),
-    row("module|help", SLOW, &[]),
-    row("module|list", ADMIN | SLOW | DANGEROUS, &[]),
-    row("module|load", ADMIN | SLOW | DANGEROUS, &[]),
-    row("module|loadex", ADMIN | SLOW | DANGEROUS, &[]),
-    row("module|unload", ADMIN | SLOW | DANGEROUS, &[]),
-    row("monitor", ADMIN | SLOW | DANGEROUS, &[]),
-    row("move", KEYSPACE | WRITE | FAST, &[at(RW, 1)]),
-    row("mset", WRITE | STRING | SLOW, &[range(W, 1, -1, 2)]),
-    row("msetex", WRITE | STRING | SLOW, &[KeyPlace::Counted(W, 1, 2)]),
-    row("msetnx", WRITE | STRING | SLOW, &[range(W, 1, -1, 2)]),
-    row("multi", FAST | TRANSACTION, &[]),
-    row("object", SLOW, &[]),
-    row("object|encoding", KEYSPACE | READ | SLOW, &[at(NO, 2)]),
-    row("object|freq", KEYSPACE | READ | SLOW, &[at(NO, 2)]),
-    row("object|help", KEYSPACE | SLOW, &[]),
-    row("object|idletime", KEYSPACE | READ | SLOW, &[at(NO, 2)]),
-    row("object|refcount", KEYSPACE | READ | SLOW, &[at(NO, 2)]),
-    row("persist", KEYSPACE | WRITE | FAST, &[at(W, 1)]),
-    row("pexpire", KEYSPACE | WRITE | FAST, &[at(W, 1)]),
-    row("pexpireat", KEYSPACE | WRITE | FAST, &[at(W, 1)]),
-    row("pexpiretime", KEYSPACE | READ | FAST, &[at(R, 1)]),
-    row("pfadd", WRITE | HYPERLOGLOG | FAST, &[at(W, 1)]),
-    row("pfcount", READ | HYPERLOGLOG | SLOW, &[range(R, 1, -1, 1)]),
-    row("pfdebug", WRITE | HYPERLOGLOG | ADMIN | SLOW | DANGEROUS, &[at(R, 2)]),
-    row("pfmerge", WRITE | HYPERLOGLOG | SLOW, &[at(RW, 1), range(R, 2, -1, 1)]),
-    row("pfselftest", HYPERLOGLOG | ADMIN | SLOW | DANGEROUS, &[]),
-    row("ping", FAST | CONNECTION, &[]),
-    row("psetex", WRITE | STRING | SLOW, &[at(W, 1)]),
-    row("psubscribe", PUBSUB | SLOW, &[]),
-    row("psync", ADMIN | SLOW | DANGEROUS, &[]),
-    row("pttl", KEYSPACE | READ | FAST, &[at(R, 1)]),
-    row("publish", PUBSUB | FAST, &[]),
-    row("pubsub", SLOW, &[]),
-    row("pubsub|channels", PUBSUB | SLOW, &[]),
-    row("pubsub|help", SLOW, &[]),
-    row("pubsub|numpat", PUBSUB | SLOW, &[]),
-    row("pubsub|numsub", PUBSUB | SLOW, &[]),
-    row("pubsub|shardchannels", PUBSUB | SLOW, &[]),
-    row("pubsub|shardnumsub", PUBSUB | SLOW, &[]),
-    row("punsubscribe", PUBSUB | SLOW, &[]),
-    row("quit", FAST | CONNECTION, &[]),
-    row("randomkey", KEYSPACE | READ | SLOW, &[]),
-    row("readonly", FAST | CONNECTION, &[]),
-    row("readwrite", FAST | CONNECTION, &[]),
-    row("rename", KEYSPACE | WRITE | SLOW, &[at(RW, 1), at(W, 2)]),
-    row("renamenx", KEYSPACE | WRITE | FAST, &[at(RW, 1), at(W, 2)]),
-    row("replconf", ADMIN | SLOW | DANGEROUS, &[]),
-    row("replicaof", ADMIN | SLOW | DANGEROUS, &[]),
-    row("reset", FAST | CONNECTION, &[]),
-    row("restore", KEYSPACE | WRITE | SLOW | DANGEROUS, &[at(W, 1)]),
-    row("restore-asking", KEYSPACE | WRITE | SLOW | DANGEROUS, &[at(W, 1)]),
-    row("role", ADMIN | FAST | DANGEROUS, &[]),
-    row("rpop", WRITE | LIST | FAST, &[at(RW, 1)]),
-    row("rpoplpush", WRITE | LIST | SLOW, &[at(RW, 1), at(W, 2)]),
-    row("rpush", WRITE | LIST | FAST, &[at(W, 1)]),
-    row("rpushx", WRITE | LIST | FAST, &[at(W, 1)]),
-    row("sadd", WRITE | SET | FAST, &[at(W, 1)]),
-    row("save", ADMIN | SLOW | DANGEROUS, &[]),
-    row("scan", KEYSPACE | READ | SLOW, &[]),
-    row("scard", READ | SET | FAST, &[at(NO, 1)]),
-    row("script", SLOW, &[]),
-    row("script|debug", SLOW | SCRIPTING, &[]),
-    row("script|exists", SLOW | SCRIPTING, &[]),
-    row("script|flush", SLOW | SCRIPTING, &[]),
-    row("script|help", SLOW | SCRIPTING, &[]),
-    row("script|kill", SLOW | SCRIPTING, &[]),
-    row("script|load", SLOW | SCRIPTING, &[]),
-    row("sdiff", READ | SET | SLOW, &[range(R, 1, -1, 1)]),
-    row("sdiffstore", WRITE | SET | SLOW, &[at(W, 1), range(R, 2, -1, 1)]),
-    row("select", FAST | CONNECTION, &[]),
-    row("set", WRITE | STRING | SLOW, &[at(RW, 1)]),
-    row("setbit", WRITE | BITMAP | SLOW, &[at(RW, 1)]),
-    row("setex", WRITE | STRING | SLOW, &[at(W, 1)]),
-    row("setnx", WRITE | STRING | FAST, &[at(W, 1)]),
-    row("setrange", WRITE | STRING | SLOW, &[at(W, 1)]),
-    row("shutdown", ADMIN | SLOW | DANGEROUS, &[]),
-    row("sinter", READ | SET | SLOW, &[range(R, 1, -1, 1)]),
-    row("sintercard", READ | SET | SLOW, &[counted(R, 1)]),
-    row("sinterstore", WRITE | SET | SLOW, &[at(W, 1), range(R, 2, -1, 1)]),
-    row("sismember", READ | SET | FAST, &[at(NO, 1)]),
-    row("slaveof", ADMIN | SLOW | DANGEROUS, &[]),
-    row("slowlog", SLOW, &[]),
-    row("slowlog|get", ADMIN | SLOW | DANGEROUS, &[]),
-    row("slowlog|help", SLOW, &[]),
-    row("slowlog|len", ADMIN | SLOW | DANGEROUS, &[]),
-    row("slowlog|reset", ADMIN | SLOW | DANGEROUS, &[]),
-    row("smembers", READ | SET | SLOW, &[at(R, 1)]),
-    row("smismember", READ | SET | FAST, &[at(R, 1)]),
-    row("smove", WRITE | SET | FAST, &[at(RW, 1), at(W, 2)]),
-    row("sort", WRITE | SET | SORTEDSET | LIST | SLOW | DANGEROUS, &[at(R, 1), any(R), any(W)]),
-    row("sort_ro", READ | SET | SORTEDSET | LIST | SLOW | DANGEROUS, &[at(R, 1), any(R)]),
-    row("spop", WRITE | SET | FAST, &[at(RW, 1)]),
-    row("spublish", PUBSUB | FAST, &[]),
-    row("srandmember", READ | SET | SLOW, &[at(R, 1)]),
-    row("srem", WRITE | SET | FAST, &[at(W, 1)]),
-    row("sscan", READ | SET | SLOW, &[at(R, 1)]),
-    row("ssubscribe", PUBSUB | SLOW, &[]),
-    row("strlen", READ | STRING | FAST, &[at(NO, 1)]),
-    row("subscribe", PUBSUB | SLOW, &[]),
-    row("substr", READ | STRING | SLOW, &[at(R, 1)]),
-    row("sunion", READ | SET | SLOW, &[range(R, 1, -1, 1)]),
-    row("sunionstore", WRITE | SET | SLOW, &[at(W, 1), range(R, 2, -1, 1)]),
-    row("sunsubscribe", PUBSUB | SLOW, &[]),
-    row("swapdb", KEYSPACE | WRITE | FAST | DANGEROUS, &[]),
-    row("sync", ADMIN | SLOW | DANGEROUS, &[]),
-    row("time", FAST, &[]),
-    row("touch", KEYSPACE | READ | FAST, &[range(NO, 1, -1, 1)]),
-    row("ttl", KEYSPACE | READ | FAST, &[at(R, 1)]),
-    row("type", KEYSPACE | READ | FAST, &[at(NO, 1)]),
-    row("unlink", KEYSPACE | WRITE | FAST, &[range(W, 1, -1, 1)]),
-    row("unsubscribe", PUBSUB | SLOW, &[]),
-    row("unwatch", FAST | TRANSACTION, &[]),
-    row("wait", SLOW | CONNECTION, &[]),
-    row("waitaof", SLOW | CONNECTION, &[]),
-    row("watch", FAST | TRANSACTION, &[range(NO, 1, -1, 1)]),
-    row("xack", WRITE | STREAM | FAST, &[at(W, 1)]),
-    row("xadd", WRITE | STREAM | FAST, &[at(W, 1)]),
-    row("xautoclaim", WRITE | STREAM | FAST, &[at(W, 1)]),
-    row("xclaim", WRITE | STREAM | FAST, &[at(W, 1)]),
-    row("xdel", WRITE | STREAM | FAST, &[at(W, 1)]),
-    row("xgroup", SLOW, &[]),
-    row("xgroup|create", WRITE | STREAM | SLOW, &[at(W, 2)]),
-    row("xgroup|createconsumer", WRITE | STREAM | SLOW, &[at(W, 2)]),
-    row("xgroup|delconsumer", WRITE | STREAM | SLOW, &[at(W, 2)]),
-    row("xgroup|destroy", WRITE | STREAM | SLOW, &[at(W, 2)]),
-    row("xgroup|help", STREAM | SLOW, &[]),
-    row("xgroup|setid", WRITE | STREAM | SLOW, &[at(W, 2)]),
-    row("xinfo", SLOW, &[]),
-    row("xinfo|consumers", READ | STREAM | SLOW, &[at(R, 2)]),
-    row("xinfo|groups", READ | STREAM | SLOW, &[at(R, 2)]),
-    row("xinfo|help", STREAM | SLOW, &[]),
-    row("xinfo|stream", READ | STREAM | SLOW, &[at(R, 2)]),
-    row("xlen", READ | STREAM | FAST, &[at(NO, 1)]),
-    row("xpending", READ | STREAM | SLOW, &[at(R, 1)]),
-    row("xrange", READ | STREAM | SLOW, &[at(R, 1)]),
-    row("xread", READ | STREAM | SLOW | BLOCKING, &[any(R)]),
-    row("xreadgroup", WRITE | STREAM | SLOW | BLOCKING, &[any(R)]),
-    row("xrevrange", READ | STREAM | SLOW, &[at(R, 1)]),
-    row("xsetid", WRITE | STREAM | FAST, &[at(W, 1)]),
-    row("xtrim", WRITE | STREAM | SLOW, &[at(W, 1)]),
-    row("zadd", WRITE | SORTEDSET | FAST, &[at(W, 1)]),
-    row("zcard", READ | SORTEDSET | FAST, &[at(NO, 1)]),
-    row("zcount", READ | SORTEDSET | FAST, &[at(R, 1)]),
-    row("zdiff", READ | SORTEDSET | SLOW, &[counted(R, 1)]),
-    row("zdiffstore", WRITE | SORTEDSET | SLOW, &[at(W, 1), counted(R, 2)]),
-    row("zincrby", WRITE | SORTEDSET | FAST, &[at(RW, 1)]),
-    row("zinter", READ | SORTEDSET | SLOW, &[counted(R, 1)]),
-    row("zintercard", READ | SORTEDSET | SLOW, &[counted(R, 1)]),
-    row("zinterstore", WRITE | SORTEDSET | SLOW, &[at(W, 1), counted(R, 2)]),
-    row("zlexcount", READ | SORTEDSET | FAST, &[at(R, 1)]),
-    row("zmpop", WRITE | SORTEDSET | SLOW, &[counted(RW, 1)]),
-    row("zmscore", READ | SORTEDSET | FAST, &[at(R, 1)]),
-    row("zpopmax", WRITE | SORTEDSET | FAST, &[at(RW, 1)]),
-    row("zpopmin", WRITE | SORTEDSET | FAST, &[at(RW, 1)]),
-    row("zrandmember", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrange", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrangebylex", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrangebyscore", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrangestore", WRITE | SORTEDSET | SLOW, &[at(W, 1), at(R, 2)]),
-    row("zrank", READ | SORTEDSET | FAST, &[at(R, 1)]),
-    row("zrem", WRITE | SORTEDSET | FAST, &[at(W, 1)]),
-    row("zremrangebylex", WRITE | SORTEDSET | SLOW, &[at(W, 1)]),
-    row("zremrangebyrank", WRITE | SORTEDSET | SLOW, &[at(W, 1)]),
-    row("zremrangebyscore", WRITE | SORTEDSET | SLOW, &[at(W, 1)]),
-    row("zrevrange", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrevrangebylex", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrevrangebyscore", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zrevrank", READ | SORTEDSET | FAST, &[at(R, 1)]),
-    row("zscan", READ | SORTEDSET | SLOW, &[at(R, 1)]),
-    row("zscore", READ | SORTEDSET | FAST, &[at(R, 1)]),
-    row("zunion", READ | SORTEDSET | SLOW, &[counted(R, 1)]),
-    row("zunionstore", WRITE | SORTEDSET | SLOW, &[at(W, 1), counted(R, 2)]),
-];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_found_by_name_and_as_they_are_called() {
-        assert!(COMMANDS.is_sorted_by_key(|each| each.name));
+    fn finds_commands_by_name_and_by_arguments() {
+        // Strict order also proves that no served command is listed as unserved.
+        assert!(COMMANDS.is_sorted_by(|a, b| a.name < b.name));
+        assert!(COMMANDS.len() <= MAX_COMMANDS);
         for (index, each) in COMMANDS.iter().enumerate() {
             assert_eq!(find(each.name.to_uppercase().as_bytes()), Some(index));
         }
@@ -473,7 +97,7 @@ mod tests {
                 .split(' ')
                 .map(|it| Bytes::from(it.to_owned()))
                 .collect();
-            called(&args).map(|index| COMMANDS[index].name)
+            find_called(&args).map(|index| COMMANDS[index].name)
         };
         assert_eq!(called("Client ID"), Some("client|id"));
         assert_eq!(called("client nosuch"), Some("client"));

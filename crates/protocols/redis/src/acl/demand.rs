@@ -2,10 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{
-    catalog, category,
-    known_command::{Access, KeyPlace},
-};
+use super::{catalog, category, key_spec::KeySpec};
+use crate::table::key_flags::Access;
 
 /// What a command that is called asks for. Keys and channels are named by where they are among its
 /// arguments.
@@ -26,20 +24,20 @@ impl<'a> Demand<'a> {
     /// What `args` ask for, the first of which is a command's name; `None` if there is no such
     /// command.
     pub(crate) fn of(args: &'a [Bytes]) -> Option<Self> {
-        let index = catalog::called(args)?;
+        let index = catalog::find_called(args)?;
         let command = &catalog::COMMANDS[index];
         let (mut keys, mut any_key) = (Vec::new(), None::<Access>);
-        for place in command.keys {
-            match *place {
-                KeyPlace::Range(access, first, last, step) => {
+        for spec in &command.keys {
+            match *spec {
+                KeySpec::Range(access, first, last, step) => {
                     let end = match usize::try_from(last) {
                         Ok(last) => args.len().min(last + 1),
                         Err(_) => (args.len() + 1).saturating_sub(last.unsigned_abs()),
                     };
-                    let access = as_called(command.name, args).unwrap_or(access);
+                    let access = command.access_by_options.map_or(access, |of| of(args));
                     keys.extend((first..end).step_by(step).map(|at| (at, access)));
                 }
-                KeyPlace::Counted(access, at, step) => {
+                KeySpec::Counted(access, at, step) => {
                     let count = args.get(at).and_then(|it| infinicache_resp::integer(it));
                     let count = count.and_then(|it| usize::try_from(it).ok()?.checked_mul(step));
                     let end = count.and_then(|it| it.checked_add(at + 1));
@@ -47,8 +45,8 @@ impl<'a> Demand<'a> {
                     let end = end.filter(|&end| end <= args.len()).unwrap_or(0);
                     keys.extend((at + 1..end).step_by(step).map(|at| (at, access)));
                 }
-                KeyPlace::Anywhere(access) => {
-                    any_key = Some(any_key.map_or(access, |others| others.and(access)));
+                KeySpec::Any(access) => {
+                    any_key = Some(any_key.map_or(access, |others| others.union(access)));
                 }
             }
         }
@@ -88,25 +86,5 @@ impl<'a> Demand<'a> {
     /// The name of the command that is called, as in `client|id`.
     pub(crate) fn name(&self) -> &'static str {
         catalog::COMMANDS[self.command].name
-    }
-}
-
-/// What commands do to their key whose options decide that.
-fn as_called(name: &str, args: &[Bytes]) -> Option<Access> {
-    let is_get = |arg: &Bytes| arg.eq_ignore_ascii_case(b"get");
-    // A comparison tells of the value before, too.
-    let reads = |arg: &Bytes| {
-        let words: [&[u8]; 5] = [b"get", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
-        words.iter().any(|word| arg.eq_ignore_ascii_case(word))
-    };
-    match name {
-        "set" if args.iter().skip(3).any(reads) => Some(Access::BOTH),
-        "set" => Some(Access::WRITE),
-        "bitfield" => {
-            let mut operations = args.get(2..)?.chunks(3);
-            let only_reads = operations.all(|it| it.len() == 3 && is_get(&it[0]));
-            only_reads.then_some(Access::READ)
-        }
-        _ => None,
     }
 }

@@ -9,13 +9,15 @@
 use bytes::Bytes;
 
 use super::{
-    catalog::{self, COMMANDS},
+    catalog::{self, COMMANDS, MAX_COMMANDS},
     category,
     demand::Demand,
-    known_command::Access,
     rule_error::RuleError,
 };
-use crate::pattern::{Case, matches};
+use crate::{
+    pattern::{Case, matches},
+    table::key_flags::Access,
+};
 
 /// Rules about commands, keys and channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,9 +48,7 @@ struct KeyPattern {
 
 /// Commands, by where they are in the [`catalog`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct CommandSet([u64; 8]);
-
-const _: () = assert!(COMMANDS.len() <= 8 * 64);
+struct CommandSet([u64; MAX_COMMANDS / 64]);
 
 /// What a command is refused for: itself, or the key or the channel at this place among its
 /// arguments. What is greater tells more.
@@ -131,7 +131,7 @@ impl Selector {
         if argument.is_empty() {
             return Err(RuleError::Syntax);
         }
-        if subcommands(command).next().is_some() {
+        if COMMANDS[command].has_subcommands {
             let subcommand = catalog::find(name).ok_or(RuleError::Unknown)?;
             self.set_command(subcommand, true);
         } else {
@@ -169,7 +169,7 @@ impl Selector {
         let (access, pattern) = rule.ok_or(RuleError::Syntax)?;
         let pattern = plain(pattern)?;
         match patterns.iter_mut().find(|it| it.pattern == pattern) {
-            Some(same) => same.access = same.access.and(access),
+            Some(same) => same.access = same.access.union(access),
             None => patterns.push(KeyPattern { access, pattern }),
         }
         Ok(())
@@ -285,7 +285,7 @@ impl<T> Default for Patterns<T> {
 }
 
 impl CommandSet {
-    const ALL: Self = Self([u64::MAX; 8]);
+    const ALL: Self = Self([u64::MAX; MAX_COMMANDS / 64]);
 
     fn has(self, command: usize) -> bool {
         self.0[command / 64] & 1 << (command % 64) != 0

@@ -2,6 +2,10 @@
 
 use bytes::Bytes;
 
+use super::{
+    category::{self, Categories},
+    key_flags::KeyUse,
+};
 use crate::{
     arguments::{Since, TimeUnit, integer},
     store::ClearScope,
@@ -18,8 +22,10 @@ pub(crate) struct Spec {
     pub(crate) flags: &'static [&'static str],
     /// Where its keys are.
     pub(crate) keys: KeyPlaces,
-    /// Its categories in access lists, besides those that follow from its flags.
-    pub(crate) categories: &'static [&'static str],
+    /// How the command accesses its keys.
+    pub(crate) key_use: KeyUse,
+    /// The ACL categories that do not follow from the flags. See [`Self::acl_categories`].
+    pub(super) categories: Categories,
     /// The chapter it is in: `string`, `generic`, `connection`, `server`.
     pub(crate) group: &'static str,
     /// The version of Redis that has had it first.
@@ -265,35 +271,27 @@ impl Spec {
         self.flags.is_empty()
     }
 
-    /// Its categories in access lists, without the leading `@`, in the order of Redis.
+    /// Returns all its ACL categories, including those that follow from its flags.
+    pub(crate) fn acl_categories(&self) -> Categories {
+        let has = |flag| self.flags.contains(&flag);
+        let mut categories = self.categories;
+        // As in Redis, read-only scripts are not in `@read`.
+        if has("readonly") && categories & category::SCRIPTING == 0 {
+            categories |= category::READ;
+        }
+        if has("write") {
+            categories |= category::WRITE;
+        }
+        if has("fast") {
+            categories | category::FAST
+        } else {
+            categories | category::SLOW
+        }
+    }
+
+    /// Returns the names of its ACL categories, without `@`, in the order that Redis lists them.
     pub(crate) fn all_categories(&self) -> impl Iterator<Item = &'static str> {
-        const ORDER: [&str; 13] = [
-            "keyspace",
-            "read",
-            "write",
-            "string",
-            "bitmap",
-            "pubsub",
-            "admin",
-            "fast",
-            "slow",
-            "dangerous",
-            "connection",
-            "transaction",
-            "scripting",
-        ];
-        let Self {
-            flags, categories, ..
-        } = *self;
-        let is_in = move |category: &&str| match *category {
-            // Of a script it is not known what it reads.
-            "read" => flags.contains(&"readonly") && !categories.contains(&"scripting"),
-            "write" => flags.contains(&"write"),
-            "fast" => flags.contains(&"fast"),
-            "slow" => !flags.contains(&"fast"),
-            category => categories.contains(&category),
-        };
-        ORDER.into_iter().filter(is_in)
+        category::names(self.acl_categories())
     }
 }
 
