@@ -1,10 +1,10 @@
-//! Who may do what: the users of Redis's access control lists (ACL).
+//! Redis access control lists (ACLs): users and their permissions.
 //!
-//! A [`User`] has passwords, and [selectors](selector) with rules about the commands, keys and
-//! channels that it may use. What a command asks for is a [`Demand`], which is made of its
-//! arguments and of what the [`catalog`] knows of it. A user may be one of a tenant's
-//! ([`tenancy`]), which has keys of its own. So far nothing knows of a connection:
-//! [`accounts`] are the users as connections see them, who follow each change at once.
+//! A [`User`](user::User) has passwords, and [selectors](selector) whose rules list the commands,
+//! keys and channels that it may use. An [`AccessRequest`](demand::AccessRequest) holds the
+//! permissions that one call requires, derived from its arguments and the [`catalog`]. A user can
+//! belong to a tenant ([`tenancy`]), which has its own keys. None of these types know about
+//! connections: [`accounts`] shares the users with connections, which see each change immediately.
 
 pub(crate) mod accounts;
 pub(crate) mod acl_file;
@@ -26,24 +26,24 @@ use bytes::Bytes;
 use super::table;
 pub(crate) use super::table::category;
 
-/// The name of the command that `args` call; that of a subcommand is like `client|id`.
+/// Returns the name of the command or subcommand that `args` call, such as `get` or `client|id`.
 pub(crate) fn name(args: &[Bytes]) -> Option<&'static str> {
     Some(catalog::COMMANDS[catalog::find_called(args)?].name)
 }
 
-/// The commands that are served, with their subcommands, by name.
+/// Returns the sorted names of the served commands and their subcommands.
 pub(crate) fn served() -> impl Iterator<Item = &'static str> {
     let names = catalog::COMMANDS.iter().map(|command| command.name);
     names.filter(is_served)
 }
 
-/// Whether there is such a command: rules may name others too.
+/// Returns whether the server implements `name` or its parent command. Rules can name others too.
 pub(crate) fn is_served(name: &&'static str) -> bool {
     let parent = name.split('|').next().unwrap_or_default();
     table::find(parent.as_bytes()).is_some()
 }
 
-/// The commands of a category, whose name may be in any case.
+/// Returns the commands in a category, or `None` if its case-insensitive name is unknown.
 pub(crate) fn commands_of(category: &[u8]) -> Option<impl Iterator<Item = &'static str>> {
     let category = category::find(category)?;
     let commands = catalog::COMMANDS.iter();

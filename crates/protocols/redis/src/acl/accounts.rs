@@ -1,5 +1,5 @@
-//! The users as connections see them: a client whose user is changed follows the new
-//! rules at once; the proxy closes the connections of a user that is removed.
+//! The users that connections share. A change to a user applies to its connections immediately, and
+//! the proxy closes the connections of a user that is removed.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use super::{
     users::{DEFAULT, Users},
 };
 
-/// All users, and what they were refused. Clones are handles to the same.
+/// All users and the log of denials. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Accounts(Arc<AllAccounts>);
 
@@ -33,40 +33,42 @@ struct AllAccounts {
     default: Arc<Account>,
     by_name: RwLock<ByName>,
     denials: Mutex<Denials>,
+    // RENAME follower listener
     follower: Follower,
     /// The users that a new proxy would start with. Locked after `by_name`.
     configured: Mutex<Users>,
 }
 
-/// The listener, once there is one.
+/// The listener, which is set at most once.
 #[derive(Default)]
+// RENAME Follower ListenerSlot
 struct Follower(OnceLock<AccountListener>);
 
-/// Callbacks for changes of users.
+/// Callbacks for changes to users.
 pub(crate) struct AccountListener {
-    /// Receives the tenants and their quotas, before a user can be one of them.
+    /// Receives the tenants and their quotas, before any user can act as a new tenant.
     pub(crate) set_tenants: Box<dyn Fn(PerTenant<Option<u64>>) + Send + Sync>,
     /// Runs after any user has changed.
     pub(crate) changed: Box<dyn Fn() + Send + Sync>,
 }
 
-/// A user, whatever becomes of it, as long as it has the same prefix.
+/// A handle to a user that follows changes to its rules. Changing the prefix creates a new account.
 #[derive(Debug)]
 pub struct Account {
     name: Bytes,
-    /// What all that it names is behind.
+    /// The prefix of all the user's keys and channels.
     prefix: Prefix,
-    /// Whether it may do everything: then nothing else is looked at.
+    /// True if the user may do everything, so that checks can skip the rules.
     is_unlimited: AtomicBool,
     needs_no_password: AtomicBool,
-    /// None once it is removed.
+    /// The current rules, or `None` once the user is removed.
     user: watch::Sender<Option<Arc<User>>>,
 }
 
-/// Why a command is not run.
+/// The reason that a user may not run a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// There is no such user any more.
+    /// The user no longer exists.
     Removed,
     Denied(Denied),
 }
@@ -99,51 +101,55 @@ impl Accounts {
     pub(crate) fn listen(&self, listener: AccountListener) {
         let by_name = self.write();
         let _ = self.0.follower.0.set(listener);
-        // What is wrong with users is found before they are there.
+        // Cannot fail: users are validated before they are added.
         self.0.follow(users(&by_name).tenants().unwrap_or_default());
     }
 
-    /// The user whose connections those are that have not authenticated as another. It is never
+    /// Returns the account of connections that have not authenticated as another user. It is never
     /// removed.
     pub fn default_account(&self) -> &Arc<Account> {
         &self.0.default
     }
 
-    /// One who may do everything: a process that knows the pool's secret.
+    /// Returns an account with all permissions, for a process that knows the pool's secret.
+    // RENAME of_peer peer_account
     pub(crate) fn of_peer() -> Arc<Account> {
         Account::new(DEFAULT.into(), User::unlimited())
     }
 
-    /// The user that this name and password authenticate.
+    /// Returns the account called `name` if it is enabled and accepts `password`.
     pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
-        // This takes the most time, so it is done whether there is such a user or not.
+        // Hashing takes most of the time. Do it first, so timing does not reveal which users exist.
         let password = PasswordHash::of(password);
         let account = self.read().get(name).cloned()?;
         let user = account.user()?;
         user.authenticates(&password).then_some(account)
     }
 
-    /// The user of a name.
+    /// Returns the user called `name`.
     pub(crate) fn user(&self, name: &[u8]) -> Option<Arc<User>> {
         self.read().get(name)?.user()
     }
 
-    /// The user of a name that authenticates itself by other means.
+    /// Returns the account called `name` if it is enabled, for a client authenticated by other
+    /// means.
+    // RENAME known_by_name enabled_account
     pub(crate) fn known_by_name(&self, name: &[u8]) -> Option<Arc<Account>> {
         let account = self.read().get(name).cloned()?;
         account.user()?.is_on().then_some(account)
     }
 
-    /// All users as they are now.
+    /// Returns a snapshot of all users.
     pub(crate) fn users(&self) -> Users {
         users(&self.read())
     }
 
-    /// Changes a user, who is new if there is none of this name.
+    /// Applies `rules` to the user called `name`, creating the user if necessary.
     ///
     /// # Errors
     ///
-    /// If one of the rules cannot be applied; nothing has changed then.
+    /// If a rule is invalid. Nothing changes then.
+    // RENAME change set_user
     pub(crate) fn change(&self, name: &[u8], rules: &[Bytes]) -> Result<(), BadRules> {
         let mut by_name = self.write();
         let before = by_name.get(name).and_then(|account| account.user());
@@ -166,7 +172,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// Gives the user `default` this password, and no other.
+    /// Makes `password` the only password of the user `default`.
     pub(crate) fn set_default_password(&self, password: &[u8]) {
         let _lock = self.write();
         let before = self.0.default.user().unwrap_or_default();
@@ -177,7 +183,7 @@ impl Accounts {
         self.0.announce();
     }
 
-    /// Removes users but `default`; how many there were.
+    /// Removes the named users, except `default`. Returns the number removed.
     pub(crate) fn remove(&self, names: &[Bytes]) -> usize {
         let mut by_name = self.write();
         let names = names.iter().filter(|name| ***name != *DEFAULT);
@@ -190,10 +196,10 @@ impl Accounts {
         removed.len()
     }
 
-    /// There are these users from now on, and no others.
+    /// Replaces all users with `users`.
     pub(crate) fn replace(&self, users: Users) {
         let mut by_name = self.write();
-        // What is wrong with users is found when they are read.
+        // Cannot fail: users are validated when they are parsed.
         self.0.follow(users.tenants().unwrap_or_default());
         *self.0.configured() = users.clone();
         let mut before = std::mem::take(&mut *by_name);
@@ -218,20 +224,17 @@ impl Accounts {
         self.0.announce();
     }
 
-    /// What was refused lately.
+    /// Locks and returns the log of recent denials.
     pub(crate) fn denials(&self) -> MutexGuard<'_, Denials> {
-        let denials = self.0.denials.lock();
-        denials
+        self.0.denials.lock()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ByName> {
-        let by_name = self.0.by_name.read();
-        by_name
+        self.0.by_name.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, ByName> {
-        let by_name = self.0.by_name.write();
-        by_name
+        self.0.by_name.write()
     }
 }
 
@@ -243,8 +246,9 @@ fn users(by_name: &ByName) -> Users {
     users.collect()
 }
 
-/// The user of a name is this one from now on. With another prefix it is another account: what
-/// clients have begun under the one before ends with their connections.
+/// Adds or updates the user called `name`. A different prefix creates a new account and removes the
+/// old one, so that work begun under the old prefix ends with its connections.
+// RENAME enter upsert
 fn enter(by_name: &mut ByName, name: Bytes, user: User) {
     match by_name.get(&name) {
         Some(account) if account.prefix == user.tenancy().prefix => {
@@ -260,6 +264,7 @@ fn enter(by_name: &mut ByName, name: Bytes, user: User) {
 }
 
 impl AllAccounts {
+    // RENAME follow publish_tenants
     fn follow(&self, tenants: PerTenant<Option<u64>>) {
         if let Some(listener) = self.follower.0.get() {
             (listener.set_tenants)(tenants);
@@ -270,6 +275,7 @@ impl AllAccounts {
         self.configured.lock()
     }
 
+    // RENAME announce notify_changed
     fn announce(&self) {
         if let Some(listener) = self.follower.0.get() {
             (listener.changed)();
@@ -279,7 +285,7 @@ impl AllAccounts {
 
 impl fmt::Debug for Follower {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Follower({})", self.0.get().is_some())
+        write!(f, "ListenerSlot({})", self.0.get().is_some())
     }
 }
 
@@ -296,6 +302,7 @@ impl Account {
         Arc::new(account)
     }
 
+    // RENAME become_user set_user
     fn become_user(&self, user: Option<User>) {
         let is = |what: fn(&User) -> bool| user.as_ref().is_some_and(what);
         self.is_unlimited
@@ -305,22 +312,23 @@ impl Account {
         self.user.send_replace(user.map(Arc::new));
     }
 
-    /// The name of the user.
+    /// Returns the user's name.
     pub(crate) fn name(&self) -> &Bytes {
         &self.name
     }
 
-    /// What all that it names is behind.
+    /// Returns the prefix of all the user's keys and channels.
     pub(crate) fn prefix(&self) -> &Prefix {
         &self.prefix
     }
 
-    /// Whether it authenticates without a password.
+    /// Returns whether the user is enabled and needs no password.
     pub fn needs_no_password(&self) -> bool {
         self.needs_no_password.load(Relaxed)
     }
 
-    /// Whether any password will do, if it is on.
+    /// Returns whether the user has the `nopass` flag, even if it is disabled.
+    // RENAME is_open has_nopass
     pub(crate) fn is_open(&self) -> bool {
         self.user().is_some_and(|user| user.is_open())
     }
@@ -329,11 +337,12 @@ impl Account {
         self.user.borrow()
     }
 
-    /// Whether the user may call what `args` call.
+    /// Checks whether the user may run the call `args`.
     ///
     /// # Errors
     ///
-    /// Why not.
+    /// If the user's rules deny the call, or the user has been removed.
+    // RENAME may check
     pub(crate) fn may(&self, args: &[Bytes]) -> Result<(), Refusal> {
         if self.is_unlimited.load(Relaxed) {
             return Ok(());
@@ -342,13 +351,13 @@ impl Account {
         may(&user, args).map_err(Refusal::Denied)
     }
 
-    /// Completes once the user may not call what `args` call any more.
+    /// Waits until the user may no longer run the call `args`.
     pub(crate) async fn until_denied(&self, args: &[Bytes]) {
         let is_denied = |user: &Option<Arc<User>>| {
             let is_allowed = |user: &Arc<User>| may(user, args).is_ok();
             !user.as_ref().is_some_and(is_allowed)
         };
-        // The sender is this account's.
+        // Cannot fail, because this account owns the sender.
         let _ = self.user.subscribe().wait_for(is_denied).await;
     }
 
@@ -358,6 +367,7 @@ impl Account {
     }
 }
 
+// RENAME may check_call
 fn may(user: &User, args: &[Bytes]) -> Result<(), Denied> {
     let demand = Demand::of(args).ok_or(Denied::Command)?;
     user.may(&demand)

@@ -1,7 +1,7 @@
-//! The file that users are kept in.
+//! Loads, reloads and saves the ACL file.
 //!
-//! It is read again and again rather than watched: Kubernetes changes the files of a Secret by
-//! turning a symbolic link above them. A file in which anything is wrong changes nothing.
+//! The file is polled rather than watched, because Kubernetes updates the files of a Secret by
+//! replacing a symbolic link to their directory. A file with any error changes nothing.
 
 use std::{
     fs,
@@ -30,11 +30,12 @@ pub struct AclFile {
 }
 
 impl AclFile {
-    /// Replaces the users with those of the file or, if it is unusable, with `last_good`.
+    /// Replaces the users with those of the file or, if it is unreadable or invalid, with
+    /// `last_good`.
     ///
     /// # Errors
     ///
-    /// If the file is unusable and has never been valid.
+    /// If the file is unreadable or invalid, and has never been valid.
     pub(crate) fn open(
         path: PathBuf,
         last_good: LastGood<AclText>,
@@ -56,7 +57,7 @@ impl AclFile {
     ///
     /// # Errors
     ///
-    /// If the file is unusable. Nothing changes then.
+    /// If the file is unreadable or invalid. Nothing changes then.
     pub(crate) fn load(&self, accounts: &Accounts) -> Result<(), String> {
         let mut applied = self.applied();
         let content = self.read().map_err(|error| format!("{error:#}"))?;
@@ -64,12 +65,12 @@ impl AclFile {
         Ok(())
     }
 
-    /// Replaces the users if the file has changed since it was last loaded or saved. Returns whether
-    /// it has.
+    /// Replaces the users if the file has changed since it was last loaded or saved. Returns
+    /// whether it has.
     ///
     /// # Errors
     ///
-    /// As long as the file is unusable. Nothing changes then.
+    /// On every call while the file is unreadable or invalid. Nothing changes then.
     pub(crate) fn refresh(&self, accounts: &Accounts) -> anyhow::Result<bool> {
         let mut applied = self.applied();
         let content = self.read()?;
@@ -80,11 +81,11 @@ impl AclFile {
         Ok(is_changed)
     }
 
-    /// Writes the users as they are now.
+    /// Writes the current users to the file.
     ///
     /// # Errors
     ///
-    /// If it cannot be written; then it is as it was.
+    /// If the file cannot be written. It is unchanged then.
     pub(crate) fn save(&self, accounts: &Accounts) -> io::Result<()> {
         let mut applied = self.applied();
         let lines = accounts.users();
@@ -108,7 +109,7 @@ impl AclFile {
         content.with_context(|| format!("cannot use the ACL file {path}"))
     }
 
-    /// Parses the text that follows `last`, and logs its warnings.
+    /// Parses `text` and logs its warnings. `last` is the previous valid content.
     fn parse(&self, text: &[u8], last: Option<&AclText>) -> anyhow::Result<AclText> {
         let (content, file) = (AclText::parse(text)?, self.path.display());
         if !content.defines_default {
@@ -136,15 +137,15 @@ impl AclFile {
     }
 }
 
-/// Puts a file in the place of another, as a whole.
+/// Replaces the file at `path` atomically.
 fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}", std::process::id()));
-    let beside = PathBuf::from(beside);
-    let written = write_file(&beside, path, text);
-    let replaced = written.and_then(|()| fs::rename(&beside, path));
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}", std::process::id()));
+    let temporary = PathBuf::from(temporary);
+    let written = write_file(&temporary, path, text);
+    let replaced = written.and_then(|()| fs::rename(&temporary, path));
     if replaced.is_err() {
-        let _ = fs::remove_file(&beside);
+        let _ = fs::remove_file(&temporary);
     }
     replaced
 }
@@ -169,7 +170,7 @@ fn write_file(path: &Path, old: &Path, text: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// A directory that is gone when this is.
+    /// A temporary directory that is removed on drop.
     struct Directory(PathBuf);
 
     impl Directory {
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn users_follow_their_file_and_what_was_changed_since_stays_until_then() {
+    fn runtime_changes_last_until_the_file_changes() {
         let directory = Directory::new("follow");
         let accounts = Accounts::default();
         assert!(directory.open(&accounts).is_err());
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_cut_off_at_any_byte_grants_nothing() {
+    fn truncated_file_grants_nothing() {
         const USERS: &str = "user app on >secret ~* +@all prefix=app:\nuser default off\n";
         let directory = Directory::new("truncated");
         directory.write(USERS);
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_not_taken_for_news() {
+    fn save_does_not_trigger_a_reload() {
         let directory = Directory::new("save");
         directory.write("user app on");
         let accounts = Accounts::default();

@@ -1,4 +1,4 @@
-//! The text of an ACL file: Redis's format, plus comments and keywords in any case.
+//! Parses the text of an ACL file: Redis's format, plus comments and case-insensitive keywords.
 //!
 //! Each line is rewritten to Redis's format for [`Users::parse`], so line numbers stay the same.
 
@@ -22,9 +22,9 @@ const HASH_LIKE_LENGTH: usize = 24;
 #[derive(Debug)]
 pub(crate) struct AclText {
     pub(crate) users: Users,
-    /// Whether it has a line for `default`. Without one, that user may do everything.
+    /// True if the file has a line for `default`. Without one, that user may do everything.
     pub(super) defines_default: bool,
-    /// What is valid, but probably not what the author meant, by line number.
+    /// Line numbers and warnings for rules that are valid but probably mistakes.
     pub(super) warnings: Vec<(usize, String)>,
 }
 
@@ -118,7 +118,7 @@ fn is_rule(word: &[u8]) -> bool {
     !matches!(applied, Err(BadRules::Rule(_, RuleError::Syntax)))
 }
 
-/// Makes one rule of the two words in `quota=300 MiB`.
+/// Joins the two words of `quota=300 MiB` into one rule.
 fn join_quota_units(words: &[&[u8]]) -> Vec<Vec<u8>> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
     for word in words {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_hash_is_not_a_comment() {
+    fn mistyped_hash_is_not_a_comment() {
         for rules in [
             &format!("#{}", &HASH[1..]),
             &format!("#{}", HASH.to_uppercase()),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_would_open_the_cache_by_mistake_is_an_error() {
+    fn rejects_files_that_open_the_cache_by_mistake() {
         for text in ["", "\n \t\n", "# user default off\n"] {
             assert!(error(text).contains("no users"));
         }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ambiguous_quota_gets_a_warning() {
+    fn warns_about_an_ambiguous_quota() {
         let text = b"user a prefix=a: quota=10gb\nuser b prefix=b: quota=10GB";
         let parsed = AclText::parse(text).unwrap();
         assert!(matches!(parsed.warnings[..], [(2, _)]));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_errors_is_bounded() {
+    fn error_list_is_bounded() {
         assert!(error(&"user a x\n".repeat(1000)).len() <= MAX_ERROR_BYTES + 3);
     }
 
@@ -224,7 +224,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_file_in_the_format_of_redis_keeps_its_meaning(
+        fn redis_format_keeps_its_meaning(
             text in "(user [ab#]( (on|>#?p|~#|&#|\\+get|\\(~a|#|\\+set\\)|prefix=#|quota=1|#a{64})){0,5}\n){1,2}",
         ) {
             if let Ok(users) = Users::parse(text.as_bytes()) {

@@ -1,28 +1,28 @@
-//! What a command asks for when it is called: itself, its keys and its channels.
+//! The permissions that a call requires: on the command, its keys and its channels.
 
 use bytes::Bytes;
 
 use super::{catalog, category, key_spec::KeySpec};
 use crate::table::key_flags::Access;
 
-/// What a command that is called asks for. Keys and channels are named by where they are among its
+/// The permissions that one call requires. Keys and channels are given as indexes into its
 /// arguments.
 #[derive(Clone, Debug)]
+// RENAME Demand AccessRequest
 pub(crate) struct Demand<'a> {
-    /// Where it is in the [`catalog`].
+    /// The command's index in the [`catalog`].
     pub(super) command: usize,
     pub(super) args: &'a [Bytes],
     pub(super) keys: Vec<(usize, Access)>,
-    /// What it may do to keys that it does not name.
+    /// The permissions required on all keys, if the command can reach keys that it does not name.
     pub(super) any_key: Option<Access>,
     pub(super) channels: Vec<usize>,
-    /// Whether the channels are patterns.
+    /// True if the channels are patterns.
     pub(super) has_patterns: bool,
 }
 
 impl<'a> Demand<'a> {
-    /// What `args` ask for, the first of which is a command's name; `None` if there is no such
-    /// command.
+    /// Returns the permissions that the call `args` requires, or `None` if the command is unknown.
     pub(crate) fn of(args: &'a [Bytes]) -> Option<Self> {
         let index = catalog::find_called(args)?;
         let command = &catalog::COMMANDS[index];
@@ -41,7 +41,7 @@ impl<'a> Demand<'a> {
                     let count = args.get(at).and_then(|it| infinicache_resp::integer(it));
                     let count = count.and_then(|it| usize::try_from(it).ok()?.checked_mul(step));
                     let end = count.and_then(|it| it.checked_add(at + 1));
-                    // If there are fewer, the command is refused as it is.
+                    // With too few arguments for `numkeys`, the command itself fails.
                     let end = end.filter(|&end| end <= args.len()).unwrap_or(0);
                     keys.extend((at + 1..end).step_by(step).map(|at| (at, access)));
                 }
@@ -65,25 +65,28 @@ impl<'a> Demand<'a> {
         })
     }
 
-    /// Whether each user may call it, to say who it is, or to leave.
+    /// Returns whether every user may run the command, because it authenticates or ends a session.
+    // RENAME is_free is_always_allowed
     pub(super) fn is_free(&self) -> bool {
         matches!(self.name(), "auth" | "hello" | "quit" | "reset")
     }
 
-    /// Whether it is about more than names that are given, such as the server or other clients.
+    /// Returns whether the command reaches beyond the keys and channels that it names, for example
+    /// to the server or to other clients.
+    // RENAME reaches_others is_server_wide
     pub(super) fn reaches_others(&self) -> bool {
         let command = &catalog::COMMANDS[self.command];
         let is_shared = matches!(command.name, "script|flush" | "script|kill");
         self.any_key.is_some() || command.categories & category::ADMIN != 0 || is_shared
     }
 
-    /// The keys that are named.
+    /// Returns the keys that the call names.
     #[cfg(test)]
     pub(crate) fn keys(&self) -> impl Iterator<Item = &'a Bytes> {
         self.keys.iter().map(|(at, _)| &self.args[*at])
     }
 
-    /// The name of the command that is called, as in `client|id`.
+    /// Returns the name of the command or subcommand, such as `client|id`.
     pub(crate) fn name(&self) -> &'static str {
         catalog::COMMANDS[self.command].name
     }

@@ -1,47 +1,53 @@
-//! What was refused lately, and to whom, as `ACL LOG` tells it.
+//! The log of recent denials that `ACL LOG` reports.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Most entries.
+/// The maximum number of entries.
+// RENAME MOST MAX_ENTRIES
 const MOST: usize = 128;
 
-/// Most bytes that an entry keeps of a name: a client gives names before it has authenticated.
+/// The length at which names are truncated, because unauthenticated clients can supply them.
+// RENAME LONGEST MAX_NAME_BYTES
 const LONGEST: usize = 1024;
 
-/// Refusals of the same are one entry if the last was within so many milliseconds.
+/// A repeated denial joins an entry that was updated within this many milliseconds.
+// RENAME TOGETHER_MS GROUPING_WINDOW_MS
 const TOGETHER_MS: u64 = 60_000;
 
-/// So many of the newest entries are looked through for one of the same.
+/// The number of newest entries that are searched for a repeated denial.
+// RENAME LOOKED_AT GROUPING_DEPTH
 const LOOKED_AT: usize = 10;
 
-/// What was refused lately, the newest first.
+/// The recent denials, newest first.
 #[derive(Debug, Default)]
 pub(crate) struct Denials {
     entries: VecDeque<Denial>,
-    /// Entries that there have been.
+    /// The number of entries ever created, which is the next entry's ID.
+    // RENAME begun next_id
     begun: u64,
 }
 
-/// What was refused once, or several times within a minute.
+/// A log entry: one denial, or identical denials at most a minute apart.
 #[derive(Clone, Debug)]
 pub(crate) struct Denial {
     pub(crate) id: u64,
     pub(crate) count: u64,
     pub(crate) refused: Refused,
-    /// What is known of the client that was refused last.
+    /// The `CLIENT LIST` line of the client that was denied last.
     pub(crate) client: String,
-    /// When it was refused first, in milliseconds since 1970.
+    /// The time of the first denial, in Unix milliseconds.
     pub(crate) created_ms: u64,
-    /// When it was refused last.
+    /// The time of the last denial, in Unix milliseconds.
     pub(crate) updated_ms: u64,
 }
 
-/// What was refused, and to whom.
+/// The action that was denied, and the user who attempted it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME Refused DeniedAction
 pub(crate) struct Refused {
-    /// What was not allowed: `command`, `key`, `channel` or `auth`.
+    /// The kind of denial: `command`, `key`, `channel` or `auth`.
     pub(crate) reason: &'static str,
     pub(crate) context: Context,
     /// The name of the command, the key or the channel.
@@ -49,7 +55,7 @@ pub(crate) struct Refused {
     pub(crate) user: Bytes,
 }
 
-/// From where a command is called.
+/// The context in which a command is called.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Context {
     #[default]
@@ -59,7 +65,7 @@ pub(crate) enum Context {
 }
 
 impl Context {
-    /// What Redis calls it.
+    /// Returns the name that `ACL LOG` reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Connection => "toplevel",
@@ -70,12 +76,12 @@ impl Context {
 }
 
 impl Denials {
-    /// Something was refused now, to a client of which this is known.
+    /// Records a denial. `client` is the client's `CLIENT LIST` line.
     pub(crate) fn add(&mut self, refused: Refused, client: String, now_ms: u64) {
-        let kept = |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(LONGEST)]);
+        let truncate = |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(LONGEST)]);
         let refused = Refused {
-            object: kept(&refused.object),
-            user: kept(&refused.user),
+            object: truncate(&refused.object),
+            user: truncate(&refused.user),
             ..refused
         };
         let is_same =
@@ -102,12 +108,12 @@ impl Denials {
         self.entries.truncate(MOST);
     }
 
-    /// The newest entries, so many at most.
+    /// Returns up to `count` entries, newest first.
     pub(crate) fn newest(&self, count: usize) -> Vec<Denial> {
         self.entries.iter().take(count).cloned().collect()
     }
 
-    /// Forgets all entries.
+    /// Removes all entries.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
     }
@@ -118,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_refused_again_is_counted_and_what_is_old_goes() {
+    fn groups_repeats_and_drops_old_entries() {
         let mut denials = Denials::default();
         let mut refuse = |object: &str, now_ms| {
             let refused = Refused {
@@ -133,15 +139,19 @@ mod tests {
         refuse("a", 1_000);
         refuse("b", 2_000);
         let entries = refuse("a", 60_000);
-        let told: Vec<_> = entries
+        let summary: Vec<_> = entries
             .iter()
             .map(|it| (it.id, it.count, &it.client))
             .collect();
         assert_eq!(
-            told,
+            summary,
             [(0, 2, &"at 60000".into()), (1, 1, &"at 2000".into())]
         );
-        assert_eq!(refuse("a", 200_000).len(), 3, "that is long ago");
+        assert_eq!(
+            refuse("a", 200_000).len(),
+            3,
+            "the earlier entry is too old"
+        );
         for number in 0..2 * MOST {
             refuse(&number.to_string(), 300_000);
         }

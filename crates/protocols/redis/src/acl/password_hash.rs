@@ -1,4 +1,4 @@
-//! The SHA-256 of a password, which is what is kept of it.
+//! Password hashes. Only the SHA-256 of a password is stored.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ impl PasswordHash {
         Self(Sha256::digest(password).into())
     }
 
-    /// Reads what [`Self::digits`] writes.
+    /// Parses 64 lowercase hexadecimal digits.
     pub(super) fn parse(digits: &[u8]) -> Result<Self, RuleError> {
         let digit = |byte: u8| match byte {
             b'0'..=b'9' => Some(byte - b'0'),
@@ -36,7 +36,8 @@ impl PasswordHash {
         Ok(Self(hash))
     }
 
-    /// 64 hexadecimal digits.
+    /// Returns the hash as 64 lowercase hexadecimal digits.
+    // RENAME digits to_hex
     pub(super) fn digits(&self) -> String {
         hexadecimal(&self.0)
     }

@@ -1,7 +1,6 @@
-//! Why a rule is not one.
+//! The errors for invalid ACL rules.
 
-/// Why a rule is not one. The texts are those of Redis, where it has such
-/// a rule.
+/// The reason that a rule is invalid. For rules that Redis has too, the messages are Redis's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RuleError {
     #[error("Syntax error")]
@@ -24,25 +23,31 @@ pub(crate) enum RuleError {
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal \
          characters"
     )]
+    // RENAME NotAHash InvalidHash
     NotAHash,
     #[error("Allowing first-arg of a subcommand is not supported")]
     ArgumentOfSubcommand,
     #[error(
-        "A prefix is at most 128 printable ASCII characters, and none of these: space * ? [ ] ^ \\ , \
-         = \" '"
+        "A prefix must have at most 128 printable ASCII characters, and must not contain a space \
+         or any of * ? [ ] ^ \\ , = \" '"
     )]
+    // RENAME NotAPrefix InvalidPrefix
     NotAPrefix,
     #[error(
-        "A quota is a number of bytes such as 4096, 512MiB, 1.5Gi or 1G (units: K, M, G, T, P for \
-         powers of 1000; KiB, MiB, GiB, TiB, PiB for powers of 1024)"
+        "A quota must be a number of bytes such as 4096, 512MiB, 1.5Gi or 1G (units: K, M, G, T, \
+         P for powers of 1000; KiB, MiB, GiB, TiB, PiB for powers of 1024)"
     )]
+    // RENAME NotAQuota InvalidQuota
     NotAQuota,
-    #[error("A quota is for a user with a prefix")]
+    #[error("A quota requires a prefix: add a prefix= rule")]
+    // RENAME QuotaAlone QuotaWithoutPrefix
     QuotaAlone,
-    #[error("One prefix may not begin with another: its tenant could name what the other has")]
+    #[error(
+        "A prefix must not start with another prefix: one tenant could access the other's keys"
+    )]
     Overlaps,
-    #[error("There are too many prefixes")]
+    #[error("Too many tenants: at most 1000 different prefixes are allowed")]
     TooManyTenants,
-    #[error("The user 'default' has no prefix: a client is that user before it authenticates")]
+    #[error("The user 'default' cannot have a prefix: unauthenticated clients run as that user")]
     DefaultTenant,
 }

@@ -1,8 +1,8 @@
-//! A selector: rules about commands, keys and channels that hold together.
+//! Selectors: sets of rules about commands, keys and channels that a call must satisfy together.
 //!
 //! ```text
 //! +get  -@admin  +client|id  allcommands  nocommands     commands and categories
-//! ~app:*  %R~shared:*  %W~log:*  allkeys  resetkeys      keys, or only to read or to write them
+//! ~app:*  %R~shared:*  %W~log:*  allkeys  resetkeys      keys, optionally read-only or write-only
 //! &news:*  allchannels  resetchannels                    channels
 //! ```
 
@@ -19,21 +19,21 @@ use crate::{
     table::key_flags::Access,
 };
 
-/// Rules about commands, keys and channels.
+/// A set of rules about commands, keys and channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selector {
     commands: CommandSet,
-    /// Whether commands are allowed that no rule speaks of.
+    /// True if the command rules start from `+@all` rather than `-@all`.
     allows_others: bool,
-    /// The rules about commands as they were given, but for those that later ones have replaced.
+    /// The command rules as they were given, except those that later rules replaced.
     rules: Vec<String>,
-    /// First arguments with which a command may be called that is not allowed otherwise.
+    /// Pairs of a command and a first argument that allows it, from rules such as `+select|0`.
     first_args: Vec<(usize, Bytes)>,
     keys: Patterns<KeyPattern>,
     channels: Patterns<Bytes>,
 }
 
-/// What may be named: anything, or what fits one of these.
+/// The allowed names: all of them, or those that match one of the patterns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Patterns<T> {
     All,
@@ -46,12 +46,12 @@ struct KeyPattern {
     pattern: Bytes,
 }
 
-/// Commands, by where they are in the [`catalog`].
+/// A bit set of commands, by their index in the [`catalog`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CommandSet([u64; MAX_COMMANDS / 64]);
 
-/// What a command is refused for: itself, or the key or the channel at this place among its
-/// arguments. What is greater tells more.
+/// The reason for a denial: the command itself, or the key or channel at this argument index.
+/// Greater values are more specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Denied {
     Command,
@@ -60,7 +60,7 @@ pub(crate) enum Denied {
 }
 
 impl Selector {
-    /// Whether everything is allowed, and will be.
+    /// Returns whether all commands, keys and channels are allowed, including future commands.
     pub(super) fn allows_everything(&self) -> bool {
         self.allows_others
             && self.commands == CommandSet::ALL
@@ -68,7 +68,7 @@ impl Selector {
             && self.channels == Patterns::All
     }
 
-    /// Changes one rule.
+    /// Applies one rule.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match (rule.to_ascii_lowercase().as_slice(), rule) {
             (b"allkeys" | b"~*", _) => self.keys = Patterns::All,
@@ -115,7 +115,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Allows a command, one of its subcommands, or, if it has none, its use with a first argument.
+    /// Allows a command, a subcommand, or a command without subcommands with one first argument.
     fn allow(&mut self, name: &[u8]) -> Result<(), RuleError> {
         let Some(bar) = name.iter().rposition(|&byte| byte == b'|') else {
             let command = catalog::find(name).ok_or(RuleError::Unknown)?;
@@ -144,22 +144,24 @@ impl Selector {
         Ok(())
     }
 
-    /// Allows a command with its subcommands, or forbids them.
+    /// Allows or forbids a command and all its subcommands.
     fn set_command(&mut self, command: usize, is_allowed: bool) {
         self.commands.set(command, is_allowed);
         subcommands(command).for_each(|it| self.commands.set(it, is_allowed));
         self.first_args.retain(|(of, _)| *of != command);
     }
 
-    /// Keeps a rule about commands to be shown. It replaces those about the same, or a part of it.
-    fn note(&mut self, about: &str, is_allowed: bool) {
-        let about = about.to_ascii_lowercase();
+    /// Records a command rule for `ACL GETUSER` and `ACL LIST`. It replaces earlier rules about the
+    /// same command or category, and about the command's subcommands.
+    // RENAME note record_rule
+    fn note(&mut self, subject: &str, is_allowed: bool) {
+        let subject = subject.to_ascii_lowercase();
         self.rules.retain(|rule| {
-            let rest = rule[1..].strip_prefix(&*about);
+            let rest = rule[1..].strip_prefix(&*subject);
             !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
         });
         let sign = if is_allowed { '+' } else { '-' };
-        self.rules.push(format!("{sign}{about}"));
+        self.rules.push(format!("{sign}{subject}"));
     }
 
     fn add_key(&mut self, rule: Option<(Access, &[u8])>) -> Result<(), RuleError> {
@@ -186,19 +188,20 @@ impl Selector {
         Ok(())
     }
 
-    /// Whether a command may be run.
+    /// Checks whether this selector allows the call.
+    // RENAME may check
     pub(super) fn may(&self, demand: &Demand<'_>) -> Result<(), Denied> {
         if !(demand.is_free() || self.allows_command(demand)) {
             return Err(Denied::Command);
         }
         if let Patterns::Some(patterns) = &self.keys {
-            let fits = |key: &[u8], access: Access| {
+            let is_allowed = |key: &[u8], access: Access| {
                 patterns.iter().any(|it| {
                     it.access.covers(access) && matches(&it.pattern, key, Case::Sensitive)
                 })
             };
             let denied = demand.keys.iter();
-            let mut denied = denied.filter(|(at, access)| !fits(&demand.args[*at], *access));
+            let mut denied = denied.filter(|(at, access)| !is_allowed(&demand.args[*at], *access));
             if let Some((at, _)) = denied.next() {
                 return Err(Denied::Key(*at));
             }
@@ -211,15 +214,15 @@ impl Selector {
             }
         }
         if let Patterns::Some(patterns) = &self.channels {
-            let fits = |channel: &Bytes| {
+            let is_allowed = |channel: &Bytes| {
                 patterns.iter().any(|pattern| {
-                    // A pattern that is subscribed to has to be one of these.
-                    let is_it = demand.has_patterns && pattern == channel;
-                    is_it || !demand.has_patterns && matches(pattern, channel, Case::Sensitive)
+                    // As in Redis, a `PSUBSCRIBE` pattern must equal an allowed pattern.
+                    let is_equal = demand.has_patterns && pattern == channel;
+                    is_equal || !demand.has_patterns && matches(pattern, channel, Case::Sensitive)
                 })
             };
             let mut channels = demand.channels.iter();
-            if let Some(at) = channels.find(|at| !fits(&demand.args[**at])) {
+            if let Some(at) = channels.find(|at| !is_allowed(&demand.args[**at])) {
                 return Err(Denied::Channel(*at));
             }
         }
@@ -227,21 +230,21 @@ impl Selector {
     }
 
     fn allows_command(&self, demand: &Demand<'_>) -> bool {
-        let is_with = |(command, first): &(usize, Bytes)| {
-            let is_it = |given: &Bytes| given.eq_ignore_ascii_case(first);
-            *command == demand.command && demand.args.get(1).is_some_and(is_it)
+        let allows_first_arg = |(command, first): &(usize, Bytes)| {
+            let is_equal = |given: &Bytes| given.eq_ignore_ascii_case(first);
+            *command == demand.command && demand.args.get(1).is_some_and(is_equal)
         };
-        self.commands.has(demand.command) || self.first_args.iter().any(is_with)
+        self.commands.has(demand.command) || self.first_args.iter().any(allows_first_arg)
     }
 
-    /// The rules about commands.
+    /// Returns the command rules, separated by spaces.
     pub(crate) fn command_rules(&self) -> String {
         let first = if self.allows_others { "+@all" } else { "-@all" };
         let rules = self.rules.iter().map(|rule| format!(" {rule}"));
         std::iter::once(first.to_owned()).chain(rules).collect()
     }
 
-    /// The rules about keys, separated by spaces.
+    /// Returns the key rules, separated by spaces.
     pub(crate) fn key_rules(&self) -> Vec<u8> {
         let rule = |it: &KeyPattern| {
             let sign: &[u8] = match it.access {
@@ -257,7 +260,7 @@ impl Selector {
         }
     }
 
-    /// The rules about channels, separated by spaces.
+    /// Returns the channel rules, separated by spaces.
     pub(crate) fn channel_rules(&self) -> Vec<u8> {
         let rule = |it: &Bytes| [b"&", &it[..]].concat();
         match &self.channels {
@@ -266,7 +269,7 @@ impl Selector {
         }
     }
 
-    /// All rules, as they are kept in a file.
+    /// Returns all rules in the format of an ACL file.
     pub(super) fn describe(&self) -> Vec<u8> {
         let (keys, channels) = (self.key_rules(), self.channel_rules());
         let is_reset = self.channels != Patterns::All;
@@ -310,7 +313,8 @@ fn subcommands(command: usize) -> impl Iterator<Item = usize> {
     (0..COMMANDS.len()).filter(move |index| is_of_it(COMMANDS[*index].name))
 }
 
-/// What `R~app:*` or `RW~app:*` allows, and the pattern.
+/// Parses a rule such as `R~app:*` or `RW~app:*` into its permissions and its pattern.
+// RENAME limited_access parse_key_rule
 fn limited_access(rule: &[u8]) -> Option<(Access, &[u8])> {
     let tilde = rule.iter().position(|&byte| byte == b'~')?;
     let access = match rule[..tilde].to_ascii_uppercase().as_slice() {
@@ -322,7 +326,8 @@ fn limited_access(rule: &[u8]) -> Option<(Access, &[u8])> {
     Some((access, &rule[tilde + 1..]))
 }
 
-/// A pattern that can stand among others, separated by spaces.
+/// Copies a pattern. Rejects whitespace, because rules are listed with spaces between them.
+// RENAME plain parse_pattern
 fn plain(pattern: &[u8]) -> Result<Bytes, RuleError> {
     if has_spaces(pattern) {
         return Err(RuleError::Syntax);
@@ -330,7 +335,7 @@ fn plain(pattern: &[u8]) -> Result<Bytes, RuleError> {
     Ok(Bytes::copy_from_slice(pattern))
 }
 
-/// Whether there is white space, as of C, or a zero byte in a text.
+/// Returns whether `text` contains a NUL byte or whitespace, as C's `isspace` defines it.
 pub(super) fn has_spaces(text: &[u8]) -> bool {
     let is_space = |byte: &u8| matches!(byte, 0 | b'\t'..=b'\r' | b' ');
     text.iter().any(is_space)

@@ -1,23 +1,24 @@
-//! What makes a user a tenant: two rules that Redis has not.
+//! The two rules, not in Redis, that make a user a tenant.
 //!
 //! ```text
-//! prefix=acme:    all that it names is behind this, and there are no other names for it
-//! quota=10gb      the values below the prefix may take so many bytes, in units of redis.conf
-//! prefix=         it is no tenant, and has no quota
-//! quota=0         it has no quota
+//! prefix=acme:    prepends this to all the user's keys and channels; no others are reachable
+//! quota=10gb      limits the bytes of the values under the prefix, in the units of redis.conf
+//! prefix=         removes the prefix and the quota
+//! quota=0         removes the quota
 //! ```
 //!
-//! Several users with one prefix are one tenant, with the smallest of their quotas.
+//! Users with the same prefix form one tenant, with the smallest of their quotas.
 
 use infinicache_cache::{PerTenant, Prefix};
 use infinicache_daemon::ByteSize;
 
 use super::rule_error::RuleError;
 
-/// How many tenants there may be: each has its lines in `INFO` and the metrics.
+/// The maximum number of tenants. Each adds lines to `INFO` and series to the metrics.
+// RENAME MOST MAX_TENANTS
 const MOST: usize = 1_000;
 
-/// Whose tenant a user is, and what that may have.
+/// A user's tenant prefix and quota. The prefix is empty if the user is not a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tenancy {
     pub(crate) prefix: Prefix,
@@ -25,7 +26,7 @@ pub(crate) struct Tenancy {
 }
 
 impl Tenancy {
-    /// Changes it by a rule, if it is one of these.
+    /// Applies a `prefix=` or `quota=` rule. Returns `None` for any other rule.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Option<Result<(), RuleError>> {
         let at = rule.iter().position(|&byte| byte == b'=')?;
         let (name, value) = (rule[..at].to_ascii_lowercase(), &rule[at + 1..]);
@@ -44,7 +45,7 @@ impl Tenancy {
         })
     }
 
-    /// The rules that make it.
+    /// Returns the rules that recreate this tenancy.
     pub(super) fn describe(&self) -> impl Iterator<Item = Vec<u8>> {
         let prefix = Some(&self.prefix).filter(|prefix| !prefix.is_empty());
         let prefix = prefix.map(|prefix| format!("prefix={}", prefix.as_str()));
@@ -53,19 +54,19 @@ impl Tenancy {
     }
 }
 
-/// The tenants that users are divided into, and what each may have.
+/// Groups users into tenants, and returns each tenant's quota.
 ///
 /// # Errors
 ///
-/// If one could name what another has, or there are too many.
+/// If one prefix starts with another, or there are too many tenants.
 pub(super) fn tenants<'a>(
     users: impl Iterator<Item = &'a Tenancy>,
 ) -> Result<PerTenant<Option<u64>>, RuleError> {
     let mut all: Vec<&Tenancy> = users.filter(|it| !it.prefix.is_empty()).collect();
-    // The smallest quota first, and none last.
+    // Sort the smallest quota first and "no quota" last, so that deduplication keeps the smallest.
     all.sort_unstable_by_key(|it| (&it.prefix, it.quota.is_none(), it.quota));
     all.dedup_by_key(|it| &it.prefix);
-    // What begins with a prefix comes right behind it.
+    // In sorted order, a prefix is directly followed by those that start with it.
     if all
         .windows(2)
         .any(|two| two[0].prefix.overlaps(&two[1].prefix))
@@ -81,7 +82,8 @@ pub(super) fn tenants<'a>(
         .collect())
 }
 
-/// A number of bytes as `redis.conf` has it: `10gb` and `10GB` are as many, and `10g` are fewer.
+/// Parses a size as `redis.conf` does: `10gb` and `10GB` are 10 GiB, and `10g` is 10^10 bytes.
+// RENAME bytes parse_quota
 fn bytes(text: &[u8]) -> Option<u64> {
     let size = ByteSize::parse_as_redis(str::from_utf8(text).ok()?).ok()?;
     // A fraction of a byte must not be rounded to 0, which removes the quota.
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_in_the_units_of_redis() {
+    fn quota_uses_redis_units() {
         for (text, expected) in [
             ("10gb", Some(10 << 30)),
             ("10GB", Some(10 << 30)),
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn users_with_one_prefix_are_one_tenant_with_the_smallest_quota() {
+    fn shared_prefix_gets_the_smallest_quota() {
         let users = [
             "prefix=a:",
             "prefix=a: quota=7",
@@ -133,15 +135,15 @@ mod tests {
         ];
         let users = users.map(tenancy);
         let tenants = tenants(users.iter()).unwrap();
-        let told: Vec<_> = tenants
+        let quotas: Vec<_> = tenants
             .iter()
             .map(|(it, quota)| (it.as_str(), *quota))
             .collect();
-        assert_eq!(told, [("a:", Some(7)), ("b:", None)]);
+        assert_eq!(quotas, [("a:", Some(7)), ("b:", None)]);
     }
 
     #[test]
-    fn no_tenant_can_name_what_another_has() {
+    fn rejects_overlapping_and_too_many_prefixes() {
         for (one, other, expected) in [
             ("prefix=acme", "prefix=acme2:", Err(RuleError::Overlaps)),
             ("prefix=acme:x:", "prefix=acme:", Err(RuleError::Overlaps)),

@@ -1,16 +1,17 @@
-//! A user: what authenticates it, and what it may do.
+//! A user's credentials and permissions, and the rules that change them.
 //!
 //! ```text
-//! on  off                                      whether it may authenticate
+//! on  off                                      enables or disables authentication
 //! >password  <password  #hash  !hash           adds or removes a password, or its SHA-256
-//! nopass  resetpass                            any password will do, or none
-//! (~app:* +@read)  clearselectors              another selector beside the first one
-//! sanitize-payload  skip-sanitize-payload      kept, and without effect: RESTORE checks every payload
-//! prefix=acme:  quota=10gb                     whose [tenant](super::tenancy) it is
-//! reset                                        as a new user
+//! nopass  resetpass                            accepts any password, or none
+//! (~app:* +@read)  clearselectors              adds a selector, or removes the added ones
+//! sanitize-payload  skip-sanitize-payload      stored but ignored: RESTORE checks every payload
+//! prefix=acme:  quota=10gb                     makes the user a tenant
+//! reset                                        restores the state of a new user
 //! ```
 //!
-//! Any other rule is one of the first [`Selector`]. A user may do what one of its selectors allows.
+//! Any other rule applies to the first [`Selector`]. A call is allowed if any selector allows it.
+//! See [`tenancy`](super::tenancy) for tenants.
 
 use std::fmt;
 
@@ -24,11 +25,12 @@ use super::{
     tenancy::Tenancy,
 };
 
-/// A user. A new one is off, and may do nothing.
+/// An ACL user. A new user is disabled and has no permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct User {
     is_on: bool,
-    /// Whether any password will do.
+    /// True if any password is accepted.
+    // RENAME is_open has_nopass
     is_open: bool,
     skips_sanitizing: bool,
     passwords: Vec<PasswordHash>,
@@ -37,29 +39,30 @@ pub(crate) struct User {
     others: Vec<Selector>,
 }
 
-/// A rule that cannot be applied, and why.
+/// An invalid rule, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME BadRules InvalidRules
 pub(crate) enum BadRules {
-    /// The parenthesis that this argument opens is not closed.
+    /// This argument opens a parenthesis that is never closed.
     Unclosed(Bytes),
     Rule(Bytes, RuleError),
 }
 
 impl User {
-    /// One who may do everything, with any password.
+    /// Returns a user that has all permissions and accepts any password.
     pub(crate) fn unlimited() -> Self {
         let rules: [&[u8]; 5] = [b"on", b"nopass", b"~*", b"&*", b"+@all"];
         let mut user = Self::default();
         let applied = rules.into_iter().try_for_each(|rule| user.apply(rule));
-        applied.expect("these are rules");
+        applied.expect("the built-in rules are valid");
         user
     }
 
-    /// The same user after changes: all rules are applied, or none.
+    /// Returns a copy of the user with all `rules` applied.
     ///
     /// # Errors
     ///
-    /// The first rule that cannot be applied.
+    /// Returns the first invalid rule.
     pub(crate) fn with(&self, rules: &[Bytes]) -> Result<Self, BadRules> {
         let mut user = self.clone();
         for rule in joined(rules)? {
@@ -109,8 +112,9 @@ impl User {
         Ok(())
     }
 
-    fn set_open(&mut self, is_open: bool) {
-        self.is_open = is_open;
+    // RENAME set_open reset_passwords
+    fn set_open(&mut self, has_nopass: bool) {
+        self.is_open = has_nopass;
         self.passwords.clear();
     }
 
@@ -127,54 +131,56 @@ impl User {
         Ok(())
     }
 
-    /// The same user, whose only password is this one.
+    /// Returns the user with `password` as its only password.
     pub(crate) fn with_password(mut self, password: &[u8]) -> Self {
         self.set_open(false);
         self.add_password(PasswordHash::of(password));
         self
     }
 
-    /// Whether it may authenticate.
+    /// Returns whether the user is enabled, which it must be to authenticate.
     pub(crate) fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// Whether it authenticates without a password.
+    /// Returns whether the user is enabled and needs no password.
     pub(crate) fn needs_no_password(&self) -> bool {
         self.is_on && self.is_open
     }
 
-    /// Whether any password will do, if it is on.
+    /// Returns whether the user has the `nopass` flag, even if it is disabled.
+    // RENAME is_open has_nopass
     pub(crate) fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Whether it may authenticate with this password; in constant time.
+    /// Returns whether the user is enabled and accepts the password. Compares in constant time.
     pub(super) fn authenticates(&self, given: &PasswordHash) -> bool {
-        // Each is compared whatever the others were, so that the time tells nothing.
-        let fits = self.passwords.iter();
-        let fits = fits.fold(false, |any, password| any | (password == given));
-        self.is_on && (self.is_open || fits)
+        // Compare every password, even after a match, so that timing reveals nothing.
+        let matches = self.passwords.iter();
+        let matches = matches.fold(false, |any, password| any | (password == given));
+        self.is_on && (self.is_open || matches)
     }
 
-    /// Whose tenant it is.
+    /// Returns the user's tenant prefix and quota.
     pub(crate) fn tenancy(&self) -> &Tenancy {
         &self.tenancy
     }
 
-    /// Whether everything is allowed, and will be.
+    /// Returns whether the user is not a tenant and has all permissions, including future commands.
     pub(crate) fn may_do_everything(&self) -> bool {
         self.tenancy.prefix.is_empty() && self.selectors().any(Selector::allows_everything)
     }
 
-    /// Whether a command may be run.
+    /// Checks whether the user may run the call.
     ///
     /// # Errors
     ///
-    /// What comes nearest to being allowed.
+    /// Returns the most specific denial among the selectors.
+    // RENAME may check
     pub(crate) fn may(&self, demand: &Demand<'_>) -> Result<(), Denied> {
         let mut denied = Denied::Command;
-        // Whatever its selectors allow, what others have is not for a tenant.
+        // Tenants must not reach other tenants or the server, whatever their selectors allow.
         if !self.tenancy.prefix.is_empty() && demand.reaches_others() {
             return Err(denied);
         }
@@ -191,7 +197,7 @@ impl User {
         std::iter::once(&self.selector).chain(&self.others)
     }
 
-    /// What the proxy lists of the user besides its passwords and selectors.
+    /// Returns the flags that `ACL GETUSER` lists.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         let sanitizing = if self.skips_sanitizing {
             "skip-sanitize-payload"
@@ -203,22 +209,22 @@ impl User {
         [Some(switch), open, Some(sanitizing)].into_iter().flatten()
     }
 
-    /// The digits of the hashes of its passwords.
+    /// Returns the password hashes in hexadecimal.
     pub(crate) fn passwords(&self) -> impl Iterator<Item = String> {
         self.passwords.iter().map(PasswordHash::digits)
     }
 
-    /// The selector that rules outside of parentheses change.
+    /// Returns the selector that rules outside parentheses apply to.
     pub(crate) fn first_selector(&self) -> &Selector {
         &self.selector
     }
 
-    /// The selectors in parentheses.
+    /// Returns the selectors that were given in parentheses.
     pub(crate) fn other_selectors(&self) -> &[Selector] {
         &self.others
     }
 
-    /// The rules that make such a user.
+    /// Returns the rules that recreate this user, separated by spaces.
     pub(crate) fn describe(&self) -> Vec<u8> {
         let mut rules: Vec<Vec<u8>> = self.flags().map(Vec::from).collect();
         rules.extend(self.passwords().map(|it| format!("#{it}").into_bytes()));
@@ -231,19 +237,20 @@ impl User {
 }
 
 impl BadRules {
-    /// What is wrong, for a log: a rule that may be a password is not repeated.
+    /// Returns a message that is safe to log: it omits any rule that could be a password.
     pub(crate) fn without_secrets(&self) -> String {
         match self {
             Self::Rule(rule, error @ RuleError::Unknown) => {
                 format!("{}: {error}", rule.escape_ascii())
             }
             Self::Rule(_, error) => error.to_string(),
-            Self::Unclosed(_) => "a parenthesis is not closed".to_owned(),
+            Self::Unclosed(_) => "unmatched opening parenthesis".to_owned(),
         }
     }
 }
 
-/// The same rules, of which a selector is one, whatever spaces it has.
+/// Joins the words of each parenthesized selector into one rule.
+// RENAME joined join_selectors
 fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, BadRules> {
     let mut joined = Vec::with_capacity(rules.len());
     let mut rest = rules.iter();

@@ -1,11 +1,11 @@
-//! All users, as Redis keeps them in a file.
+//! The set of all users, and its representation in Redis's ACL file format.
 //!
 //! ```text
 //! user default on nopass sanitize-payload ~* &* +@all
 //! user app on #5e88... resetchannels ~app:* -@all +@read
 //! ```
 //!
-//! The user `default` is always there: a connection that has not authenticated is its.
+//! The user `default` always exists. Connections run as that user until they authenticate.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use infinicache_cache::PerTenant;
 
 use super::{rule_error::RuleError, selector::has_spaces, tenancy, user::User};
 
-/// The name of the user whose connections those are that have not authenticated as another.
+/// The name of the user that connections run as until they authenticate.
 pub(crate) const DEFAULT: &[u8] = b"default";
 
 /// All users, by name.
@@ -28,11 +28,11 @@ impl Default for Users {
 }
 
 impl Users {
-    /// Reads the lines of a file. Without a `default` in it, that may do everything.
+    /// Parses an ACL file. If it does not define `default`, that user gets all permissions.
     ///
     /// # Errors
     ///
-    /// What is wrong with each line that is, without telling a password.
+    /// Returns a message that lists every invalid line. It contains no password.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         let (mut users, mut errors) = (BTreeMap::new(), Vec::new());
         for (index, line) in text.split(|&byte| byte == b'\n').enumerate() {
@@ -40,7 +40,10 @@ impl Users {
                 Ok(None) => {}
                 Ok(Some((name, _))) if users.contains_key(&name) => {
                     let name = name.escape_ascii();
-                    errors.push(format!("line {}: user '{name}' is there twice", index + 1));
+                    errors.push(format!(
+                        "line {}: user '{name}' is defined twice",
+                        index + 1
+                    ));
                 }
                 Ok(Some((name, user))) => drop(users.insert(name, user)),
                 Err(error) => errors.push(format!("line {}: {error}", index + 1)),
@@ -55,11 +58,11 @@ impl Users {
         Ok(users)
     }
 
-    /// The tenants that they are divided into, and what each may have.
+    /// Groups the users into tenants, and returns each tenant's quota.
     ///
     /// # Errors
     ///
-    /// If there may be no such users together.
+    /// If `default` has a prefix, prefixes overlap, or there are too many tenants.
     pub(crate) fn tenants(&self) -> Result<PerTenant<Option<u64>>, RuleError> {
         let of_default = self.0.get(DEFAULT).map(User::tenancy);
         if of_default.is_some_and(|it| !it.prefix.is_empty()) {
@@ -68,7 +71,7 @@ impl Users {
         tenancy::tenants(self.0.values().map(User::tenancy))
     }
 
-    /// The lines of a file.
+    /// Returns one ACL file line for each user.
     pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
         let users = self.0.iter();
         users.map(|(name, user)| [b"user ", &name[..], b" ", &user.describe()].concat())
@@ -90,7 +93,8 @@ impl IntoIterator for Users {
     }
 }
 
-/// Whether a user may have this name.
+/// Returns whether `name` is a valid user name.
+// RENAME is_name is_valid_name
 pub(crate) fn is_name(name: &[u8]) -> bool {
     !has_spaces(name)
 }
@@ -102,7 +106,7 @@ fn parse_line(line: &[u8]) -> Result<Option<(Bytes, User)>, String> {
     let (name, rules) = match &words[..] {
         [] => return Ok(None),
         [user, name, rules @ ..] if **user == *b"user" && is_name(name) => (name, rules),
-        _ => return Err("a user is `user`, its name and its rules".to_owned()),
+        _ => return Err("expected \"user NAME RULE...\"".to_owned()),
     };
     match User::default().with(rules) {
         Ok(user) => Ok(Some((name.clone(), user))),
@@ -121,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_as_it_is_written() {
+    fn file_round_trips() {
         let written = "user app on #5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8 \
             ~app:* %R~shared:* resetchannels &news -@all +@read -keys (~log:* resetchannels -@all +set)\n\
             \n  user default off nopass  \r\n";
@@ -139,30 +143,30 @@ mod tests {
     }
 
     #[test]
-    fn the_parser_reports_each_wrong_line_and_no_password_with_it() {
+    fn reports_each_invalid_line_without_passwords() {
         let wrong = "user a on >hunter2 ~* ~b\nuser a\n# none\nuser b +nosuch\nuser c (+get\n\
             user d !hunter2";
-        let told = Users::parse(wrong.as_bytes()).unwrap_err();
+        let message = Users::parse(wrong.as_bytes()).unwrap_err();
         for (line, part) in [
             "line 1: Adding a pattern after",
-            "line 3: a user is",
+            "line 3: expected",
             "line 4: +nosuch: Unknown command",
-            "line 5: a parenthesis",
+            "line 5: unmatched",
             "line 6: The password hash",
         ]
         .iter()
         .enumerate()
         {
-            assert!(told.contains(part), "{line}: {told}");
+            assert!(message.contains(part), "{line}: {message}");
         }
-        assert!(!told.contains("hunter2"), "{told}");
+        assert!(!message.contains("hunter2"), "{message}");
         let twice = Users::parse(b"user a\nuser a").unwrap_err();
-        assert_eq!(twice, "line 2: user 'a' is there twice");
+        assert_eq!(twice, "line 2: user 'a' is defined twice");
     }
 
     proptest! {
         #[test]
-        fn whatever_is_read_is_read_again_as_it_was_written(
+        fn any_valid_file_round_trips(
             text in "(user [ab] ([-+~&%()@|*<>#RW] ?|get|all|read|config|on|reset| ){0,12}\n){0,3}"
         ) {
             if let Ok(users) = Users::parse(text.as_bytes()) {
@@ -171,7 +175,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_are_too_odd(text in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(text in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Users::parse(&[b"user a ", &text[..]].concat());
         }
     }

@@ -1,8 +1,8 @@
 //! How commands access their keys: the flags that `COMMAND GETKEYSANDFLAGS` reports, and the
 //! permissions that ACL key patterns must grant.
 //!
-//! The first flag is `RO` (the value is unchanged), `RW` (modified), `OW` (overwritten regardless of
-//! its content) or `RM` (removed). `access` means that the command returns or copies the value's
+//! The first flag is `RO` (the value is unchanged), `RW` (modified), `OW` (overwritten regardless
+//! of its content) or `RM` (removed). `access` means that the command returns or copies the value's
 //! bytes. `update`, `insert` and `delete` name the kind of change.
 
 use bytes::Bytes;
@@ -12,8 +12,8 @@ use super::spec::Spec;
 /// The way a command accesses its keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum KeyUse {
-    /// ACL key patterns do not apply: there are no keys, the arguments at the key positions are shard
-    /// channels, or the subcommand's row describes them.
+    /// ACL key patterns do not apply: there are no keys, the arguments at the key positions are
+    /// shard channels, or the subcommand's row describes them.
     Unchecked,
     /// The mode of the first key, and the mode of all other keys.
     Fixed(KeyMode, KeyMode),
@@ -22,8 +22,8 @@ pub(crate) enum KeyUse {
         flags: fn(&[Bytes]) -> &'static str,
         access: fn(&[Bytes]) -> Access,
     },
-    /// The command can reach keys that it does not name, so it requires read and write permission on
-    /// all keys. Most smart client commands name a write in progress instead of its key.
+    /// The command can reach keys that it does not name, so it requires read and write permission
+    /// on all keys. Most smart client commands name a write in progress instead of its key.
     AnyKey,
 }
 

@@ -1,4 +1,4 @@
-//! What is known of a command: its row in the [table](super).
+//! The types that make up a row of the [command table](super).
 
 use bytes::Bytes;
 
@@ -11,43 +11,45 @@ use crate::{
     store::ClearScope,
 };
 
-/// What is known of a command. The fields are those of `COMMAND INFO` and `COMMAND DOCS`.
+/// The description of a command, with the fields of `COMMAND INFO` and `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spec {
-    /// In lower case.
+    /// The lowercase name, such as `get` or `client|id`.
     pub(crate) name: &'static str,
-    /// How many arguments it has, its name included; if negative, at least how many.
+    /// The number of arguments, including the name. A negative number is a minimum.
     pub(crate) arity: i64,
-    /// What Redis tells clients about it.
+    /// The Redis command flags, such as `readonly`.
     pub(crate) flags: &'static [&'static str],
-    /// Where its keys are.
+    /// The positions of the keys among the arguments.
     pub(crate) keys: KeyPlaces,
-    /// How the command accesses its keys.
+    /// The way the command accesses its keys.
     pub(crate) key_use: KeyUse,
     /// The ACL categories that do not follow from the flags. See [`Self::acl_categories`].
     pub(super) categories: Categories,
-    /// The chapter it is in: `string`, `generic`, `connection`, `server`.
+    /// The documentation group, such as `string`, `generic`, `connection` or `server`.
     pub(crate) group: &'static str,
-    /// The version of Redis that has had it first.
+    /// The Redis version that introduced the command. Empty for infinicache's own commands.
     pub(crate) since: &'static str,
-    /// What to run.
+    /// The handler to run.
     pub(crate) verb: Verb,
-    /// Its arguments, as people write them.
+    /// The arguments, in the notation that [`syntax`](super::syntax) parses.
     pub(crate) syntax: &'static str,
-    /// What it does, in a phrase.
+    /// A one-line description for users.
     pub(crate) summary: &'static str,
 }
 
-/// The first and the last key among the arguments, and the step between keys; a last one that is
-/// negative counts from the end. If it is 0, the argument before the first key tells how many there
-/// are.
+/// The index of the first key, the index of the last key, and the step between keys.
+///
+/// A negative last index counts from the end. A last index of 0 means that the argument before the
+/// first key gives the number of keys. A first index of 0 means that there are no keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME KeyPlaces KeyPositions
 pub(crate) struct KeyPlaces(pub(crate) i64, pub(crate) i64, pub(crate) i64);
 
-/// What is run.
+/// The handler of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// A command that needs nothing but the store.
+    /// A command that only accesses keys and values.
     Values(ValueVerb),
     Acl,
     Auth,
@@ -57,7 +59,7 @@ pub(crate) enum Verb {
     Config,
     Echo,
     Eval(EvalForm),
-    /// A front speaks for a client from now on.
+    /// `IC.FRONT`: from now on, the connection carries a client's commands forwarded by a front.
     Front,
     Function,
     Hello,
@@ -69,34 +71,34 @@ pub(crate) enum Verb {
     Ping,
     PubSub(PubSubVerb),
     Quit,
-    /// It is accepted, and changes nothing.
+    /// A command that replies `OK` and does nothing.
     Accept,
-    /// It is never done, for this reason.
+    /// A command that always fails with this error.
     Refused(&'static str),
-    /// It is never done, for the reason that a front gives.
+    /// `IC.REFUSE`: fails with the error that a front passes as the argument.
     Refuse,
     Reset,
     Role,
     Script,
     Select,
     SlowLog,
-    /// Whether it asks what values there are.
+    /// A smart client command. The flag is true if it accesses the keyspace.
     Smart(bool),
     Time,
     Transaction(TransactionVerb),
     Wait,
 }
 
-/// How a script is called.
+/// The variant of `EVAL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EvalForm {
-    /// By the digest of its text, which is known, or by the text.
+    /// True if the argument is the SHA-1 of a cached script instead of the script's text.
     pub(crate) is_by_digest: bool,
-    /// Whether it may change nothing.
+    /// True if the script must not write.
     pub(crate) is_read_only: bool,
 }
 
-/// What begins, ends and guards a transaction.
+/// A transaction command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionVerb {
     Multi,
@@ -106,7 +108,7 @@ pub(crate) enum TransactionVerb {
     Unwatch,
 }
 
-/// What is run on the store.
+/// A command on keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValueVerb {
     Append,
@@ -153,9 +155,11 @@ pub(crate) enum ValueVerb {
     Type,
 }
 
-/// What is done with channels.
+/// A Pub/Sub command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PubSubVerb {
+    /// `PUBSUB` and its subcommands.
+    // RENAME Ask Introspect
     Ask,
     Publish,
     ShardPublish,
@@ -163,7 +167,7 @@ pub(crate) enum PubSubVerb {
     Unsubscribe(Topic),
 }
 
-/// What a client subscribes to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
     Channel,
@@ -180,7 +184,7 @@ impl Topic {
     }
 }
 
-/// By how much a number changes.
+/// The variant of `INCR`: by one or by an argument, up or down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Increment {
     Up,
@@ -189,63 +193,66 @@ pub(crate) enum Increment {
     DownBy,
 }
 
-/// Whether a value may take the place of another.
+/// The policy of a rename for a destination key that exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overwrite {
     Always,
     Never,
 }
 
-/// Commands that set a value, by how they are written and answered.
+/// The variant of `SET`. Each is documented with its arguments and its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SetForm {
-    /// `key value [option ...]`: `OK`, null, or the value before.
+    /// `key value [option ...]`: `OK`, null, or the old value.
     Options,
     /// `key time value`: `OK`.
     Timed(TimeUnit),
-    /// `key value`: 1, or 0 if there was one.
+    /// `key value`: 1, or 0 if the key exists.
     IfAbsent,
-    /// `key value`: the value before.
+    /// `key value`: the old value.
     GetBefore,
 }
 
-/// Commands that set several values.
+/// The variant of `MSET`. Each is documented with its arguments and its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MSetForm {
     /// `key value ...`: `OK`.
     Always,
-    /// `key value ...`: 1, or 0 if there was one.
+    /// `key value ...`: 1, or 0 if any key exists.
     IfAbsent,
-    /// `numkeys key value ... [option ...]`: 1, or 0 if an option does not hold.
+    /// `numkeys key value ... [option ...]`: 1, or 0 if the `NX` or `XX` condition fails.
     Options,
 }
 
 impl Verb {
-    /// Whether the slow log may have it: not if it may carry a password.
+    /// Returns whether the slow log may record the command. False if it can contain a password.
     pub(crate) fn is_logged(self) -> bool {
         !matches!(self, Self::Acl | Self::Auth | Self::Hello)
     }
 }
 
 impl Spec {
-    /// Whether the answer depends on what values there are.
+    /// Returns whether the reply depends on the keyspace.
     pub(crate) fn needs_values(&self) -> bool {
         matches!(self.verb, Verb::Values(_) | Verb::Smart(true))
     }
 
-    /// Whether it may change a value.
+    /// Returns whether the command has the `write` flag.
     pub(crate) fn writes(&self) -> bool {
         self.flags.contains(&"write")
     }
 
-    /// Whether a script may call it. Of those with subcommands Redis says so of each.
+    /// Returns whether a script may call the command. Redis flags each subcommand separately; here
+    /// the parent command decides.
+    // RENAME is_for_scripts is_allowed_in_scripts
     pub(crate) fn is_for_scripts(&self) -> bool {
         use Verb::{Client, Config, Function, Latency, Script};
         let is_refused = matches!(self.verb, Client | Config | Function | Latency | Script);
         !is_refused && !self.flags.contains(&"noscript")
     }
 
-    /// The places of its keys as the proxy reports them: none, if it takes the arguments to know them.
+    /// Returns the key positions that `COMMAND INFO` reports: none if they depend on the arguments.
+    // RENAME known_keys reported_keys
     pub(crate) fn known_keys(&self) -> KeyPlaces {
         match self.verb {
             Verb::Memory | Verb::Values(ValueVerb::Object) if self.is_container() => {
@@ -256,17 +263,18 @@ impl Spec {
         }
     }
 
-    /// Whether others may see what it does.
+    /// Returns whether the command can have effects that other clients see.
+    // RENAME changes_others has_visible_effects
     pub(crate) fn changes_others(&self) -> bool {
         match self.verb {
             Verb::PubSub(verb) => matches!(verb, PubSubVerb::Publish | PubSubVerb::ShardPublish),
             Verb::Eval(form) => !form.is_read_only,
-            Verb::Smart(asks_for_values) => asks_for_values,
+            Verb::Smart(uses_keyspace) => uses_keyspace,
             _ => self.writes(),
         }
     }
 
-    /// Whether its second word says what it does.
+    /// Returns whether the command only groups subcommands. Not valid for a subcommand's own row.
     pub(crate) fn is_container(&self) -> bool {
         self.flags.is_empty()
     }
@@ -290,26 +298,28 @@ impl Spec {
     }
 
     /// Returns the names of its ACL categories, without `@`, in the order that Redis lists them.
+    // RENAME all_categories category_names
     pub(crate) fn all_categories(&self) -> impl Iterator<Item = &'static str> {
         category::names(self.acl_categories())
     }
 }
 
 impl KeyPlaces {
-    /// Whether the argument at `place` of `count` is a key.
-    pub(crate) fn has(self, place: usize, count: usize) -> bool {
+    /// Returns whether the argument at `index` is a key, in a call with `count` arguments.
+    // RENAME has is_key
+    pub(crate) fn has(self, index: usize, count: usize) -> bool {
         let Self(first, last, step) = self;
-        let (place, count) = (place as i64, count as i64);
+        let (index, count) = (index as i64, count as i64);
         let last = if last < 0 { count + last } else { last };
-        first > 0 && (first..=last).contains(&place) && (place - first) % step.max(1) == 0
+        first > 0 && (first..=last).contains(&index) && (index - first) % step.max(1) == 0
     }
 
-    /// Whether an argument tells how many there are.
+    /// Returns whether a `numkeys` argument gives the number of keys.
     pub(crate) fn are_counted(self) -> bool {
         self.0 > 0 && self.1 == 0
     }
 
-    /// The keys among `args`.
+    /// Returns the keys in `args`.
     pub(crate) fn among(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
         let Self(first, last, step) = self;
         let count = args.len() as i64;
@@ -329,21 +339,24 @@ impl KeyPlaces {
             .step_by(usize::try_from(step).unwrap_or(1).max(1))
     }
 
-    /// How many keys the argument at a place tells; none, if it is no such number.
+    /// Parses the `numkeys` argument at index `at`. Returns 0 if it is missing or invalid.
+    // RENAME told key_count
     fn told(args: &[Bytes], at: i64) -> i64 {
-        let told = args.get(at as usize).and_then(|arg| integer(arg).ok());
-        told.filter(|&it| (0..=args.len() as i64).contains(&it))
+        let count = args.get(at as usize).and_then(|arg| integer(arg).ok());
+        count
+            .filter(|&it| (0..=args.len() as i64).contains(&it))
             .unwrap_or(0)
     }
 }
 
-/// The command of a name in any case.
+/// Looks up a command by its case-insensitive name.
 pub(crate) fn find<'a>(commands: &'a [Spec], name: &[u8]) -> Option<&'a Spec> {
     let mut commands = commands.iter();
     commands.find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Whether a command of this arity may have `count` arguments.
+/// Returns whether `count` arguments satisfy `arity`.
+// RENAME admits arity_allows
 pub(crate) fn admits(arity: i64, count: usize) -> bool {
     match usize::try_from(arity) {
         Ok(exactly) => count == exactly,
@@ -356,13 +369,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_arity_is_exact_or_a_minimum() {
+    fn arity_is_exact_or_a_minimum() {
         assert!(admits(2, 2) && !admits(2, 1) && !admits(2, 3));
         assert!(admits(-2, 2) && !admits(-2, 1) && admits(-2, 3));
     }
 
     #[test]
-    fn keys_are_found_by_their_places() {
+    fn finds_keys_by_position() {
         let args: Vec<Bytes> = ["MSET", "a", "1", "b", "2"].map(Bytes::from).into();
         let among = |first, last, step| -> Vec<&Bytes> {
             KeyPlaces(first, last, step).among(&args).collect()
@@ -380,6 +393,6 @@ mod tests {
         assert_eq!(places(KeyPlaces(1, 2, 1)), [1, 2]);
         assert!(places(KeyPlaces(0, 0, 0)).is_empty());
         assert_eq!(among(3, 0, 1), ["b"]);
-        assert!(among(2, 0, 1).is_empty(), "`a` is no number");
+        assert!(among(2, 0, 1).is_empty(), "`a` is not a number");
     }
 }

@@ -1,4 +1,4 @@
-//! Commands of two words, such as `CLIENT ID`.
+//! Helpers for the handlers of commands with subcommands, such as `CLIENT ID`.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
@@ -9,11 +9,11 @@ use crate::{
     error_reply::ErrorReply,
 };
 
-/// One of them: its second word, how many arguments it takes (as in
-/// [`Spec::arity`](super::spec::Spec::arity)), and what it is.
+/// A subcommand's uppercase name, its [arity](super::spec::Spec::arity), and the value that
+/// identifies it to the handler.
 pub(crate) type Subcommand<T> = (&'static str, i64, T);
 
-/// What a command of two words answers to `HELP`.
+/// Returns the reply to the `HELP` subcommand of `parent`.
 pub(crate) fn help(parent: &str, lines: &[&'static str]) -> BytesFrame {
     let head = format!("{parent} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let tail = ["HELP", "    Prints this help."];
@@ -22,14 +22,15 @@ pub(crate) fn help(parent: &str, lines: &[&'static str]) -> BytesFrame {
     BytesFrame::Array(lines.map(BytesFrame::SimpleString).collect())
 }
 
-/// What is answered if a subcommand that may have more arguments has too many.
+/// Returns the error for a subcommand of variable arity that got too many arguments.
+// RENAME too_many too_many_arguments
 pub(crate) fn too_many(parent: &str, args: &[Bytes]) -> ErrorReply {
     let name = excerpt(&args[1], 128);
     let text = "ERR unknown subcommand or wrong number of arguments for";
     ErrorReply::quoting(format!("{text} '{name}'. Try {parent} HELP."))
 }
 
-/// Finds the subcommand that `args` call.
+/// Looks up the subcommand that `args` call, and checks its arity.
 pub(crate) fn find<T: Copy>(
     parent: &str,
     subcommands: &[Subcommand<T>],

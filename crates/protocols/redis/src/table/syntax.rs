@@ -1,10 +1,10 @@
-//! The arguments of a command as `COMMAND DOCS` tells them, made of how people write them.
+//! Converts a command's syntax line into the argument descriptions of `COMMAND DOCS`.
 //!
 //! ```text
 //! key value [NX | XX] [EX seconds | KEEPTTL]
 //! ```
 //!
-//! `redis-cli` makes its hints of it.
+//! `redis-cli` builds its hints from them.
 
 use std::{iter::Peekable, vec::IntoIter};
 
@@ -12,25 +12,25 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use crate::session::reply::bulk;
 
-/// An argument, or several that belong together.
+/// An argument, or a group of arguments.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Argument<'a> {
     form: Form<'a>,
     is_optional: bool,
-    /// Whether it may come several times.
+    /// True if the argument can be repeated.
     is_multiple: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Form<'a> {
     Named(&'a str),
-    /// A word that stands for itself, and perhaps the argument that follows it.
+    /// A literal keyword, and the name of its value if it takes one.
     Token(&'a str, Option<&'a str>),
     OneOf(Vec<Argument<'a>>),
     Block(Vec<Argument<'a>>),
 }
 
-/// The arguments that `syntax` tells.
+/// Parses a syntax line into its arguments.
 pub(crate) fn parse(syntax: &str) -> Vec<Argument<'_>> {
     let mut words = Vec::new();
     for word in syntax.split_whitespace() {
@@ -43,7 +43,7 @@ pub(crate) fn parse(syntax: &str) -> Vec<Argument<'_>> {
     sequence(&mut words.into_iter().peekable())
 }
 
-/// Reads to the end, or behind the bracket that closes a sequence.
+/// Parses words up to the end, or up to and including the bracket that closes the sequence.
 fn sequence<'a>(words: &mut Peekable<IntoIter<&'a str>>) -> Vec<Argument<'a>> {
     let (mut alternatives, mut arguments) = (Vec::new(), Vec::new());
     while let Some(word) = words.next().filter(|word| *word != "]") {
@@ -51,7 +51,7 @@ fn sequence<'a>(words: &mut Peekable<IntoIter<&'a str>>) -> Vec<Argument<'a>> {
             "|" => alternatives.push(together(std::mem::take(&mut arguments))),
             "[" => {
                 let mut inner = sequence(words);
-                // `key value [key value ...]`: as often as one likes.
+                // `key value [key value ...]` repeats the arguments before the bracket.
                 let is_repeated = inner
                     .pop_if(|last| last.form == Form::Named("..."))
                     .is_some();
@@ -79,6 +79,7 @@ fn sequence<'a>(words: &mut Peekable<IntoIter<&'a str>>) -> Vec<Argument<'a>> {
     vec![Form::OneOf(alternatives).into()]
 }
 
+// RENAME together group
 fn together(mut arguments: Vec<Argument<'_>>) -> Argument<'_> {
     if arguments.len() == 1 {
         return arguments.remove(0);
@@ -97,7 +98,7 @@ impl<'a> From<Form<'a>> for Argument<'a> {
 }
 
 impl Argument<'_> {
-    /// Names and values, as Redis has them.
+    /// Returns the argument's `COMMAND DOCS` fields as alternating names and values.
     pub(crate) fn frame(&self) -> BytesFrame {
         let mut fields = Vec::new();
         let mut put = |name, value| fields.extend([bulk(name), value]);
@@ -144,7 +145,7 @@ impl Argument<'_> {
     }
 }
 
-/// What an argument of a name is.
+/// Returns the `COMMAND DOCS` type of the argument called `name`.
 fn kind(name: &str) -> &'static str {
     match name {
         "key" | "newkey" | "source" | "destination" | "key1" | "key2" => "key",
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_read_as_people_write_them() {
+    fn parses_repeats_choices_and_nested_options() {
         let arguments =
             parse("key value [key value ...] [NX | EX seconds] [start [end [BYTE | BIT]]]");
         let [pairs, options, range] = &arguments[..] else {

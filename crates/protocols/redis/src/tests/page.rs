@@ -1,22 +1,25 @@
-//! The page of commands in the documentation is that of the table.
+//! Checks that the command reference matches the command table, or regenerates it.
 
 use std::{collections::BTreeMap, env, fmt::Write, fs, path::Path};
 
 use crate::table::{COMMANDS, spec::Spec};
 
-/// What stands between these lines is made of the table.
-const MARKS: [&str; 2] = ["<!-- the table begins -->\n", "<!-- the table ends -->\n"];
+/// The lines that enclose the generated part of the page.
+const MARKERS: [&str; 2] = [
+    "<!-- begin generated tables -->\n",
+    "<!-- end generated tables -->\n",
+];
 
 const GROUPS: &[(&str, &str)] = &[
-    ("string", "Values"),
-    ("bitmap", "Bits of values"),
+    ("string", "Strings"),
+    ("bitmap", "Bitmaps"),
     ("generic", "Keys"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),
     ("connection", "Connections"),
-    ("pubsub", "Channels"),
-    ("server", "The server"),
-    ("cluster", "Clusters"),
+    ("pubsub", "Pub/Sub"),
+    ("server", "Server"),
+    ("cluster", "Cluster"),
 ];
 
 fn tables() -> String {
@@ -30,7 +33,7 @@ fn tables() -> String {
         specs.sort_by_key(|spec| spec.name);
         let _ = writeln!(
             text,
-            "\n## {title}\n\n| command | | Redis has it since |\n| --- | --- | --- |"
+            "\n## {title}\n\n| Command | Description | Since |\n| --- | --- | --- |"
         );
         for spec in specs {
             let name = spec.name.to_uppercase();
@@ -50,19 +53,19 @@ fn tables() -> String {
 }
 
 #[test]
-fn the_page_of_commands_is_that_of_the_table() {
+fn page_matches_the_command_table() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/commands.md");
     let page = fs::read_to_string(&path).unwrap();
-    let (before, rest) = page.split_once(MARKS[0]).unwrap();
-    let (told, after) = rest.split_once(MARKS[1]).unwrap();
+    let (before, rest) = page.split_once(MARKERS[0]).unwrap();
+    let (current, after) = rest.split_once(MARKERS[1]).unwrap();
     let tables = tables();
     if env::var("INFINICACHE_WRITE_DOCS").is_ok() {
-        let page = [before, MARKS[0], &tables, MARKS[1], after].concat();
+        let page = [before, MARKERS[0], &tables, MARKERS[1], after].concat();
         fs::write(&path, page).unwrap();
         return;
     }
     assert_eq!(
-        told, tables,
-        "INFINICACHE_WRITE_DOCS=1 has this test write the page anew"
+        current, tables,
+        "run this test with INFINICACHE_WRITE_DOCS=1 to regenerate the page"
     );
 }

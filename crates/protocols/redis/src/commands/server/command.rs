@@ -7,8 +7,8 @@
 //! COMMAND HELP
 //! ```
 //!
-//! What the [table](crate::table) says about commands, in the shape that Redis
-//! gives it: clients find the keys of a command by it, and `redis-cli` its hints.
+//! Reports the [command table](crate::table) in Redis's format. Clients use it to find the keys of
+//! a command, and `redis-cli` uses it for hints.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
@@ -39,7 +39,7 @@ enum Action {
     Help,
 }
 
-/// `table` has all commands.
+/// Runs `COMMAND`. `table` lists all top-level commands.
 pub(crate) fn run(table: &[Spec], args: &[Bytes]) -> Answer {
     const ACTIONS: [subcommand::Subcommand<Action>; 7] = [
         ("COUNT", 2, Action::Count),
@@ -84,12 +84,13 @@ pub(crate) fn run(table: &[Spec], args: &[Bytes]) -> Answer {
     })
 }
 
-/// The command of a name, or the subcommand of one like `client|id`.
+/// Looks up a command, or a subcommand by a name such as `client|id`.
 fn find<'a>(table: &'a [Spec], name: &[u8]) -> Option<&'a Spec> {
     spec::find(table, name).or_else(|| spec::find(SUBCOMMANDS, name))
 }
 
-/// The names of commands and subcommands.
+/// Returns the reply to `COMMAND LIST`: the names of the commands and subcommands that pass
+/// `filter`.
 fn list(filter: &[Bytes]) -> Answer {
     let array = |names: Vec<&'static str>| BytesFrame::Array(names.into_iter().map(bulk).collect());
     let (kind, value) = match filter {
@@ -104,14 +105,14 @@ fn list(filter: &[Bytes]) -> Answer {
             commands.filter(acl::is_served).collect()
         }
         "PATTERN" => {
-            let fits = |name: &&'static str| matches(value, name.as_bytes(), Case::Insensitive);
-            acl::served().filter(fits).collect()
+            let is_match = |name: &&'static str| matches(value, name.as_bytes(), Case::Insensitive);
+            acl::served().filter(is_match).collect()
         }
         _ => return Err(ErrorReply::SYNTAX),
     }))
 }
 
-/// The command that `args` call, and its keys among them.
+/// Returns the command that `args` call, and its keys.
 fn keys<'a>(
     table: &'a [Spec],
     args: &'a [Bytes],
@@ -143,8 +144,8 @@ fn keys_and_flags<'a>(
     BytesFrame::Array(entries.collect())
 }
 
-/// Name, arity, flags, first key, last key, step, categories, tips, key
-/// specifications, subcommands; Redis knows more of tips and specifications.
+/// Returns a `COMMAND INFO` entry: name, arity, flags, first key, last key, step, categories, tips,
+/// key specifications and subcommands. Unlike in Redis, tips and key specifications are empty.
 fn entry(spec: &Spec) -> BytesFrame {
     let KeyPlaces(first, last, step) = spec.known_keys();
     let subcommands = subcommands::of(spec.name).map(entry);
