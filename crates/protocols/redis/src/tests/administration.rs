@@ -292,8 +292,8 @@ async fn errors_of_scripts_cannot_break_the_lines_of_info() {
 async fn what_cannot_be_done_here_is_refused_with_the_reason() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    let swap = "ERR SWAPDB is not possible: nodes keep each value with the number of its database";
-    let stop = "ERR SHUTDOWN is not for clients: who has started the proxy stops it with SIGTERM";
+    let swap = "ERR SWAPDB is not supported: nodes store the database number with each value";
+    let stop = "ERR SHUTDOWN is not supported: send SIGTERM to stop the proxy";
     for (line, expected) in [
         ("DEBUG SLEEP 0", "ERR DEBUG command not allowed."),
         ("SHUTDOWN NOSAVE", stop),

@@ -343,15 +343,15 @@ async fn operators_see_whose_tenant_a_user_is_and_may_not_let_two_share_a_key() 
     let user = told(&mut operator, "ACL GETUSER acme").await;
     assert!(user.contains("prefix acme: quota 10737418240"), "{user}");
     for (rules, why) in [
-        ("new prefix=acme", "One prefix may not begin with another"),
+        ("new prefix=acme", "A prefix must not start with another"),
+        ("new prefix=acme:x:", "A prefix must not start with another"),
+        ("new prefix=a*", "A prefix must have at most"),
+        ("new quota=1gb", "A quota requires a prefix"),
+        ("new prefix=new: quota=much", "A quota must be a number"),
         (
-            "new prefix=acme:x:",
-            "One prefix may not begin with another",
+            "default prefix=new:",
+            "The user 'default' cannot have a prefix",
         ),
-        ("new prefix=a*", "A prefix is"),
-        ("new quota=1gb", "A quota is for a user with a prefix"),
-        ("new prefix=new: quota=much", "A quota is a number"),
-        ("default prefix=new:", "The user 'default' has no prefix"),
     ] {
         let refused = told(&mut operator, &format!("ACL SETUSER {rules}")).await;
         assert!(refused.contains(why), "{rules}: {refused}");
