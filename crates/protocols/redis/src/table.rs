@@ -1,11 +1,11 @@
-//! The table of commands: it drives dispatch, what `COMMAND` tells, and the page of commands in the
-//! documentation.
+//! The command table, which drives dispatch, ACL checks, `COMMAND` and the command reference.
 //!
-//! A row is a command's name, how many arguments it has, its flags, where its keys are, its
-//! categories, its chapter, the version of Redis that has had it first, and what is run; then its
-//! arguments, and what it does. What is run is found by its [`Verb`] in [`values`](crate::dispatch::values)
-//! and [`dispatch`](super::dispatch).
+//! Each command has one row. Its columns are the name, arity, flags, keys (their positions and how
+//! each is accessed), ACL categories, documentation group, first Redis version, [`Verb`], syntax
+//! and summary. The [dispatcher](crate::dispatch) picks the handler by the verb. [`subcommands`]
+//! holds the rows of two-word commands.
 
+pub(crate) mod category;
 pub(crate) mod key_flags;
 pub(crate) mod spec;
 pub(crate) mod subcommand;
@@ -14,9 +14,19 @@ pub(crate) mod syntax;
 
 use infinicache_wire::control;
 
-use self::spec::{
-    EvalForm, Increment, KeyPlaces, MSetForm, Overwrite, PubSubVerb, SetForm, Spec, Topic,
-    TransactionVerb::*, ValueVerb::*, Verb, Verb::*,
+use self::{
+    category::{
+        ADMIN, BITMAP, CONNECTION, Categories, DANGEROUS, KEYSPACE, PUBSUB, SCRIPTING, STRING,
+        TRANSACTION,
+    },
+    key_flags::{
+        APPEND, Access, BITFIELD_OPERATIONS, COMPARE_AND_DELETE, CREATE, DELETE, INSPECT, KeyMode,
+        KeyUse, MODIFY, OVERWRITE, READ, SET_OPTIONS, TAKE, UPDATE,
+    },
+    spec::{
+        EvalForm, Increment, KeyPlaces, MSetForm, Overwrite, PubSubVerb, SetForm, Spec, Topic,
+        TransactionVerb::*, ValueVerb::*, Verb, Verb::*,
+    },
 };
 use super::{
     arguments::{
@@ -26,15 +36,15 @@ use super::{
     store::ClearScope,
 };
 
-const READ: &[&str] = &["readonly"];
-const READ_FAST: &[&str] = &["readonly", "fast"];
+const READONLY: &[&str] = &["readonly"];
+const READONLY_FAST: &[&str] = &["readonly", "fast"];
 const WRITE: &[&str] = &["write"];
 const WRITE_FAST: &[&str] = &["write", "fast"];
-const STORE: &[&str] = &["write", "denyoom"];
-const STORE_FAST: &[&str] = &["write", "denyoom", "fast"];
-const ALWAYS: &[&str] = &["loading", "stale"];
-const ALWAYS_FAST: &[&str] = &["loading", "stale", "fast"];
-const GREETING: &[&str] = &[
+const WRITE_DENYOOM: &[&str] = &["write", "denyoom"];
+const WRITE_DENYOOM_FAST: &[&str] = &["write", "denyoom", "fast"];
+const ANY_STATE: &[&str] = &["loading", "stale"];
+const ANY_STATE_FAST: &[&str] = &["loading", "stale", "fast"];
+const HANDSHAKE: &[&str] = &[
     "noscript",
     "loading",
     "stale",
@@ -42,8 +52,7 @@ const GREETING: &[&str] = &[
     "no_auth",
     "allow_busy",
 ];
-
-const TRANSACTION: &[&str] = &["noscript", "loading", "stale", "fast", "allow_busy"];
+const MULTI: &[&str] = &["noscript", "loading", "stale", "fast", "allow_busy"];
 
 const EVAL: &[&str] = &[
     "noscript",
@@ -60,35 +69,34 @@ const EVAL_RO: &[&str] = &[
     "no_mandatory_keys",
     "movablekeys",
 ];
+const PUBLISH: &[&str] = &["pubsub", "loading", "stale", "fast"];
+const SUBSCRIBE: &[&str] = &["pubsub", "noscript", "loading", "stale"];
 
 const NONE: KeyPlaces = KeyPlaces(0, 0, 0);
 const ONE: KeyPlaces = KeyPlaces(1, 1, 1);
 const TWO: KeyPlaces = KeyPlaces(1, 2, 1);
 const ALL: KeyPlaces = KeyPlaces(1, -1, 1);
 const PAIRS: KeyPlaces = KeyPlaces(1, -1, 2);
-/// Behind their number, which is the second argument.
+/// The keys that follow `numkeys`, which is the second argument.
 const COUNTED: KeyPlaces = KeyPlaces(3, 0, 1);
-/// The one of a subcommand.
-const OF_SUBCOMMAND: KeyPlaces = KeyPlaces(2, 2, 1);
+const AFTER_SUBCOMMAND: KeyPlaces = KeyPlaces(2, 2, 1);
 
-const STRING: &[&str] = &["string"];
-const BITMAP: &[&str] = &["bitmap"];
-const KEYSPACE: &[&str] = &["keyspace"];
-const SCRIPTING: &[&str] = &["scripting"];
-const CONNECTION: &[&str] = &["connection"];
-const PUBSUB: &[&str] = &["pubsub"];
+/// The keys column of a row: the positions of the keys, and how they are accessed.
+#[derive(Clone, Copy)]
+struct Keys(KeyPlaces, KeyUse);
 
-const PUBLISH: &[&str] = &["pubsub", "loading", "stale", "fast"];
-const SUBSCRIBE: &[&str] = &["pubsub", "noscript", "loading", "stale"];
+const NO_KEYS: Keys = Keys(NONE, KeyUse::Unchecked);
+const ANY_KEY: Keys = Keys(NONE, KeyUse::AnyKey);
 
-const ADMIN: &[&str] = &["admin", "dangerous"];
+/// Returns the keys column of a command that accesses all its keys in the same way.
+const fn keys(places: KeyPlaces, mode: KeyMode) -> Keys {
+    Keys(places, KeyUse::Fixed(mode, mode))
+}
 
 const NO_FUNCTION: &str = "ERR Function not found";
 const DEBUG: &str = "ERR DEBUG command not allowed.";
-const SHUTDOWN: &str =
-    "ERR SHUTDOWN is not for clients: who has started the proxy stops it with SIGTERM";
-const SWAPDB: &str =
-    "ERR SWAPDB is not possible: nodes keep each value with the number of its database";
+const SHUTDOWN: &str = "ERR SHUTDOWN is not supported: send SIGTERM to stop the proxy";
+const SWAPDB: &str = "ERR SWAPDB is not supported: nodes store the database number with each value";
 
 #[expect(
     clippy::too_many_arguments,
@@ -98,8 +106,8 @@ const fn row(
     name: &'static str,
     arity: i64,
     flags: &'static [&'static str],
-    keys: KeyPlaces,
-    categories: &'static [&'static str],
+    Keys(keys, key_use): Keys,
+    categories: Categories,
     group: &'static str,
     since: &'static str,
     verb: Verb,
@@ -111,6 +119,7 @@ const fn row(
         arity,
         flags,
         keys,
+        key_use,
         categories,
         group,
         since,
@@ -120,11 +129,11 @@ const fn row(
     }
 }
 
-/// A command of smart clients.
+/// Returns the row of a smart client command.
 const fn smart(
     name: &'static str,
     verb: control::Verb,
-    keys: KeyPlaces,
+    keys: Keys,
     syntax: &'static str,
     summary: &'static str,
 ) -> Spec {
@@ -141,7 +150,7 @@ const fn smart(
         verb.arity(),
         flags,
         keys,
-        &[],
+        0,
         "infinicache",
         "",
         Smart(needs_values),
@@ -150,354 +159,355 @@ const fn smart(
     )
 }
 
-/// All commands, those first that are looked up most.
+/// All top-level commands. The most frequent come first, because lookup is a linear search.
 #[rustfmt::skip]
 pub(crate) static COMMANDS: &[Spec] = &[
-    row("get", 2, READ_FAST, ONE, STRING, "string", "1.0.0", Values(Get),
+    row("get", 2, READONLY_FAST, keys(ONE, READ), STRING, "string", "1.0.0", Values(Get),
         "key",
-        "Get the value of a key"),
-    row("set", -3, STORE, ONE, STRING, "string", "1.0.0", Values(Set(SetForm::Options)),
+        "Get a key's value"),
+    row("set", -3, WRITE_DENYOOM, Keys(ONE, SET_OPTIONS), STRING, "string", "1.0.0", Values(Set(SetForm::Options)),
         "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        "Set the string value of a key"),
-    row("del", -2, WRITE, ALL, KEYSPACE, "generic", "1.0.0", Values(Del),
+        "Set a key's value"),
+    row("del", -2, WRITE, keys(ALL, DELETE), KEYSPACE, "generic", "1.0.0", Values(Del),
         "key [key ...]",
-        "Delete a key"),
-    row("exists", -2, READ_FAST, ALL, KEYSPACE, "generic", "1.0.0", Values(Exists),
+        "Delete keys"),
+    row("exists", -2, READONLY_FAST, keys(ALL, INSPECT), KEYSPACE, "generic", "1.0.0", Values(Exists),
         "key [key ...]",
-        "Determine if a key exists"),
-    row("ping", -1, &["fast"], NONE, CONNECTION, "connection", "1.0.0", Ping,
+        "Count the given keys that exist"),
+    row("ping", -1, &["fast"], NO_KEYS, CONNECTION, "connection", "1.0.0", Ping,
         "[message]",
-        "Ping the server"),
-    row("mget", -2, READ_FAST, ALL, STRING, "string", "1.0.0", Values(MGet),
+        "Test the connection"),
+    row("mget", -2, READONLY_FAST, keys(ALL, READ), STRING, "string", "1.0.0", Values(MGet),
         "key [key ...]",
-        "Get the values of all the given keys"),
-    row("mset", -3, STORE, PAIRS, STRING, "string", "1.0.1", Values(MSet(MSetForm::Always)),
+        "Get several values"),
+    row("mset", -3, WRITE_DENYOOM, keys(PAIRS, OVERWRITE), STRING, "string", "1.0.1", Values(MSet(MSetForm::Always)),
         "key value [key value ...]",
-        "Set multiple keys to multiple values"),
-    row("incr", 2, STORE_FAST, ONE, STRING, "string", "1.0.0", Values(Add(Increment::Up)),
+        "Set several values"),
+    row("incr", 2, WRITE_DENYOOM_FAST, keys(ONE, MODIFY), STRING, "string", "1.0.0", Values(Add(Increment::Up)),
         "key",
-        "Increment the integer value of a key by one"),
-    row("expire", -3, WRITE_FAST, ONE, KEYSPACE, "generic", "1.0.0", Values(Expire(Seconds, Since::Now)),
+        "Add 1 to an integer"),
+    row("expire", -3, WRITE_FAST, keys(ONE, UPDATE), KEYSPACE, "generic", "1.0.0", Values(Expire(Seconds, Since::Now)),
         "key seconds [NX | XX | GT | LT]",
-        "Set a key's time to live in seconds"),
-    row("ttl", 2, READ_FAST, ONE, KEYSPACE, "generic", "1.0.0", Values(Ttl(Seconds)),
+        "Set a TTL in seconds"),
+    row("ttl", 2, READONLY_FAST, keys(ONE, READ), KEYSPACE, "generic", "1.0.0", Values(Ttl(Seconds)),
         "key",
-        "Get the time to live for a key in seconds"),
-    row("setex", 4, STORE, ONE, STRING, "string", "2.0.0", Values(Set(SetForm::Timed(Seconds))),
+        "Get the TTL in seconds"),
+    row("setex", 4, WRITE_DENYOOM, keys(ONE, OVERWRITE), STRING, "string", "2.0.0", Values(Set(SetForm::Timed(Seconds))),
         "key seconds value",
-        "Set the value and expiration of a key"),
-    row("strlen", 2, READ_FAST, ONE, STRING, "string", "2.2.0", Values(StrLen),
+        "Set a value and a TTL in seconds"),
+    row("strlen", 2, READONLY_FAST, keys(ONE, INSPECT), STRING, "string", "2.2.0", Values(StrLen),
         "key",
-        "Get the length of the value stored in a key"),
-    row("getrange", 4, READ, ONE, STRING, "string", "2.4.0", Values(GetRange),
+        "Get a value's length"),
+    row("getrange", 4, READONLY, keys(ONE, READ), STRING, "string", "2.4.0", Values(GetRange),
         "key start end",
-        "Get a substring of the string stored at a key"),
-    row("getdel", 2, WRITE_FAST, ONE, STRING, "string", "6.2.0", Values(GetDel),
+        "Get part of a value"),
+    row("getdel", 2, WRITE_FAST, keys(ONE, TAKE), STRING, "string", "6.2.0", Values(GetDel),
         "key",
-        "Get the value of a key and delete the key"),
-    row("getex", -2, WRITE_FAST, ONE, STRING, "string", "6.2.0", Values(GetEx),
+        "Get a value and delete its key"),
+    row("getex", -2, WRITE_FAST, keys(ONE, MODIFY), STRING, "string", "6.2.0", Values(GetEx),
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]",
-        "Get the value of a key and optionally set its expiration"),
-    row("setnx", 3, STORE_FAST, ONE, STRING, "string", "1.0.0", Values(Set(SetForm::IfAbsent)),
+        "Get a value and change its TTL"),
+    row("setnx", 3, WRITE_DENYOOM_FAST, keys(ONE, CREATE), STRING, "string", "1.0.0", Values(Set(SetForm::IfAbsent)),
         "key value",
-        "Set the value of a key, only if the key does not exist"),
-    row("getset", 3, STORE_FAST, ONE, STRING, "string", "1.0.0", Values(Set(SetForm::GetBefore)),
+        "Set a value unless the key exists"),
+    row("getset", 3, WRITE_DENYOOM_FAST, keys(ONE, MODIFY), STRING, "string", "1.0.0", Values(Set(SetForm::GetBefore)),
         "key value",
-        "Set the string value of a key and return its old value"),
-    row("incrby", 3, STORE_FAST, ONE, STRING, "string", "1.0.0", Values(Add(Increment::UpBy)),
+        "Set a value and return the old one"),
+    row("incrby", 3, WRITE_DENYOOM_FAST, keys(ONE, MODIFY), STRING, "string", "1.0.0", Values(Add(Increment::UpBy)),
         "key increment",
-        "Increment the integer value of a key by the given amount"),
-    row("decr", 2, STORE_FAST, ONE, STRING, "string", "1.0.0", Values(Add(Increment::Down)),
+        "Add to an integer"),
+    row("decr", 2, WRITE_DENYOOM_FAST, keys(ONE, MODIFY), STRING, "string", "1.0.0", Values(Add(Increment::Down)),
         "key",
-        "Decrement the integer value of a key by one"),
-    row("decrby", 3, STORE_FAST, ONE, STRING, "string", "1.0.0", Values(Add(Increment::DownBy)),
+        "Subtract 1 from an integer"),
+    row("decrby", 3, WRITE_DENYOOM_FAST, keys(ONE, MODIFY), STRING, "string", "1.0.0", Values(Add(Increment::DownBy)),
         "key decrement",
-        "Decrement the integer value of a key by the given number"),
-    row("incrbyfloat", 3, STORE_FAST, ONE, STRING, "string", "2.6.0", Values(AddFloat),
+        "Subtract from an integer"),
+    row("incrbyfloat", 3, WRITE_DENYOOM_FAST, keys(ONE, MODIFY), STRING, "string", "2.6.0", Values(AddFloat),
         "key increment",
-        "Increment the float value of a key by the given amount"),
-    row("append", 3, STORE_FAST, ONE, STRING, "string", "2.0.0", Values(Append),
+        "Add to a floating-point number"),
+    row("append", 3, WRITE_DENYOOM_FAST, keys(ONE, APPEND), STRING, "string", "2.0.0", Values(Append),
         "key value",
-        "Append a value to a key"),
-    row("setrange", 4, STORE, ONE, STRING, "string", "2.2.0", Values(SetRange),
+        "Append to a value"),
+    row("setrange", 4, WRITE_DENYOOM, keys(ONE, UPDATE), STRING, "string", "2.2.0", Values(SetRange),
         "key offset value",
-        "Overwrite part of a string at key starting at the specified offset"),
-    row("psetex", 4, STORE, ONE, STRING, "string", "2.6.0", Values(Set(SetForm::Timed(Milliseconds))),
+        "Overwrite part of a value"),
+    row("psetex", 4, WRITE_DENYOOM, keys(ONE, OVERWRITE), STRING, "string", "2.6.0", Values(Set(SetForm::Timed(Milliseconds))),
         "key milliseconds value",
-        "Set the value and expiration in milliseconds of a key"),
-    row("msetnx", -3, STORE, PAIRS, STRING, "string", "1.0.1", Values(MSet(MSetForm::IfAbsent)),
+        "Set a value and a TTL in milliseconds"),
+    row("msetnx", -3, WRITE_DENYOOM, keys(PAIRS, CREATE), STRING, "string", "1.0.1", Values(MSet(MSetForm::IfAbsent)),
         "key value [key value ...]",
-        "Set multiple keys to multiple values, only if none of the keys exist"),
-    row("substr", 4, READ, ONE, STRING, "string", "1.0.0", Values(GetRange),
+        "Set several values unless any key exists"),
+    row("substr", 4, READONLY, keys(ONE, READ), STRING, "string", "1.0.0", Values(GetRange),
         "key start end",
-        "Get a substring of the string stored at a key"),
-    row("lcs", -3, READ, TWO, STRING, "string", "7.0.0", Values(Lcs),
+        "Alias of GETRANGE"),
+    row("lcs", -3, READONLY, keys(TWO, READ), STRING, "string", "7.0.0", Values(Lcs),
         "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
-        "Find longest common substring"),
-    row("getbit", 3, READ_FAST, ONE, BITMAP, "bitmap", "2.2.0", Values(GetBit),
+        "Find the longest common subsequence"),
+    row("getbit", 3, READONLY_FAST, keys(ONE, READ), BITMAP, "bitmap", "2.2.0", Values(GetBit),
         "key offset",
-        "Get the bit value at offset in the string value stored at key"),
-    row("setbit", 4, STORE, ONE, BITMAP, "bitmap", "2.2.0", Values(SetBit),
+        "Get one bit"),
+    row("setbit", 4, WRITE_DENYOOM, keys(ONE, MODIFY), BITMAP, "bitmap", "2.2.0", Values(SetBit),
         "key offset value",
-        "Set or clear the bit at offset in the string value stored at key"),
-    row("bitcount", -2, READ, ONE, BITMAP, "bitmap", "2.6.0", Values(BitCount),
+        "Set or clear one bit"),
+    row("bitcount", -2, READONLY, keys(ONE, READ), BITMAP, "bitmap", "2.6.0", Values(BitCount),
         "key [start end [BYTE | BIT]]",
-        "Count set bits in a string"),
-    row("bitpos", -3, READ, ONE, BITMAP, "bitmap", "2.8.7", Values(BitPos),
+        "Count the set bits"),
+    row("bitpos", -3, READONLY, keys(ONE, READ), BITMAP, "bitmap", "2.8.7", Values(BitPos),
         "key bit [start [end [BYTE | BIT]]]",
-        "Find first bit set or clear in a string"),
-    row("bitop", -4, STORE, KeyPlaces(2, -1, 1), BITMAP, "bitmap", "2.6.0", Values(BitOp),
+        "Find the first set or clear bit"),
+    row("bitop", -4, WRITE_DENYOOM, Keys(KeyPlaces(2, -1, 1), KeyUse::Fixed(OVERWRITE, READ)), BITMAP, "bitmap", "2.6.0", Values(BitOp),
         "AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]",
-        "Perform bitwise operations between strings"),
-    row("bitfield", -2, STORE, ONE, BITMAP, "bitmap", "3.2.0", Values(BitField),
+        "Combine values bitwise"),
+    row("bitfield", -2, WRITE_DENYOOM, Keys(ONE, BITFIELD_OPERATIONS), BITMAP, "bitmap", "3.2.0", Values(BitField),
         "key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value | INCRBY encoding offset increment ...]",
-        "Perform arbitrary bitfield integer operations on strings"),
-    row("bitfield_ro", -2, READ_FAST, ONE, BITMAP, "bitmap", "6.0.0", Values(BitFieldReadOnly),
+        "Read and write integer bit fields"),
+    row("bitfield_ro", -2, READONLY_FAST, keys(ONE, READ), BITMAP, "bitmap", "6.0.0", Values(BitFieldReadOnly),
         "key [GET encoding offset ...]",
-        "Perform arbitrary bitfield integer operations on strings; read-only"),
-    row("msetex", -4, &["write", "denyoom", "movablekeys"], KeyPlaces(2, 0, 2), STRING, "string", "8.4.0", Values(MSet(MSetForm::Options)),
+        "Read integer bit fields"),
+    row("msetex", -4, &["write", "denyoom", "movablekeys"], keys(KeyPlaces(2, 0, 2), OVERWRITE), STRING, "string", "8.4.0", Values(MSet(MSetForm::Options)),
         "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        "Set multiple keys to multiple values, which expire together"),
-    row("digest", 2, READ_FAST, ONE, STRING, "string", "8.4.0", Values(Digest),
+        "Set several values with one TTL"),
+    row("digest", 2, READONLY_FAST, keys(ONE, READ), STRING, "string", "8.4.0", Values(Digest),
         "key",
-        "Get the XXH3 digest of the value of a key"),
-    row("delex", -2, WRITE_FAST, ONE, STRING, "string", "8.4.0", Values(DelEx),
+        "Get a value's XXH3 digest"),
+    row("delex", -2, WRITE_FAST, keys(ONE, COMPARE_AND_DELETE), STRING, "string", "8.4.0", Values(DelEx),
         "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
-        "Delete a key if its value, or the digest of that, is or is not the given one"),
-    row("delifeq", 3, WRITE_FAST, ONE, STRING, "string", "9.0.0", Values(DelIfEq),
+        "Delete a key, depending on its value"),
+    row("delifeq", 3, WRITE_FAST, keys(ONE, COMPARE_AND_DELETE), STRING, "string", "9.0.0", Values(DelIfEq),
         "key value",
-        "Delete a key if its value is the given one; a command of Valkey"),
-    row("dump", 2, READ, ONE, KEYSPACE, "generic", "2.6.0", Values(Dump),
+        "Delete a key if its value is equal to the argument"),
+    row("dump", 2, READONLY, keys(ONE, READ), KEYSPACE, "generic", "2.6.0", Values(Dump),
         "key",
-        "Return a serialized version of the value stored at the specified key"),
-    row("restore", -4, STORE, ONE, &["keyspace", "dangerous"], "generic", "2.6.0", Values(Restore),
+        "Serialize a value"),
+    row("restore", -4, WRITE_DENYOOM, keys(ONE, OVERWRITE), KEYSPACE | DANGEROUS, "generic", "2.6.0", Values(Restore),
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-        "Create a key using the provided serialized value, previously obtained using DUMP"),
-    row("pttl", 2, READ_FAST, ONE, KEYSPACE, "generic", "2.6.0", Values(Ttl(Milliseconds)),
+        "Create a key from the output of DUMP"),
+    row("pttl", 2, READONLY_FAST, keys(ONE, READ), KEYSPACE, "generic", "2.6.0", Values(Ttl(Milliseconds)),
         "key",
-        "Get the time to live for a key in milliseconds"),
-    row("pexpire", -3, WRITE_FAST, ONE, KEYSPACE, "generic", "2.6.0", Values(Expire(Milliseconds, Since::Now)),
+        "Get the TTL in milliseconds"),
+    row("pexpire", -3, WRITE_FAST, keys(ONE, UPDATE), KEYSPACE, "generic", "2.6.0", Values(Expire(Milliseconds, Since::Now)),
         "key milliseconds [NX | XX | GT | LT]",
-        "Set a key's time to live in milliseconds"),
-    row("expireat", -3, WRITE_FAST, ONE, KEYSPACE, "generic", "1.2.0", Values(Expire(Seconds, Since::Epoch)),
+        "Set a TTL in milliseconds"),
+    row("expireat", -3, WRITE_FAST, keys(ONE, UPDATE), KEYSPACE, "generic", "1.2.0", Values(Expire(Seconds, Since::Epoch)),
         "key unix-time-seconds [NX | XX | GT | LT]",
-        "Set the expiration for a key as a UNIX timestamp"),
-    row("pexpireat", -3, WRITE_FAST, ONE, KEYSPACE, "generic", "2.6.0", Values(Expire(Milliseconds, Since::Epoch)),
+        "Set the expiration in Unix seconds"),
+    row("pexpireat", -3, WRITE_FAST, keys(ONE, UPDATE), KEYSPACE, "generic", "2.6.0", Values(Expire(Milliseconds, Since::Epoch)),
         "key unix-time-milliseconds [NX | XX | GT | LT]",
-        "Set the expiration for a key as a UNIX timestamp specified in milliseconds"),
-    row("expiretime", 2, READ_FAST, ONE, KEYSPACE, "generic", "7.0.0", Values(ExpireTime(Seconds)),
+        "Set the expiration in Unix milliseconds"),
+    row("expiretime", 2, READONLY_FAST, keys(ONE, READ), KEYSPACE, "generic", "7.0.0", Values(ExpireTime(Seconds)),
         "key",
-        "Get the expiration Unix timestamp for a key"),
-    row("pexpiretime", 2, READ_FAST, ONE, KEYSPACE, "generic", "7.0.0", Values(ExpireTime(Milliseconds)),
+        "Get the expiration in Unix seconds"),
+    row("pexpiretime", 2, READONLY_FAST, keys(ONE, READ), KEYSPACE, "generic", "7.0.0", Values(ExpireTime(Milliseconds)),
         "key",
-        "Get the expiration Unix timestamp for a key in milliseconds"),
-    row("persist", 2, WRITE_FAST, ONE, KEYSPACE, "generic", "2.2.0", Values(Persist),
+        "Get the expiration in Unix milliseconds"),
+    row("persist", 2, WRITE_FAST, keys(ONE, UPDATE), KEYSPACE, "generic", "2.2.0", Values(Persist),
         "key",
-        "Remove the expiration from a key"),
-    row("type", 2, READ_FAST, ONE, KEYSPACE, "generic", "1.0.0", Values(Type),
+        "Remove a key's TTL"),
+    row("type", 2, READONLY_FAST, keys(ONE, INSPECT), KEYSPACE, "generic", "1.0.0", Values(Type),
         "key",
-        "Determine the type stored at key"),
-    row("unlink", -2, WRITE_FAST, ALL, KEYSPACE, "generic", "4.0.0", Values(Del),
+        "Get a key's type"),
+    row("unlink", -2, WRITE_FAST, keys(ALL, DELETE), KEYSPACE, "generic", "4.0.0", Values(Del),
         "key [key ...]",
-        "Delete a key; its memory is freed later"),
-    row("touch", -2, READ_FAST, ALL, KEYSPACE, "generic", "3.2.1", Values(Touch),
+        "Delete keys and free their memory later"),
+    row("touch", -2, READONLY_FAST, keys(ALL, INSPECT), KEYSPACE, "generic", "3.2.1", Values(Touch),
         "key [key ...]",
-        "Alter the last access time of keys"),
-    row("rename", 3, WRITE, TWO, KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Always)),
+        "Update the last access time of keys"),
+    row("rename", 3, WRITE, Keys(TWO, KeyUse::Fixed(TAKE, OVERWRITE)), KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Always)),
         "key newkey",
         "Rename a key"),
-    row("renamenx", 3, WRITE_FAST, TWO, KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Never)),
+    row("renamenx", 3, WRITE_FAST, Keys(TWO, KeyUse::Fixed(TAKE, CREATE)), KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Never)),
         "key newkey",
-        "Rename a key, only if the new key does not exist"),
-    row("copy", -3, STORE, TWO, KEYSPACE, "generic", "6.2.0", Values(Copy),
+        "Rename a key unless the new key exists"),
+    row("copy", -3, WRITE_DENYOOM, Keys(TWO, KeyUse::Fixed(READ, OVERWRITE)), KEYSPACE, "generic", "6.2.0", Values(Copy),
         "source destination [DB destination-db] [REPLACE]",
         "Copy a key"),
-    row("move", 3, WRITE_FAST, ONE, KEYSPACE, "generic", "1.0.0", Values(Move),
+    row("move", 3, WRITE_FAST, keys(ONE, MODIFY), KEYSPACE, "generic", "1.0.0", Values(Move),
         "key db",
         "Move a key to another database"),
-    row("scan", -2, READ, NONE, KEYSPACE, "generic", "2.8.0", Values(Scan),
+    row("scan", -2, READONLY, NO_KEYS, KEYSPACE, "generic", "2.8.0", Values(Scan),
         "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        "Incrementally iterate the keys space"),
-    row("keys", 2, READ, NONE, &["keyspace", "dangerous"], "generic", "1.0.0", Values(AllKeys),
+        "Iterate over the keys"),
+    row("keys", 2, READONLY, NO_KEYS, KEYSPACE | DANGEROUS, "generic", "1.0.0", Values(AllKeys),
         "pattern",
-        "Find all keys matching the given pattern"),
-    row("randomkey", 1, READ, NONE, KEYSPACE, "generic", "1.0.0", Values(RandomKey),
+        "List the keys that match a pattern"),
+    row("randomkey", 1, READONLY, NO_KEYS, KEYSPACE, "generic", "1.0.0", Values(RandomKey),
         "",
-        "Return a random key from the keyspace"),
-    row("object", -2, &[], OF_SUBCOMMAND, &[], "generic", "2.2.3", Values(Object),
+        "Get a random key"),
+    row("object", -2, &[], Keys(AFTER_SUBCOMMAND, KeyUse::Unchecked), 0, "generic", "2.2.3", Values(Object),
         "ENCODING key | FREQ key | IDLETIME key | REFCOUNT key",
-        "A container for object introspection commands"),
-    row("dbsize", 1, READ_FAST, NONE, KEYSPACE, "server", "1.0.0", Values(DbSize),
+        "Inspect a key's metadata"),
+    row("dbsize", 1, READONLY_FAST, NO_KEYS, KEYSPACE, "server", "1.0.0", Values(DbSize),
         "",
-        "Return the number of keys in the selected database"),
-    row("flushall", -1, WRITE, NONE, &["keyspace", "dangerous"], "server", "1.0.0", Values(Flush(ClearScope::All)),
+        "Count the keys in the current database"),
+    row("flushall", -1, WRITE, NO_KEYS, KEYSPACE | DANGEROUS, "server", "1.0.0", Values(Flush(ClearScope::All)),
         "[ASYNC | SYNC]",
-        "Remove all keys from all databases"),
-    row("flushdb", -1, WRITE, NONE, &["keyspace", "dangerous"], "server", "1.0.0", Values(Flush(ClearScope::Database)),
+        "Delete all keys in all databases"),
+    row("flushdb", -1, WRITE, NO_KEYS, KEYSPACE | DANGEROUS, "server", "1.0.0", Values(Flush(ClearScope::Database)),
         "[ASYNC | SYNC]",
-        "Remove all keys from the current database"),
-    row("echo", 2, ALWAYS_FAST, NONE, CONNECTION, "connection", "1.0.0", Echo,
+        "Delete all keys in the current database"),
+    row("echo", 2, ANY_STATE_FAST, NO_KEYS, CONNECTION, "connection", "1.0.0", Echo,
         "message",
-        "Echo the given string"),
-    row("info", -1, ALWAYS, NONE, &["dangerous"], "server", "1.0.0", Info,
+        "Return the message"),
+    row("info", -1, ANY_STATE, NO_KEYS, DANGEROUS, "server", "1.0.0", Info,
         "[section [section ...]]",
-        "Get information and statistics about the server"),
-    row("hello", -1, GREETING, NONE, CONNECTION, "connection", "6.0.0", Hello,
+        "Get server information and statistics"),
+    row("hello", -1, HANDSHAKE, NO_KEYS, CONNECTION, "connection", "6.0.0", Hello,
         "[protover [AUTH username password] [SETNAME clientname]]",
-        "Handshake with Redis"),
-    row("select", 2, ALWAYS_FAST, NONE, CONNECTION, "connection", "1.0.0", Select,
+        "Negotiate the protocol and authenticate"),
+    row("select", 2, ANY_STATE_FAST, NO_KEYS, CONNECTION, "connection", "1.0.0", Select,
         "index",
-        "Change the selected database for the current connection"),
-    row("client", -2, &[], NONE, &[], "connection", "2.4.0", Client,
+        "Switch to another database"),
+    row("client", -2, &[], NO_KEYS, 0, "connection", "2.4.0", Client,
         "CACHING | GETNAME | GETREDIR | HELP | ID | INFO | KILL | LIST | NO-EVICT | NO-TOUCH | PAUSE | REPLY | SETINFO | SETNAME | TRACKING | TRACKINGINFO | UNBLOCK | UNPAUSE",
-        "A container for client connection commands"),
-    row("publish", 3, PUBLISH, NONE, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Publish),
+        "Inspect and manage connections"),
+    row("publish", 3, PUBLISH, NO_KEYS, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Publish),
         "channel message",
-        "Post a message to a channel"),
-    row("subscribe", -2, SUBSCRIBE, NONE, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Subscribe(Topic::Channel)),
+        "Publish to a channel"),
+    row("subscribe", -2, SUBSCRIBE, NO_KEYS, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Subscribe(Topic::Channel)),
         "channel [channel ...]",
-        "Listen for messages published to the given channels"),
-    row("unsubscribe", -1, SUBSCRIBE, NONE, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::Channel)),
+        "Subscribe to channels"),
+    row("unsubscribe", -1, SUBSCRIBE, NO_KEYS, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::Channel)),
         "[channel [channel ...]]",
-        "Stop listening for messages posted to the given channels"),
-    row("psubscribe", -2, SUBSCRIBE, NONE, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Subscribe(Topic::Pattern)),
+        "Unsubscribe from channels"),
+    row("psubscribe", -2, SUBSCRIBE, NO_KEYS, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Subscribe(Topic::Pattern)),
         "pattern [pattern ...]",
-        "Listen for messages published to channels matching the given patterns"),
-    row("punsubscribe", -1, SUBSCRIBE, NONE, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::Pattern)),
+        "Subscribe to channel patterns"),
+    row("punsubscribe", -1, SUBSCRIBE, NO_KEYS, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::Pattern)),
         "[pattern [pattern ...]]",
-        "Stop listening for messages posted to channels matching the given patterns"),
-    row("spublish", 3, PUBLISH, ONE, PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::ShardPublish),
+        "Unsubscribe from channel patterns"),
+    row("spublish", 3, PUBLISH, Keys(ONE, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::ShardPublish),
         "shardchannel message",
-        "Post a message to a shard channel"),
-    row("ssubscribe", -2, SUBSCRIBE, ALL, PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Subscribe(Topic::ShardChannel)),
+        "Publish to a shard channel"),
+    row("ssubscribe", -2, SUBSCRIBE, Keys(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Subscribe(Topic::ShardChannel)),
         "shardchannel [shardchannel ...]",
-        "Listen for messages published to the given shard channels"),
-    row("sunsubscribe", -1, SUBSCRIBE, ALL, PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::ShardChannel)),
+        "Subscribe to shard channels"),
+    row("sunsubscribe", -1, SUBSCRIBE, Keys(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::ShardChannel)),
         "[shardchannel [shardchannel ...]]",
-        "Stop listening for messages posted to the given shard channels"),
-    row("pubsub", -2, &[], NONE, &[], "pubsub", "2.8.0", PubSub(PubSubVerb::Ask),
+        "Unsubscribe from shard channels"),
+    row("pubsub", -2, &[], NO_KEYS, 0, "pubsub", "2.8.0", PubSub(PubSubVerb::Ask),
         "CHANNELS [pattern] | NUMPAT | NUMSUB [channel ...] | SHARDCHANNELS [pattern] | SHARDNUMSUB [shardchannel ...] | HELP",
-        "A container for Pub/Sub commands"),
-    row("monitor", 1, &["admin", "noscript", "loading", "stale"], NONE, &["admin", "dangerous"], "server", "1.0.0", Monitor,
+        "Inspect channels and subscriptions"),
+    row("monitor", 1, &["admin", "noscript", "loading", "stale"], NO_KEYS, ADMIN | DANGEROUS, "server", "1.0.0", Monitor,
         "",
-        "Listen for all requests received by the server in real time"),
-    row("config", -2, &[], NONE, &[], "server", "2.0.0", Config,
+        "Stream the commands that the server receives"),
+    row("config", -2, &[], NO_KEYS, 0, "server", "2.0.0", Config,
         "GET pattern [pattern ...] | SET parameter value [parameter value ...] | RESETSTAT",
-        "A container for server configuration commands"),
-    row("slowlog", -2, &[], NONE, &[], "server", "2.2.12", SlowLog,
+        "Read and change settings"),
+    row("slowlog", -2, &[], NO_KEYS, 0, "server", "2.2.12", SlowLog,
         "GET [count] | LEN | RESET",
-        "A container for slow log commands"),
-    row("latency", -2, &[], NONE, &[], "server", "2.8.13", Latency,
+        "Read or reset the slow log"),
+    row("latency", -2, &[], NO_KEYS, 0, "server", "2.8.13", Latency,
         "LATEST | HISTORY event | GRAPH event | RESET [event ...] | HISTOGRAM [command ...] | DOCTOR",
-        "A container for latency diagnostics commands"),
-    row("memory", -2, &[], OF_SUBCOMMAND, &[], "server", "4.0.0", Memory,
+        "Inspect latency events"),
+    row("memory", -2, &[], Keys(AFTER_SUBCOMMAND, KeyUse::Unchecked), 0, "server", "4.0.0", Memory,
         "USAGE key [SAMPLES count] | STATS | DOCTOR | PURGE | MALLOC-STATS",
-        "A container for memory diagnostics commands"),
-    row("function", -2, &[], NONE, &[], "scripting", "7.0.0", Function,
+        "Inspect memory usage"),
+    row("function", -2, &[], NO_KEYS, 0, "scripting", "7.0.0", Function,
         "LIST [LIBRARYNAME pattern] [WITHCODE] | FLUSH [ASYNC | SYNC] | DUMP | STATS",
-        "A container for function commands; there are no functions"),
-    row("debug", -2, &["admin", "noscript", "loading", "stale"], NONE, ADMIN, "server", "1.0.0", Refused(DEBUG),
+        "Manage functions (none can be loaded)"),
+    row("debug", -2, &["admin", "noscript", "loading", "stale"], NO_KEYS, ADMIN | DANGEROUS, "server", "1.0.0", Refused(DEBUG),
         "",
-        "A container for debugging commands; it is refused"),
-    row("shutdown", -1, &["admin", "noscript", "loading", "stale", "no_multi", "allow_busy"], NONE, ADMIN, "server", "1.0.0", Refused(SHUTDOWN),
+        "Not supported"),
+    row("shutdown", -1, &["admin", "noscript", "loading", "stale", "no_multi", "allow_busy"], NO_KEYS, ADMIN | DANGEROUS, "server", "1.0.0", Refused(SHUTDOWN),
         "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
-        "Shut down the server; it is refused"),
-    row("swapdb", 3, WRITE_FAST, NONE, &["keyspace", "dangerous"], "server", "4.0.0", Refused(SWAPDB),
+        "Not supported"),
+    row("swapdb", 3, WRITE_FAST, NO_KEYS, KEYSPACE | DANGEROUS, "server", "4.0.0", Refused(SWAPDB),
         "index1 index2",
-        "Swap two databases; it is refused"),
-    row("fcall", -3, EVAL, COUNTED, SCRIPTING, "scripting", "7.0.0", Refused(NO_FUNCTION),
+        "Not supported"),
+    row("fcall", -3, EVAL, keys(COUNTED, INSPECT.requiring(Access::BOTH)), SCRIPTING, "scripting", "7.0.0", Refused(NO_FUNCTION),
         "function numkeys [key ...] [arg ...]",
-        "Invoke a function; there are none"),
-    row("fcall_ro", -3, EVAL_RO, COUNTED, SCRIPTING, "scripting", "7.0.0", Refused(NO_FUNCTION),
+        "Call a function (always fails)"),
+    row("fcall_ro", -3, EVAL_RO, keys(COUNTED, INSPECT.requiring(Access::READ)), SCRIPTING, "scripting", "7.0.0", Refused(NO_FUNCTION),
         "function numkeys [key ...] [arg ...]",
-        "Invoke a read-only function; there are none"),
-    row("auth", -2, GREETING, NONE, CONNECTION, "connection", "1.0.0", Auth,
+        "Call a read-only function (always fails)"),
+    row("auth", -2, HANDSHAKE, NO_KEYS, CONNECTION, "connection", "1.0.0", Auth,
         "[username] password",
-        "Authenticate to the server"),
-    row("acl", -2, &[], NONE, &[], "server", "6.0.0", Acl,
+        "Authenticate the connection"),
+    row("acl", -2, &[], NO_KEYS, 0, "server", "6.0.0", Acl,
         "SETUSER username [rule ...] | GETUSER username | DELUSER username [username ...] | LIST | USERS | WHOAMI | CAT [category] | GENPASS [bits] | DRYRUN username command [arg ...] | LOG [count] | LOAD | SAVE",
-        "A container for Access List Control commands"),
-    row("reset", 1, GREETING, NONE, CONNECTION, "connection", "6.2.0", Reset,
+        "Manage users and permissions"),
+    row("reset", 1, HANDSHAKE, NO_KEYS, CONNECTION, "connection", "6.2.0", Reset,
         "",
         "Reset the connection"),
-    row("command", -1, ALWAYS, NONE, CONNECTION, "server", "2.8.13", Commands,
+    row("command", -1, ANY_STATE, NO_KEYS, CONNECTION, "server", "2.8.13", Commands,
         "[COUNT | LIST | INFO [name ...] | DOCS [name ...]]",
-        "Get array of Redis command details"),
-    row("multi", 1, TRANSACTION, NONE, &["transaction"], "transactions", "1.2.0", Transaction(Multi),
+        "Describe the commands"),
+    row("multi", 1, MULTI, NO_KEYS, TRANSACTION, "transactions", "1.2.0", Transaction(Multi),
         "",
         "Start a transaction"),
-    row("exec", 1, &["noscript", "loading", "stale", "skip_slowlog"], NONE, &["transaction"], "transactions", "1.2.0", Transaction(Exec),
+    row("exec", 1, &["noscript", "loading", "stale", "skip_slowlog"], NO_KEYS, TRANSACTION, "transactions", "1.2.0", Transaction(Exec),
         "",
-        "Execute all commands that were issued after MULTI"),
-    row("discard", 1, TRANSACTION, NONE, &["transaction"], "transactions", "2.0.0", Transaction(Discard),
+        "Run the queued commands"),
+    row("discard", 1, MULTI, NO_KEYS, TRANSACTION, "transactions", "2.0.0", Transaction(Discard),
         "",
-        "Forget all commands that were issued after MULTI"),
-    row("watch", -2, TRANSACTION, ALL, &["transaction"], "transactions", "2.2.0", Transaction(Watch),
+        "Abort a transaction"),
+    row("watch", -2, MULTI, keys(ALL, INSPECT), TRANSACTION, "transactions", "2.2.0", Transaction(Watch),
         "key [key ...]",
-        "Have the next transaction run only if none of the keys is changed before"),
-    row("unwatch", 1, TRANSACTION, NONE, &["transaction"], "transactions", "2.2.0", Transaction(Unwatch),
+        "Abort the next transaction if these keys change"),
+    row("unwatch", 1, MULTI, NO_KEYS, TRANSACTION, "transactions", "2.2.0", Transaction(Unwatch),
         "",
-        "Forget the keys that are watched"),
-    row("eval", -3, EVAL, COUNTED, SCRIPTING, "scripting", "2.6.0", Eval(EvalForm { is_by_digest: false, is_read_only: false }),
+        "Stop watching all keys"),
+    row("eval", -3, EVAL, keys(COUNTED, MODIFY), SCRIPTING, "scripting", "2.6.0", Eval(EvalForm { is_by_digest: false, is_read_only: false }),
         "script numkeys [key ...] [arg ...]",
         "Run a Lua script"),
-    row("evalsha", -3, EVAL, COUNTED, SCRIPTING, "scripting", "2.6.0", Eval(EvalForm { is_by_digest: true, is_read_only: false }),
+    row("evalsha", -3, EVAL, keys(COUNTED, MODIFY), SCRIPTING, "scripting", "2.6.0", Eval(EvalForm { is_by_digest: true, is_read_only: false }),
         "sha1 numkeys [key ...] [arg ...]",
-        "Run a Lua script that is known"),
-    row("eval_ro", -3, EVAL_RO, COUNTED, SCRIPTING, "scripting", "7.0.0", Eval(EvalForm { is_by_digest: false, is_read_only: true }),
+        "Run a cached Lua script"),
+    row("eval_ro", -3, EVAL_RO, keys(COUNTED, READ), SCRIPTING, "scripting", "7.0.0", Eval(EvalForm { is_by_digest: false, is_read_only: true }),
         "script numkeys [key ...] [arg ...]",
-        "Run a Lua script that changes nothing"),
-    row("evalsha_ro", -3, EVAL_RO, COUNTED, SCRIPTING, "scripting", "7.0.0", Eval(EvalForm { is_by_digest: true, is_read_only: true }),
+        "Run a read-only Lua script"),
+    row("evalsha_ro", -3, EVAL_RO, keys(COUNTED, READ), SCRIPTING, "scripting", "7.0.0", Eval(EvalForm { is_by_digest: true, is_read_only: true }),
         "sha1 numkeys [key ...] [arg ...]",
-        "Run a Lua script that is known and changes nothing"),
-    row("script", -2, &[], NONE, &[], "scripting", "2.6.0", Script,
+        "Run a cached read-only Lua script"),
+    row("script", -2, &[], NO_KEYS, 0, "scripting", "2.6.0", Script,
         "LOAD script | EXISTS sha1 | FLUSH | KILL | HELP",
-        "A container for Lua scripts management commands"),
-    row("quit", -1, GREETING, NONE, CONNECTION, "connection", "1.0.0", Quit,
+        "Manage Lua scripts"),
+    row("quit", -1, HANDSHAKE, NO_KEYS, CONNECTION, "connection", "1.0.0", Quit,
         "",
         "Close the connection"),
-    row("time", 1, ALWAYS_FAST, NONE, &[], "server", "2.6.0", Time,
+    row("time", 1, ANY_STATE_FAST, NO_KEYS, 0, "server", "2.6.0", Time,
         "",
-        "Return the current server time"),
-    row("lastsave", 1, ALWAYS_FAST, NONE, ADMIN, "server", "1.0.0", LastSave,
+        "Get the server's time"),
+    row("lastsave", 1, ANY_STATE_FAST, NO_KEYS, ADMIN | DANGEROUS, "server", "1.0.0", LastSave,
         "",
-        "Get the UNIX time stamp of the last successful save to disk"),
-    row("role", 1, &["noscript", "loading", "stale", "fast"], NONE, ADMIN, "server", "2.8.12", Role,
+        "Get the time of the last save"),
+    row("role", 1, &["noscript", "loading", "stale", "fast"], NO_KEYS, ADMIN | DANGEROUS, "server", "2.8.12", Role,
         "",
-        "Return the role of the instance in the context of replication"),
-    row("wait", 3, &["noscript"], NONE, CONNECTION, "generic", "3.0.0", Wait,
+        "Get the replication role"),
+    row("wait", 3, &["noscript"], NO_KEYS, CONNECTION, "generic", "3.0.0", Wait,
         "numreplicas timeout",
-        "Wait until replicas have what the connection has written"),
-    row("cluster", -2, &[], NONE, &[], "cluster", "3.0.0", Cluster,
+        "Wait for replicas (returns immediately)"),
+    row("cluster", -2, &[], NO_KEYS, 0, "cluster", "3.0.0", Cluster,
         "",
-        "A container for cluster commands"),
-    row("readonly", 1, ALWAYS_FAST, NONE, CONNECTION, "cluster", "3.0.0", Accept,
+        "Describe the cluster"),
+    row("readonly", 1, ANY_STATE_FAST, NO_KEYS, CONNECTION, "cluster", "3.0.0", Accept,
         "",
-        "Enable read queries for a connection to a cluster replica node"),
-    row("readwrite", 1, ALWAYS_FAST, NONE, CONNECTION, "cluster", "3.0.0", Accept,
+        "Allow reads from replicas (no effect)"),
+    row("readwrite", 1, ANY_STATE_FAST, NO_KEYS, CONNECTION, "cluster", "3.0.0", Accept,
         "",
-        "Disable read queries for a connection to a cluster replica node"),
-    smart("ic.locate", control::Verb::Locate, ONE, "key [DIRECT]", "Tell where a value is"),
-    smart("ic.open", control::Verb::Open, ONE, "", "Begin a write"),
-    smart("ic.commit", control::Verb::Commit, NONE, "", "Make a write a key's value"),
-    smart("ic.reserve", control::Verb::Reserve, NONE, "", "Make room for a write"),
-    smart("ic.release", control::Verb::Release, NONE, "", "End a read"),
-    smart("ic.replace", control::Verb::Replace, NONE, "", "Move a chunk of a write"),
-    smart("ic.abort", control::Verb::Abort, NONE, "", "Give a write up"),
-    smart("ic.nodes", control::Verb::Nodes, NONE, "", "Describe the pool"),
-    row("ic.front", 2, &["readonly", "write", "noscript"], NONE, &[], "infinicache", "", Front,
-        "", "Speak for a client"),
-    row("ic.refuse", 2, &["noscript", "no_auth"], NONE, &[], "infinicache", "", Refuse,
-        "", "Answer with an error of a front"),
-    smart("ic.link", control::Verb::Link, NONE, "", "Go over to frames"),
+        "Undo READONLY (no effect)"),
+    smart("ic.locate", control::Verb::Locate, keys(ONE, INSPECT.requiring(Access::READ)), "key [DIRECT]", "Get the location of a value's chunks"),
+    smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
+    smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
+    smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
+    smart("ic.release", control::Verb::Release, ANY_KEY, "", "Finish a read"),
+    smart("ic.replace", control::Verb::Replace, ANY_KEY, "", "Move a chunk of a write to another node"),
+    smart("ic.abort", control::Verb::Abort, ANY_KEY, "", "Abort a write"),
+    smart("ic.nodes", control::Verb::Nodes, NO_KEYS, "", "Describe the pool"),
+    row("ic.front", 2, &["readonly", "write", "noscript"], ANY_KEY, 0, "infinicache", "", Front,
+        "", "Start forwarding a client's commands"),
+    row("ic.refuse", 2, &["noscript", "no_auth"], NO_KEYS, 0, "infinicache", "", Refuse,
+        "", "Reply with the error that a front supplies"),
+    smart("ic.link", control::Verb::Link, ANY_KEY, "", "Switch the connection to the frame protocol"),
 ];
 
-/// The command of a name in any case.
+/// Looks up a top-level command by its case-insensitive name.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
     spec::find(COMMANDS, name)
 }
 
-/// Where in the table a command is, from 1 on.
+/// Returns the 1-based position of a command in [`COMMANDS`].
+// RENAME place position
 pub(crate) fn place(spec: &'static Spec) -> usize {
     let bytes = std::ptr::from_ref(spec).addr() - COMMANDS.as_ptr().addr();
     bytes / size_of::<Spec>() + 1
@@ -508,7 +518,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_in_lower_case() {
+    fn names_are_unique_and_lowercase() {
         for (index, spec) in COMMANDS.iter().enumerate() {
             assert_eq!(spec.name, spec.name.to_ascii_lowercase());
             let first = COMMANDS.iter().position(|each| each.name == spec.name);
@@ -518,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn each_command_of_smart_clients_is_there_under_its_name() {
+    fn every_smart_client_command_has_a_row() {
         for verb in control::Verb::ALL {
             let name = verb.name().to_ascii_lowercase();
             let spec = COMMANDS.iter().find(|spec| spec.name == name).unwrap();
