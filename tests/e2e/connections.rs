@@ -57,7 +57,7 @@ async fn hard_open_file_limit_reserves_nodes_and_probes() {
     assert!(
         cluster
             .logged()
-            .contains("the limit of open files allows fewer clients")
+            .contains("lowering --max-connections to fit the limit on open files")
     );
 
     // Nodes must still be able to connect.

@@ -96,7 +96,7 @@ fn gains_parity(cache: &Cache, object: &Object) -> bool {
 /// Fails if an object has reduced parity, which keeps it queued until there are enough nodes.
 fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
     if cache.holders().lacks_parity(object) {
-        return Err(Error::Unreachable("too few nodes for its parity".into()));
+        return Err(Error::Unreachable("too few nodes for full parity".into()));
     }
     Ok(())
 }
