@@ -408,4 +408,25 @@ impl Keyspace {
         let FlushScope { prefix, database } = self.revoke_fills(scope).await;
         self.cache.clear_in_background(&prefix, database).await
     }
+
+    /// Returns the selected database.
+    pub fn database(&self) -> Database {
+        self.keys.database
+    }
+
+    /// Returns a handle to the keys of `database`, with the same tenant and locks.
+    pub fn select(&self, database: Database) -> Self {
+        self.within(self.keys.of(database))
+    }
+
+    /// Locks `keys` in the selected database. No other client can change them until the returned
+    /// handle and its clones are dropped.
+    ///
+    /// A handle that already holds locks keeps them. Two such handles can wait for each other, so
+    /// both need a deadline.
+    pub async fn hold(&self, keys: &[Bytes]) -> Self {
+        let in_database = |key: &Bytes| (self.database(), key.clone());
+        let keys: Vec<_> = keys.iter().map(in_database).collect();
+        self.hold_all(&keys).await
+    }
 }
