@@ -12,18 +12,16 @@ pub(crate) mod subcommand;
 pub(crate) mod subcommands;
 pub(crate) mod syntax;
 
+use infinicache_cache::ClearScope;
 use infinicache_wire::control;
 
 use self::spec::{
     EvalForm, Increment, KeyPlaces, MSetForm, Overwrite, PubSubVerb, SetForm, Spec, Topic,
     TransactionVerb::*, ValueVerb::*, Verb, Verb::*,
 };
-use super::{
-    arguments::{
-        Since,
-        TimeUnit::{Milliseconds, Seconds},
-    },
-    store::ClearScope,
+use super::arguments::{
+    Since,
+    TimeUnit::{Milliseconds, Seconds},
 };
 
 const READ: &[&str] = &["readonly"];

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::{
-    arguments::{Since, TimeUnit, integer},
-    store::ClearScope,
-};
+use infinicache_cache::ClearScope;
+
+use crate::arguments::{Since, TimeUnit, integer};
 
 /// What is known of a command. The fields are those of `COMMAND INFO` and `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug)]
