@@ -11,16 +11,14 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use infinicache_cache::{BackgroundTasks, Cache, Keyspace};
+use infinicache_cache::{BackgroundTasks, Cache};
 use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
 use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
-use infinicache_redis::{
-    Access, Metrics as RedisMetrics, RedisObserver, ServerContext, SlowLog, ToRelay,
-};
+use infinicache_redis::{Access, Metrics as RedisMetrics, Server, ServerSettings, SlowLog};
 use infinicache_socket::{Listener, client_listener::ClientListener};
 use infinicache_wire::Secret;
 use tokio::time;
@@ -344,18 +342,18 @@ impl Clients<'_> {
         resigning: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let (cache, config) = (self.cache.clone(), self.config);
-        let limits = settings::client_limits(config, self.max_connections);
-        let port = entrances[0].listener.local_addr()?.port();
-        let observer = RedisObserver::new(cache.clone(), self.metrics.clone(), port, limits);
-        let context = ServerContext::new(Keyspace::new(cache.clone()), Arc::new(observer));
-        let acl_file = access.acl_file();
-        let context = context.guarded_by(access.accounts, acl_file);
-        let context = context.trusting(self.secret).logging_to(self.slow_log);
-        let to_relay = ToRelay {
-            cache: cache.clone(),
+        let settings = ServerSettings {
+            config: settings::server(config, self.max_connections, self.beside_others),
+            limits: settings::client_limits(config, self.max_connections),
+            port: entrances[0].listener.local_addr()?.port(),
+            acl_file: access.acl_file(),
+            accounts: access.accounts,
+            secret: self.secret,
             metrics: self.metrics,
-            timeouts: settings::timeouts(config),
+            slow_log: self.slow_log,
+            shedder: self.shedder,
         };
+        let server = Server::new(cache.clone(), settings);
         let over = OnceLock::new();
         let ending = async {
             tokio::select! {
@@ -365,22 +363,12 @@ impl Clients<'_> {
             }
             cache.begin_handover();
         };
-        let limits = settings::server(config, self.max_connections, self.beside_others);
         let answered = async {
             if over.get().is_none() {
                 resigning.await;
             }
         };
-        infinicache_redis::serve(
-            entrances,
-            Arc::new(context),
-            to_relay,
-            limits,
-            self.shedder,
-            ending,
-            answered,
-        )
-        .await;
+        server.serve(entrances, ending, answered).await;
         over.into_inner().map_or(Ok(()), |why| Err(why.into()))
     }
 }

@@ -19,23 +19,19 @@ use infinicache_host::clock;
 use infinicache_resp::Command;
 use tracing::{Instrument, debug_span};
 
-use super::{
-    error_reply::ErrorReply,
-    session::RedisSession,
-    store::{Store, until_open},
-    table,
-};
+use self::permit::until_open;
+use super::{error_reply::ErrorReply, session::RedisSession, table};
 use crate::{
     acl,
     commands::{transaction, transaction::state::Transaction},
     session::reply::Flow,
-    stats::observe::CommandResult,
+    stats::record::CommandResult,
     table::spec::{PubSubVerb, Spec, TransactionVerb, Verb, admits},
 };
 
 /// Answers a command if that takes nothing but what is at hand; whether it did.
-pub(crate) fn answer_now<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) fn answer_now<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: &Command,
 ) -> bool {
     let spec = command.args.first().and_then(|name| table::find(name));
@@ -56,8 +52,8 @@ pub(crate) fn answer_now<S: Store, R: Input, W: Output>(
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn run<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
     session.forget_result();
@@ -99,8 +95,8 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
 }
 
 /// Runs a command, or queues it, and tells others of it who want to hear of any.
-async fn run_admitted<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn run_admitted<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: Command,
 ) -> Result<Flow, Error> {
@@ -153,8 +149,8 @@ fn name(spec: &Spec, args: &[Bytes]) -> &'static str {
 }
 
 /// Reports a command that was answered, or has ended the connection.
-fn report<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+fn report<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     name: &'static str,
     flow: Result<Flow, Error>,
 ) -> Result<Flow, Error> {
@@ -170,8 +166,8 @@ fn report<S: Store, R: Input, W: Output>(
 /// # Errors
 ///
 /// When the connection cannot go on.
-async fn admit<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn admit<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: &Command,
 ) -> Result<Result<(), ErrorReply>, Error> {
@@ -194,7 +190,7 @@ async fn admit<S: Store, R: Input, W: Output>(
         }
     }
     if spec.needs_values()
-        && let Err(refused) = until_open(&session.store).await
+        && let Err(refused) = until_open(&session.keyspace).await
     {
         return Ok(Err(refused));
     }
@@ -213,8 +209,8 @@ async fn admit<S: Store, R: Input, W: Output>(
 }
 
 /// Whether a client may call a command as it does.
-fn check<S: Store, R: Input, W: Output>(
-    session: &RedisSession<S, R, W>,
+fn check<R: Input, W: Output>(
+    session: &RedisSession<R, W>,
     spec: &Spec,
     command: &Command,
 ) -> Result<(), ErrorReply> {
@@ -233,8 +229,8 @@ fn check<S: Store, R: Input, W: Output>(
 }
 
 /// Runs a command on the connection or the server, if all its arguments can be held.
-async fn whole<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn whole<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: Command,
 ) -> Result<Flow, Error> {
@@ -271,8 +267,8 @@ async fn whole<S: Store, R: Input, W: Output>(
     Ok(flow)
 }
 
-async fn unknown<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn unknown<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
     let Some((name, args)) = command.args.split_first() else {
@@ -308,8 +304,8 @@ fn shown(arg: &[u8], length: usize) -> &[u8] {
 }
 
 /// Refuses a command of which a part may not have been read.
-async fn reject<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn reject<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: &Command,
     refused: ErrorReply,
 ) -> Result<Flow, Error> {

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use infinicache_cache::Closed;
 use infinicache_engine::Error;
 use infinicache_wire::write_options::WriteOptionsError;
 use redis_protocol::resp2::types::BytesFrame;
@@ -12,7 +13,7 @@ pub(crate) type Answer = Result<BytesFrame, ErrorReply>;
 
 /// Why a command was not done: the text of its error reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ErrorReply(Cow<'static, [u8]>);
+pub(crate) struct ErrorReply(Cow<'static, [u8]>);
 
 impl ErrorReply {
     pub(crate) const SYNTAX: Self = Self::text("ERR syntax error");
@@ -61,6 +62,15 @@ impl ErrorReply {
     /// The text of the reply: what it quotes may be any bytes.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+}
+
+impl From<Closed> for ErrorReply {
+    fn from(closed: Closed) -> Self {
+        match closed {
+            Closed::Loading => Self::LOADING,
+            Closed::OutOfTouch => Self::OUT_OF_TOUCH,
+        }
     }
 }
 

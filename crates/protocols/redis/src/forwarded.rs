@@ -22,7 +22,7 @@ pub(crate) mod turn;
 
 use bytes::Bytes;
 use infinicache_connection::{Input, Output};
-use infinicache_wire::{control::ControlCommand, write_reference::WriteReference};
+use infinicache_wire::write_reference::WriteReference;
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::link::FrontLink;
@@ -30,23 +30,19 @@ use super::{
     arguments::excerpt,
     error_reply::{Answer, ErrorReply},
     session::RedisSession,
-    store::Store,
 };
 use crate::commands::connection::reset;
 
 /// The longest address of a client that the proxy takes from a front.
 const LONGEST: usize = 128;
 
-pub(crate) fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    args: &[Bytes],
-) -> Answer {
+pub(crate) fn run<R: Input, W: Output>(session: &mut RedisSession<R, W>, args: &[Bytes]) -> Answer {
     if session.front.is_some() {
         return Err(ErrorReply::text("ERR a front speaks here already"));
     }
     let link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
-    reset::run(&session.state, &mut session.store, &mut session.client);
-    session.store = session.store.through_front();
+    reset::run(&session.state, &mut session.keyspace, &mut session.client);
+    session.keyspace = session.keyspace.through_front();
     session.front = Some(Box::new(link));
     session.connection.limits().allows_references = true;
     session.client.peer = excerpt(&args[1], LONGEST);
@@ -58,17 +54,17 @@ pub(crate) fn run<S: Store, R: Input, W: Output>(
 }
 
 /// The proxy serves this connection only once the other side proves that it knows the pool's secret.
-pub(crate) fn expect_peer<S: Store, R, W>(session: &mut RedisSession<S, R, W>) {
+pub(crate) fn expect_peer<R, W>(session: &mut RedisSession<R, W>) {
     session.proof.is_needed = true;
 }
 
 /// Whether the other side has proved that it knows the pool's secret.
-pub(crate) fn is_of_peer<S: Store, R, W>(session: &RedisSession<S, R, W>) -> bool {
+pub(crate) fn is_of_peer<R, W>(session: &RedisSession<R, W>) -> bool {
     session.proof.is_given
 }
 
 /// A client that has yet to say who it is may send little; the proxy tells its front, if it has one.
-pub(crate) fn limit_unknown<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) {
+pub(crate) fn limit_unknown<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     let is_known = session.is_known() && !session.proof.is_missing();
     session.connection.limits().is_unauthenticated = !is_known;
     if let Some(front) = &mut session.front {
@@ -77,13 +73,10 @@ pub(crate) fn limit_unknown<S: Store, R: Input, W: Output>(session: &mut RedisSe
 }
 
 /// Gives up what the client's front has sent for commands that were refused.
-pub(crate) async fn give_up_refused<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-) {
+pub(crate) fn give_up_refused<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     for reference in session.connection.take_discarded_references() {
         if let Some(WriteReference { write, .. }) = WriteReference::parse(&reference) {
-            let abort = ControlCommand::Abort { write };
-            let _ = session.store.control(&mut session.owned, abort).await;
+            session.keyspace.abort_write(write);
         }
     }
 }

@@ -3,16 +3,19 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use infinicache_cache::ClearScope;
 use infinicache_connection::{Connection, Error, Timeouts};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, DuplexStream, duplex},
-    runtime, time,
+    runtime::{Builder, Runtime},
+    time,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Flow, Next, RedisSession, ServerContext,
-    fake::{FakeObserver, FakeStore},
+    fixture::{Sizes, TestCache},
     pattern,
     pattern::Case,
 };
@@ -24,20 +27,59 @@ const LONGEST: Duration = Duration::from_millis(500);
 /// Bytes that may be sent to a client that does not read.
 const MOST: usize = 64 << 20;
 
-/// What the server sends to a client that sends `request`, and then nothing more.
-pub fn session(request: &[u8]) -> Vec<u8> {
-    let runtime = runtime::Builder::new_current_thread().enable_time().build();
-    runtime.expect("a runtime").block_on(async {
-        let (ours, mut theirs) = duplex(MOST);
-        let _ = time::timeout(LONGEST, serve(request, ours)).await;
-        let mut sent = Vec::new();
-        let _ = time::timeout(LONGEST, theirs.read_to_end(&mut sent)).await;
-        sent
-    })
+/// The number of sessions after which the cache is replaced. Each session leaves a little behind,
+/// but a cache for each one would use up the machine's ports.
+const SESSIONS_PER_CACHE: usize = 1_000;
+
+/// The cache that consecutive sessions share.
+static SHARED: Mutex<Option<SharedCache>> = Mutex::new(None);
+
+struct SharedCache {
+    cache: TestCache,
+    runtime: Runtime,
+    sessions: usize,
 }
 
-async fn serve(request: &[u8], client: DuplexStream) {
-    let state = ServerContext::new(FakeStore::default(), Arc::new(FakeObserver::default()));
+impl SharedCache {
+    fn start() -> Self {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("failed to start a runtime");
+        let sizes = Sizes {
+            node: 64 << 20,
+            ..Sizes::default()
+        };
+        Self {
+            cache: runtime.block_on(TestCache::start(sizes)),
+            runtime,
+            sessions: 0,
+        }
+    }
+}
+
+/// Returns what the server sends to a client that sends `request` and nothing more.
+pub fn session(request: &[u8]) -> Vec<u8> {
+    let mut slot = SHARED.lock();
+    let reused = slot.take().filter(|it| it.sessions < SESSIONS_PER_CACHE);
+    let mut shared = reused.unwrap_or_else(SharedCache::start);
+    shared.sessions += 1;
+    let cache = &shared.cache;
+    let (sent, is_reset) = shared.runtime.block_on(async {
+        let (ours, mut theirs) = duplex(MOST);
+        let _ = time::timeout(LONGEST, serve(cache, request, ours)).await;
+        let mut sent = Vec::new();
+        let _ = time::timeout(LONGEST, theirs.read_to_end(&mut sent)).await;
+        cache.cache.set_memory_limit(None);
+        let cleared = time::timeout(LONGEST, cache.keyspace.clear(ClearScope::All)).await;
+        (sent, matches!(cleared, Ok(Ok(()))))
+    });
+    if is_reset {
+        *slot = Some(shared);
+    }
+    sent
+}
+
+async fn serve(cache: &TestCache, request: &[u8], client: DuplexStream) {
+    let state = ServerContext::new(cache.cache.clone(), cache.server_settings());
     let timeouts = Timeouts {
         stall: LONGEST,
         idle: None,
@@ -52,7 +94,7 @@ async fn serve(request: &[u8], client: DuplexStream) {
     }
 }
 
-async fn commands(session: &mut RedisSession<FakeStore, &[u8], DuplexStream>) -> Result<(), Error> {
+async fn commands(session: &mut RedisSession<&[u8], DuplexStream>) -> Result<(), Error> {
     let draining = CancellationToken::new();
     loop {
         session.send_replies().await?;

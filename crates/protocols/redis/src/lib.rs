@@ -14,7 +14,6 @@
 #![forbid(unsafe_code)]
 
 mod acl;
-mod adapter;
 mod arguments;
 mod commands;
 mod dispatch;
@@ -27,16 +26,13 @@ mod pattern;
 mod server;
 mod session;
 mod stats;
-mod store;
 mod table;
 mod value;
 
 pub(crate) use dispatch::answer_now;
-pub(crate) use error_reply::{Answer, ErrorReply};
-pub use session::ServerContext;
-pub(crate) use session::{Next, RedisSession};
+pub(crate) use error_reply::Answer;
+pub(crate) use session::{Next, RedisSession, ServerContext};
 pub use stats::slow_log::SlowLog;
-pub(crate) use store::Store;
 
 pub(crate) use crate::{
     commands::connection::auth::log_in_by_certificate,
@@ -45,21 +41,19 @@ pub(crate) use crate::{
         turn::{leave, run},
     },
     session::reply::Flow,
-    stats::observe::Observe,
 };
 pub use crate::{
-    native::relay::ToRelay,
     options::{
         access::{Access, AccessOptions},
         tls::TlsOptions,
     },
-    server::{ServerConfig, serve},
-    stats::{info::ClientLimits, metrics::Metrics, observer::RedisObserver},
+    server::{Server, ServerConfig, ServerSettings},
+    stats::{info::ClientLimits, metrics::Metrics},
 };
 
 #[cfg_attr(fuzzing, allow(dead_code))]
 #[cfg(any(test, fuzzing))]
-mod fake;
+mod fixture;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 #[cfg(test)]

@@ -8,17 +8,18 @@ pub(crate) mod streak;
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use infinicache_cache::Cache;
 use infinicache_connection::{
-    ClientSlot, Connection, ConnectionParts, Error, Input, Output, Shedder, Timeouts, Turns,
+    ClientSlot, Connection, Error, Input, Output, Shedder, Timeouts, Turns,
 };
 use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
     Stream, client_listener,
     client_listener::{ClientListener, ClientStream},
-    maybe_tls::{MaybeTlsReader, MaybeTlsWriter},
     tls::TlsServer,
 };
+use infinicache_wire::Secret;
 use tokio::{sync::Semaphore, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, debug, info, info_span, warn};
@@ -28,7 +29,12 @@ use self::{
     event_loop::EventLoops,
     streak::Habit,
 };
-use crate::{Flow, Next, Observe, RedisSession, ServerContext, Store};
+use crate::{
+    Flow, Next, RedisSession, ServerContext,
+    acl::{accounts::Accounts, acl_file::AclFile},
+    native::relay::Relay,
+    stats::{info::ClientLimits, metrics::Metrics, observer::RedisObserver, slow_log::SlowLog},
+};
 
 /// Limits of the server.
 #[derive(Clone, Copy, Debug)]
@@ -56,81 +62,34 @@ impl Default for ServerConfig {
     }
 }
 
-/// Serves a connection after a command has [taken it over](Flow::Takeover).
-pub trait TakeOver: Clone + Send + 'static {
-    /// Serves it to its end, or until `draining` is cancelled and it can stop.
-    fn take_over(
-        self,
-        parts: ConnectionParts<MaybeTlsReader, MaybeTlsWriter>,
-        draining: CancellationToken,
-    ) -> impl Future<Output = ()> + Send;
+/// Everything that a [`Server`] needs besides the cache.
+pub struct ServerSettings {
+    /// Connection limits and timeouts.
+    pub config: ServerConfig,
+    /// The limits that `INFO` and `CONFIG GET` report.
+    pub limits: ClientLimits,
+    /// The port that `INFO` reports.
+    pub port: u16,
+    /// The users and their permissions.
+    pub accounts: Accounts,
+    /// The file that the users are stored in, if any.
+    pub acl_file: Option<AclFile>,
+    /// The pool's secret. A front that knows it may act for any user.
+    pub secret: Secret,
+    /// The metrics to update.
+    pub metrics: Arc<Metrics>,
+    /// The log of slow commands.
+    pub slow_log: Arc<SlowLog>,
+    /// Asks the server to close connections so that their clients move to another replica.
+    pub shedder: Shedder,
 }
 
-/// Serves `entrances` until `shutdown` completes, then drains: no connection is
-/// accepted any more, and each open one is closed as soon as the commands that
-/// were received on it are answered; those of peers last, which can do nothing without this proxy.
-/// `answered` runs as soon as all are answered: connections take a second more to close.
-pub async fn serve<S: Store>(
-    entrances: Vec<ClientListener>,
-    state: Arc<ServerContext<S>>,
-    take_over: impl TakeOver,
-    config: ServerConfig,
-    shedder: Shedder,
-    shutdown: impl Future,
-    answered: impl Future,
-) {
-    let server = Server {
-        event_loops: Arc::new(EventLoops::start()),
-        state,
-        take_over,
-        config,
-        shedder,
-        client_memory: ClientMemory::default(),
-        turns: Turns::default(),
-        draining: Draining::default(),
-        abandoned: CancellationToken::new(),
-    };
-    let connections = TaskTracker::new();
-    let slots = Arc::new(Semaphore::new(config.max_connections));
-    let accepting = entrances
-        .iter()
-        .map(|it| accept(it, &slots, &server, &connections));
-
-    tokio::select! {
-        biased;
-        _ = shutdown => info!(open = connections.len(), "shutdown requested"),
-        _ = join_all(accepting) => {}
-        () = server.pass_on_shed_requests() => {}
-    }
-
-    // Close the ports first, so that clients find another replica. That has to reach this one.
-    let mut plain = entrances.into_iter().filter(|it| it.tls.is_none());
-    let for_peers = plain.next().filter(|_| config.has_peers);
-    drop(plain);
-    let accepting_peers = async {
-        if let Some(mut entrance) = for_peers {
-            entrance.is_for_peers = true;
-            accept(&entrance, &slots, &server, &connections).await;
-        }
-        pending().await
-    };
-    server.drain(accepting_peers).await;
-    answered.await;
-    connections.close();
-    if time::timeout(config.drain_timeout, connections.wait())
-        .await
-        .is_err()
-    {
-        server.abandoned.cancel();
-        connections.wait().await;
-    }
-}
-
-/// What every connection is served with.
-struct Server<S, T> {
+/// A Redis server for one cache. Clones share their state.
+#[derive(Clone)]
+pub struct Server {
     event_loops: Arc<EventLoops>,
-    state: Arc<ServerContext<S>>,
-    take_over: T,
+    pub(crate) state: Arc<ServerContext>,
+    relay: Relay,
     config: ServerConfig,
     shedder: Shedder,
     client_memory: ClientMemory,
@@ -141,7 +100,73 @@ struct Server<S, T> {
     abandoned: CancellationToken,
 }
 
-impl<S: Store, T> Server<S, T> {
+impl Server {
+    /// Creates a server for `cache` and starts its event loops.
+    pub fn new(cache: Cache, settings: ServerSettings) -> Self {
+        Self {
+            event_loops: Arc::new(EventLoops::start()),
+            relay: Relay {
+                cache: cache.clone(),
+                metrics: settings.metrics.clone(),
+                timeouts: settings.config.timeouts,
+            },
+            config: settings.config,
+            shedder: settings.shedder.clone(),
+            state: Arc::new(ServerContext::new(cache, settings)),
+            client_memory: ClientMemory::default(),
+            turns: Turns::default(),
+            draining: Draining::default(),
+            abandoned: CancellationToken::new(),
+        }
+    }
+
+    /// Serves `entrances` until `shutdown` completes, then drains.
+    ///
+    /// A draining server accepts no more clients, and closes each connection once the commands
+    /// received on it are answered. Peers are closed last, because they depend on this proxy.
+    /// `answered` runs as soon as all commands are answered; connections take a second more to close.
+    pub async fn serve(
+        self,
+        entrances: Vec<ClientListener>,
+        shutdown: impl Future,
+        answered: impl Future,
+    ) {
+        let connections = TaskTracker::new();
+        let slots = Arc::new(Semaphore::new(self.config.max_connections));
+        let accepting = entrances
+            .iter()
+            .map(|it| accept(it, &slots, &self, &connections));
+
+        tokio::select! {
+            biased;
+            _ = shutdown => info!(open = connections.len(), "shutdown requested"),
+            _ = join_all(accepting) => {}
+            () = self.pass_on_shed_requests() => {}
+        }
+
+        // Close the ports first, so that clients find another replica. That has to reach this one.
+        let mut plain = entrances.into_iter().filter(|it| it.tls.is_none());
+        let for_peers = plain.next().filter(|_| self.config.has_peers);
+        drop(plain);
+        let accepting_peers = async {
+            if let Some(mut entrance) = for_peers {
+                entrance.is_for_peers = true;
+                accept(&entrance, &slots, &self, &connections).await;
+            }
+            pending().await
+        };
+        self.drain(accepting_peers).await;
+        answered.await;
+        connections.close();
+        if time::timeout(self.config.drain_timeout, connections.wait())
+            .await
+            .is_err()
+        {
+            self.abandoned.cancel();
+            connections.wait().await;
+        }
+    }
+
     /// Wakes idle connections whenever some of them should close.
     async fn pass_on_shed_requests(&self) {
         let mut requests = self.shedder.requests();
@@ -173,26 +198,10 @@ impl<S: Store, T> Server<S, T> {
     }
 }
 
-impl<S, T: Clone> Clone for Server<S, T> {
-    fn clone(&self) -> Self {
-        Self {
-            event_loops: self.event_loops.clone(),
-            state: self.state.clone(),
-            take_over: self.take_over.clone(),
-            config: self.config,
-            shedder: self.shedder.clone(),
-            client_memory: self.client_memory.clone(),
-            turns: self.turns.clone(),
-            draining: self.draining.clone(),
-            abandoned: self.abandoned.clone(),
-        }
-    }
-}
-
-async fn accept<S: Store>(
+async fn accept(
     entrance: &ClientListener,
     slots: &Arc<Semaphore>,
-    server: &Server<S, impl TakeOver>,
+    server: &Server,
     connections: &TaskTracker,
 ) {
     loop {
@@ -225,10 +234,10 @@ async fn accept<S: Store>(
 }
 
 /// An open connection, counted for as long as this lives.
-struct Open(Arc<dyn Observe>);
+struct Open(Arc<RedisObserver>);
 
 impl Open {
-    fn new(observer: Arc<dyn Observe>) -> Self {
+    fn new(observer: Arc<RedisObserver>) -> Self {
         observer.connection_opened();
         Self(observer)
     }
@@ -240,11 +249,11 @@ impl Drop for Open {
     }
 }
 
-async fn serve_one<S: Store>(
+async fn serve_one(
     stream: Stream,
     tls: Option<Arc<TlsServer>>,
     is_for_peers: bool,
-    server: Server<S, impl TakeOver>,
+    server: Server,
     end: CancellationToken,
 ) -> Result<(), Error> {
     // Replies are gathered before they are written, so nothing is gained by
@@ -300,7 +309,7 @@ async fn serve_one<S: Store>(
             tokio::select! {
                 biased;
                 () = account.until_denied(&link) => {}
-                () = server.take_over.take_over(parts, place.end().clone()) => {}
+                () = server.relay.take_over(parts, place.end().clone()) => {}
             }
         }
         // The proxy sends this peer nothing more, not even answers to earlier commands.
@@ -328,8 +337,8 @@ async fn serve_one<S: Store>(
 /// Runs commands until the connection is to be closed or taken over, or suits an event loop.
 ///
 /// Draining is observed only when no whole command is left to answer.
-async fn commands<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn commands<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     place: &mut ConnectionPlace,
     slot: &mut Option<ClientSlot>,
 ) -> Result<Flow, Error> {
@@ -368,7 +377,7 @@ async fn commands<S: Store, R: Input, W: Output>(
         let mut flow = Flow::Immediate;
         if !(is_likely && crate::answer_now(session, &command)) {
             flow = crate::run(session, command).await?;
-            crate::give_up_refused(session).await;
+            crate::give_up_refused(session);
             crate::limit_unknown(session);
         }
         if !matches!(flow, Flow::Continue | Flow::Immediate) {

@@ -20,6 +20,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::future::{Either, select};
+use infinicache_cache::{Cache, ConnectionResources, Keyspace};
 use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_host::{clock, random};
 use infinicache_resp::{Command, MemoryClaim, Protocol};
@@ -34,10 +35,7 @@ use self::{
     send::ReplySender,
     unread::Unread,
 };
-use super::{
-    error_reply::ErrorReply,
-    store::{Resources, Store},
-};
+use super::error_reply::ErrorReply;
 use crate::{
     acl::{
         accounts::{Account, AccountListener, Accounts},
@@ -52,10 +50,12 @@ use crate::{
     dispatch::outcome::ToSend,
     forwarded::{link::FrontLink, peer::Proof},
     notify::{Hub, monitors::SeenCommand},
+    server::ServerSettings,
     stats::{
         info::Meter,
         latency::LatencyMonitor,
-        observe::{CommandRecord, CommandResult, Observe},
+        observer::RedisObserver,
+        record::{CommandRecord, CommandResult},
         slow_log::{Sender, SlowLog},
     },
     table::spec::Spec,
@@ -71,9 +71,9 @@ const QUEUED: usize = 64 << 10;
 const TOLD_AT_ONCE: usize = 64;
 
 /// What all connections share.
-pub struct ServerContext<S> {
-    pub(crate) store: S,
-    pub(crate) observer: Arc<dyn Observe>,
+pub(crate) struct ServerContext {
+    pub(crate) keyspace: Keyspace,
+    pub(crate) observer: Arc<RedisObserver>,
     pub(crate) hub: Arc<Hub>,
     /// Who may do what.
     accounts: Accounts,
@@ -91,58 +91,46 @@ pub struct ServerContext<S> {
     pub(crate) latency: LatencyMonitor,
     pub(crate) encodings: EncodingBounds,
     pub(crate) runtime_changes: RuntimeChanges,
-    /// What the processes of the pool share, if fronts may know it.
-    pub(crate) secret: Option<Secret>,
+    /// The pool's secret. A front that knows it may act for any user.
+    pub(crate) secret: Secret,
+    /// The number of commands that event loops have answered.
+    #[cfg(test)]
+    pub(crate) event_loop_replies: AtomicU64,
 }
 
-impl<S: Store> ServerContext<S> {
-    pub fn new(store: S, observer: Arc<dyn Observe>) -> Self {
-        let hub = Arc::new(Hub::new(store.key_changes()));
+impl ServerContext {
+    /// Creates the context for clients of `cache`.
+    pub(crate) fn new(cache: Cache, settings: ServerSettings) -> Self {
+        let keyspace = Keyspace::new(cache.clone());
+        let hub = Arc::new(Hub::new(keyspace.key_changes()));
+        let (tenants_of, key_events) = (keyspace.clone(), hub.key_events.clone());
+        let announcer = hub.clone();
+        settings.accounts.listen(AccountListener {
+            set_tenants: Box::new(move |tenants| {
+                key_events.set_tenants(tenants.clone());
+                tenants_of.set_tenants(tenants);
+            }),
+            changed: Box::new(move || announcer.announce_change()),
+        });
+        let observer = RedisObserver::new(cache, settings.metrics, settings.port, settings.limits);
         Self {
-            store,
+            keyspace,
             runtime_changes: RuntimeChanges::new(hub.clone()),
             hub,
-            observer,
-            accounts: Accounts::default(),
-            acl_file: None,
+            observer: Arc::new(observer),
+            accounts: settings.accounts,
+            acl_file: settings.acl_file,
             unread: Unread::default(),
             scripts: Scripts::default(),
             last_client: AtomicU64::new(0),
             run_id: run_id(),
             meter: Meter::default(),
-            slow_log: Arc::default(),
+            slow_log: settings.slow_log,
             latency: LatencyMonitor::default(),
             encodings: EncodingBounds::default(),
-            secret: None,
-        }
-    }
-
-    /// The same, where fronts that know the pool's secret speak for clients of all users.
-    pub fn trusting(self, secret: Secret) -> Self {
-        let secret = Some(secret);
-        Self { secret, ..self }
-    }
-
-    /// The same, with a slow log that others read too.
-    pub fn logging_to(self, slow_log: Arc<SlowLog>) -> Self {
-        Self { slow_log, ..self }
-    }
-
-    /// The same, for these users, who may be kept in a file.
-    pub fn guarded_by(self, accounts: Accounts, acl_file: Option<AclFile>) -> Self {
-        let (store, key_events) = (self.store.clone(), self.hub.key_events.clone());
-        let hub = self.hub.clone();
-        accounts.listen(AccountListener {
-            set_tenants: Box::new(move |tenants| {
-                key_events.set_tenants(tenants.clone());
-                store.set_tenants(tenants);
-            }),
-            changed: Box::new(move || hub.announce_change()),
-        });
-        Self {
-            accounts,
-            acl_file,
-            ..self
+            secret: settings.secret,
+            #[cfg(test)]
+            event_loop_replies: AtomicU64::new(0),
         }
     }
 
@@ -198,20 +186,20 @@ impl Client {
 }
 
 /// One client's connection.
-pub(crate) struct RedisSession<S: Store, R, W> {
-    pub(crate) state: Arc<ServerContext<S>>,
+pub(crate) struct RedisSession<R, W> {
+    pub(crate) state: Arc<ServerContext>,
     /// With the database that the client has selected.
-    pub(crate) store: S,
+    pub(crate) keyspace: Keyspace,
     pub(crate) connection: Connection<R, W>,
     /// Replies that the client does not read yet; those that are queued come after them.
-    backlog: Option<Backlog<S, W>>,
+    backlog: Option<Backlog<W>>,
     /// What the replies take that are queued, if that is much.
     queued: MemoryClaim,
     pub(crate) client: Client,
     pub(crate) presence: Presence,
     /// What it has opened, if it is a smart client's.
-    pub(crate) owned: S::Resources,
-    pub(crate) transaction: Transaction<S>,
+    pub(crate) owned: ConnectionResources,
+    pub(crate) transaction: Transaction,
     /// The front that speaks for the client, if one does.
     pub(crate) front: Option<Box<FrontLink>>,
     /// Whether the peer knows the pool's secret.
@@ -242,16 +230,16 @@ pub(crate) enum Next {
     End,
 }
 
-impl<S: Store, R, W> RedisSession<S, R, W> {
+impl<R, W> RedisSession<R, W> {
     /// Whether the client may ask for anything.
     pub(crate) fn is_known(&self) -> bool {
         self.client.is_known(&self.state.accounts)
     }
 }
 
-impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
+impl<R: Input, W: Output> RedisSession<R, W> {
     pub(crate) fn new(
-        state: Arc<ServerContext<S>>,
+        state: Arc<ServerContext>,
         connection: Connection<R, W>,
         peer: String,
         local: String,
@@ -271,14 +259,14 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             account,
             context: Context::default(),
         };
-        let (hub, store) = (state.hub.clone(), state.store.clone());
+        let (hub, keyspace) = (state.hub.clone(), state.keyspace.clone());
         let addresses = (client.peer.clone(), client.local.clone());
         let entry = hub.clients.enter(client.id, addresses, client.since, end);
         entry.about().user = client.account.name().clone();
-        let owned = store.no_resources();
+        let owned = keyspace.no_resources();
         Self {
             state,
-            store,
+            keyspace,
             connection,
             backlog: None,
             queued: MemoryClaim::default(),
@@ -388,7 +376,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             && !self.presence.expects_pushes()
             && self.presence.replies == ReplyMode::On
             && self.owned.is_nothing()
-            && self.store.database() == infinicache_cache::Database::default()
+            && self.keyspace.database() == infinicache_cache::Database::default()
     }
 
     /// Whether the client has yet to be sent replies that it does not read.
@@ -410,7 +398,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     fn mark_for_front(&mut self) {
         self.refresh_description();
         if let Some(front) = &mut self.front {
-            front.mark(&mut self.connection, || self.store.committed());
+            front.mark(&mut self.connection, || self.keyspace.committed());
         }
     }
 
@@ -468,7 +456,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     /// Answers a command with a large value, behind the replies that are queued.
     pub(crate) async fn send_value(
         &mut self,
-        value: ToSend<S>,
+        value: ToSend,
         record: CommandRecord,
     ) -> Result<(), Error> {
         if self.presence.replies != ReplyMode::On {
@@ -499,7 +487,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             self.catch_up().await?;
         }
         // It is the value of this moment, whatever is run before all of it is sent.
-        value.value = value.value.begun(&self.store).await;
+        value.value = value.value.begun(&self.keyspace).await;
         self.send_on(Some(value), SEND_TIMEOUT).await
     }
 
@@ -524,7 +512,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     /// other commands are run.
     async fn send_on(
         &mut self,
-        value: Option<PendingValue<S>>,
+        value: Option<PendingValue>,
         timeout: Duration,
     ) -> Result<(), Error> {
         let Some(writer) = self.connection.take_writer() else {
@@ -536,8 +524,8 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         };
         let state = &self.state;
         let claim = mem::take(&mut self.queued);
-        let (store, observer) = (self.store.clone(), state.observer.clone());
-        let sending = Sending::new(store, observer, sender, value, claim);
+        let (keyspace, observer) = (self.keyspace.clone(), state.observer.clone());
+        let sending = Sending::new(keyspace, observer, sender, value, claim);
         let capacity = || state.observer.figures().capacity_bytes;
         match sending
             .finish(timeout, state.unread.clone(), capacity)
@@ -616,7 +604,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         about.library_version.clone_from(version);
         about.user = self.client.account.name().clone();
         about.protocol = self.client.protocol;
-        about.database = self.store.database();
+        about.database = self.keyspace.database();
         about.queued = self.transaction.queued();
         about.watched = self.transaction.watched();
     }
@@ -653,7 +641,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     /// Monitors are shown a command that was run.
     pub(crate) fn show(&self, args: &[Bytes]) {
         self.presence.show(&SeenCommand {
-            database: self.store.database(),
+            database: self.keyspace.database(),
             from: &self.client.peer,
             args,
         });

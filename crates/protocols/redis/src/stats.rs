@@ -4,7 +4,6 @@ pub(crate) mod info;
 pub(crate) mod last_use;
 pub(crate) mod latency;
 pub(crate) mod metrics;
-pub(crate) mod observe;
 pub(crate) mod observer;
 pub(crate) mod record;
 pub(crate) mod slow_log;

@@ -1,4 +1,4 @@
-//! Commands over a real socket, with a store in memory.
+//! Commands over a real socket, with a real cache and node.
 
 mod access;
 mod administration;

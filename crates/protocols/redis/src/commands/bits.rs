@@ -14,33 +14,33 @@ pub(crate) mod bitop;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::strings::{edit, edit::LONGEST_BY_OFFSET};
 use crate::{
     arguments::{integer, key, word},
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     value::read,
 };
 
 pub(crate) const OFFSET: ErrorReply =
     ErrorReply::text("ERR bit offset is not an integer or out of range");
 
-pub(crate) async fn get<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn get(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, offset) = (key(&args[1])?, offset(&args[2])?);
-    let value = store.find(key).await?;
+    let value = keyspace.find(key).await?;
     check(offset, value.as_ref())?;
     let byte = match value {
-        Some(value) => byte(store, value, offset / 8).await?,
+        Some(value) => byte(keyspace, value, offset / 8).await?,
         None => 0,
     };
     Ok(BytesFrame::Integer(bit(byte, offset)))
 }
 
 /// Whether a value may have a bit there.
-fn check(offset: u64, value: Option<&impl StoredValue>) -> Result<(), ErrorReply> {
-    let size = value.map_or(0, StoredValue::size);
+fn check(offset: u64, value: Option<&ObjectRef>) -> Result<(), ErrorReply> {
+    let size = value.map_or(0, ObjectRef::size);
     if offset / 8 < size.max(LONGEST_BY_OFFSET) {
         Ok(())
     } else {
@@ -48,7 +48,7 @@ fn check(offset: u64, value: Option<&impl StoredValue>) -> Result<(), ErrorReply
     }
 }
 
-pub(crate) async fn set<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn set(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, offset) = (key(&args[1])?, offset(&args[2])?);
     let on = match &args[3][..] {
         b"0" => 0,
@@ -59,12 +59,12 @@ pub(crate) async fn set<S: Store>(store: &S, args: &[Bytes]) -> Answer {
             ));
         }
     };
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let value = store.find(key).await?;
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let value = keyspace.find(key).await?;
     check(offset, value.as_ref())?;
-    let size = value.as_ref().map_or(0, StoredValue::size);
+    let size = value.as_ref().map_or(0, ObjectRef::size);
     let before = match &value {
-        Some(value) => byte(&store, value.clone(), offset / 8).await?,
+        Some(value) => byte(&keyspace, value.clone(), offset / 8).await?,
         None => 0,
     };
     let was = bit(before, offset);
@@ -76,12 +76,12 @@ pub(crate) async fn set<S: Store>(store: &S, args: &[Bytes]) -> Answer {
             before & !mask
         };
         let byte = Bytes::copy_from_slice(&[byte]);
-        edit::write(&store, key, value, offset / 8, &byte).await?;
+        edit::write(&keyspace, key, value, offset / 8, &byte).await?;
     }
     Ok(BytesFrame::Integer(was))
 }
 
-pub(crate) async fn count<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn count(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     // Redis looks at these first, whether there is a value or not.
     let (start, end, unit) = match &args[2..] {
         [] => (0, -1, Unit::Byte),
@@ -90,14 +90,14 @@ pub(crate) async fn count<S: Store>(store: &S, args: &[Bytes]) -> Answer {
         }
         _ => return Err(ErrorReply::SYNTAX),
     };
-    let value = store.find(key(&args[1])?).await?;
+    let value = keyspace.find(key(&args[1])?).await?;
     let value = value.filter(|_| start >= 0 || end >= 0 || start <= end);
     let Some(value) = value else {
         return Ok(BytesFrame::Integer(0));
     };
     let bits = bits(start, end, value.size(), unit);
     let mut count = 0;
-    each_byte(store, value, bits, |_, byte| {
+    each_byte(keyspace, value, bits, |_, byte| {
         count += i64::from(byte.count_ones());
         ControlFlow::Continue(())
     })
@@ -105,7 +105,7 @@ pub(crate) async fn count<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     Ok(BytesFrame::Integer(count))
 }
 
-pub(crate) async fn position<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn position(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let wanted @ (0 | 1) = integer(&args[2])? else {
         return Err(ErrorReply::text("ERR The bit argument must be 1 or 0."));
     };
@@ -117,7 +117,7 @@ pub(crate) async fn position<S: Store>(store: &S, args: &[Bytes]) -> Answer {
         }
         _ => return Err(ErrorReply::SYNTAX),
     };
-    let Some(value) = store.find(key(&args[1])?).await? else {
+    let Some(value) = keyspace.find(key(&args[1])?).await? else {
         return Ok(BytesFrame::Integer(-wanted));
     };
     let size = value.size();
@@ -127,7 +127,7 @@ pub(crate) async fn position<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     }
     // What is not looked at counts as the other kind.
     let mut found = None;
-    each_byte(store, value, bits.clone(), |at, byte| {
+    each_byte(keyspace, value, bits.clone(), |at, byte| {
         let byte = if wanted == 1 {
             byte
         } else {
@@ -155,11 +155,11 @@ fn offset(arg: &Bytes) -> Result<u64, ErrorReply> {
 }
 
 /// The byte at `at`; 0 behind the end.
-async fn byte<S: Store>(store: &S, value: S::Value, at: u64) -> Result<u8, ErrorReply> {
+async fn byte(keyspace: &Keyspace, value: ObjectRef, at: u64) -> Result<u8, ErrorReply> {
     if at >= value.size() {
         return Ok(0);
     }
-    let byte = read::part(store, value, at..at + 1).await?;
+    let byte = read::part(keyspace, value, at..at + 1).await?;
     Ok(byte.and_then(|byte| byte.first().copied()).unwrap_or(0))
 }
 
@@ -210,9 +210,9 @@ fn mask(bits: &RangeInclusive<u64>, at: u64) -> u8 {
 }
 
 /// Shows each byte that has some of `bits`, and its place, until that breaks; other bits are 0.
-async fn each_byte<S: Store>(
-    store: &S,
-    value: S::Value,
+async fn each_byte(
+    keyspace: &Keyspace,
+    value: ObjectRef,
     bits: RangeInclusive<u64>,
     mut see: impl FnMut(u64, u8) -> ControlFlow<()>,
 ) -> Result<(), ErrorReply> {
@@ -221,7 +221,7 @@ async fn each_byte<S: Store>(
     }
     let bytes = bits.start() / 8..bits.end() / 8 + 1;
     let mut at = bytes.start;
-    read::each_piece(store, value, bytes, |piece| {
+    read::each_piece(keyspace, value, bytes, |piece| {
         for byte in piece {
             see(at, byte & mask(&bits, at))?;
             at += 1;

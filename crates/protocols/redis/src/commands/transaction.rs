@@ -30,7 +30,6 @@ use crate::{
         RedisSession,
         reply::{Flow, ok},
     },
-    store::Store,
     table::spec::{Spec, TransactionVerb, Verb},
 };
 
@@ -47,17 +46,17 @@ pub(crate) fn is_run_at_once(spec: &Spec) -> bool {
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn queue<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn queue<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: Command,
 ) -> Result<Flow, Error> {
     let Some(queue) = &mut session.transaction.queue else {
         unreachable!("a command is queued after MULTI only");
     };
-    let (store, connection) = (&session.store, &mut session.connection);
+    let (keyspace, connection) = (&session.keyspace, &mut session.connection);
     let had_all = command.large.is_none();
-    let received = queue.receive(store, connection, spec, command).await?;
+    let received = queue.receive(keyspace, connection, spec, command).await?;
     let queued = received.and_then(|received| {
         let Some(received) = received else {
             return Ok(());
@@ -84,8 +83,8 @@ pub(crate) async fn queue<S: Store, R: Input, W: Output>(
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn run<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     verb: TransactionVerb,
     command: Command,
@@ -113,7 +112,7 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-fn multi<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> Answer {
+fn multi<R, W>(session: &mut RedisSession<R, W>) -> Answer {
     if session.transaction.is_begun() {
         return Err(ErrorReply::text("ERR MULTI calls can not be nested"));
     }
@@ -121,7 +120,7 @@ fn multi<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> Answer {
     Ok(ok())
 }
 
-fn discard<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> Answer {
+fn discard<R, W>(session: &mut RedisSession<R, W>) -> Answer {
     if !session.transaction.is_begun() {
         return Err(ErrorReply::text("ERR DISCARD without MULTI"));
     }
@@ -129,17 +128,14 @@ fn discard<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> Answer {
     Ok(ok())
 }
 
-async fn watch<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    args: &[Bytes],
-) -> Answer {
+async fn watch<R: Input, W: Output>(session: &mut RedisSession<R, W>, args: &[Bytes]) -> Answer {
     if session.transaction.is_begun() {
         return Err(ErrorReply::text("ERR WATCH inside MULTI is not allowed"));
     }
     let memory = session.connection.limits().memory.clone();
     for key in keys(args)? {
         let watched = &mut session.transaction.watched;
-        watched.watch(&session.store, key, &memory).await?;
+        watched.watch(&session.keyspace, key, &memory).await?;
     }
     Ok(ok())
 }

@@ -1,6 +1,7 @@
 //! The commands on the connection and the server.
 
 use bytes::Bytes;
+use infinicache_cache::{ConnectionResources, Keyspace};
 use infinicache_resp::Protocol;
 
 use crate::{
@@ -19,26 +20,25 @@ use crate::{
         reply::{Flow, Reply},
     },
     stats::{latency, slow_log},
-    store::Store,
     table::{COMMANDS, spec::Verb},
 };
 
 /// A command that is called, and what it may act on.
-pub(crate) struct Call<'a, S: Store> {
-    pub(crate) state: &'a ServerContext<S>,
-    pub(crate) store: &'a mut S,
+pub(crate) struct Call<'a> {
+    pub(crate) state: &'a ServerContext,
+    pub(crate) keyspace: &'a mut Keyspace,
     pub(crate) client: &'a mut Client,
     pub(crate) presence: &'a mut Presence,
-    pub(crate) owned: &'a mut S::Resources,
+    pub(crate) owned: &'a mut ConnectionResources,
     pub(crate) args: &'a [Bytes],
 }
 
-impl<S: Store> Call<'_, S> {
+impl Call<'_> {
     /// Runs it.
     pub(crate) async fn run(self, verb: Verb) -> Result<(Reply, Flow), ErrorReply> {
         let Self {
             state,
-            store,
+            keyspace,
             client,
             presence,
             owned,
@@ -59,10 +59,10 @@ impl<S: Store> Call<'_, S> {
             Verb::Refuse => return Err(ErrorReply::quoting(&args[1][..])),
             Verb::Function => function::run(args)?,
             Verb::Hello => Reply::Map(hello::run(state, client, args)?),
-            Verb::Info => info::run(state, store, args)?.into(),
+            Verb::Info => info::run(state, keyspace, args)?.into(),
             Verb::LastSave => time::last_save(state).into(),
             Verb::Latency => latency::run(&state.latency, state.observer.statistics(), args)?,
-            Verb::Memory => memory::run(state, store, args).await?,
+            Verb::Memory => memory::run(state, keyspace, args).await?,
             Verb::Monitor if presence.monitor() => quit::run()?.into(),
             Verb::Monitor => Reply::Pushes(Vec::new()),
             Verb::Ping if client.protocol == Protocol::Resp2 && presence.subscribes() => {
@@ -74,19 +74,19 @@ impl<S: Store> Call<'_, S> {
             Verb::Refused(why) => return Err(ErrorReply::text(why)),
             Verb::Reset => {
                 presence.reset();
-                reset::run(state, store, client).into()
+                reset::run(state, keyspace, client).into()
             }
             Verb::Role => role::run().into(),
             Verb::Script => script::run(state, client, args).await?.into(),
-            Verb::Select => select::run(store, args)?.into(),
+            Verb::Select => select::run(keyspace, args)?.into(),
             Verb::SlowLog => slow_log::run(&state.slow_log, args)?.into(),
             Verb::Smart(_) => {
-                let (frame, flow) = smart::run(store, owned, args).await?;
+                let (frame, flow) = smart::run(keyspace, owned, args).await?;
                 return Ok((frame.into(), flow));
             }
             // `UNWATCH` in a transaction: nothing is watched any more.
             Verb::Transaction(_) => quit::run()?.into(),
-            Verb::Time => time::run(store).into(),
+            Verb::Time => time::run(keyspace).into(),
             Verb::Wait => role::wait(args)?.into(),
         };
         Ok((reply, Flow::Continue))

@@ -12,13 +12,12 @@ use crate::{
         RedisSession,
         reply::{Flow, Reply},
     },
-    store::Store,
     table::spec::Verb,
 };
 
 /// Runs a command whose arguments are all here, which may be a script with commands of its own.
-pub(crate) async fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn run<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     verb: Verb,
     args: &[Bytes],
 ) -> Result<(Reply, Flow), ErrorReply> {
@@ -27,7 +26,7 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
     }
     let call = Call {
         state: &session.state,
-        store: &mut session.store,
+        keyspace: &mut session.keyspace,
         client: &mut session.client,
         presence: &mut session.presence,
         owned: &mut session.owned,

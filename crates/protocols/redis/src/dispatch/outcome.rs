@@ -1,12 +1,12 @@
 //! What comes of a command that needs nothing but the store.
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     error_reply::ErrorReply,
     session::reply::Reply,
-    store::{Store, StoredValue, ValueStream},
     value::{
         read,
         read::{Readable, Reading},
@@ -55,18 +55,18 @@ impl Done {
 }
 
 /// What comes of a command.
-pub(crate) enum Outcome<S: Store> {
+pub(crate) enum Outcome {
     Done(Done),
     /// It is answered with a value, which is sent in its turn.
     Value {
-        value: ToSend<S>,
+        value: ToSend,
         /// Bytes that have come in.
         moved: u64,
         hit: Option<bool>,
     },
 }
 
-impl<S: Store> Outcome<S> {
+impl Outcome {
     /// Bytes that it takes until it is sent.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -98,10 +98,10 @@ impl<S: Store> Outcome<S> {
 
     /// The answer is a value that was found, and that this command or one after it may remove. A
     /// small one is read now.
-    pub(crate) async fn found(store: &S, value: S::Value) -> Result<Self, ErrorReply> {
+    pub(crate) async fn found(keyspace: &Keyspace, value: ObjectRef) -> Result<Self, ErrorReply> {
         let size = value.size();
-        if size == 0 || store.is_small(size) {
-            let read = read::all(store, value).await?;
+        if size == 0 || keyspace.is_small(size) {
+            let read = read::all(keyspace, value).await?;
             return Ok(Self::Done(match read {
                 Some(bytes) => Done::value(bytes),
                 None => Done::absent(BytesFrame::Null, true),
@@ -116,16 +116,16 @@ impl<S: Store> Outcome<S> {
 }
 
 /// What is too large to be held.
-pub(crate) enum ToSend<S: Store> {
-    Readable(Readable<S>),
-    Begun(Reading<S>),
+pub(crate) enum ToSend {
+    Readable(Readable),
+    Begun(Reading),
     /// The client's front reads it, as this tells: so many bytes.
     Referred(Bytes, u64),
     /// An array of values, or null where there is none.
-    Many(Vec<Option<S::Value>>),
+    Many(Vec<Option<ObjectRef>>),
 }
 
-impl<S: Store> ToSend<S> {
+impl ToSend {
     /// Bytes of this process that it takes until it is sent, if that may be many.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -141,7 +141,7 @@ impl<S: Store> ToSend<S> {
             Self::Begun(Reading::Stream(stream)) => stream.len(),
             Self::Begun(Reading::Done(_)) => 0,
             Self::Referred(_, length) => *length,
-            Self::Many(values) => values.iter().flatten().map(StoredValue::size).sum(),
+            Self::Many(values) => values.iter().flatten().map(ObjectRef::size).sum(),
         }
     }
 
@@ -154,11 +154,11 @@ impl<S: Store> ToSend<S> {
     }
 
     /// The same once it is known which value is read.
-    pub(crate) async fn begun(self, store: &S) -> Self {
+    pub(crate) async fn begun(self, keyspace: &Keyspace) -> Self {
         match self {
-            Self::Readable(readable) => match readable.refer(store) {
+            Self::Readable(readable) => match readable.refer(keyspace) {
                 Some(reference) => Self::Referred(reference, readable.length()),
-                None => Self::Begun(readable.begin(store).await),
+                None => Self::Begun(readable.begin(keyspace).await),
             },
             other => other,
         }

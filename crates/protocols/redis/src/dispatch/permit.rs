@@ -1,22 +1,48 @@
 //! Whether a client may run a command.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
+use infinicache_cache::{Closed, Keyspace};
 use infinicache_connection::{Error, Input, Output};
+use infinicache_host::clock;
 use infinicache_resp::Command;
+use tokio::time;
 
 use crate::{
     acl::{accounts::Refusal, demand::Demand, denials::Refused, selector::Denied},
     commands::connection::client::list,
     error_reply::ErrorReply,
     session::{Client, RedisSession, ServerContext},
-    store::Store,
 };
 
+/// How long a command waits for the leader to renew its lease.
+const LEASE_WAIT: Duration = Duration::from_secs(1);
+
+/// The interval between checks of the lease.
+const LEASE_POLL: Duration = Duration::from_millis(20);
+
+/// Waits briefly for the cache to serve requests. Most members may just have left, and the others
+/// may be about to renew the lease.
+pub(crate) async fn until_open(keyspace: &Keyspace) -> Result<(), ErrorReply> {
+    let mut deadline = None;
+    loop {
+        match keyspace.check_open() {
+            Err(Closed::OutOfTouch) => {
+                let now = clock::now();
+                if now >= *deadline.get_or_insert(now + LEASE_WAIT) {
+                    return Err(Closed::OutOfTouch.into());
+                }
+                time::sleep(LEASE_POLL).await;
+            }
+            result => return Ok(result?),
+        }
+    }
+}
+
 /// Lets a client run what `args` call, or says why not.
-pub(crate) fn check<S: Store>(
-    state: &ServerContext<S>,
+pub(crate) fn check(
+    state: &ServerContext,
     client: &Client,
     args: &[Bytes],
 ) -> Result<(), ErrorReply> {
@@ -26,8 +52,8 @@ pub(crate) fn check<S: Store>(
 }
 
 /// The same for a command that was let into a transaction, and is to be run now.
-pub(crate) fn check_queued<S: Store>(
-    state: &ServerContext<S>,
+pub(crate) fn check_queued(
+    state: &ServerContext,
     client: &Client,
     args: &[Bytes],
 ) -> Result<(), ErrorReply> {
@@ -46,8 +72,8 @@ pub(crate) fn check_queued<S: Store>(
 }
 
 /// The same for a command that a script calls.
-pub(crate) fn check_scripted<S: Store>(
-    state: &ServerContext<S>,
+pub(crate) fn check_scripted(
+    state: &ServerContext,
     client: &Client,
     args: &[Bytes],
 ) -> Result<(), ErrorReply> {
@@ -63,8 +89,8 @@ pub(crate) fn check_scripted<S: Store>(
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn receive<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn receive<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Result<Vec<Bytes>, ErrorReply>, Error> {
     let had_all = command.large.is_none();
@@ -80,8 +106,8 @@ pub(crate) async fn receive<S: Store, R: Input, W: Output>(
 }
 
 /// Notes for `ACL LOG` what a client is refused, and says so by `text`.
-fn ask<S: Store>(
-    state: &ServerContext<S>,
+fn ask(
+    state: &ServerContext,
     client: &Client,
     args: &[Bytes],
     text: impl FnOnce(Denied) -> Vec<u8>,
@@ -101,8 +127,8 @@ fn ask<S: Store>(
 }
 
 /// Notes for `ACL LOG` what a client was refused as `user`.
-pub(crate) fn note<S: Store>(
-    state: &ServerContext<S>,
+pub(crate) fn note(
+    state: &ServerContext,
     client: &Client,
     reason: &'static str,
     object: Bytes,
@@ -118,7 +144,7 @@ pub(crate) fn note<S: Store>(
     let entry = state.hub.clients.get(client.id);
     let line = entry.map_or_else(String::new, |it| list::line(&it).trim_end().to_owned());
     let mut denials = state.accounts().denials();
-    denials.add(refused, line, state.store.now());
+    denials.add(refused, line, state.keyspace.now());
 }
 
 /// How the proxy tells a client what it may not do.

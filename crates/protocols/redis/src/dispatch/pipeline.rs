@@ -16,6 +16,7 @@ use futures_util::{
     future::{join, join_all},
     poll,
 };
+use infinicache_cache::Keyspace;
 use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
@@ -30,8 +31,7 @@ use crate::{
     commands::strings::{get, getrange, mset, set, set::Set},
     error_reply::ErrorReply,
     session::{Client, RedisSession, reply::Flow},
-    stats::observe::{CommandRecord, CommandResult},
-    store::{Store, ValueStream},
+    stats::record::{CommandRecord, CommandResult},
     table,
     table::spec::{Spec, ValueVerb, Verb, admits},
     value::read::{Found, Readable, Reading, whole},
@@ -42,9 +42,9 @@ use crate::{
 const KEPT_WHOLE: u64 = 512;
 
 /// A command of which all is done that takes no wait.
-enum Begun<'a, S: Store> {
+enum Begun<'a> {
     Done(Done),
-    Read(Readable<S>),
+    Read(Readable),
     Write(Set<'a>),
     /// Another one that needs nothing but the store.
     Other(&'a Spec, ValueVerb, &'a [Bytes]),
@@ -64,17 +64,17 @@ fn is_on_keys(spec: &Spec, command: &Command) -> bool {
     has_keys && command.large.is_none() && admits(spec.arity, command.count)
 }
 
-/// Does of a command what takes no wait, unless the store is elsewhere; asks no node.
-async fn begin<'a, S: Store>(
-    held: Held<'_, S>,
+/// Runs the part of a command that needs no node.
+async fn begin<'a>(
+    held: Held<'_>,
     spec: &'a Spec,
     verb: ValueVerb,
     args: &'a [Bytes],
-) -> Begun<'a, S> {
+) -> Begun<'a> {
     let read = match verb {
         ValueVerb::Get => get::parse(args),
         ValueVerb::GetRange => getrange::parse(args),
-        ValueVerb::Set(form) => match set::parse(spec.name, form, args, held.store.now()) {
+        ValueVerb::Set(form) => match set::parse(spec.name, form, args, held.keyspace.now()) {
             Ok(set) => return Begun::Write(set),
             Err(refused) => Err(refused),
         },
@@ -84,7 +84,7 @@ async fn begin<'a, S: Store>(
         Ok(read) => read,
         Err(refused) => return Begun::Done(Done::refused(refused, None)),
     };
-    Begun::Done(match read.find(held.store).await {
+    Begun::Done(match read.find(held.keyspace).await {
         Ok(Found::Stored(readable)) => match held.at_hand(&readable) {
             Some(bytes) => Done::value(bytes),
             None => return Begun::Read(readable),
@@ -96,13 +96,13 @@ async fn begin<'a, S: Store>(
 
 /// Runs a command that needs nothing but the store. If it is answered with a large value, that is
 /// yet to be read: it is the one of this moment.
-pub(crate) async fn run_one<S: Store>(
-    store: &S,
+pub(crate) async fn run_one(
+    keyspace: &Keyspace,
     spec: &Spec,
     verb: ValueVerb,
     args: &[Bytes],
-) -> Outcome<S> {
-    let held = Held::new(store, true);
+) -> Outcome {
+    let held = Held::new(keyspace, true);
     match finish(held, begin(held, spec, verb, args).await).await {
         Outcome::Value { value, moved, hit } => Outcome::Value {
             value: value.kept(),
@@ -114,23 +114,25 @@ pub(crate) async fn run_one<S: Store>(
 }
 
 /// Runs several of them at the same time.
-pub(crate) async fn run_batch<S: Store>(
-    store: &S,
+pub(crate) async fn run_batch(
+    keyspace: &Keyspace,
     commands: Vec<(&Spec, ValueVerb, &[Bytes])>,
-) -> Vec<Outcome<S>> {
+) -> Vec<Outcome> {
     let commands = commands.into_iter();
-    join_all(commands.map(|(spec, verb, args)| run_one(store, spec, verb, args))).await
+    join_all(commands.map(|(spec, verb, args)| run_one(keyspace, spec, verb, args))).await
 }
 
 /// Does the rest of a command, but for reading what is too large to be held.
-async fn finish<S: Store>(held: Held<'_, S>, begun: Begun<'_, S>) -> Outcome<S> {
+async fn finish(held: Held<'_>, begun: Begun<'_>) -> Outcome {
     match begun {
         Begun::Done(done) => Outcome::Done(done),
-        Begun::Write(set) => set.run(held.store).await,
+        Begun::Write(set) => set.run(held.keyspace).await,
         // Its future would make that of every read larger.
-        Begun::Other(spec, verb, args) => Box::pin(values::run(held.store, spec, verb, args)).await,
+        Begun::Other(spec, verb, args) => {
+            Box::pin(values::run(held.keyspace, spec, verb, args)).await
+        }
         Begun::Read(readable) if held.takes(readable.value_size()) => {
-            read_small(held.store, readable).await
+            read_small(held.keyspace, readable).await
         }
         Begun::Read(readable) => Outcome::Value {
             value: ToSend::Readable(readable),
@@ -140,10 +142,10 @@ async fn finish<S: Store>(held: Held<'_, S>, begun: Begun<'_, S>) -> Outcome<S> 
     }
 }
 
-async fn read_small<S: Store>(store: &S, readable: Readable<S>) -> Outcome<S> {
-    Outcome::Done(match readable.begin(store).await {
+async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
+    Outcome::Done(match readable.begin(keyspace).await {
         // A larger one has taken its place.
-        Reading::Stream(stream) if stream.len() > 0 && !store.is_small(stream.len()) => {
+        Reading::Stream(stream) if stream.len() > 0 && !keyspace.is_small(stream.len()) => {
             return Outcome::Value {
                 value: ToSend::Begun(Reading::Stream(stream)),
                 moved: 0,
@@ -161,51 +163,44 @@ async fn read_small<S: Store>(store: &S, readable: Readable<S>) -> Outcome<S> {
 }
 
 /// Which values are held as a whole until they are sent.
-struct Held<'a, S> {
-    store: &'a S,
+#[derive(Clone, Copy)]
+struct Held<'a> {
+    keyspace: &'a Keyspace,
     /// The longest, besides what the store says.
     longest: u64,
 }
 
-impl<S> Clone for Held<'_, S> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<S> Copy for Held<'_, S> {}
-
-impl<'a, S: Store> Held<'a, S> {
-    fn new(store: &'a S, is_behind: bool) -> Self {
+impl<'a> Held<'a> {
+    fn new(keyspace: &'a Keyspace, is_behind: bool) -> Self {
         let longest = if is_behind { KEPT_WHOLE } else { u64::MAX };
-        Self { store, longest }
+        Self { keyspace, longest }
     }
 
     /// Whether a value of this size is.
     fn takes(self, size: u64) -> bool {
-        size <= self.longest && self.store.is_small(size)
+        size <= self.longest && self.keyspace.is_small(size)
     }
 
-    fn at_hand(self, readable: &Readable<S>) -> Option<Bytes> {
+    fn at_hand(self, readable: &Readable) -> Option<Bytes> {
         let is_held = readable.length() <= self.longest;
-        is_held.then(|| readable.at_hand(self.store)).flatten()
+        is_held.then(|| readable.at_hand(self.keyspace)).flatten()
     }
 }
 
 /// Answers a command if that takes nothing but what is at hand; whether it did.
-pub(crate) fn answer_now<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) fn answer_now<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: &Command,
 ) -> bool {
     let Some(verb) = verb(spec).filter(|_| is_on_keys(spec, command)) else {
         return false;
     };
-    let store = &session.store;
-    if !matches!(store.is_open().now_or_never(), Some(Ok(()))) {
+    let keyspace = &session.keyspace;
+    if keyspace.check_open().is_err() {
         return false;
     }
-    let held = Held::new(store, false);
+    let held = Held::new(keyspace, false);
     match begin(held, spec, verb, &command.args).now_or_never() {
         Some(Begun::Done(done)) => {
             answer_done(session, spec.name, done);
@@ -222,8 +217,8 @@ pub(crate) fn answer_now<S: Store, R: Input, W: Output>(
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn run<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     verb: ValueVerb,
     command: Command,
@@ -231,7 +226,7 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
     if command.large.is_some() {
         return run_large(session, spec, verb, command).await;
     }
-    let held = Held::new(&session.store, session.is_behind());
+    let held = Held::new(&session.keyspace, session.is_behind());
     let together = session.presence.is_plain();
     let (connection, client) = (&mut session.connection, &session.client);
     let ran = run_all(held, connection, client, spec, verb, &command, together).await;
@@ -255,8 +250,8 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
 }
 
 /// Runs a command of which an argument is still in the socket.
-async fn run_large<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn run_large<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     verb: ValueVerb,
     command: Command,
@@ -266,7 +261,7 @@ async fn run_large<S: Store, R: Input, W: Output>(
     let is_behind = session.is_behind();
     let (args, count) = (command.args.clone(), command.count);
     let (state, client) = (&session.state, &session.client);
-    let (store, connection) = (&session.store, &mut session.connection);
+    let (keyspace, connection) = (&session.keyspace, &mut session.connection);
     let running = async {
         let taken = large_keys::take(connection, spec.keys, command).await?;
         let command = match taken {
@@ -275,24 +270,24 @@ async fn run_large<S: Store, R: Input, W: Output>(
         };
         match verb {
             ValueVerb::Set(form) if set::is_value_large(form, &command) => {
-                let received = set::receive(store, connection, spec.name, form, command);
+                let received = set::receive(keyspace, connection, spec.name, form, command);
                 let received = received.await?.and_then(|received| {
                     permit::check(state, client, &received.call(spec.name))?;
                     Ok(received)
                 });
                 return Ok(match received {
-                    Ok(received) => received.commit(store).await,
+                    Ok(received) => received.commit(keyspace).await,
                     Err(refused) => Outcome::Done(Done::refused(refused, None)),
                 });
             }
             ValueVerb::MSet(form) if command.large.is_some() => {
-                let received = mset::receive(store, connection, spec.name, form, command);
+                let received = mset::receive(keyspace, connection, spec.name, form, command);
                 let received = received.await?.and_then(|received| {
                     permit::check(state, client, &received.call(spec.name))?;
                     Ok(received)
                 });
                 return Ok(match received {
-                    Ok(received) => received.commit(store).await,
+                    Ok(received) => received.commit(keyspace).await,
                     Err(refused) => Outcome::Done(Done::refused(refused, None)),
                 });
             }
@@ -305,7 +300,7 @@ async fn run_large<S: Store, R: Input, W: Output>(
         if let Err(refused) = permit::check(state, client, &args) {
             return Ok(Outcome::Done(Done::refused(refused, None)));
         };
-        let held = Held::new(store, is_behind);
+        let held = Held::new(keyspace, is_behind);
         Ok(finish(held, begin(held, spec, verb, &args).await).await)
     };
     match running.await {
@@ -323,24 +318,24 @@ async fn run_large<S: Store, R: Input, W: Output>(
 }
 
 /// What comes of a command, and of those that were run with it.
-enum Ran<S: Store> {
+enum Ran {
     /// It took no wait.
     AtHand(Done),
-    Waited(Outcome<S>, Vec<(Received, Outcome<S>)>),
+    Waited(Outcome, Vec<(Received, Outcome)>),
 }
 
 /// A command that was received behind another.
 type Received = (&'static Spec, ValueVerb, Command);
 
-async fn run_all<S: Store, R: Input, W: Output>(
-    held: Held<'_, S>,
+async fn run_all<R: Input, W: Output>(
+    held: Held<'_>,
     connection: &mut Connection<R, W>,
     client: &Client,
     spec: &'static Spec,
     verb: ValueVerb,
     command: &Command,
     together: bool,
-) -> Ran<S> {
+) -> Ran {
     let mut beginning = pin!(begin(held, spec, verb, &command.args));
     let begun = match poll!(beginning.as_mut()) {
         Poll::Ready(Begun::Done(done)) => return Ran::AtHand(done),
@@ -348,7 +343,7 @@ async fn run_all<S: Store, R: Input, W: Output>(
         Poll::Pending => None,
     };
     // What is large is sent before anything else is waited for.
-    let is_large = |readable: &Readable<S>| !held.store.is_small(readable.value_size());
+    let is_large = |readable: &Readable| !held.keyspace.is_small(readable.value_size());
     let is_alone = !together
         || !is_on_keys(spec, command)
         || matches!(&begun, Some(Begun::Read(readable)) if is_large(readable));
@@ -399,8 +394,8 @@ fn others<R: Input, W: Output>(
 }
 
 /// Queues a reply, and reports it to the observer.
-fn answer_done<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+fn answer_done<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     name: &'static str,
     done: Done,
 ) {
@@ -410,10 +405,10 @@ fn answer_done<S: Store, R: Input, W: Output>(
 }
 
 /// Replies, and reports that to the observer.
-pub(crate) async fn answer<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn answer<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     name: &'static str,
-    outcome: Outcome<S>,
+    outcome: Outcome,
 ) -> Result<(), Error> {
     match outcome {
         Outcome::Done(done) => {

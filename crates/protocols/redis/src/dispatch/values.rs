@@ -1,6 +1,7 @@
 //! The commands that need nothing but the store.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 
 use super::outcome::{Done, Outcome};
 use crate::{
@@ -14,78 +15,79 @@ use crate::{
     },
     error_reply::ErrorReply,
     session::reply::Reply,
-    store::Store,
     table::spec::{Spec, ValueVerb},
 };
 
 /// Runs a command whose arguments are all here.
 ///
 /// What only reads a value, or only sets one, the [pipeline](super::pipeline) runs itself.
-pub(crate) async fn run<S: Store>(
-    store: &S,
+pub(crate) async fn run(
+    keyspace: &Keyspace,
     spec: &Spec,
     verb: ValueVerb,
     args: &[Bytes],
-) -> Outcome<S> {
-    match answer(store, spec, verb, args).await {
+) -> Outcome {
+    match answer(keyspace, spec, verb, args).await {
         Ok(outcome) => outcome,
         Err(refused) => Outcome::Done(Done::refused(refused, None)),
     }
 }
 
-async fn answer<S: Store>(
-    store: &S,
+async fn answer(
+    keyspace: &Keyspace,
     spec: &Spec,
     verb: ValueVerb,
     args: &[Bytes],
-) -> Result<Outcome<S>, ErrorReply> {
+) -> Result<Outcome, ErrorReply> {
     let frame = match verb {
-        ValueVerb::AllKeys => scan::keys(store, args).await?,
-        ValueVerb::Append => edit::append(store, args).await?,
-        ValueVerb::BitCount => bits::count(store, args).await?,
-        ValueVerb::BitField => bitfield::run(store, args).await?,
-        ValueVerb::BitFieldReadOnly => bitfield::run_read_only(store, args).await?,
-        ValueVerb::BitOp => bitop::run(store, args).await?,
-        ValueVerb::BitPos => bits::position(store, args).await?,
-        ValueVerb::Copy => rename::copy(store, args).await?,
-        ValueVerb::DbSize => dbsize::run(store).await?,
-        ValueVerb::Del => del::run(store, args).await?,
-        ValueVerb::DelEx => comparison::delete(store, spec.name, args).await?,
-        ValueVerb::DelIfEq => comparison::delete_if_equal(store, args).await?,
-        ValueVerb::Digest => digest::run(store, args).await?,
-        ValueVerb::Dump => dump::dump(store, args).await?,
-        ValueVerb::Exists => exists::run(store, args).await?,
-        ValueVerb::Expire(unit, since) => expire::run(store, spec.name, unit, since, args).await?,
-        ValueVerb::ExpireTime(unit) => ttl::expire_time(store, unit, args).await?,
-        ValueVerb::Flush(scope) => flush::run(store, scope, args).await?,
+        ValueVerb::AllKeys => scan::keys(keyspace, args).await?,
+        ValueVerb::Append => edit::append(keyspace, args).await?,
+        ValueVerb::BitCount => bits::count(keyspace, args).await?,
+        ValueVerb::BitField => bitfield::run(keyspace, args).await?,
+        ValueVerb::BitFieldReadOnly => bitfield::run_read_only(keyspace, args).await?,
+        ValueVerb::BitOp => bitop::run(keyspace, args).await?,
+        ValueVerb::BitPos => bits::position(keyspace, args).await?,
+        ValueVerb::Copy => rename::copy(keyspace, args).await?,
+        ValueVerb::DbSize => dbsize::run(keyspace).await?,
+        ValueVerb::Del => del::run(keyspace, args).await?,
+        ValueVerb::DelEx => comparison::delete(keyspace, spec.name, args).await?,
+        ValueVerb::DelIfEq => comparison::delete_if_equal(keyspace, args).await?,
+        ValueVerb::Digest => digest::run(keyspace, args).await?,
+        ValueVerb::Dump => dump::dump(keyspace, args).await?,
+        ValueVerb::Exists => exists::run(keyspace, args).await?,
+        ValueVerb::Expire(unit, since) => {
+            expire::run(keyspace, spec.name, unit, since, args).await?
+        }
+        ValueVerb::ExpireTime(unit) => ttl::expire_time(keyspace, unit, args).await?,
+        ValueVerb::Flush(scope) => flush::run(keyspace, scope, args).await?,
         ValueVerb::Get | ValueVerb::GetRange | ValueVerb::Set(_) => {
             unreachable!("the pipeline runs these")
         }
-        ValueVerb::GetBit => bits::get(store, args).await?,
-        ValueVerb::GetDel => return getdel::get_and_delete(store, args).await,
-        ValueVerb::GetEx => return getdel::get_and_expire(store, spec.name, args).await,
-        ValueVerb::Add(step) => increment::run(store, step, args).await?,
-        ValueVerb::AddFloat => increment::run_float(store, args).await?,
-        ValueVerb::Lcs => return Ok(done(lcs::run(store, args).await?)),
-        ValueVerb::MGet => return mget::run(store, args).await,
-        ValueVerb::MSet(form) => mset::run(store, spec.name, form, args).await?,
-        ValueVerb::Move => rename::move_to(store, args).await?,
-        ValueVerb::Object => object::run(store, args).await?,
-        ValueVerb::Persist => persist::run(store, args).await?,
-        ValueVerb::RandomKey => scan::random(store).await?,
-        ValueVerb::Rename(overwrite) => rename::rename(store, overwrite, args).await?,
-        ValueVerb::Restore => dump::restore(store, args).await?,
-        ValueVerb::Scan => scan::scan(store, args).await?,
-        ValueVerb::SetBit => bits::set(store, args).await?,
-        ValueVerb::SetRange => edit::set_range(store, args).await?,
-        ValueVerb::StrLen => strlen::run(store, args).await?,
-        ValueVerb::Touch => exists::touch(store, args).await?,
-        ValueVerb::Ttl(unit) => ttl::run(store, unit, args).await?,
-        ValueVerb::Type => key_type::run(store, args).await?,
+        ValueVerb::GetBit => bits::get(keyspace, args).await?,
+        ValueVerb::GetDel => return getdel::get_and_delete(keyspace, args).await,
+        ValueVerb::GetEx => return getdel::get_and_expire(keyspace, spec.name, args).await,
+        ValueVerb::Add(step) => increment::run(keyspace, step, args).await?,
+        ValueVerb::AddFloat => increment::run_float(keyspace, args).await?,
+        ValueVerb::Lcs => return Ok(done(lcs::run(keyspace, args).await?)),
+        ValueVerb::MGet => return mget::run(keyspace, args).await,
+        ValueVerb::MSet(form) => mset::run(keyspace, spec.name, form, args).await?,
+        ValueVerb::Move => rename::move_to(keyspace, args).await?,
+        ValueVerb::Object => object::run(keyspace, args).await?,
+        ValueVerb::Persist => persist::run(keyspace, args).await?,
+        ValueVerb::RandomKey => scan::random(keyspace).await?,
+        ValueVerb::Rename(overwrite) => rename::rename(keyspace, overwrite, args).await?,
+        ValueVerb::Restore => dump::restore(keyspace, args).await?,
+        ValueVerb::Scan => scan::scan(keyspace, args).await?,
+        ValueVerb::SetBit => bits::set(keyspace, args).await?,
+        ValueVerb::SetRange => edit::set_range(keyspace, args).await?,
+        ValueVerb::StrLen => strlen::run(keyspace, args).await?,
+        ValueVerb::Touch => exists::touch(keyspace, args).await?,
+        ValueVerb::Ttl(unit) => ttl::run(keyspace, unit, args).await?,
+        ValueVerb::Type => key_type::run(keyspace, args).await?,
     };
     Ok(done(frame.into()))
 }
 
-fn done<S: Store>(reply: Reply) -> Outcome<S> {
+fn done(reply: Reply) -> Outcome {
     Outcome::Done(Done::answered(Ok(reply)))
 }

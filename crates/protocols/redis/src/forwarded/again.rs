@@ -9,18 +9,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use infinicache_cache::Database;
+use infinicache_cache::{Database, KeyHistory, Keyspace};
 use infinicache_host::{fail_point, hash::HashSet};
 use infinicache_resp::Command;
 use infinicache_wire::Version;
 
 use super::{
-    super::{
-        error_reply::ErrorReply,
-        session::RedisSession,
-        store::{KeyHistory, Store, StoredValue},
-        table,
-    },
+    super::{error_reply::ErrorReply, session::RedisSession, table},
     ahead::{ChangesAhead, KeyEffect},
 };
 use crate::{
@@ -93,8 +88,8 @@ pub(super) fn announce(ahead: &mut ChangesAhead, position: u64, words: &[Bytes])
 }
 
 /// Decides that for the next command, which was sent to another proxy after the commit `since`.
-pub(super) async fn decide<S: Store, R, W>(
-    session: &mut RedisSession<S, R, W>,
+pub(super) async fn decide<R, W>(
+    session: &mut RedisSession<R, W>,
     spec: &Spec,
     command: &Command,
     since: Version,
@@ -111,13 +106,13 @@ pub(super) async fn decide<S: Store, R, W>(
             continue;
         }
         let (database, key) = &changed.place;
-        let store = session.store.select(*database);
-        let history = store.history(key, since).await;
+        let keyspace = session.keyspace.select(*database);
+        let history = keyspace.history(key, since).await;
         if !was_not_run(changed.effect, history) {
             if !session.is_known() || session.client.account.may(&command.args).is_err() {
                 return Repeat::InDoubt;
             }
-            return Box::pin(compare(&store, spec, command, since)).await;
+            return Box::pin(compare(&keyspace, spec, command, since)).await;
         }
     }
     if sees_ahead(session, spec, command, &keys, since).await {
@@ -132,8 +127,8 @@ pub(super) async fn decide<S: Store, R, W>(
 }
 
 /// Whether a command, which changes the keys `changed`, could see what one behind it has done.
-async fn sees_ahead<S: Store, R, W>(
-    session: &mut RedisSession<S, R, W>,
+async fn sees_ahead<R, W>(
+    session: &mut RedisSession<R, W>,
     spec: &Spec,
     command: &Command,
     changed: &[ChangedKey],
@@ -142,7 +137,7 @@ async fn sees_ahead<S: Store, R, W>(
     let Some(keys) = read_keys(session, spec, command) else {
         return session.front.as_ref().is_some_and(|it| it.ahead.has_any());
     };
-    let here = session.store.database();
+    let here = session.keyspace.database();
     let changed: HashSet<&Bytes> = changed.iter().map(|it| &it.place.1).collect();
     for key in keys {
         let front = session.front.as_ref();
@@ -152,7 +147,7 @@ async fn sees_ahead<S: Store, R, W>(
         };
         // Of `INCR k; EXPIRE k 60` neither was run if the key has no value.
         effect.is_dated &= !changed.contains(&key);
-        if !was_not_run(effect, session.store.history(&key, since).await) {
+        if !was_not_run(effect, session.keyspace.history(&key, since).await) {
             return true;
         }
     }
@@ -160,8 +155,8 @@ async fn sees_ahead<S: Store, R, W>(
 }
 
 /// The keys on which a command depends; `None` if those are all.
-fn read_keys<S: Store, R, W>(
-    session: &RedisSession<S, R, W>,
+fn read_keys<R, W>(
+    session: &RedisSession<R, W>,
     spec: &Spec,
     command: &Command,
 ) -> Option<Vec<Bytes>> {
@@ -187,12 +182,8 @@ fn read_keys<S: Store, R, W>(
 }
 
 /// What others see if it is done twice.
-fn effect<S: Store, R, W>(
-    session: &RedisSession<S, R, W>,
-    spec: &Spec,
-    command: &Command,
-) -> Effect {
-    let here = session.store.database();
+fn effect<R, W>(session: &RedisSession<R, W>, spec: &Spec, command: &Command) -> Effect {
+    let here = session.keyspace.database();
     let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
     if is_exec && session.transaction.is_refused() {
         // The proxy before may have had the command that this one lacks.
@@ -267,23 +258,23 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> E
 /// The key of a command has been changed since. If the value that it sets is there, to set it
 /// again changes nothing but its expiry. That is one step with the comparison, or it would undo
 /// what another client sets in between.
-async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command, since: Version) -> Repeat {
+async fn compare(keyspace: &Keyspace, spec: &Spec, command: &Command, since: Version) -> Repeat {
     let Verb::Values(ValueVerb::Set(form)) = spec.verb else {
         return Repeat::InDoubt;
     };
-    let store = &store.hold(&command.args[1..2]).await;
-    if store.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
+    let keyspace = &keyspace.hold(&command.args[1..2]).await;
+    if keyspace.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
         // To set the value again would undo what a proxy has acknowledged to another client.
         return Repeat::InDoubt;
     }
-    let Ok(Some(found)) = store.find(&command.args[1]).await else {
+    let Ok(Some(found)) = keyspace.find(&command.args[1]).await else {
         return Repeat::InDoubt;
     };
     if let Some(reference) = &command.reference {
-        let is_it = command.count == 3 && store.is_sent(&found, reference);
+        let is_it = command.count == 3 && keyspace.is_sent(&found, reference);
         return if is_it { Repeat::Done } else { Repeat::InDoubt };
     }
-    let set = match set::parse(spec.name, form, &command.args, store.now()) {
+    let set = match set::parse(spec.name, form, &command.args, keyspace.now()) {
         Ok(set) if command.large.is_none() => set,
         _ => return Repeat::InDoubt,
     };
@@ -291,10 +282,10 @@ async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command, since: Ver
         return Repeat::InDoubt;
     };
     let is_there = found.size() == value.len() as u64
-        && matches!(read::all(store, found).await, Ok(Some(there)) if there == value);
+        && matches!(read::all(keyspace, found).await, Ok(Some(there)) if there == value);
     if is_there
         && matches!(
-            set.run(store).await,
+            set.run(keyspace).await,
             Outcome::Done(Done { answer: Ok(_), .. })
         )
     {

@@ -5,10 +5,7 @@ use infinicache_cache::Database;
 use infinicache_resp::{Protocol, request};
 use infinicache_wire::front::FrontCommand;
 
-use super::{
-    super::{session::RedisSession, store::Store},
-    link::FrontLink,
-};
+use super::{super::session::RedisSession, link::FrontLink};
 use crate::{
     notify::tracking::{Tracking, TrackingMode},
     session::presence::{Presence, ReplyMode},
@@ -41,7 +38,7 @@ impl Description {
     }
 }
 
-impl<S: Store, R, W> RedisSession<S, R, W> {
+impl<R, W> RedisSession<R, W> {
     /// Describes the session again if users, settings or loaded scripts have changed.
     pub(crate) fn refresh_description(&mut self) {
         let changes = self.presence.hub.changes();
@@ -60,7 +57,7 @@ impl<S: Store, R, W> RedisSession<S, R, W> {
 }
 
 /// Returns the commands that restore a session, or `None` if it has to end with this proxy.
-pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Option<Bytes> {
+pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
     let (client, presence) = (&session.client, &session.presence);
     let mut description = Description::default();
     let changes = session
@@ -89,7 +86,7 @@ pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Optio
     description.add_told(&["CLIENT", "SETNAME"], &client.name);
     description.add_told(&["CLIENT", "SETINFO", "LIB-NAME"], &client.library);
     description.add_told(&["CLIENT", "SETINFO", "LIB-VER"], &client.library_version);
-    let database = session.store.database();
+    let database = session.keyspace.database();
     if database != Database::default() {
         description.add(&[b"SELECT", database.number().to_string().as_bytes()]);
     }

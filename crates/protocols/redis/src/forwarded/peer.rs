@@ -31,8 +31,7 @@ impl Proof {
     }
 
     /// Answers with a challenge, or looks whether this is the proof for it.
-    pub(super) fn ask(&mut self, secret: Option<&Secret>, given: Option<&Bytes>) -> Answer {
-        let secret = secret.ok_or(REFUSED)?;
+    pub(super) fn ask(&mut self, secret: &Secret, given: Option<&Bytes>) -> Answer {
         let Some(given) = given else {
             return self.challenge();
         };
@@ -64,23 +63,19 @@ mod tests {
     fn a_proof_counts_once_and_for_its_own_challenge() {
         let secret = Secret::new(b"the secret of the pool").unwrap();
         let mut proof = Proof::default();
-        let challenge = |proof: &mut Proof| match proof.ask(Some(&secret), None) {
+        let challenge = |proof: &mut Proof| match proof.ask(&secret, None) {
             Ok(BytesFrame::BulkString(challenge)) => challenge,
             other => panic!("{other:?}"),
         };
         let first = challenge(&mut proof);
         let given = Bytes::from(front::prove(&secret, &first));
-        assert!(proof.ask(Some(&secret), Some(&"nonsense".into())).is_err());
-        assert!(
-            proof.ask(Some(&secret), Some(&given)).is_err(),
-            "it is over"
-        );
+        assert!(proof.ask(&secret, Some(&"nonsense".into())).is_err());
+        assert!(proof.ask(&secret, Some(&given)).is_err(), "it is over");
         assert_ne!(challenge(&mut proof), first);
-        assert!(proof.ask(Some(&secret), Some(&given)).is_err());
+        assert!(proof.ask(&secret, Some(&given)).is_err());
         assert!(!proof.is_given);
         let second = challenge(&mut proof);
         let given = Bytes::from(front::prove(&secret, &second));
-        assert!(proof.ask(Some(&secret), Some(&given)).is_ok() && proof.is_given);
-        assert!(proof.ask(None, None).is_err());
+        assert!(proof.ask(&secret, Some(&given)).is_ok() && proof.is_given);
     }
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use infinicache_cache::Closed;
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::Command;
@@ -14,7 +15,7 @@ use infinicache_wire::front::{FrontCommand, Mark};
 use tokio::time;
 
 use super::{
-    super::{dispatch, error_reply::ErrorReply, session::RedisSession, store::Store, table},
+    super::{dispatch, session::RedisSession, table},
     again,
     again::Repeat,
     description,
@@ -28,7 +29,7 @@ use crate::{
         presence::ReplyMode,
         reply::{Flow, ok},
     },
-    stats::observe::CommandResult,
+    stats::record::CommandResult,
     table::spec::{Spec, TransactionVerb, Verb},
 };
 
@@ -45,8 +46,8 @@ const LOOK: Duration = Duration::from_millis(20);
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) async fn run<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
     if is_own(session, &command) {
@@ -70,7 +71,7 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
     front.is_running = true;
     let spec = command.args.first().and_then(|name| table::find(name));
     if spec.is_some_and(needs_pool)
-        && session.store.is_open().await.is_err()
+        && session.keyspace.check_open().is_err()
         && !opens(session).await?
     {
         session.connection.put_back(command);
@@ -93,7 +94,7 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
 }
 
 /// The front is to be told what the command has changed.
-fn follow<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, may_matter: bool) {
+fn follow<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_matter: bool) {
     let is_silent = session.presence.replies != ReplyMode::On;
     let was_silent = session.front.as_ref().is_some_and(|front| front.is_silent);
     // What was said of the next command is over after it.
@@ -112,8 +113,8 @@ fn follow<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, ma
 }
 
 /// Answers a command without running it.
-async fn answer<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn answer<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     spec: Option<&'static Spec>,
     command: &Command,
     repeat: Repeat,
@@ -135,13 +136,13 @@ async fn answer<S: Store, R: Input, W: Output>(
 }
 
 /// Runs a command that restores a session: it is not answered.
-async fn restore<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn restore<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
     let spec = command.args.first().and_then(|name| table::find(name));
     if spec.is_some_and(needs_pool)
-        && session.store.is_open().await.is_err()
+        && session.keyspace.check_open().is_err()
         && !opens(session).await?
     {
         return Ok(Flow::Away);
@@ -166,8 +167,8 @@ fn needs_pool(spec: &Spec) -> bool {
 }
 
 /// Tells the front of the commands before the one that is being run, which may take long.
-fn tell_earlier<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) {
-    let committed = session.store.committed();
+fn tell_earlier<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
+    let committed = session.keyspace.committed();
     if let Some(front) = &mut session.front
         && !front.is_restoring
     {
@@ -176,17 +177,15 @@ fn tell_earlier<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, 
 }
 
 /// Waits until the store may answer; whether it may.
-async fn opens<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-) -> Result<bool, Error> {
+async fn opens<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Result<bool, Error> {
     tell_earlier(session);
     session.send_all_replies().await?;
     let begun = clock::now();
     loop {
-        let timeout = match session.store.is_open().await {
+        let timeout = match session.keyspace.check_open() {
             Ok(()) => return Ok(true),
-            Err(refused) if refused == ErrorReply::OUT_OF_TOUCH => OUT_OF_TOUCH,
-            Err(_) => LOADING,
+            Err(Closed::OutOfTouch) => OUT_OF_TOUCH,
+            Err(Closed::Loading) => LOADING,
         };
         if clock::now() - begun >= timeout {
             return Ok(false);
@@ -196,7 +195,7 @@ async fn opens<S: Store, R: Input, W: Output>(
 }
 
 /// Whether a command is the front's own. Its prefix is that of no command of Redis.
-fn is_own<S: Store, R, W>(session: &RedisSession<S, R, W>, command: &Command) -> bool {
+fn is_own<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
     let Some(name) = command.args.first().filter(|name| name.starts_with(b"IC.")) else {
         return false;
     };
@@ -211,8 +210,8 @@ fn is_own<S: Store, R, W>(session: &RedisSession<S, R, W>, command: &Command) ->
     }
 }
 
-async fn run_own<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn run_own<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
     let words = session.connection.read_all_arguments(command).await?;
@@ -224,7 +223,7 @@ async fn run_own<S: Store, R: Input, W: Output>(
         FrontCommand::User(name) => log_in(session, &name),
         FrontCommand::Certificate(name) => log_in_by_certificate(session, &name),
         FrontCommand::Since { key, stamp } => {
-            let place = (session.store.database(), key);
+            let place = (session.keyspace.database(), key);
             session.transaction.continue_from(&place, &stamp);
         }
         FrontCommand::Setting { at, name, value } => restore_setting(session, at, name, value),
@@ -256,13 +255,9 @@ async fn run_own<S: Store, R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-fn prove<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    given: Option<&Bytes>,
-) {
+fn prove<R: Input, W: Output>(session: &mut RedisSession<R, W>, given: Option<&Bytes>) {
     session.forget_result();
-    let secret = session.state.secret.as_ref();
-    let answer = session.proof.ask(secret, given);
+    let answer = session.proof.ask(&session.state.secret, given);
     if session.proof.is_given {
         session.client.account = Accounts::of_peer();
         session.client.is_known = true;
@@ -271,18 +266,13 @@ fn prove<S: Store, R: Input, W: Output>(
     session.answered("ic.peer");
 }
 
-fn log_in<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, name: &Bytes) {
+fn log_in<R: Input, W: Output>(session: &mut RedisSession<R, W>, name: &Bytes) {
     let is_known = is_peer(session) && auth::log_in_by_name(session, name);
     fail_unless(session, is_known);
 }
 
 /// Applies a parameter if the front or the session's user may. It is enough if another session has.
-fn restore_setting<S: Store, R, W>(
-    session: &mut RedisSession<S, R, W>,
-    at: u64,
-    name: Bytes,
-    value: Bytes,
-) {
+fn restore_setting<R, W>(session: &mut RedisSession<R, W>, at: u64, name: Bytes, value: Bytes) {
     let call = ["CONFIG".into(), "SET".into(), name, value];
     let may = is_peer(session) || session.is_known() && session.client.account.may(&call).is_ok();
     let set = || may.then(|| config::set(&session.state, &call[2..]).ok())?;
@@ -294,29 +284,26 @@ fn restore_setting<S: Store, R, W>(
 }
 
 /// Returns whether a front that knows the pool's secret is restoring the session.
-fn is_peer<S: Store, R, W>(session: &RedisSession<S, R, W>) -> bool {
+fn is_peer<R, W>(session: &RedisSession<R, W>) -> bool {
     session.front.as_ref().is_some_and(|front| front.is_peer)
 }
 
 /// Makes the session end instead of begin if a part of it could not be restored.
-fn fail_unless<S: Store, R, W>(session: &mut RedisSession<S, R, W>, is_restored: bool) {
+fn fail_unless<R, W>(session: &mut RedisSession<R, W>, is_restored: bool) {
     if let Some(front) = &mut session.front {
         front.has_failed |= !is_restored;
     }
 }
 
 /// A front knows by the client's certificate which user it is.
-fn log_in_by_certificate<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    name: &Bytes,
-) {
+fn log_in_by_certificate<R: Input, W: Output>(session: &mut RedisSession<R, W>, name: &Bytes) {
     if is_peer(session) {
         auth::log_in_by_certificate(session, &String::from_utf8_lossy(name));
     }
 }
 
 /// The client's commands follow, if its session could be restored.
-fn begin<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) -> Flow {
+fn begin<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Flow {
     let taken = session.connection.taken();
     let described = description::describe(session);
     let is_silent = session.presence.replies != ReplyMode::On;
@@ -340,11 +327,8 @@ fn begin<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) -> 
 }
 
 /// Tells the front how the connection ends, behind what was answered.
-pub(crate) fn leave<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    is_over: bool,
-) {
-    let committed = session.store.committed();
+pub(crate) fn leave<R: Input, W: Output>(session: &mut RedisSession<R, W>, is_over: bool) {
+    let committed = session.keyspace.committed();
     if let Some(front) = &mut session.front {
         if !front.is_restoring {
             front.tell(&mut session.connection, 0, committed);

@@ -2,20 +2,21 @@
 //! [`infinicache_wire::control`] gives their grammar and meaning; [`super::control`] runs them.
 
 use bytes::Bytes;
+use infinicache_cache::{ConnectionResources, Keyspace};
 use infinicache_wire::control::{CommandError, ControlCommand};
 use redis_protocol::resp2::types::BytesFrame;
 
+use super::control;
 use crate::{
     arguments::key,
     commands::strings::set_options::dated,
     error_reply::ErrorReply,
     session::reply::{Flow, ok},
-    store::Store,
 };
 
-pub(crate) async fn run<S: Store>(
-    store: &S,
-    owned: &mut S::Resources,
+pub(crate) async fn run(
+    keyspace: &Keyspace,
+    owned: &mut ConnectionResources,
     args: &[Bytes],
 ) -> Result<(BytesFrame, Flow), ErrorReply> {
     let mut command = ControlCommand::parse(args)?;
@@ -23,13 +24,16 @@ pub(crate) async fn run<S: Store>(
         ControlCommand::Open { key: name, .. } | ControlCommand::Locate { key: name, .. } => {
             key(name)?;
         }
-        ControlCommand::Commit { terms, .. } => *terms = dated(*terms, store.now())?,
+        ControlCommand::Commit { terms, .. } => *terms = dated(*terms, keyspace.now())?,
         ControlCommand::Link => {
             return Ok((ok(), Flow::Takeover));
         }
         _ => {}
     }
-    Ok((store.control(owned, command).await?, Flow::Continue))
+    Ok((
+        control::run(keyspace, owned, command).await?,
+        Flow::Continue,
+    ))
 }
 
 impl From<CommandError> for ErrorReply {

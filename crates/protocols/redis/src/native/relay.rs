@@ -25,7 +25,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::{server::TakeOver, stats::metrics::Metrics};
+use crate::stats::metrics::Metrics;
 
 /// Payload that one client may have under way, both ways together: what the windows of a few
 /// streams take at once.
@@ -37,16 +37,17 @@ const LEAST_BYTES: usize = 4 * 1024;
 /// Answers that may wait to be written.
 const ANSWERS: usize = 64;
 
-/// Gives connections that sent `IC.LINK` to the relay.
+/// The relay for connections that have sent `IC.LINK`.
 #[derive(Clone)]
-pub struct ToRelay {
-    pub cache: Cache,
-    pub metrics: Arc<Metrics>,
-    pub timeouts: Timeouts,
+pub(crate) struct Relay {
+    pub(crate) cache: Cache,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) timeouts: Timeouts,
 }
 
-impl TakeOver for ToRelay {
-    async fn take_over(
+impl Relay {
+    /// Serves a connection until it ends or `draining` is cancelled.
+    pub(crate) async fn take_over(
         self,
         parts: ConnectionParts<MaybeTlsReader, MaybeTlsWriter>,
         draining: CancellationToken,
@@ -223,11 +224,11 @@ fn invalid(error: FrameError) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use infinicache_cache::fixture::OneNode;
     use infinicache_wire::{Header, Kind};
     use tokio::io::{duplex, split};
 
     use super::*;
+    use crate::fixture::{Sizes, TestCache};
 
     const TIMEOUTS: Timeouts = Timeouts {
         stall: Duration::from_millis(40),
@@ -236,7 +237,7 @@ mod tests {
 
     /// What ends the link of a client that sends so many bytes of a frame, and then nothing.
     async fn ended_after(sent: usize) -> Result<(), Error> {
-        let one = OneNode::new().await;
+        let one = TestCache::start(Sizes::default()).await;
         let payload = vec![7; 100_000];
         let header = Header {
             length: payload.len() as u32,

@@ -26,13 +26,13 @@ use tokio_util::{
 use tracing::warn;
 
 use super::streak::Habit;
-use crate::{Flow, Next, RedisSession, Store};
+use crate::{Flow, Next, RedisSession};
 
 /// Cores to an event loop: the workers need some, and so may clients.
 const CORES_EACH: usize = 2;
 
 /// A session over a TCP connection.
-type TcpSession<S> = RedisSession<S, MaybeTlsReader, MaybeTlsWriter>;
+type TcpSession = RedisSession<MaybeTlsReader, MaybeTlsWriter>;
 
 /// All event loops; their threads end when this is dropped.
 pub(super) struct EventLoops {
@@ -65,11 +65,11 @@ impl EventLoops {
     /// # Errors
     ///
     /// If the socket cannot change hands, or the event loop failed.
-    pub(super) async fn serve<S: Store>(
+    pub(super) async fn serve(
         &self,
-        session: TcpSession<S>,
+        session: TcpSession,
         draining: &CancellationToken,
-    ) -> io::Result<(TcpSession<S>, Result<Flow, Error>)> {
+    ) -> io::Result<(TcpSession, Result<Flow, Error>)> {
         let turn = self.next.fetch_add(1, Relaxed);
         let Some(event_loop) = self.event_loops.get(turn % self.event_loops.len().max(1)) else {
             return Ok((session, Ok(Flow::Continue)));
@@ -91,8 +91,8 @@ impl EventLoops {
 
 /// Answers commands with what is at hand, until one comes that takes anything else, or many come
 /// together: of those, the workers answer more at a time.
-async fn commands_now<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn commands_now<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     draining: &CancellationToken,
 ) -> Result<Flow, Error> {
     let mut suits_workers = Habit::default();
@@ -110,6 +110,8 @@ async fn commands_now<S: Store, R: Input, W: Output>(
             session.connection.put_back(command);
             return Ok(Flow::Continue);
         }
+        #[cfg(test)]
+        session.state.event_loop_replies.fetch_add(1, Relaxed);
         let is_alone = is_first && !session.connection.is_ready();
         if suits_workers.was(!is_alone) {
             return Ok(Flow::Continue);

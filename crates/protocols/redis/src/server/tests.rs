@@ -1,5 +1,6 @@
 use std::io::ErrorKind;
 
+use infinicache_wire::control::Opened;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{streak::SETTLED, *};
@@ -76,11 +77,9 @@ async fn the_proxy_tells_a_connection_too_many_why_it_closes_it() {
 
     first.ask("QUIT").await;
     first.until_closed().await;
-    while !server.observer.told().contains(&"closed".to_owned()) {
-        tokio::task::yield_now().await;
-    }
+    server.until_no_clients().await;
     server.connect().await.ask("PING").await;
-    assert!(server.observer.told().contains(&"refused".to_owned()));
+    assert_eq!(server.closed("too_many"), 1);
 }
 
 #[tokio::test]
@@ -96,8 +95,7 @@ async fn a_client_that_stops_in_the_middle_of_a_value_is_counted() {
     .await;
     let (busy, _) = busy(&server).await;
     assert_eq!(busy.until_closed().await, b"");
-    let told = server.observer.told();
-    assert!(told.contains(&"stalled".to_owned()), "{told:?}");
+    assert_eq!(server.closed("stalled"), 1);
 }
 
 /// A server whose clients may be idle for a moment, and stall for longer.
@@ -117,20 +115,38 @@ async fn impatient() -> Running {
 async fn a_client_that_asks_for_nothing_is_dropped_without_a_word() {
     let server = impatient().await;
     assert_eq!(server.connect().await.until_closed().await, b"");
-    let told = server.observer.told();
-    assert!(told.contains(&"idle".to_owned()), "{told:?}");
+    assert_eq!(server.closed("idle"), 1);
 }
 
 #[tokio::test]
 async fn a_client_is_not_idle_while_something_is_open_that_it_has_opened() {
     let server = impatient().await;
-    server.store.own_for(3);
-    assert_eq!(server.connect().await.until_closed().await, b"");
-    assert_eq!(
-        server.store.owned_for(),
-        0,
-        "it was asked until there was nothing"
-    );
+    // On a loaded machine, the connection can time out before its first command arrives.
+    let (mut owner, opened) = loop {
+        let mut peer = server.connect().await;
+        peer.try_send(b"IC.OPEN k 100\r\n").await;
+        if let Some(reply) = peer.reply().await {
+            break (peer, reply);
+        }
+    };
+    let BytesFrame::BulkString(opened) = opened else {
+        panic!("failed to open a write: {opened:?}");
+    };
+    let opened: Opened = serde_json::from_slice(&opened).unwrap();
+    // Each of these takes a whole idle timeout.
+    for _ in 0..3 {
+        assert_eq!(server.connect().await.until_closed().await, b"");
+    }
+    assert_eq!(owner.ask("ECHO open").await, bulk("open"));
+    server.cache.keyspace.abort_write(opened.write);
+    assert_eq!(owner.until_closed().await, b"");
+}
+
+/// Reads the key `small`, and returns whether an event loop answered.
+async fn reads_on_event_loop(server: &Running, peer: &mut Peer) -> bool {
+    let before = server.event_loop_replies();
+    assert_eq!(peer.ask("GET small").await, bulk("value"));
+    server.event_loop_replies() > before
 }
 
 /// Connects a client that an event loop serves by now, for it has asked for a small value again and
@@ -139,11 +155,9 @@ async fn settled(server: &Running) -> Peer {
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET small value").await, ok());
     for _ in 0..SETTLED {
-        assert_eq!(peer.ask("GET small").await, bulk("value"));
-        assert!(!server.store.is_on_event_loop());
+        assert!(!reads_on_event_loop(server, &mut peer).await);
     }
-    assert_eq!(peer.ask("GET small").await, bulk("value"));
-    assert!(server.store.is_on_event_loop());
+    assert!(reads_on_event_loop(server, &mut peer).await);
     peer
 }
 
@@ -156,8 +170,9 @@ async fn a_client_that_asks_for_what_is_at_hand_is_served_by_an_event_loop_until
 {
     let server = Running::start().await;
     let mut peer = settled(&server).await;
+    let before = server.event_loop_replies();
     assert_eq!(peer.ask("GET nothing").await, BytesFrame::Null);
-    assert!(server.store.is_on_event_loop());
+    assert_eq!(server.event_loop_replies(), before + 1);
     // Of this an event loop has read a part when it gives it back.
     peer.send(&request(&[b"SET", b"large", &[7; 100_000]]))
         .await;
@@ -167,8 +182,7 @@ async fn a_client_that_asks_for_what_is_at_hand_is_served_by_an_event_loop_until
     assert_eq!(peer.reply().await, Some(bulk("value")));
     let pong = BytesFrame::SimpleString("PONG".into());
     assert_eq!(peer.reply().await, Some(pong));
-    assert_eq!(peer.ask("GET small").await, bulk("value"));
-    assert!(!server.store.is_on_event_loop());
+    assert!(!reads_on_event_loop(&server, &mut peer).await);
 }
 
 #[tokio::test]
@@ -180,8 +194,7 @@ async fn commands_that_come_together_are_left_to_the_workers() {
         assert_eq!(peer.reply().await, Some(bulk("value")));
         assert_eq!(peer.reply().await, Some(bulk("value")));
     }
-    assert_eq!(peer.ask("GET small").await, bulk("value"));
-    assert!(!server.store.is_on_event_loop());
+    assert!(!reads_on_event_loop(&server, &mut peer).await);
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ use std::{
 };
 
 use bytes::Buf;
+use infinicache_cache::Keyspace;
 use infinicache_connection::{Error, Output, Writer};
 use infinicache_host::{clock, task};
 use infinicache_resp::{MemoryClaim, Outbox};
@@ -34,31 +35,30 @@ use super::{
 };
 use crate::{
     dispatch::outcome::ToSend,
-    stats::observe::{CommandRecord, Observe},
-    store::Store,
+    stats::{observer::RedisObserver, record::CommandRecord},
 };
 
 /// The answer to a command that is a large value.
-pub(crate) struct PendingValue<S: Store> {
-    pub(crate) value: ToSend<S>,
+pub(crate) struct PendingValue {
+    pub(crate) value: ToSend,
     pub(crate) record: CommandRecord,
     /// When the command was begun.
     pub(crate) begun: Instant,
 }
 
 /// What is to be sent.
-pub(crate) enum Item<S: Store> {
+pub(crate) enum Item {
     Replies(Outbox),
-    Value(PendingValue<S>),
+    Value(PendingValue),
 }
 
 /// Items in the order in which they are sent, each with the room that it takes.
-type Items<S> = VecDeque<(Item<S>, Claim)>;
+type Items = VecDeque<(Item, Claim)>;
 
 /// Items that are to be sent.
-struct Queue<S: Store> {
+struct Queue {
     /// None once all has been sent, or no more can be.
-    items: Mutex<Option<Items<S>>>,
+    items: Mutex<Option<Items>>,
     /// An item was sent, or none will be any more.
     changed: Notify,
     failed: CancellationToken,
@@ -68,28 +68,28 @@ struct Queue<S: Store> {
 type Work<W> = Pin<Box<dyn Future<Output = Result<Writer<W>, Error>> + Send>>;
 
 /// Replies that are being sent, wherever this is polled.
-pub(crate) struct Sending<S: Store, W> {
-    queue: Arc<Queue<S>>,
+pub(crate) struct Sending<W> {
+    queue: Arc<Queue>,
     work: Work<W>,
 }
 
 /// Replies that are being sent by a task of their own, which ends with this.
-pub(crate) struct Backlog<S: Store, W> {
-    queue: Arc<Queue<S>>,
+pub(crate) struct Backlog<W> {
+    queue: Arc<Queue>,
     task: AbortOnDropHandle<Result<Writer<W>, Error>>,
     unread: Unread,
     /// Bytes of the pool.
     capacity: u64,
 }
 
-impl<S: Store, W: Output> Sending<S, W> {
+impl<W: Output> Sending<W> {
     /// Sends what `sender` has queued, then `first`, and then what is queued behind that. `claim` is
     /// for the first two.
     pub(crate) fn new(
-        store: S,
-        observer: Arc<dyn Observe>,
+        keyspace: Keyspace,
+        observer: Arc<RedisObserver>,
         mut sender: ReplySender<W>,
-        first: Option<PendingValue<S>>,
+        first: Option<PendingValue>,
         claim: MemoryClaim,
     ) -> Self {
         let queue = Arc::new(Queue {
@@ -102,11 +102,11 @@ impl<S: Store, W: Output> Sending<S, W> {
         let work = async move {
             let sent = async {
                 match first {
-                    Some(first) => first.send(&store, &*observer, &mut sender).await?,
+                    Some(first) => first.send(&keyspace, &*observer, &mut sender).await?,
                     None => sender.flush().await?,
                 }
                 drop(claim);
-                items.send_all(&store, &*observer, &mut sender).await
+                items.send_all(&keyspace, &*observer, &mut sender).await
             };
             sent.await.inspect_err(|_| items.fail())?;
             Ok(sender.writer)
@@ -124,7 +124,7 @@ impl<S: Store, W: Output> Sending<S, W> {
         timeout: Duration,
         unread: Unread,
         capacity: impl FnOnce() -> u64,
-    ) -> Result<Result<Writer<W>, Error>, Backlog<S, W>> {
+    ) -> Result<Result<Writer<W>, Error>, Backlog<W>> {
         match time::timeout(timeout, &mut self.work).await {
             Ok(sent) => Ok(sent),
             Err(_) => Err(Backlog {
@@ -137,10 +137,10 @@ impl<S: Store, W: Output> Sending<S, W> {
     }
 }
 
-impl<S: Store, W> Backlog<S, W> {
+impl<W> Backlog<W> {
     /// Queues what is to be sent, once there is room for it; gives it back if all that was before it
     /// has been sent, or cannot be.
-    pub(crate) async fn push(&self, item: Item<S>) -> Result<(), Item<S>> {
+    pub(crate) async fn push(&self, item: Item) -> Result<(), Item> {
         let (bytes, value) = match &item {
             Item::Replies(replies) if !replies.has_remaining() => return Ok(()),
             Item::Replies(replies) => (replies.remaining() as u64, 0),
@@ -190,32 +190,32 @@ impl<S: Store, W> Backlog<S, W> {
     }
 }
 
-impl<S: Store> PendingValue<S> {
+impl PendingValue {
     async fn send<W: Output>(
         mut self,
-        store: &S,
-        observer: &dyn Observe,
+        keyspace: &Keyspace,
+        observer: &RedisObserver,
         sender: &mut ReplySender<W>,
     ) -> Result<(), Error> {
         let _in_use = observer.last_use().running(self.record.name);
         let record = &mut self.record;
-        let sent = sender.value(store, observer, self.value, record).await;
+        let sent = sender.value(keyspace, observer, self.value, record).await;
         record.elapsed = clock::now() - self.begun;
         observer.commands(&[*record]);
         sent
     }
 }
 
-impl<S: Store> Queue<S> {
-    fn items(&self) -> MutexGuard<'_, Option<Items<S>>> {
+impl Queue {
+    fn items(&self) -> MutexGuard<'_, Option<Items>> {
         self.items.lock()
     }
 
     /// Sends items until there is none.
     async fn send_all<W: Output>(
         &self,
-        store: &S,
-        observer: &dyn Observe,
+        keyspace: &Keyspace,
+        observer: &RedisObserver,
         sender: &mut ReplySender<W>,
     ) -> Result<(), Error> {
         loop {
@@ -225,7 +225,7 @@ impl<S: Store> Queue<S> {
                         sender.flush().await?;
                         sender.replies = replies;
                     }
-                    Item::Value(value) => value.send(store, observer, sender).await?,
+                    Item::Value(value) => value.send(keyspace, observer, sender).await?,
                 }
                 drop(claim);
                 self.changed.notify_one();
@@ -237,7 +237,7 @@ impl<S: Store> Queue<S> {
         }
     }
 
-    fn take(&self) -> Option<(Item<S>, Claim)> {
+    fn take(&self) -> Option<(Item, Claim)> {
         self.items().as_mut()?.pop_front()
     }
 

@@ -9,13 +9,9 @@ use infinicache_connection::{Input, Output};
 use infinicache_wire::{control, front};
 
 use super::RedisSession;
-use crate::{
-    acl::accounts::Account,
-    store::{Resources, Store},
-    table::spec::Topic,
-};
+use crate::{acl::accounts::Account, table::spec::Topic};
 
-impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
+impl<R: Input, W: Output> RedisSession<R, W> {
     /// Ends the session if its user has lost the permission for something that it has started.
     pub(crate) fn check_permissions(&mut self) {
         let changes = self.presence.hub.changes();
@@ -33,7 +29,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
 }
 
 /// Returns whether the session's user could no longer start something that the session has started.
-fn is_revoked<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> bool {
+fn is_revoked<R, W>(session: &mut RedisSession<R, W>) -> bool {
     let has_transfers = !session.owned.is_nothing();
     let (account, presence) = (&session.client.account, &session.presence);
     let is_known = session.is_known();

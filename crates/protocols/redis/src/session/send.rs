@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
 use infinicache_connection::{Error, Output, Writer};
 use infinicache_resp::Outbox;
 use redis_protocol::resp2::types::BytesFrame;
@@ -10,8 +11,10 @@ use tracing::warn;
 use crate::{
     dispatch::outcome::ToSend,
     error_reply::{Answer, ErrorReply},
-    stats::observe::{CommandRecord, CommandResult, Observe},
-    store::{Store, StoredValue, ValueStream},
+    stats::{
+        observer::RedisObserver,
+        record::{CommandRecord, CommandResult},
+    },
     value::{
         read,
         read::{Readable, Reading},
@@ -22,9 +25,9 @@ use crate::{
 const AT_ONCE: usize = 32;
 
 /// A value of an array.
-enum Element<Value> {
+enum Element {
     Here(Answer),
-    Large(Value),
+    Large(ObjectRef),
 }
 
 /// The sending half of a connection, and the replies that are queued for it.
@@ -44,22 +47,22 @@ impl<W: Output> ReplySender<W> {
     /// # Errors
     ///
     /// When the connection cannot go on.
-    pub(crate) async fn value<S: Store>(
+    pub(crate) async fn value(
         &mut self,
-        store: &S,
-        observer: &dyn Observe,
-        value: ToSend<S>,
+        keyspace: &Keyspace,
+        observer: &RedisObserver,
+        value: ToSend,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
-        let sent = match value.begun(store).await {
-            ToSend::Many(values) => self.many(store, observer, values, record).await,
+        let sent = match value.begun(keyspace).await {
+            ToSend::Many(values) => self.many(keyspace, observer, values, record).await,
             ToSend::Begun(reading) => self.reading(observer, reading, record).await,
             ToSend::Referred(reference, length) => {
                 self.refer(&reference, length, record);
                 Ok(())
             }
             ToSend::Readable(readable) => {
-                let reading = readable.begin(store).await;
+                let reading = readable.begin(keyspace).await;
                 self.reading(observer, reading, record).await
             }
         };
@@ -71,11 +74,11 @@ impl<W: Output> ReplySender<W> {
 
     /// Replies with an array of values. Small ones are read some at a time, large ones each in its
     /// turn.
-    async fn many<S: Store>(
+    async fn many(
         &mut self,
-        store: &S,
-        observer: &dyn Observe,
-        values: Vec<Option<S::Value>>,
+        keyspace: &Keyspace,
+        observer: &RedisObserver,
+        values: Vec<Option<ObjectRef>>,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
         self.replies.begin_array(values.len());
@@ -86,11 +89,11 @@ impl<W: Output> ReplySender<W> {
                 .take(AT_ONCE)
                 .map(async |value| match value {
                     None => Element::Here(Ok(BytesFrame::Null)),
-                    Some(value) if value.size() > 0 && !store.is_small(value.size()) => {
+                    Some(value) if value.size() > 0 && !keyspace.is_small(value.size()) => {
                         Element::Large(value)
                     }
                     Some(value) => {
-                        let read = read::all(store, value).await;
+                        let read = read::all(keyspace, value).await;
                         let frame = |bytes: Option<_>| {
                             bytes.map_or(BytesFrame::Null, BytesFrame::BulkString)
                         };
@@ -102,11 +105,11 @@ impl<W: Output> ReplySender<W> {
                     Element::Here(answer) => Reading::Done(answer),
                     Element::Large(value) => {
                         let readable = Readable::replaced(value);
-                        if let Some(reference) = readable.refer(store) {
+                        if let Some(reference) = readable.refer(keyspace) {
                             self.refer(&reference, readable.length(), record);
                             continue;
                         }
-                        readable.begin(store).await
+                        readable.begin(keyspace).await
                     }
                 };
                 self.reading(observer, reading, record).await?;
@@ -116,10 +119,10 @@ impl<W: Output> ReplySender<W> {
         Ok(())
     }
 
-    async fn reading<S: Store>(
+    async fn reading(
         &mut self,
-        observer: &dyn Observe,
-        reading: Reading<S>,
+        observer: &RedisObserver,
+        reading: Reading,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
         match reading {
@@ -141,7 +144,12 @@ impl<W: Output> ReplySender<W> {
         self.replies.reference(reference);
     }
 
-    fn refuse(&mut self, observer: &dyn Observe, refused: &ErrorReply, record: &mut CommandRecord) {
+    fn refuse(
+        &mut self,
+        observer: &RedisObserver,
+        refused: &ErrorReply,
+        record: &mut CommandRecord,
+    ) {
         record.result = CommandResult::Error;
         observer.statistics().count_error(refused.as_bytes());
         self.replies.error(refused.as_bytes());
@@ -153,8 +161,8 @@ impl<W: Output> ReplySender<W> {
     /// sent, a failure can only close the connection.
     async fn stream(
         &mut self,
-        observer: &dyn Observe,
-        mut reading: impl ValueStream,
+        observer: &RedisObserver,
+        mut reading: TieredReader,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
         let length = reading.len();
@@ -179,8 +187,8 @@ impl<W: Output> ReplySender<W> {
     /// stripe is sent the next is fetched.
     async fn parts(
         &mut self,
-        observer: &dyn Observe,
-        reading: &mut impl ValueStream,
+        observer: &RedisObserver,
+        reading: &mut TieredReader,
         mut parts: Vec<Bytes>,
     ) -> Result<(), Error> {
         let mut left = reading.len();
@@ -205,7 +213,7 @@ impl<W: Output> ReplySender<W> {
     }
 }
 
-fn abort(observer: &dyn Observe, left: u64, error: &dyn std::fmt::Display) -> Error {
+fn abort(observer: &RedisObserver, left: u64, error: &dyn std::fmt::Display) -> Error {
     warn!(left, %error, "reply given up midway");
     observer.aborted_reply();
     Error::ReplyAborted

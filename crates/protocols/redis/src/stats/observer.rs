@@ -17,13 +17,12 @@ use super::{
     info::{ClientLimits, Figures},
     last_use::LastUse,
     metrics::Metrics,
-    observe::Observe,
     record::{CommandRecord, CommandResult},
     statistics::CommandStatistics,
 };
 
 /// Counts what Redis clients do.
-pub struct RedisObserver {
+pub(crate) struct RedisObserver {
     cache: Cache,
     metrics: Arc<Metrics>,
     since: Instant,
@@ -37,7 +36,12 @@ pub struct RedisObserver {
 }
 
 impl RedisObserver {
-    pub fn new(cache: Cache, metrics: Arc<Metrics>, port: u16, limits: ClientLimits) -> Self {
+    pub(crate) fn new(
+        cache: Cache,
+        metrics: Arc<Metrics>,
+        port: u16,
+        limits: ClientLimits,
+    ) -> Self {
         Self {
             cache,
             metrics,
@@ -51,24 +55,26 @@ impl RedisObserver {
             statistics: CommandStatistics::default(),
         }
     }
-}
 
-impl Observe for RedisObserver {
-    fn connection_opened(&self) {
+    /// Counts an accepted connection.
+    pub(crate) fn connection_opened(&self) {
         self.connections.fetch_add(1, Relaxed);
         self.metrics.connections.inc();
     }
 
-    fn connection_closed(&self) {
+    /// Counts the end of an accepted connection.
+    pub(crate) fn connection_closed(&self) {
         self.metrics.connections.dec();
     }
 
-    fn connection_refused(&self) {
+    /// Counts a connection that was refused because there are too many.
+    pub(crate) fn connection_refused(&self) {
         self.refused.fetch_add(1, Relaxed);
         self.metrics.closed("too_many");
     }
 
-    fn commands(&self, answered: &[CommandRecord]) {
+    /// Counts commands that were answered.
+    pub(crate) fn commands(&self, answered: &[CommandRecord]) {
         self.commands.fetch_add(answered.len() as u64, Relaxed);
         let errors = answered.iter().filter(|it| it.result != CommandResult::Ok);
         self.errors.fetch_add(errors.count() as u64, Relaxed);
@@ -78,36 +84,44 @@ impl Observe for RedisObserver {
         self.cache.record_reads(reads(true), reads(false));
     }
 
-    fn last_use(&self) -> &LastUse {
+    /// Returns the idle timer, which ongoing uses of the cache hold.
+    pub(crate) fn last_use(&self) -> &LastUse {
         self.metrics.last_use()
     }
 
-    fn aborted_reply(&self) {
+    /// Counts a reply whose value could not be read after its length was sent.
+    pub(crate) fn aborted_reply(&self) {
         self.metrics.closed("aborted_reply");
     }
 
-    fn denied(&self, reason: &'static str) {
+    /// Counts a denied `command`, `key` or `channel`, or a failed authentication (`auth`).
+    pub(crate) fn denied(&self, reason: &'static str) {
         self.metrics.denied(reason);
     }
 
-    fn dropped(&self, reason: &'static str) {
+    /// Counts a connection that was dropped because its peer stalled, was idle or vanished.
+    pub(crate) fn dropped(&self, reason: &'static str) {
         debug!(reason, "connection dropped");
         self.metrics.closed(reason);
     }
 
-    fn statistics(&self) -> &CommandStatistics {
+    /// Returns the statistics of each command.
+    pub(crate) fn statistics(&self) -> &CommandStatistics {
         &self.statistics
     }
 
-    fn limit_memory(&self, bytes: u64) {
+    /// Limits the total size of values to `bytes`. 0 removes the limit.
+    pub(crate) fn limit_memory(&self, bytes: u64) {
         self.cache.set_memory_limit((bytes > 0).then_some(bytes));
     }
 
-    fn is_out_of_memory(&self) -> bool {
+    /// Returns whether the memory limit is too low for any value.
+    pub(crate) fn is_out_of_memory(&self) -> bool {
         self.cache.rejects_all_writes()
     }
 
-    fn figures(&self) -> Figures {
+    /// Returns the statistics that `INFO` and `CONFIG GET` report.
+    pub(crate) fn figures(&self) -> Figures {
         let usage = self.cache.usage();
         Figures {
             uptime: clock::now() - self.since,

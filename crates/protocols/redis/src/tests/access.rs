@@ -55,7 +55,7 @@ async fn a_user_may_do_what_its_rules_allow_and_learns_what_it_may_not() {
         panic!("an entry is an array");
     };
     assert_eq!(newest[7], bulk("client|info"));
-    assert!(server.observer.told().contains(&"denied key".to_owned()));
+    assert!(server.metric("denied_total{reason=\"key\"}") > 0);
     assert_eq!(admin.ask("ACL LOG RESET").await, simple("OK"));
     assert_eq!(admin.ask("ACL LOG").await, BytesFrame::Array(vec![]));
 }

@@ -1,19 +1,17 @@
 //! What the proxy tells a front, and how the front restores the session of a client elsewhere.
 
 use infinicache_socket::client_listener::ClientListener;
-use infinicache_wire::{
-    Secret,
-    front::{self, Mark},
-};
+use infinicache_wire::{front, front::Mark};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
 };
 
-use super::harness::{Running, SECRET, bulk, error, simple};
+use super::harness::{Running, bulk, error, simple};
 use crate::{
     acl::{accounts::Accounts, users::Users},
+    fixture::secret,
     server::ServerConfig,
 };
 
@@ -41,7 +39,7 @@ impl Front {
         front.send(b"IC.PEER\r\n").await;
         front.line().await;
         let challenge = front.line().await;
-        let proof = front::prove(&Secret::new(SECRET).unwrap(), challenge.as_bytes());
+        let proof = front::prove(&secret(), challenge.as_bytes());
         front.send(format!("IC.PEER {proof}\r\n").as_bytes()).await;
         assert_eq!(front.line().await, "+OK");
         front.speak(session).await
@@ -174,6 +172,18 @@ async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
     front.send(b"WATCH k\r\n").await;
     let session = front.answers().await.1.unwrap();
     let mut front = Front::begin(&server, &session).await;
+    front.answers().await;
+    let unchanged = front.ask("MULTI\r\nSET k w\r\nEXEC").await;
+    assert_eq!(unchanged, ["+OK", "+QUEUED", "*1", "+OK", "@+3"]);
+
+    // That has changed the key since it was stamped.
+    let mut front = Front::begin(&server, &session).await;
+    front.answers().await;
+    let changed = front.ask("MULTI\r\nSET k w\r\nEXEC").await;
+    assert_eq!(changed, ["+OK", "+QUEUED", "*-1", "@+3"]);
+
+    // This stands for watched keys that have no stamp.
+    let mut front = Front::begin(&server, b"IC.MISSED\r\n").await;
     front.answers().await;
     assert_eq!(
         front.ask("MULTI\r\nSET k w\r\nEXEC").await,

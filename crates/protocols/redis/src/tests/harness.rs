@@ -1,16 +1,14 @@
 //! A server, and a client that sees bytes.
 
-use std::{future::Future, net::Ipv4Addr, sync::Arc};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::{Bytes, BytesMut};
-use infinicache_connection::ConnectionParts;
-use infinicache_socket::{
-    Keepalive,
-    client_listener::ClientListener,
-    maybe_tls::{MaybeTlsReader, MaybeTlsWriter},
-    tls::TlsServer,
-};
-use infinicache_wire::Secret;
+use infinicache_daemon::exposition;
+use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
+use prometheus_client::registry::Registry;
 use redis_protocol::resp2::{decode::decode_bytes_mut, types::BytesFrame};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -21,19 +19,16 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     ServerContext,
     acl::accounts::Accounts,
-    fake::{FakeObserver, FakeStore},
-    server,
-    server::{ServerConfig, TakeOver},
+    fixture::{Sizes, TestCache, eventually},
+    server::{Server, ServerConfig, ServerSettings},
 };
 
-/// The secret of its pool.
-pub(crate) const SECRET: &[u8] = b"the secret of the pool";
-
-/// A server over a store in memory.
+/// A server with a cache of its own.
 pub(crate) struct Running {
-    pub(crate) store: FakeStore,
-    pub(crate) observer: Arc<FakeObserver>,
-    pub(crate) address: std::net::SocketAddr,
+    pub(crate) cache: TestCache,
+    pub(crate) state: Arc<ServerContext>,
+    registry: Registry,
+    pub(crate) address: SocketAddr,
     pub(crate) shutdown: CancellationToken,
     pub(crate) ended: tokio::task::JoinHandle<()>,
 }
@@ -67,50 +62,84 @@ impl Running {
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
-        let (store, observer) = (FakeStore::default(), Arc::new(FakeObserver::default()));
-        let state = ServerContext::new(store.clone(), observer.clone());
-        let state = state.trusting(Secret::new(SECRET).unwrap());
-        let state = Arc::new(state.guarded_by(accounts, None));
+        Self::launch(Sizes::default(), entrance, accounts, config).await
+    }
+
+    /// Starts a server whose cache has these sizes.
+    pub(crate) async fn with_sizes(sizes: Sizes) -> Self {
+        Self::launch(sizes, |it| it, Accounts::default(), ServerConfig::default()).await
+    }
+
+    async fn launch(
+        sizes: Sizes,
+        entrance: impl FnOnce(ClientListener) -> ClientListener,
+        accounts: Accounts,
+        config: ServerConfig,
+    ) -> Self {
+        let cache = TestCache::start(sizes).await;
         let listener =
             infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::INTERNAL);
         let listener = listener.await.unwrap();
         let address = listener.local_addr().unwrap();
         let entrances = vec![entrance(Arc::new(listener).into())];
+        let settings = ServerSettings {
+            config,
+            accounts,
+            ..cache.server_settings()
+        };
+        let mut registry = Registry::default();
+        settings.metrics.register(&mut registry);
+        let server = Server::new(cache.cache.clone(), settings);
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone().cancelled_owned();
-        let ended = tokio::spawn(server::serve(
-            entrances,
-            state,
-            NoTakeOver,
-            config,
-            infinicache_connection::Shedder::default(),
-            stop,
-            async {},
-        ));
         Self {
-            store,
-            observer,
+            cache,
+            state: server.state.clone(),
+            registry,
             address,
             shutdown,
-            ended,
+            ended: tokio::spawn(server.serve(entrances, stop, async {})),
         }
+    }
+
+    /// Returns the value of a metric series, or 0 if it does not exist yet.
+    pub(crate) fn metric(&self, series: &str) -> u64 {
+        let text = exposition::text(&self.registry);
+        let mut lines = text.lines();
+        let value = lines.find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        value.map_or(0, |value| value.parse().unwrap())
+    }
+
+    /// Returns how many connections the server has closed for `reason`.
+    pub(crate) fn closed(&self, reason: &str) -> u64 {
+        self.metric(&format!("connections_closed_total{{reason=\"{reason}\"}}"))
+    }
+
+    /// Returns how many calls of `command` had `result`, which is `ok` or `error`.
+    pub(crate) fn calls(&self, command: &str, result: &str) -> u64 {
+        self.metric(&format!(
+            "commands_total{{command=\"{command}\",result=\"{result}\"}}"
+        ))
+    }
+
+    /// Returns how many calls of `command` had a value in the size class `size`.
+    pub(crate) fn calls_of_size(&self, command: &str, size: &str) -> u64 {
+        let labels = format!("command=\"{command}\",size=\"{size}\"");
+        self.metric(&format!("command_duration_seconds_count{{{labels}}}"))
+    }
+
+    /// Returns how many commands event loops have answered.
+    pub(crate) fn event_loop_replies(&self) -> u64 {
+        self.state.event_loop_replies.load(Relaxed)
+    }
+
+    /// Waits until the server has closed all connections, and thus counted their commands.
+    pub(crate) async fn until_no_clients(&self) {
+        eventually("all clients are gone", || self.metric("connections") == 0).await;
     }
 
     pub(crate) async fn connect(&self) -> Peer {
         Peer::connect(self.address).await
-    }
-}
-
-#[derive(Clone)]
-struct NoTakeOver;
-
-impl TakeOver for NoTakeOver {
-    fn take_over(
-        self,
-        _: ConnectionParts<MaybeTlsReader, MaybeTlsWriter>,
-        _: CancellationToken,
-    ) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
     }
 }
 

@@ -657,13 +657,15 @@ async fn a_client_hears_of_keys_whichever_thread_serves_it() {
     listener.ask("HELLO 3").await;
     let invalidated = ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n";
     for _ in 0..3 {
+        let mut before_last = 0;
         for client in [&mut reader, &mut listener] {
             for _ in 0..200 {
+                before_last = server.event_loop_replies();
                 client.send("GET k").await;
                 client.until("$1\r\n1\r\n").await;
             }
         }
-        assert!(server.store.is_on_event_loop());
+        assert!(server.event_loop_replies() > before_last);
         reader.ask("CLIENT TRACKING on").await;
         reader.ask("GET k").await;
         writer.ask("SET k 1").await;

@@ -144,15 +144,25 @@ async fn every_command_is_reported_to_the_observer() {
         peer.ask(line).await;
     }
     peer.until_closed().await;
-    let expected = [
-        "opened",
-        "set Ok 5",
-        "get Ok 5",
-        "get Rejected 0",
-        "unknown Rejected 0",
-        "quit Ok 0",
-    ];
-    assert_eq!(server.observer.told()[..6], expected);
+    server.until_no_clients().await;
+    for (command, result) in [
+        ("set", "ok"),
+        ("get", "ok"),
+        ("get", "error"),
+        ("unknown", "error"),
+        ("quit", "ok"),
+    ] {
+        assert_eq!(server.calls(command, result), 1, "{command} {result}");
+    }
+    let figures = server.state.observer.figures();
+    assert_eq!((figures.connections_total, figures.commands_total), (1, 5));
+    assert_eq!(
+        (figures.input_bytes_total, figures.output_bytes_total),
+        (5, 5)
+    );
+    let commands = server.state.observer.statistics().figures();
+    let get = commands.iter().find(|it| it.name == "get").unwrap();
+    assert_eq!((get.calls, get.rejected, get.failed), (1, 1, 0));
 }
 
 #[tokio::test]

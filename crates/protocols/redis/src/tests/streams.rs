@@ -1,14 +1,39 @@
 //! Large values, and what happens when they break off.
 
+use bytes::Bytes;
+use futures_util::FutureExt;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Peer, Running, bulk, error, request, simple};
-use crate::fake::{Faults, MAX_OBJECT, TOO_LONG};
+use crate::{
+    fixture::{Sizes, TestCache, eventually},
+    value::read::{Found, Part, Read, Reading, whole},
+};
+
+const TOO_LONG: &str = "ERR string exceeds maximum allowed size (max-object-bytes)";
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 fn value(length: usize) -> Vec<u8> {
     (0..length as u32).map(|index| (index / 3) as u8).collect()
+}
+
+/// Starts a server whose node holds 4 MiB.
+async fn with_small_node() -> Running {
+    Running::with_sizes(Sizes {
+        node: 4 << 20,
+        ..Sizes::default()
+    })
+    .await
+}
+
+/// Starts a server that reads even small values from its node.
+async fn without_hot_cache() -> Running {
+    Running::with_sizes(Sizes {
+        hot_cache: 0,
+        ..Sizes::default()
+    })
+    .await
 }
 
 async fn get(peer: &mut Peer, key: &str) -> BytesFrame {
@@ -54,9 +79,11 @@ async fn options_after_a_large_value_count() {
 
 #[tokio::test]
 async fn a_large_value_is_blind_if_no_option_can_ask_for_the_old_one() {
-    let server = Running::start().await;
+    // The node has no space for two such values, and only a blind write may evict the old one.
+    let server = with_small_node().await;
     let mut peer = server.connect().await;
-    let large = value(200_000);
+    let large = value(2_500_000);
+    assert_eq!(peer.ask_args(&[b"SET", b"k", &large]).await, simple("OK"));
     for (options, is_blind) in [
         (&[][..], true),
         (&[&b"EX"[..], b"100"], true),
@@ -67,8 +94,8 @@ async fn a_large_value_is_blind_if_no_option_can_ask_for_the_old_one() {
     ] {
         let set = [&[&b"SET"[..], b"k", &large], options].concat();
         let reply = peer.ask_args(&set).await;
-        assert!(!matches!(reply, BytesFrame::Error(_)), "{reply:?}");
-        assert_eq!(server.store.was_blind(), is_blind, "{options:?}");
+        let expected = if is_blind { simple("OK") } else { error(OOM) };
+        assert!(reply == expected, "{options:?}");
     }
 }
 
@@ -108,25 +135,44 @@ async fn a_value_over_the_limit_is_refused_and_the_connection_lives() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let refused = peer
-        .ask_args(&[b"SET", b"k", &value(MAX_OBJECT as usize + 1)])
+        .ask_args(&[
+            b"SET",
+            b"k",
+            &value(Sizes::default().max_object as usize + 1),
+        ])
         .await;
-    assert_eq!(refused, BytesFrame::Error(format!("ERR {TOO_LONG}").into()));
+    assert_eq!(refused, error(TOO_LONG));
     assert_eq!(peer.ask("PING").await, simple("PONG"));
 }
 
 #[tokio::test]
-async fn after_an_upload_fails_midway_the_connection_lives() {
+async fn connection_survives_upload_that_does_not_fit() {
+    let server = with_small_node().await;
+    let mut peer = server.connect().await;
+    let refused = peer
+        .ask_args(&[b"SET", b"k", &value(5_000_000), b"EX", b"9"])
+        .await;
+    assert_eq!(refused, error(OOM));
+    assert_eq!(get(&mut peer, "k").await, BytesFrame::Null);
+}
+
+#[tokio::test]
+async fn connection_survives_upload_that_fails_midway() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    for upload_after in [0, 100_000, 1_900_000] {
-        server.store.inject(Faults {
-            upload_after: Some(upload_after),
-            ..Faults::default()
-        });
-        let refused = peer
-            .ask_args(&[b"SET", b"k", &value(2_000_000), b"EX", b"9"])
-            .await;
-        assert_eq!(refused, error(OOM));
+    let set = request(&[b"SET", b"k", &value(2_000_000), b"EX", b"9"]);
+    let received = || server.state.observer.figures().input_bytes_total;
+    for sent in [300_000, 1_900_000] {
+        peer.ask("SET earlier v").await;
+        let mut write = server.cache.write_of(b"earlier").await;
+        write.sequence += 1;
+        let before = received();
+        peer.send(&set[..sent]).await;
+        eventually("the upload begins", || received() > before).await;
+        server.cache.keyspace.abort_write(write);
+        peer.send(&set[sent..]).await;
+        let reply = peer.reply().await;
+        assert!(matches!(reply, Some(BytesFrame::Error(_))), "{reply:?}");
         assert_eq!(get(&mut peer, "k").await, BytesFrame::Null);
     }
 }
@@ -146,46 +192,54 @@ async fn a_client_that_leaves_midway_has_stored_nothing() {
 
 #[tokio::test]
 async fn a_lost_value_is_a_miss() {
-    let server = Running::start().await;
+    let server = without_hot_cache().await;
     let mut peer = server.connect().await;
-    peer.ask("SET k value").await;
-    server.store.inject(Faults {
-        lost: true,
-        ..Faults::default()
-    });
-    assert_eq!(get(&mut peer, "k").await, BytesFrame::Null);
-    assert_eq!(peer.ask("GETRANGE k 0 -1").await, bulk(""));
-    assert_eq!(peer.ask("SET k other GET").await, BytesFrame::Null);
+    for (command, expected) in [
+        ("GET k", BytesFrame::Null),
+        ("GETRANGE k 0 -1", bulk("")),
+        ("SET k other GET", BytesFrame::Null),
+    ] {
+        peer.ask("SET k value").await;
+        server.cache.lose(server.cache.write_of(b"k").await);
+        assert_eq!(peer.ask(command).await, expected, "{command}");
+    }
 }
 
 #[tokio::test]
 async fn a_read_that_fails_before_its_first_byte_is_an_error() {
-    let server = Running::start().await;
+    let mut server = without_hot_cache().await;
     let mut peer = server.connect().await;
     peer.ask("SET k value").await;
-    server.store.inject(Faults {
-        read_after: Some(0),
-        ..Faults::default()
-    });
-    assert_eq!(get(&mut peer, "k").await, error("ERR injected"));
+    server.cache.kill_node().await;
+    let reply = get(&mut peer, "k").await;
+    assert!(
+        matches!(&reply, BytesFrame::Error(text) if text.starts_with("TRYAGAIN")),
+        "{reply:?}"
+    );
     assert_eq!(peer.ask("PING").await, simple("PONG"));
 }
 
 #[tokio::test]
 async fn a_read_that_fails_midway_closes_the_connection_and_is_counted() {
-    let server = Running::start().await;
+    // Far more than socket buffers and read-ahead can hold.
+    const LENGTH: usize = 64_000_000;
+    let server = Running::with_sizes(Sizes {
+        max_object: LENGTH as u64,
+        ..Sizes::default()
+    })
+    .await;
     let mut peer = server.connect().await;
-    peer.ask_args(&[b"SET", b"k", &value(500_000)]).await;
-    server.store.inject(Faults {
-        read_after: Some(200_000),
-        ..Faults::default()
-    });
+    peer.ask_args(&[b"SET", b"k", &vec![7; LENGTH]]).await;
+    let write = server.cache.write_of(b"k").await;
     peer.send(b"GET k\r\nPING\r\n").await;
+    peer.begun_reply().await;
+    server.cache.lose(write);
     let received = peer.until_closed().await;
-    assert!(received.starts_with(b"$500000\r\n") && received.len() < 500_000);
-    let told = server.observer.told();
-    assert!(told.contains(&"aborted".to_owned()), "{told:?}");
-    assert!(told.contains(&"get Error 500000".to_owned()), "{told:?}");
+    assert!(received.starts_with(b"$64000000\r\n") && received.len() < LENGTH);
+    server.until_no_clients().await;
+    assert_eq!(server.closed("aborted_reply"), 1);
+    assert_eq!(server.calls("get", "error"), 1);
+    assert_eq!(server.calls_of_size("get", "256MiB"), 1);
 }
 
 #[tokio::test]
@@ -229,34 +283,37 @@ async fn other_commands_take_arguments_that_can_be_held() {
 
 #[tokio::test]
 async fn a_value_that_is_replaced_before_it_is_read_is_looked_for_again() {
-    let server = Running::start().await;
-    let mut peer = server.connect().await;
+    let server = without_hot_cache().await;
+    let (mut peer, keyspace) = (server.connect().await, &server.cache.keyspace);
+    let key = &Bytes::from("k");
     for length in [5, 500, 300_000] {
-        let value = value(length);
-        peer.ask_args(&[b"SET", b"k", &value]).await;
-        let replaced = |replaced| Faults {
-            replaced,
-            ..Faults::default()
-        };
-        server.store.inject(replaced(3));
-        assert_eq!(get(&mut peer, "k").await, bulk(value.clone()), "{length}");
-        server.store.inject(replaced(3));
-        let start = peer.ask("GETRANGE k 0 3").await;
-        assert_eq!(start, bulk(&value[..4]), "{length}");
+        let (old, new) = (vec![b'x'; length], value(length));
+        for (part, expected) in [(Part::All, &new[..]), (Part::Between(0, 3), &new[..4])] {
+            peer.ask_args(&[b"SET", key, &old]).await;
+            let write = server.cache.write_of(key).await;
+            let find = async || match (Read { key, part }).find(keyspace).await.unwrap() {
+                Found::Stored(readable) => readable,
+                Found::Nothing { .. } => panic!("the key has no value"),
+            };
+            let (current, kept) = (find().await, find().await.kept());
+            peer.ask_args(&[b"SET", key, &new]).await;
+            server.cache.lose(write);
 
-        // Not for ever.
-        server.store.inject(replaced(1_000));
-        assert!(
-            matches!(get(&mut peer, "k").await, BytesFrame::Error(_)),
-            "{length}"
-        );
-        assert!(
-            matches!(peer.ask("SET k v GET").await, BytesFrame::Error(_)),
-            "{length}"
-        );
-        server.store.inject(Faults::default());
-        // What is read before it is replaced is not, if it cannot be; large values are read later.
-        let left = if length > 1_000 { b"v".into() } else { value };
-        assert_eq!(get(&mut peer, "k").await, bulk(left), "{length}");
+            let Reading::Stream(stream) = current.begin(keyspace).await else {
+                panic!("the new value of {length} bytes was not read");
+            };
+            assert!(whole(stream).await.unwrap() == expected, "{length}");
+            // A read that must return the old value, as for `SET` with `GET`, fails instead.
+            assert!(matches!(kept.begin(keyspace).await, Reading::Done(Err(_))));
+        }
     }
+}
+
+#[tokio::test]
+async fn keyspace_answers_lookups_without_waiting() {
+    let keyspace = &TestCache::start(Sizes::default()).await.keyspace;
+    assert_eq!(keyspace.stat(b"k").now_or_never().unwrap().unwrap(), None);
+    assert_eq!(keyspace.len().now_or_never().unwrap().unwrap(), 0);
+    let found = keyspace.find(b"k").now_or_never().unwrap().unwrap();
+    assert!(found.is_none());
 }

@@ -11,7 +11,6 @@ use crate::{
     acl::accounts::Accounts,
     options::tls::{AuthClients, AuthClientsUser, TlsOptions},
     server::ServerConfig,
-    store::Store,
 };
 
 /// Files of a certificate that is its own authority, and of its key; gone when this is.
@@ -120,7 +119,7 @@ async fn a_certificate_names_the_user_that_a_client_is() {
         assert_eq!(who.trim_end(), told, "{name}");
         if told == "acme" {
             identity.ask(&server, true, &["SET", "k", "v"]).await;
-            let seen = server.store.find(b"acme:k").await.unwrap();
+            let seen = server.cache.keyspace.find(b"acme:k").await.unwrap();
             assert!(seen.is_some(), "it is in its own keys");
         }
     }

@@ -4,16 +4,16 @@ use proptest::prelude::*;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Running, bulk, error, request, simple};
-use crate::fake::Faults;
+use crate::fixture::Sizes;
 
-/// Sends all of `requests` at once, to a server whose store is perhaps elsewhere; the answers to
-/// them, and how many reads were counted that found a value, and that did not.
-async fn answers(requests: &[Vec<&[u8]>], remote: bool) -> (Vec<BytesFrame>, (usize, usize)) {
-    let server = Running::start().await;
-    server.store.inject(Faults {
-        remote,
-        ..Faults::default()
-    });
+/// Sends `requests` in one pipeline. Returns the replies and the numbers of hits and misses.
+async fn answers(requests: &[Vec<&[u8]>], hot_cache: u64) -> (Vec<BytesFrame>, (u64, u64)) {
+    let server = Running::with_sizes(Sizes {
+        small_value: 1_000,
+        hot_cache,
+        ..Sizes::default()
+    })
+    .await;
     let mut peer = server.connect().await;
     let bytes: Vec<u8> = requests.iter().flat_map(|args| request(args)).collect();
     peer.send(&bytes).await;
@@ -22,11 +22,12 @@ async fn answers(requests: &[Vec<&[u8]>], remote: bool) -> (Vec<BytesFrame>, (us
         answers.push(peer.reply().await.expect("the connection is open"));
     }
     peer.until_closed_after_quit().await;
-    (answers, server.observer.reads())
+    let figures = server.state.observer.figures();
+    (answers, (figures.hits_total, figures.misses_total))
 }
 
 /// What is answered and counted if each is run after the one before it.
-fn expected(requests: &[Vec<&[u8]>]) -> (Vec<BytesFrame>, (usize, usize)) {
+fn expected(requests: &[Vec<&[u8]>]) -> (Vec<BytesFrame>, (u64, u64)) {
     let mut values = std::collections::HashMap::<Vec<u8>, Vec<u8>>::new();
     let mut reads = (0, 0);
     let answer = |args: &Vec<&[u8]>| match (args[0], args.len()) {
@@ -71,9 +72,9 @@ proptest! {
 
     #[test]
     fn the_answers_are_those_of_one_after_the_other(
-        // Of lengths that are at hand, that have to be read, and that are not small.
+        // The values are empty, small or large.
         script in prop::collection::vec((0..8u8, 0..4usize, 0..5usize), 1..150),
-        remote: bool,
+        hot_cache in prop::sample::select(vec![0, 1 << 20]),
     ) {
         let keys: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
         let values: Vec<Vec<u8>> = [0, 1, 99, 700, 2_000]
@@ -92,7 +93,7 @@ proptest! {
             })
             .collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let answered = runtime.block_on(answers(&requests, remote));
+        let answered = runtime.block_on(answers(&requests, hot_cache));
         prop_assert_eq!(answered, expected(&requests));
     }
 }
@@ -112,18 +113,18 @@ async fn what_came_before_garbage_is_answered_before_it_is_refused() {
 }
 
 #[tokio::test]
-async fn what_is_asked_of_a_store_that_is_elsewhere_is_waited_for_by_the_workers() {
-    let server = Running::start().await;
-    server.store.inject(Faults {
-        remote: true,
-        ..Faults::default()
-    });
+async fn reads_from_nodes_stay_on_the_workers() {
+    let server = Running::with_sizes(Sizes {
+        hot_cache: 0,
+        ..Sizes::default()
+    })
+    .await;
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET k value").await, simple("OK"));
     for _ in 0..200 {
         assert_eq!(peer.ask("GET k").await, bulk("value"));
-        assert!(!server.store.is_on_event_loop());
     }
+    assert_eq!(server.event_loop_replies(), 0);
     assert_eq!(peer.ask("STRLEN k").await, BytesFrame::Integer(5));
     assert_eq!(peer.ask("DBSIZE").await, BytesFrame::Integer(1));
 }
@@ -132,22 +133,19 @@ async fn what_is_asked_of_a_store_that_is_elsewhere_is_waited_for_by_the_workers
 async fn each_is_refused_and_counted_alone() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    peer.ask_args(&[b"SET", b"read", &[7; 500]]).await;
-    server.store.inject(Faults {
-        read_after: Some(0),
-        ..Faults::default()
-    });
-    peer.send(b"SET a 1\r\nGET read\r\nGET none\r\nSET b 22\r\n")
+    peer.send(b"SET a 1\r\nGETRANGE read x 1\r\nGET none\r\nSET b 22\r\n")
         .await;
     for reply in [
         simple("OK"),
-        error("ERR injected"),
+        error("ERR value is not an integer or out of range"),
         BytesFrame::Null,
         simple("OK"),
     ] {
         assert_eq!(peer.reply().await, Some(reply));
     }
-    let told = server.observer.told();
-    let counted = ["set Ok 1", "get Error 0", "get Ok 0", "set Ok 2"];
-    assert!(told.ends_with(&counted.map(String::from)), "{told:?}");
+    peer.until_closed_after_quit().await;
+    for (command, ok, errors) in [("set", 2, 0), ("getrange", 0, 1), ("get", 1, 0)] {
+        let counted = (server.calls(command, "ok"), server.calls(command, "error"));
+        assert_eq!(counted, (ok, errors), "{command}");
+    }
 }

@@ -1,9 +1,11 @@
 //! Transactions of clients that meet.
 
+use std::time::Duration;
+
+use infinicache_membership::prepare::PrepareTimeouts;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Running, bulk, error, request, simple};
-use crate::fake::Faults;
 
 #[tokio::test]
 async fn a_key_that_another_client_changes_ends_the_transaction_that_watches_it() {
@@ -79,10 +81,18 @@ async fn nothing_is_run_while_the_store_does_not_know_what_there_is() {
     let mut peer = server.connect().await;
     peer.ask("MULTI").await;
     peer.ask("SET k v").await;
-    server.store.inject(Faults {
-        closed: true,
-        ..Faults::default()
-    });
+    // The cache stays closed, because nothing runs the recovery.
+    let long = Duration::from_secs(600);
+    let timeouts = PrepareTimeouts {
+        lease: None,
+        straggler_grace: long,
+        deadline: long,
+        longest_deadline: long,
+        dead_after: long,
+        leader_lease: long,
+        has_members: true,
+    };
+    server.cache.cache.prepare_recovery(1, timeouts);
     let BytesFrame::Error(refused) = peer.ask("EXEC").await else {
         panic!("it cannot be run");
     };

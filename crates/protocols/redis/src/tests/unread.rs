@@ -66,8 +66,6 @@ async fn a_client_that_never_reads_is_dropped_and_what_was_kept_for_it_with_it()
     let large = value(1, 9_000_000);
     assert_eq!(peer.ask_args(&[b"SET", b"k", &large]).await, simple("OK"));
     while peer.try_send(&b"GET k\r\n".repeat(1_000)).await {}
-    while !server.observer.told().contains(&"closed".to_owned()) {
-        tokio::task::yield_now().await;
-    }
-    assert!(server.observer.told().contains(&"stalled".to_owned()));
+    server.until_no_clients().await;
+    assert_eq!(server.closed("stalled"), 1);
 }

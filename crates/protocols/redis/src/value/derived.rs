@@ -6,12 +6,10 @@
 use std::io;
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use infinicache_engine::{Error, Source, WriteOptions};
 
-use crate::{
-    error_reply::ErrorReply,
-    store::{Store, Upload},
-};
+use crate::error_reply::ErrorReply;
 
 /// Computes a value piece by piece.
 pub(crate) trait Derived: Send {
@@ -20,24 +18,24 @@ pub(crate) trait Derived: Send {
 }
 
 /// Makes what is computed, `size` bytes in all, the value of a key.
-pub(crate) async fn store<S: Store>(
-    store: &S,
+pub(crate) async fn store(
+    keyspace: &Keyspace,
     key: &Bytes,
     size: u64,
     mut derived: impl Derived,
     terms: WriteOptions,
 ) -> Result<(), ErrorReply> {
-    if size == 0 || store.is_small(size) {
+    if size == 0 || keyspace.is_small(size) {
         let value = derived.compute(size as usize).await?;
-        store.put(key, value, terms).await?;
+        keyspace.put(key, value, terms).await?;
         return Ok(());
     }
     let mut source = DerivedSource {
         derived,
         failure: None,
     };
-    match store.upload(key, size, false, &mut source).await {
-        Ok(upload) => drop(upload.commit(terms).await?),
+    match keyspace.upload(key, size, false, &mut source).await {
+        Ok(upload) => drop(upload.commit(&terms).await?),
         Err(error) => return Err(source.failed(error)),
     }
     Ok(())

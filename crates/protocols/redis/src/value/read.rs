@@ -7,12 +7,13 @@
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
 use infinicache_engine::{Error, ReadError, ReadRetry};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue, ValueStream},
+    native::control,
 };
 
 /// What is asked for.
@@ -72,14 +73,14 @@ fn between(start: i64, end: i64, size: u64) -> Range<u64> {
 }
 
 /// What a look-up found.
-pub(crate) enum Found<S: Store> {
+pub(crate) enum Found {
     /// There is no value, or it has no such part.
     Nothing {
         /// Whether there is a value.
         hit: bool,
     },
     /// It can be read.
-    Stored(Readable<S>),
+    Stored(Readable),
 }
 
 impl Read<'_> {
@@ -88,8 +89,8 @@ impl Read<'_> {
     /// # Cancellation
     ///
     /// Safe: nothing has changed.
-    pub(crate) async fn find<S: Store>(&self, store: &S) -> Result<Found<S>, Error> {
-        let Some(value) = store.find(self.key).await? else {
+    pub(crate) async fn find(&self, keyspace: &Keyspace) -> Result<Found, Error> {
+        let Some(value) = keyspace.find(self.key).await? else {
             return Ok(Found::Nothing { hit: false });
         };
         Ok(match self.part.of(value.size()) {
@@ -105,31 +106,31 @@ impl Read<'_> {
 }
 
 /// A part of a value that was found.
-pub(crate) struct Readable<S: Store> {
+pub(crate) struct Readable {
     /// Whose value it is; that one is as good that takes its place. None if no other is.
     key: Option<Bytes>,
     part: Part,
-    value: S::Value,
+    value: ObjectRef,
     range: Range<u64>,
 }
 
 /// What became of a read that was begun.
-pub(crate) enum Reading<S: Store> {
+pub(crate) enum Reading {
     /// It is known what to answer.
     Done(Answer),
     /// The value is on its way.
-    Stream(S::Stream),
+    Stream(TieredReader),
 }
 
-impl<S: Store> Readable<S> {
+impl Readable {
     /// A value that was replaced by the command that answers with it.
-    pub(crate) fn replaced(value: S::Value) -> Self {
+    pub(crate) fn replaced(value: ObjectRef) -> Self {
         let all = 0..value.size();
         Self::part_of(value, all)
     }
 
     /// A part of a value, and of no other that takes its place.
-    pub(crate) fn part_of(value: S::Value, range: Range<u64>) -> Self {
+    pub(crate) fn part_of(value: ObjectRef, range: Range<u64>) -> Self {
         Self {
             key: None,
             part: Part::All,
@@ -154,21 +155,22 @@ impl<S: Store> Readable<S> {
     }
 
     /// Its bytes, if they are here.
-    pub(crate) fn at_hand(&self, store: &S) -> Option<Bytes> {
-        store.at_hand(&self.value, self.range.clone())
+    pub(crate) fn at_hand(&self, keyspace: &Keyspace) -> Option<Bytes> {
+        keyspace.at_hand(&self.value, self.range.clone())
     }
 
     /// What tells the client's front where it is, if that is to read it.
-    pub(crate) fn refer(&self, store: &S) -> Option<Bytes> {
-        store.refer(&self.value, self.range.clone())
+    pub(crate) fn refer(&self, keyspace: &Keyspace) -> Option<Bytes> {
+        let reference = keyspace.reference(&self.value, self.range.clone())?;
+        Some(control::json(&reference))
     }
 
     /// Begins to read it, or what has taken its place.
-    pub(crate) async fn begin(mut self, store: &S) -> Reading<S> {
+    pub(crate) async fn begin(mut self, keyspace: &Keyspace) -> Reading {
         let absent = self.part.absent();
         let mut retry = ReadRetry::default();
         loop {
-            let failed = match store.read(&self.value, self.range.clone()).await {
+            let failed = match keyspace.read(&self.value, self.range.clone()).await {
                 Ok(Some(stream)) => return Reading::Stream(stream),
                 Ok(None) => return Reading::Done(Ok(absent)),
                 Err(failed) => failed,
@@ -182,12 +184,12 @@ impl<S: Store> Readable<S> {
             }
             let Some(key) = &self.key else { continue };
             let part = self.part;
-            match (Read { key, part }).find(store).await {
+            match (Read { key, part }).find(keyspace).await {
                 Ok(Found::Nothing { .. }) => return Reading::Done(Ok(absent)),
                 Ok(Found::Stored(readable)) => self = readable,
                 Err(error) => return Reading::Done(Err(error.into())),
             }
-            if let Some(bytes) = self.at_hand(store) {
+            if let Some(bytes) = self.at_hand(keyspace) {
                 return Reading::Done(Ok(BytesFrame::BulkString(bytes)));
             }
         }
@@ -204,19 +206,19 @@ fn gone() -> ReadError {
 pub(crate) const LOST: ErrorReply = ErrorReply::text("LOST too few chunks of the value are left");
 
 /// A part of a value that was found, as a whole; `None` if it is lost.
-pub(crate) async fn part<S: Store>(
-    store: &S,
-    value: S::Value,
+pub(crate) async fn part(
+    keyspace: &Keyspace,
+    value: ObjectRef,
     range: Range<u64>,
 ) -> Result<Option<Bytes>, ErrorReply> {
     if range.is_empty() {
         return Ok(Some(Bytes::new()));
     }
     let readable = Readable::part_of(value, range);
-    if let Some(bytes) = readable.at_hand(store) {
+    if let Some(bytes) = readable.at_hand(keyspace) {
         return Ok(Some(bytes));
     }
-    match readable.begin(store).await {
+    match readable.begin(keyspace).await {
         Reading::Stream(stream) => Ok(Some(whole(stream).await?)),
         Reading::Done(Ok(BytesFrame::BulkString(bytes))) => Ok(Some(bytes)),
         Reading::Done(answer) => answer.map(|_| None),
@@ -224,22 +226,25 @@ pub(crate) async fn part<S: Store>(
 }
 
 /// All of a value that was found; `None` if it is lost.
-pub(crate) async fn all<S: Store>(store: &S, value: S::Value) -> Result<Option<Bytes>, ErrorReply> {
+pub(crate) async fn all(
+    keyspace: &Keyspace,
+    value: ObjectRef,
+) -> Result<Option<Bytes>, ErrorReply> {
     let all = 0..value.size();
-    part(store, value, all).await
+    part(keyspace, value, all).await
 }
 
 /// Shows a part of a value piece by piece, until that breaks.
-pub(crate) async fn each_piece<S: Store>(
-    store: &S,
-    value: S::Value,
+pub(crate) async fn each_piece(
+    keyspace: &Keyspace,
+    value: ObjectRef,
     range: Range<u64>,
     mut see: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<(), ErrorReply> {
     let readable = Readable::part_of(value, range);
-    let bytes = match readable.at_hand(store) {
+    let bytes = match readable.at_hand(keyspace) {
         Some(bytes) => Some(bytes),
-        None => match readable.begin(store).await {
+        None => match readable.begin(keyspace).await {
             Reading::Stream(mut stream) => {
                 while let Some(pieces) = stream.next().await? {
                     if pieces.iter().any(|piece| see(piece).is_break()) {
@@ -257,7 +262,7 @@ pub(crate) async fn each_piece<S: Store>(
 }
 
 /// All of a value that is small.
-pub(crate) async fn whole(mut stream: impl ValueStream) -> Result<Bytes, Error> {
+pub(crate) async fn whole(mut stream: TieredReader) -> Result<Bytes, Error> {
     let mut value = Vec::new();
     while let Some(pieces) = stream.next().await? {
         value.extend(pieces);

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
 use infinicache_engine::{Expiry, Pieces, WriteOptions, zeros};
 
 use super::{
@@ -11,10 +12,7 @@ use super::{
     read,
     read::{Readable, Reading},
 };
-use crate::{
-    error_reply::ErrorReply,
-    store::{Store, ValueStream},
-};
+use crate::error_reply::ErrorReply;
 
 /// A part of a value.
 #[derive(Clone, Debug)]
@@ -45,38 +43,38 @@ pub(crate) const IN_PLACE: WriteOptions = WriteOptions {
 
 /// Makes `parts`, one after the other, the value of a key; those of another value are of `of`.
 /// Returns how long it is.
-pub(crate) async fn store<S: Store>(
-    store: &S,
+pub(crate) async fn store(
+    keyspace: &Keyspace,
     key: &Bytes,
-    of: Option<S::Value>,
+    of: Option<ObjectRef>,
     parts: Vec<Segment>,
     terms: WriteOptions,
 ) -> Result<u64, ErrorReply> {
     let lengths = parts.iter().map(Segment::length);
     let size = lengths.fold(0, u64::saturating_add);
     let spliced = Spliced {
-        store,
+        keyspace,
         of,
         parts: parts.into(),
         stream: None,
         pieces: Pieces::default(),
     };
-    derived::store(store, key, size, spliced, terms).await?;
+    derived::store(keyspace, key, size, spliced, terms).await?;
     Ok(size)
 }
 
 /// Parts of values as one.
-struct Spliced<'a, S: Store> {
-    store: &'a S,
-    of: Option<S::Value>,
+struct Spliced<'a> {
+    keyspace: &'a Keyspace,
+    of: Option<ObjectRef>,
     parts: VecDeque<Segment>,
     /// The part of the other value that is being read.
-    stream: Option<S::Stream>,
+    stream: Option<TieredReader>,
     /// What was read and not taken yet.
     pieces: Pieces,
 }
 
-impl<S: Store> Spliced<'_, S> {
+impl Spliced<'_> {
     /// Reads on; whether there was more.
     async fn advance(&mut self) -> Result<bool, ErrorReply> {
         if let Some(stream) = &mut self.stream {
@@ -108,11 +106,11 @@ impl<S: Store> Spliced<'_, S> {
             return Err(read::LOST);
         };
         let readable = Readable::part_of(value, range);
-        if let Some(bytes) = readable.at_hand(self.store) {
+        if let Some(bytes) = readable.at_hand(self.keyspace) {
             self.pieces.extend([bytes]);
             return Ok(());
         }
-        match readable.begin(self.store).await {
+        match readable.begin(self.keyspace).await {
             Reading::Stream(stream) => self.stream = Some(stream),
             Reading::Done(answer) => {
                 answer?;
@@ -123,7 +121,7 @@ impl<S: Store> Spliced<'_, S> {
     }
 }
 
-impl<S: Store> Derived for Spliced<'_, S> {
+impl Derived for Spliced<'_> {
     async fn compute(&mut self, length: usize) -> Result<Bytes, ErrorReply> {
         while self.pieces.len() < length && self.advance().await? {}
         Ok(self.pieces.take(length))

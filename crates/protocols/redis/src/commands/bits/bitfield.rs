@@ -15,6 +15,7 @@ mod field;
 use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::field::{Field, FieldOperation, Overflow, SPAN};
@@ -22,16 +23,15 @@ use crate::{
     arguments::{integer, key, word},
     commands::strings::edit::LONGEST_BY_OFFSET,
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     value::{
         read, splice,
         splice::{IN_PLACE, Segment},
     },
 };
 
-pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
-    let held = store.hold(std::slice::from_ref(key)).await;
+    let held = keyspace.hold(std::slice::from_ref(key)).await;
     let value = held.find(key).await?;
     let operations = parse(&args[2..], longest(value.as_ref()))?;
     let mut patched = Patched::new(&held, value).await?;
@@ -42,20 +42,20 @@ pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     Ok(answers)
 }
 
-pub(crate) async fn run_read_only<S: Store>(store: &S, args: &[Bytes]) -> Answer {
-    let value = store.find(key(&args[1])?).await?;
+pub(crate) async fn run_read_only(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let value = keyspace.find(key(&args[1])?).await?;
     let operations = parse(&args[2..], longest(value.as_ref()))?;
     if operations.iter().any(|(_, operation)| operation.writes()) {
         return Err(ErrorReply::text(
             "ERR BITFIELD_RO only supports the GET subcommand",
         ));
     }
-    Patched::new(store, value).await?.run(&operations).await
+    Patched::new(keyspace, value).await?.run(&operations).await
 }
 
 /// How long a value may be that has an offset.
-fn longest(value: Option<&impl StoredValue>) -> u64 {
-    value.map_or(0, StoredValue::size).max(LONGEST_BY_OFFSET)
+fn longest(value: Option<&ObjectRef>) -> u64 {
+    value.map_or(0, ObjectRef::size).max(LONGEST_BY_OFFSET)
 }
 
 fn parse(mut args: &[Bytes], longest: u64) -> Result<Vec<(Field, FieldOperation)>, ErrorReply> {
@@ -90,23 +90,25 @@ fn parse(mut args: &[Bytes], longest: u64) -> Result<Vec<(Field, FieldOperation)
 }
 
 /// A value, and what has been written over it.
-struct Patched<'a, S: Store> {
-    store: &'a S,
-    value: Option<S::Value>,
+struct Patched<'a> {
+    keyspace: &'a Keyspace,
+    value: Option<ObjectRef>,
     /// All of it, if it is small.
     whole: Option<Bytes>,
     written: BTreeMap<u64, u8>,
 }
 
-impl<'a, S: Store> Patched<'a, S> {
-    async fn new(store: &'a S, value: Option<S::Value>) -> Result<Self, ErrorReply> {
-        let small = value.clone().filter(|value| store.is_small(value.size()));
+impl<'a> Patched<'a> {
+    async fn new(keyspace: &'a Keyspace, value: Option<ObjectRef>) -> Result<Self, ErrorReply> {
+        let small = value
+            .clone()
+            .filter(|value| keyspace.is_small(value.size()));
         let whole = match small {
-            Some(value) => Some(read::all(store, value).await?.ok_or(read::LOST)?),
+            Some(value) => Some(read::all(keyspace, value).await?.ok_or(read::LOST)?),
             None => None,
         };
         Ok(Self {
-            store,
+            keyspace,
             value,
             whole,
             written: BTreeMap::new(),
@@ -114,7 +116,7 @@ impl<'a, S: Store> Patched<'a, S> {
     }
 
     fn size(&self) -> u64 {
-        self.value.as_ref().map_or(0, StoredValue::size)
+        self.value.as_ref().map_or(0, ObjectRef::size)
     }
 
     /// Runs operations one after the other, and gives their answers.
@@ -143,7 +145,7 @@ impl<'a, S: Store> Patched<'a, S> {
         let bytes = match (&self.whole, &self.value) {
             (Some(whole), _) => whole.slice(range.start as usize..range.end as usize),
             (None, Some(value)) => {
-                let bytes = read::part(self.store, value.clone(), range).await?;
+                let bytes = read::part(self.keyspace, value.clone(), range).await?;
                 bytes.ok_or(read::LOST)?
             }
             (None, None) => Bytes::new(),

@@ -8,13 +8,13 @@
 use std::iter;
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use infinicache_engine::WriteOptions;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{keys, word},
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     value::{derived, derived::Derived, read},
 };
 
@@ -34,24 +34,24 @@ enum BitOperation {
     One,
 }
 
-pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let operation = BitOperation::parse(&args[1], args.len() - 3)?;
     let keys = keys(&args[2..])?;
-    let store = store.hold(keys).await;
-    let values = store.find_all(&keys[1..]).await?;
-    let sizes = values.iter().flatten().map(StoredValue::size);
+    let keyspace = keyspace.hold(keys).await;
+    let values = keyspace.find_all(&keys[1..]).await?;
+    let sizes = values.iter().flatten().map(ObjectRef::size);
     let size = sizes.max().unwrap_or(0);
     if size == 0 {
-        store.delete(&keys[0]).await?;
+        keyspace.delete(&keys[0]).await?;
     } else {
         let combined = Combined {
-            store: &store,
+            keyspace: &keyspace,
             operation,
             values,
             at: 0,
             size,
         };
-        derived::store(&store, &keys[0], size, combined, WriteOptions::default()).await?;
+        derived::store(&keyspace, &keys[0], size, combined, WriteOptions::default()).await?;
     }
     Ok(BytesFrame::Integer(size as i64))
 }
@@ -109,28 +109,28 @@ impl BitOperation {
 }
 
 /// The bits of several values as one value.
-struct Combined<'a, S: Store> {
-    store: &'a S,
+struct Combined<'a> {
+    keyspace: &'a Keyspace,
     operation: BitOperation,
-    values: Vec<Option<S::Value>>,
+    values: Vec<Option<ObjectRef>>,
     at: u64,
     size: u64,
 }
 
-impl<S: Store> Combined<'_, S> {
+impl Combined<'_> {
     /// The next bytes of a value, as far as it has them.
-    async fn piece(&self, value: Option<&S::Value>, length: usize) -> Result<Bytes, ErrorReply> {
+    async fn piece(&self, value: Option<&ObjectRef>, length: usize) -> Result<Bytes, ErrorReply> {
         let Some(value) = value else {
             return Ok(Bytes::new());
         };
         let size = value.size();
         let range = self.at.min(size)..(self.at + length as u64).min(size);
-        let piece = read::part(self.store, value.clone(), range).await?;
+        let piece = read::part(self.keyspace, value.clone(), range).await?;
         piece.ok_or(read::LOST)
     }
 }
 
-impl<S: Store> Derived for Combined<'_, S> {
+impl Derived for Combined<'_> {
     async fn compute(&mut self, length: usize) -> Result<Bytes, ErrorReply> {
         let length = (length as u64).min(self.size - self.at) as usize;
         let (first, rest) = self.values.split_first().ok_or(ErrorReply::SYNTAX)?;

@@ -14,14 +14,9 @@ use crate::{
     dispatch::permit,
     error_reply::{Answer, ErrorReply},
     session::{Client, RedisSession, ServerContext, reply::ok},
-    store::Store,
 };
 
-pub(crate) fn run<S: Store>(
-    state: &ServerContext<S>,
-    client: &mut Client,
-    args: &[Bytes],
-) -> Answer {
+pub(crate) fn run(state: &ServerContext, client: &mut Client, args: &[Bytes]) -> Answer {
     match args {
         [_, _] if state.accounts().default_account().is_open() => {
             return Err(ErrorReply::text(
@@ -37,8 +32,8 @@ pub(crate) fn run<S: Store>(
 }
 
 /// Lets a client in, if there is such a user and that is its password. `command` is what it called.
-pub(crate) fn check<S: Store>(
-    state: &ServerContext<S>,
+pub(crate) fn check(
+    state: &ServerContext,
     client: &mut Client,
     command: &Bytes,
     user: &[u8],
@@ -69,8 +64,8 @@ pub(crate) fn check<S: Store>(
 
 /// The client has proved that it is the user of this name. If there is none, or it is off, the client
 /// has to authenticate as any other.
-pub(crate) fn log_in_by_certificate<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) fn log_in_by_certificate<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     user: &str,
 ) {
     if !log_in_by_name(session, user.as_bytes()) {
@@ -79,8 +74,8 @@ pub(crate) fn log_in_by_certificate<S: Store, R: Input, W: Output>(
 }
 
 /// The client is known to be the user of this name; whether there is one that is on.
-pub(crate) fn log_in_by_name<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(crate) fn log_in_by_name<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     user: &[u8],
 ) -> bool {
     let Some(account) = session.state.accounts().known_by_name(user) else {
@@ -94,13 +89,13 @@ pub(crate) fn log_in_by_name<S: Store, R: Input, W: Output>(
 }
 
 /// All that a client names is behind the prefix of its user from now on.
-pub(crate) fn follow_user<S: Store, R, W>(session: &mut RedisSession<S, R, W>) {
+pub(crate) fn follow_user<R, W>(session: &mut RedisSession<R, W>) {
     let prefix = session.client.account.prefix();
-    if *prefix == session.store.keys().prefix {
+    if *prefix == session.keyspace.keys().prefix {
         return;
     }
-    session.store = session.store.within(KeySpace {
-        database: session.store.database(),
+    session.keyspace = session.keyspace.within(KeySpace {
+        database: session.keyspace.database(),
         prefix: prefix.clone(),
     });
     session.presence.follow_user(prefix.clone());

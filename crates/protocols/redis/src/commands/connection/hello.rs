@@ -15,7 +15,6 @@ use crate::{
     error_reply::{Answer, ErrorReply},
     session::{Client, ServerContext},
     stats::info::REDIS_VERSION,
-    store::Store,
 };
 
 #[derive(Debug, Default)]
@@ -25,11 +24,7 @@ struct Hello<'a> {
     name: Option<&'a Bytes>,
 }
 
-pub(crate) fn run<S: Store>(
-    state: &ServerContext<S>,
-    client: &mut Client,
-    args: &[Bytes],
-) -> Answer {
+pub(crate) fn run(state: &ServerContext, client: &mut Client, args: &[Bytes]) -> Answer {
     let hello = parse(&args[1..])?;
     if let Some((user, given)) = hello.user {
         auth::check(state, client, &args[0], user, given)?;

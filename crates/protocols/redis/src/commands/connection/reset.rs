@@ -6,21 +6,18 @@
 //! no name. What it told of its library stays.
 
 use bytes::Bytes;
-use infinicache_cache::Database;
+use infinicache_cache::{Database, Keyspace};
 use infinicache_resp::Protocol;
 use redis_protocol::resp2::types::BytesFrame;
 
-use crate::{
-    session::{Client, ServerContext},
-    store::Store,
-};
+use crate::session::{Client, ServerContext};
 
-pub(crate) fn run<S: Store>(
-    state: &ServerContext<S>,
-    store: &mut S,
+pub(crate) fn run(
+    state: &ServerContext,
+    keyspace: &mut Keyspace,
     client: &mut Client,
 ) -> BytesFrame {
-    *store = store.select(Database::default());
+    *keyspace = keyspace.select(Database::default());
     client.protocol = Protocol::default();
     client.name = Bytes::new();
     client.account = state.accounts().default_account().clone();

@@ -5,17 +5,16 @@
 //! The connection's commands are on the keys of another [database](Database).
 
 use bytes::Bytes;
-use infinicache_cache::Database;
+use infinicache_cache::{Database, Keyspace};
 
 use crate::{
     arguments::integer,
     error_reply::{Answer, ErrorReply},
     session::reply::ok,
-    store::Store,
 };
 
-pub(crate) fn run<S: Store>(store: &mut S, args: &[Bytes]) -> Answer {
-    *store = store.select(database(&args[1])?);
+pub(crate) fn run(keyspace: &mut Keyspace, args: &[Bytes]) -> Answer {
+    *keyspace = keyspace.select(database(&args[1])?);
     Ok(ok())
 }
 

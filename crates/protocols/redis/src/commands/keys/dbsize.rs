@@ -4,10 +4,11 @@
 //!
 //! How many keys there are.
 
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
-use crate::{error_reply::Answer, store::Store};
+use crate::error_reply::Answer;
 
-pub(crate) async fn run(store: &impl Store) -> Answer {
-    Ok(BytesFrame::Integer(store.len().await? as i64))
+pub(crate) async fn run(keyspace: &Keyspace) -> Answer {
+    Ok(BytesFrame::Integer(keyspace.len().await? as i64))
 }

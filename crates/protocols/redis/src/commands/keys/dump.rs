@@ -8,6 +8,7 @@
 //! longer ones go by `GET` and `SET`.
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, SetOutcome};
 use infinicache_engine::{Condition, Expiry, WriteOptions};
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -16,7 +17,6 @@ use crate::{
     arguments::{integer, key, word},
     error_reply::{Answer, ErrorReply},
     session::reply::ok,
-    store::{SetOutcome, Store, StoredValue},
     value::read,
 };
 
@@ -25,14 +25,14 @@ const LONGEST: usize = 1 << 20;
 
 const BUSY: ErrorReply = ErrorReply::text("BUSYKEY Target key name already exists.");
 
-pub(crate) async fn dump<S: Store>(store: &S, args: &[Bytes]) -> Answer {
-    let Some(value) = store.find(key(&args[1])?).await? else {
+pub(crate) async fn dump(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let Some(value) = keyspace.find(key(&args[1])?).await? else {
         return Ok(BytesFrame::Null);
     };
     if value.size() > LONGEST as u64 {
         return Err(RdbError::TooLong.into());
     }
-    let text = read::all(store, value).await?;
+    let text = read::all(keyspace, value).await?;
     let payload = text.map(|text| rdb::write(&text));
     Ok(payload.map_or(BytesFrame::Null, |it| BytesFrame::BulkString(it.into())))
 }
@@ -44,11 +44,11 @@ struct RestoreOptions {
     is_absolute: bool,
 }
 
-pub(crate) async fn restore<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn restore(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let options = parse(&args[4..])?;
     let key = key(&args[1])?;
-    let store = store.hold(std::slice::from_ref(key)).await;
-    if !options.replaces && store.find(key).await?.is_some() {
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    if !options.replaces && keyspace.find(key).await?.is_some() {
         return Err(BUSY);
     }
     let ttl = u64::try_from(integer(&args[2])?)
@@ -57,14 +57,14 @@ pub(crate) async fn restore<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     let expiry = match ttl {
         0 => Expiry::Never,
         at if options.is_absolute => Expiry::At(at),
-        ttl => Expiry::At(ttl.saturating_add(store.now())),
+        ttl => Expiry::At(ttl.saturating_add(keyspace.now())),
     };
     let terms = WriteOptions {
         condition: (!options.replaces).then_some(Condition::Absent),
         expiry,
         ..WriteOptions::default()
     };
-    match store.put(key, value, terms).await? {
+    match keyspace.put(key, value, terms).await? {
         SetOutcome::Stored { .. } => Ok(ok()),
         SetOutcome::ConditionFailed { .. } => Err(BUSY),
     }

@@ -11,12 +11,12 @@
 //! past deletes the key.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{Since, TimeUnit, excerpt, integer, key, word},
     error_reply::{Answer, ErrorReply},
-    store::Store,
 };
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +39,7 @@ impl Options {
 }
 
 pub(crate) async fn run(
-    store: &impl Store,
+    keyspace: &Keyspace,
     name: &str,
     unit: TimeUnit,
     since: Since,
@@ -48,15 +48,15 @@ pub(crate) async fn run(
     let options = parse(&args[3..])?;
     let number = integer(&args[2])?;
     let base = match since {
-        Since::Now => store.now(),
+        Since::Now => keyspace.now(),
         Since::Epoch => 0,
     };
     let at = time(number, unit, base).ok_or_else(|| ErrorReply::expire_time(name))?;
     let key = key(&args[1])?;
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let found = store.stat(key).await?;
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let found = keyspace.stat(key).await?;
     let allowed = found.is_some_and(|found| options.allow(found.expires_at, at));
-    let set = allowed && store.set_expiry(key, Some(at)).await?;
+    let set = allowed && keyspace.set_expiry(key, Some(at)).await?;
     Ok(BytesFrame::Integer(i64::from(set)))
 }
 

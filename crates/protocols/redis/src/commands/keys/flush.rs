@@ -7,19 +7,19 @@
 //! wait until the nodes have deleted the values.
 
 use bytes::Bytes;
+use infinicache_cache::{ClearScope, Keyspace};
 
 use crate::{
     arguments::word,
     error_reply::{Answer, ErrorReply},
     session::reply::ok,
-    store::{ClearScope, Store},
 };
 
-pub(crate) async fn run(store: &impl Store, scope: ClearScope, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(keyspace: &Keyspace, scope: ClearScope, args: &[Bytes]) -> Answer {
     match &args[1..] {
-        [] => store.clear(scope).await?,
-        [mode] if word(mode) == "SYNC" => store.clear(scope).await?,
-        [mode] if word(mode) == "ASYNC" => store.clear_in_background(scope).await?,
+        [] => keyspace.clear(scope).await?,
+        [mode] if word(mode) == "SYNC" => keyspace.clear(scope).await?,
+        [mode] if word(mode) == "ASYNC" => keyspace.clear_in_background(scope).await?,
         _ => return Err(ErrorReply::SYNTAX),
     }
     Ok(ok())

@@ -7,16 +7,17 @@
 //! The memory of the pool is that of its nodes, which give back by themselves what they do not use.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{integer, key, word},
+    dispatch::permit::until_open,
     error_reply::{Answer, ErrorReply},
     session::{
         ServerContext,
         reply::{Reply, bulk, ok},
     },
-    store::{Store, until_open},
     table::subcommand,
 };
 
@@ -30,9 +31,9 @@ enum MemorySubcommand {
     Help,
 }
 
-pub(crate) async fn run<S: Store>(
-    state: &ServerContext<S>,
-    store: &S,
+pub(crate) async fn run(
+    state: &ServerContext,
+    keyspace: &Keyspace,
     args: &[Bytes],
 ) -> Result<Reply, ErrorReply> {
     const ACTIONS: [subcommand::Subcommand<MemorySubcommand>; 6] = [
@@ -44,8 +45,8 @@ pub(crate) async fn run<S: Store>(
         ("HELP", 2, MemorySubcommand::Help),
     ];
     let frame = match subcommand::find("memory", &ACTIONS, args)? {
-        MemorySubcommand::Usage => usage(store, &args[2..]).await?,
-        MemorySubcommand::Stats => return Ok(Reply::Map(stats(state, store))),
+        MemorySubcommand::Usage => usage(keyspace, &args[2..]).await?,
+        MemorySubcommand::Stats => return Ok(Reply::Map(stats(state, keyspace))),
         MemorySubcommand::Doctor => {
             bulk("The memory of the pool is that of its nodes: `infinicache doctor` looks at it.\n")
         }
@@ -56,7 +57,7 @@ pub(crate) async fn run<S: Store>(
     Ok(frame.into())
 }
 
-async fn usage<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+async fn usage(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let mut options = &args[1..];
     while let [option, rest @ ..] = options {
         let (true, [count, rest @ ..]) = (word(option) == "SAMPLES", rest) else {
@@ -68,16 +69,16 @@ async fn usage<S: Store>(store: &S, args: &[Bytes]) -> Answer {
         options = rest;
     }
     let key = key(&args[0])?;
-    until_open(store).await?;
-    let found = store.stat(key).await?;
+    until_open(keyspace).await?;
+    let found = keyspace.stat(key).await?;
     Ok(found.map_or(BytesFrame::Null, |found| {
         BytesFrame::Integer((key.len() as u64 + found.size) as i64)
     }))
 }
 
-fn stats<S: Store>(state: &ServerContext<S>, store: &S) -> BytesFrame {
+fn stats(state: &ServerContext, keyspace: &Keyspace) -> BytesFrame {
     let reading = state.meter.read(state.observer.figures());
-    let figures = reading.figures.seen_by(&store.keys().prefix);
+    let figures = reading.figures.seen_by(&keyspace.keys().prefix);
     let keys = figures
         .databases
         .iter()

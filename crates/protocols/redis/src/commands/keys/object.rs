@@ -6,12 +6,12 @@
 //! What Redis would tell of how it keeps a value.
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{LONGEST_INTEGER, integer, key},
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     table::subcommand,
     value::read,
 };
@@ -28,7 +28,7 @@ enum ObjectSubcommand {
     Help,
 }
 
-pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     const ACTIONS: [subcommand::Subcommand<ObjectSubcommand>; 5] = [
         ("ENCODING", 3, ObjectSubcommand::Encoding),
         ("FREQ", 3, ObjectSubcommand::Freq),
@@ -42,16 +42,18 @@ pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     }
     let key = key(&args[2])?;
     if matches!(action, ObjectSubcommand::IdleTime) {
-        let idle = store.idle(key).await?;
+        let idle = keyspace.idle(key).await?;
         return Ok(idle.map_or(BytesFrame::Null, |idle| {
             BytesFrame::Integer(idle.as_secs() as i64)
         }));
     }
-    let Some(value) = store.find(key).await? else {
+    let Some(value) = keyspace.find(key).await? else {
         return Ok(BytesFrame::Null);
     };
     Ok(match action {
-        ObjectSubcommand::Encoding => BytesFrame::BulkString(encoding(store, value).await?.into()),
+        ObjectSubcommand::Encoding => {
+            BytesFrame::BulkString(encoding(keyspace, value).await?.into())
+        }
         ObjectSubcommand::RefCount => BytesFrame::Integer(1),
         ObjectSubcommand::Freq | ObjectSubcommand::IdleTime | ObjectSubcommand::Help => {
             return Err(ErrorReply::text(
@@ -63,10 +65,10 @@ pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     })
 }
 
-async fn encoding<S: Store>(store: &S, value: S::Value) -> Result<&'static str, ErrorReply> {
+async fn encoding(keyspace: &Keyspace, value: ObjectRef) -> Result<&'static str, ErrorReply> {
     let size = value.size();
     if size <= LONGEST_INTEGER {
-        let text = read::all(store, value).await?;
+        let text = read::all(keyspace, value).await?;
         if text.is_some_and(|text| integer(&text).is_ok()) {
             return Ok("int");
         }
@@ -76,7 +78,7 @@ async fn encoding<S: Store>(store: &S, value: S::Value) -> Result<&'static str, 
 
 const HELP: &[&str] = &[
     "ENCODING <key>",
-    "    Return the kind of internal representation used in order to store the value",
+    "    Return the kind of internal representation used in order to keyspace the value",
     "    associated with a <key>.",
     "FREQ <key>",
     "    Return the access frequency index of the <key>. The returned integer is",

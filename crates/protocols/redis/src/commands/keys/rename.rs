@@ -10,7 +10,7 @@
 //! it is small, the proxy reads it and sends it again.
 
 use bytes::Bytes;
-use infinicache_cache::Database;
+use infinicache_cache::{Database, Keyspace, ObjectRef};
 use infinicache_engine::{Expiry, WriteOptions};
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -19,22 +19,21 @@ use crate::{
     commands::connection::select,
     error_reply::{Answer, ErrorReply},
     session::reply::ok,
-    store::{Store, StoredValue, Upload},
     table::spec::Overwrite,
     value::{splice, splice::Segment},
 };
 
-pub(crate) async fn rename<S: Store>(store: &S, overwrite: Overwrite, args: &[Bytes]) -> Answer {
+pub(crate) async fn rename(keyspace: &Keyspace, overwrite: Overwrite, args: &[Bytes]) -> Answer {
     let (from, to) = (key(&args[1])?, key(&args[2])?);
-    let store = store.hold(&args[1..3]).await;
-    let Some(value) = store.find(from).await? else {
+    let keyspace = keyspace.hold(&args[1..3]).await;
+    let Some(value) = keyspace.find(from).await? else {
         return Err(ErrorReply::text("ERR no such key"));
     };
-    let is_free = overwrite == Overwrite::Always || store.find(to).await?.is_none();
+    let is_free = overwrite == Overwrite::Always || keyspace.find(to).await?.is_none();
     if from != to && is_free {
-        store.admit(from).await?;
-        write(&store, from, value, &store, to).await?;
-        store.delete(from).await?;
+        keyspace.admit(from).await?;
+        write(&keyspace, from, value, &keyspace, to).await?;
+        keyspace.delete(from).await?;
     }
     Ok(match overwrite {
         Overwrite::Always => ok(),
@@ -42,18 +41,18 @@ pub(crate) async fn rename<S: Store>(store: &S, overwrite: Overwrite, args: &[By
     })
 }
 
-pub(crate) async fn copy<S: Store>(store: &S, args: &[Bytes]) -> Answer {
-    let options = parse(store.database(), &args[3..])?;
+pub(crate) async fn copy(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let options = parse(keyspace.database(), &args[3..])?;
     let (from, to) = (key(&args[1])?, key(&args[2])?);
-    let here = hold_both(store, from, options.database, to).await?;
+    let here = hold_both(keyspace, from, options.database, to).await?;
     let there = here.select(options.database);
     let is_copied = copy_to(&here, from, &there, to, options.replaces).await?;
     Ok(BytesFrame::Integer(i64::from(is_copied)))
 }
 
-pub(crate) async fn move_to<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn move_to(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, database) = (key(&args[1])?, select::database(&args[2])?);
-    let here = hold_both(store, key, database, key).await?;
+    let here = hold_both(keyspace, key, database, key).await?;
     here.admit(key).await?;
     let is_copied = copy_to(&here, key, &here.select(database), key, false).await?;
     if is_copied {
@@ -63,26 +62,26 @@ pub(crate) async fn move_to<S: Store>(store: &S, args: &[Bytes]) -> Answer {
 }
 
 /// The store with a key held, and one of another database that is to have its value.
-async fn hold_both<S: Store>(
-    store: &S,
+async fn hold_both(
+    keyspace: &Keyspace,
     from: &Bytes,
     database: Database,
     to: &Bytes,
-) -> Result<S, ErrorReply> {
-    if (store.database(), from) == (database, to) {
+) -> Result<Keyspace, ErrorReply> {
+    if (keyspace.database(), from) == (database, to) {
         return Err(ErrorReply::text(
             "ERR source and destination objects are the same",
         ));
     }
-    let keys = [(store.database(), from.clone()), (database, to.clone())];
-    Ok(store.hold_all(&keys).await)
+    let keys = [(keyspace.database(), from.clone()), (database, to.clone())];
+    Ok(keyspace.hold_all(&keys).await)
 }
 
 /// Whether there is a value, and the other key is free or `replaces` its own.
-async fn copy_to<S: Store>(
-    here: &S,
+async fn copy_to(
+    here: &Keyspace,
     from: &Bytes,
-    there: &S,
+    there: &Keyspace,
     to: &Bytes,
     replaces: bool,
 ) -> Result<bool, ErrorReply> {
@@ -135,11 +134,11 @@ fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorRep
 }
 
 /// Makes the value of a key that of another one too.
-async fn write<S: Store>(
-    here: &S,
+async fn write(
+    here: &Keyspace,
     from: &Bytes,
-    value: S::Value,
-    there: &S,
+    value: ObjectRef,
+    there: &Keyspace,
     to: &Bytes,
 ) -> Result<(), ErrorReply> {
     // One that has expired since it was found has expired there too.
@@ -150,7 +149,7 @@ async fn write<S: Store>(
         ..WriteOptions::default()
     };
     if let Some(upload) = there.duplicate(&value, to).await? {
-        upload.commit(terms).await?;
+        upload.commit(&terms).await?;
         return Ok(());
     }
     let parts = vec![Segment::Of(0..value.size())];

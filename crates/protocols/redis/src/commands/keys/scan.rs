@@ -8,6 +8,7 @@
 //! that goes on until then gets each key that has had a value all the time, perhaps twice.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::sync::Mutex;
 
@@ -15,7 +16,6 @@ use crate::{
     arguments::{integer, word},
     error_reply::{Answer, ErrorReply},
     pattern::{Case, matches},
-    store::Store,
 };
 
 /// Keys that are looked at in one go.
@@ -31,10 +31,10 @@ struct ScanOptions<'a> {
     is_of_strings: bool,
 }
 
-pub(crate) async fn scan<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn scan(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let cursor = cursor(&args[1])?;
     let options = parse(&args[2..])?;
-    let (mut keys, next) = store.scan(cursor, options.count).await?;
+    let (mut keys, next) = keyspace.scan(cursor, options.count).await?;
     keys.retain(|key| options.is_of_strings && fits(options.pattern, key));
     Ok(BytesFrame::Array(vec![
         BytesFrame::BulkString(next.to_string().into()),
@@ -42,11 +42,11 @@ pub(crate) async fn scan<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     ]))
 }
 
-pub(crate) async fn keys<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn keys(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let _turn = IN_TURN.lock().await;
     let (mut found, mut cursor) = (Vec::new(), 0);
     loop {
-        let (keys, next) = store.scan(cursor, SOME).await?;
+        let (keys, next) = keyspace.scan(cursor, SOME).await?;
         found.extend(keys.into_iter().filter(|key| fits(&args[1], key)));
         if next == 0 {
             break;
@@ -61,8 +61,8 @@ pub(crate) async fn keys<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     Ok(array(found))
 }
 
-pub(crate) async fn random<S: Store>(store: &S) -> Answer {
-    let key = store.random_key().await?;
+pub(crate) async fn random(keyspace: &Keyspace) -> Answer {
+    let key = keyspace.random_key().await?;
     Ok(key.map_or(BytesFrame::Null, BytesFrame::BulkString))
 }
 

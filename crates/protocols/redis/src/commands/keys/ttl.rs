@@ -7,27 +7,27 @@
 //! there is no such key.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{TimeUnit, key},
     error_reply::Answer,
-    store::Store,
 };
 
-pub(crate) async fn run(store: &impl Store, unit: TimeUnit, args: &[Bytes]) -> Answer {
-    let left = match store.stat(key(&args[1])?).await? {
+pub(crate) async fn run(keyspace: &Keyspace, unit: TimeUnit, args: &[Bytes]) -> Answer {
+    let left = match keyspace.stat(key(&args[1])?).await? {
         None => -2,
         Some(stat) => match stat.expires_at {
             None => -1,
-            Some(at) => in_unit(at.saturating_sub(store.now()), unit),
+            Some(at) => in_unit(at.saturating_sub(keyspace.now()), unit),
         },
     };
     Ok(BytesFrame::Integer(left))
 }
 
-pub(crate) async fn expire_time(store: &impl Store, unit: TimeUnit, args: &[Bytes]) -> Answer {
-    let at = match store.stat(key(&args[1])?).await? {
+pub(crate) async fn expire_time(keyspace: &Keyspace, unit: TimeUnit, args: &[Bytes]) -> Answer {
+    let at = match keyspace.stat(key(&args[1])?).await? {
         None => -2,
         Some(stat) => stat.expires_at.map_or(-1, |at| in_unit(at, unit)),
     };

@@ -12,15 +12,15 @@
 mod run;
 
 use bytes::Bytes;
+use infinicache_cache::ScriptTurn;
 use infinicache_script::{Digest, Script};
 
 use self::run::Invocation;
 use super::{script, script::library::Scripts};
 use crate::{
     arguments::{declared_keys, keys},
-    dispatch::call::Call,
+    dispatch::{call::Call, permit::until_open},
     error_reply::{Answer, ErrorReply},
-    store::{ScriptTurn, Store, until_open},
     table::spec::EvalForm,
 };
 
@@ -43,7 +43,7 @@ pub(crate) fn turn(scripts: &Scripts, form: EvalForm, args: &[Bytes]) -> ScriptT
 }
 
 /// Runs a script.
-pub(crate) async fn run<S: Store>(call: Call<'_, S>, form: EvalForm) -> Answer {
+pub(crate) async fn run(call: Call<'_>, form: EvalForm) -> Answer {
     let scripts = &call.state.scripts;
     let (declared, args) = declared_keys(call.args)?;
     let script = if form.is_by_digest {
@@ -66,7 +66,7 @@ pub(crate) async fn run<S: Store>(call: Call<'_, S>, form: EvalForm) -> Answer {
             return Err(NO_MEMORY);
         }
     }
-    until_open(call.store).await?;
+    until_open(call.keyspace).await?;
     let flags = flags.unwrap_or_default();
     let invocation = Invocation {
         script,

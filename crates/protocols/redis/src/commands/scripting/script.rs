@@ -33,13 +33,13 @@ enum ScriptSubcommand {
 }
 
 /// Makes the sessions of the client's user load `script` at the next leader.
-pub(crate) fn preserve<S>(state: &ServerContext<S>, client: &Client, script: &Script) {
+pub(crate) fn preserve(state: &ServerContext, client: &Client, script: &Script) {
     if state.scripts.preserved.add(client.account.name(), script) {
         state.hub.announce_change();
     }
 }
 
-pub(crate) async fn run<S>(state: &ServerContext<S>, client: &Client, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(state: &ServerContext, client: &Client, args: &[Bytes]) -> Answer {
     let scripts = &state.scripts;
     const SUBCOMMANDS: [subcommand::Subcommand<ScriptSubcommand>; 6] = [
         ("LOAD", 3, ScriptSubcommand::Load),

@@ -28,7 +28,6 @@ use crate::{
         Client, ServerContext,
         reply::{Reply, bulk, hexadecimal, ok},
     },
-    store::Store,
     table,
     table::{spec::admits, subcommand},
 };
@@ -57,8 +56,8 @@ const ENTRIES: usize = 10;
 const MOST_BITS: i64 = 4096;
 const BITS: i64 = 256;
 
-pub(crate) async fn run<S: Store>(
-    state: &ServerContext<S>,
+pub(crate) async fn run(
+    state: &ServerContext,
     client: &Client,
     args: &[Bytes],
 ) -> Result<Reply, ErrorReply> {
@@ -89,7 +88,7 @@ pub(crate) async fn run<S: Store>(
             changed.map_err(|bad| ErrorReply::quoting(format!("ERR {bad}")))?;
             state
                 .runtime_changes
-                .record_users(state.store.now(), &args[2..3]);
+                .record_users(state.keyspace.now(), &args[2..3]);
             ok()
         }
         AclSubcommand::GetUser => match accounts.user(&args[2]) {
@@ -106,7 +105,7 @@ pub(crate) async fn run<S: Store>(
             let removed = accounts.remove(&names);
             state
                 .runtime_changes
-                .record_users(state.store.now(), &names);
+                .record_users(state.keyspace.now(), &names);
             BytesFrame::Integer(removed as i64)
         }
         AclSubcommand::List => array(accounts.users().lines().map(bytes)),
@@ -207,7 +206,7 @@ fn password(args: &[Bytes]) -> Answer {
 }
 
 /// Tells whether a user might call a command.
-fn try_out<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Answer {
+fn try_out(state: &ServerContext, args: &[Bytes]) -> Answer {
     let (name, call) = (&args[2], &args[3..]);
     let user = state.accounts().user(name).ok_or_else(|| {
         let name = String::from_utf8_lossy(name);
@@ -227,7 +226,7 @@ fn try_out<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Answer {
     })
 }
 
-fn log<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Reply, ErrorReply> {
+fn log(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     let count = match &args[2..] {
         [] => ENTRIES,
         [reset] if word(reset) == "RESET" => {
@@ -237,7 +236,7 @@ fn log<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Reply, Erro
         [count] => usize::try_from(integer(count)?).unwrap_or(0),
         _ => return Err(subcommand::too_many("ACL", args)),
     };
-    let now = state.store.now();
+    let now = state.keyspace.now();
     let entries = state.accounts().denials().newest(count).into_iter();
     Ok(Reply::Maps(entries.map(|it| tell(it, now)).collect()))
 }
@@ -270,11 +269,11 @@ fn tell(denial: Denial, now_ms: u64) -> BytesFrame {
     ])
 }
 
-fn file<S: Store>(state: &ServerContext<S>) -> Result<AclFile, ErrorReply> {
+fn file(state: &ServerContext) -> Result<AclFile, ErrorReply> {
     state.acl_file().cloned().ok_or(ErrorReply::text(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify \
          users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a \
-         Redis configuration file set) in order to store users in the Redis configuration.",
+         Redis configuration file set) in order to keyspace users in the Redis configuration.",
     ))
 }
 

@@ -26,7 +26,6 @@ use crate::{
         ServerContext,
         reply::{Reply, ok},
     },
-    store::Store,
     table::subcommand,
 };
 
@@ -39,7 +38,7 @@ enum ConfigSubcommand {
     Help,
 }
 
-pub(crate) fn run<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Reply, ErrorReply> {
+pub(crate) fn run(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     const ACTIONS: [subcommand::Subcommand<ConfigSubcommand>; 5] = [
         ("GET", -3, ConfigSubcommand::Get),
         ("SET", -4, ConfigSubcommand::Set),
@@ -53,7 +52,7 @@ pub(crate) fn run<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<
             let set = || set(state, &args[2..]);
             state
                 .runtime_changes
-                .change_settings(state.store.now(), set)?;
+                .change_settings(state.keyspace.now(), set)?;
             Ok(ok().into())
         }
         ConfigSubcommand::ResetStat => {
@@ -68,7 +67,7 @@ pub(crate) fn run<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<
     }
 }
 
-fn get<S>(state: &ServerContext<S>, patterns: &[Bytes]) -> BytesFrame {
+fn get(state: &ServerContext, patterns: &[Bytes]) -> BytesFrame {
     let is_wanted = |parameter: &Parameter<'_>| {
         let name = parameter.name.as_bytes();
         let fits = |pattern: &Bytes| matches(pattern, name, Case::Insensitive);
@@ -84,7 +83,7 @@ fn get<S>(state: &ServerContext<S>, patterns: &[Bytes]) -> BytesFrame {
 }
 
 /// Sets all parameters in `args`, or none. Returns the name and the new value of each that can change.
-pub(crate) fn set<S>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Settings, ErrorReply> {
+pub(crate) fn set(state: &ServerContext, args: &[Bytes]) -> Result<Settings, ErrorReply> {
     let parameters = parameters::all(state);
     if !args.len().is_multiple_of(2) {
         return Err(ErrorReply::SYNTAX);

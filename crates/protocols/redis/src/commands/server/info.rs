@@ -5,6 +5,7 @@
 //! Lines of `name:value` in sections; see [`info::render`].
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -12,14 +13,13 @@ use crate::{
     error_reply::Answer,
     session::ServerContext,
     stats::{info, info::Told},
-    store::Store,
 };
 
 /// The proxy reports to a tenant only the tenant's own keys.
-pub(crate) fn run<S: Store>(state: &ServerContext<S>, store: &S, args: &[Bytes]) -> Answer {
+pub(crate) fn run(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let sections: Vec<String> = args[1..].iter().map(|arg| word(arg)).collect();
     let mut reading = state.meter.read(state.observer.figures());
-    reading.figures = reading.figures.seen_by(&store.keys().prefix);
+    reading.figures = reading.figures.seen_by(&keyspace.keys().prefix);
     let told = Told {
         reading,
         commands: state.observer.statistics().figures(),
@@ -28,7 +28,7 @@ pub(crate) fn run<S: Store>(state: &ServerContext<S>, store: &S, args: &[Bytes])
         tracking_clients: state.hub.tracked_keys.clients(),
         scripts: state.scripts.kept(),
         run_id: &state.run_id,
-        now: state.store.now(),
+        now: state.keyspace.now(),
     };
     let text = info::render(&sections, &told);
     Ok(BytesFrame::BulkString(text.into()))

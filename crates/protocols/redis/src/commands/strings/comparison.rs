@@ -12,13 +12,13 @@
 use std::{mem, ops::ControlFlow};
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::digest;
 use crate::{
     arguments::{key, word},
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     value::read,
 };
 
@@ -36,38 +36,38 @@ enum With {
     Digest(Bytes),
 }
 
-pub(crate) async fn delete<S: Store>(store: &S, name: &str, args: &[Bytes]) -> Answer {
+pub(crate) async fn delete(keyspace: &Keyspace, name: &str, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
     let option = match &args[2..] {
         [] => None,
         [option, with] => Some((option, with)),
         _ => return Err(ErrorReply::arity(name)),
     };
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let Some(value) = store.find(key).await? else {
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let Some(value) = keyspace.find(key).await? else {
         return Ok(BytesFrame::Integer(0));
     };
     if let Some((option, with)) = option {
         let comparison = Comparison::named(option, with).ok_or(ErrorReply::text(
             "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
         ))?;
-        if !comparison.holds(&store, Some(value)).await? {
+        if !comparison.holds(&keyspace, Some(value)).await? {
             return Ok(BytesFrame::Integer(0));
         }
     }
-    let is_deleted = store.delete(key).await?;
+    let is_deleted = keyspace.delete(key).await?;
     Ok(BytesFrame::Integer(is_deleted.into()))
 }
 
-pub(crate) async fn delete_if_equal<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn delete_if_equal(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
-    let store = store.hold(std::slice::from_ref(key)).await;
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
     let comparison = Comparison {
         is_equal: true,
         with: With::Value(args[2].clone()),
     };
-    let value = store.find(key).await?;
-    let is_deleted = comparison.holds(&store, value).await? && store.delete(key).await?;
+    let value = keyspace.find(key).await?;
+    let is_deleted = comparison.holds(&keyspace, value).await? && keyspace.delete(key).await?;
     Ok(BytesFrame::Integer(is_deleted.into()))
 }
 
@@ -129,18 +129,18 @@ impl Comparison {
     /// # Errors
     ///
     /// If the value cannot be read, or the digest is none.
-    pub(crate) async fn holds<S: Store>(
+    pub(crate) async fn holds(
         self,
-        store: &S,
-        value: Option<S::Value>,
+        keyspace: &Keyspace,
+        value: Option<ObjectRef>,
     ) -> Result<bool, ErrorReply> {
         let Some(value) = value else {
             return Ok(!self.is_equal);
         };
         let is_equal = match &self.with {
-            With::Value(bytes) => is(store, value, bytes).await?,
+            With::Value(bytes) => is(keyspace, value, bytes).await?,
             With::Digest(digest) if digest.len() == digest::DIGITS => {
-                let is = digest::of(store, value).await?;
+                let is = digest::of(keyspace, value).await?;
                 is.as_bytes().eq_ignore_ascii_case(digest)
             }
             With::Digest(_) => {
@@ -154,13 +154,13 @@ impl Comparison {
 }
 
 /// Whether a value consists of these bytes.
-async fn is<S: Store>(store: &S, value: S::Value, bytes: &[u8]) -> Result<bool, ErrorReply> {
+async fn is(keyspace: &Keyspace, value: ObjectRef, bytes: &[u8]) -> Result<bool, ErrorReply> {
     let size = value.size();
     if size != bytes.len() as u64 {
         return Ok(false);
     }
     let mut rest = bytes;
-    read::each_piece(store, value, 0..size, |piece| {
+    read::each_piece(keyspace, value, 0..size, |piece| {
         match rest.strip_prefix(piece) {
             Some(behind) => rest = behind,
             None => return ControlFlow::Break(()),

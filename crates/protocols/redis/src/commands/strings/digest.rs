@@ -8,32 +8,32 @@
 use std::{hash::Hasher, ops::ControlFlow};
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 use twox_hash::XxHash3_64;
 
 use crate::{
     arguments::key,
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     value::read,
 };
 
 /// The length of a digest.
 pub(crate) const DIGITS: usize = 16;
 
-pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
-    let Some(value) = store.find(key(&args[1])?).await? else {
+pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let Some(value) = keyspace.find(key(&args[1])?).await? else {
         return Ok(BytesFrame::Null);
     };
-    let digest = of(store, value).await?;
+    let digest = of(keyspace, value).await?;
     Ok(BytesFrame::BulkString(digest.into()))
 }
 
 /// The digest of a value that was found.
-pub(crate) async fn of<S: Store>(store: &S, value: S::Value) -> Result<String, ErrorReply> {
+pub(crate) async fn of(keyspace: &Keyspace, value: ObjectRef) -> Result<String, ErrorReply> {
     let mut hasher = XxHash3_64::new();
     let all = 0..value.size();
-    read::each_piece(store, value, all, |piece| {
+    read::each_piece(keyspace, value, all, |piece| {
         hasher.write(piece);
         ControlFlow::Continue(())
     })

@@ -8,12 +8,12 @@
 //! value is rewritten. For a large one the store usually writes only the new bytes.
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{integer, key},
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     value::{
         splice,
         splice::{IN_PLACE, Segment},
@@ -23,24 +23,24 @@ use crate::{
 /// The longest value that an offset makes: a few bytes of a client would take any number of a pool.
 pub(crate) const LONGEST_BY_OFFSET: u64 = 512 << 20;
 
-pub(crate) async fn append<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn append(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, bytes) = (key(&args[1])?, &args[2]);
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let value = store.find(key).await?;
-    let end = value.as_ref().map_or(0, StoredValue::size);
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let value = keyspace.find(key).await?;
+    let end = value.as_ref().map_or(0, ObjectRef::size);
     if value.is_some() && bytes.is_empty() {
         return Ok(BytesFrame::Integer(end as i64));
     }
-    write(&store, key, value, end, bytes).await
+    write(&keyspace, key, value, end, bytes).await
 }
 
-pub(crate) async fn set_range<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn set_range(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, offset, bytes) = (key(&args[1])?, integer(&args[2])?, &args[3]);
     let offset =
         u64::try_from(offset).map_err(|_| ErrorReply::text("ERR offset is out of range"))?;
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let value = store.find(key).await?;
-    let size = value.as_ref().map_or(0, StoredValue::size);
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let value = keyspace.find(key).await?;
+    let size = value.as_ref().map_or(0, ObjectRef::size);
     if bytes.is_empty() {
         return Ok(BytesFrame::Integer(size as i64));
     }
@@ -50,21 +50,21 @@ pub(crate) async fn set_range<S: Store>(store: &S, args: &[Bytes]) -> Answer {
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));
     }
-    write(&store, key, value, offset, bytes).await
+    write(&keyspace, key, value, offset, bytes).await
 }
 
 /// Writes `bytes` over the value of a key that is held, beginning at `offset`.
-pub(crate) async fn write<S: Store>(
-    store: &S,
+pub(crate) async fn write(
+    keyspace: &Keyspace,
     key: &Bytes,
-    value: Option<S::Value>,
+    value: Option<ObjectRef>,
     offset: u64,
     bytes: &Bytes,
 ) -> Answer {
-    let size = value.as_ref().map_or(0, StoredValue::size);
+    let size = value.as_ref().map_or(0, ObjectRef::size);
     let end = offset.saturating_add(bytes.len() as u64);
     if let Some(value) = &value
-        && store.write_piece(key, value, offset, bytes).await?
+        && keyspace.write_piece(key, value, offset, bytes).await?
     {
         return Ok(BytesFrame::Integer(size.max(end) as i64));
     }
@@ -74,6 +74,6 @@ pub(crate) async fn write<S: Store>(
         Segment::Bytes(bytes.clone()),
         Segment::Of(end.min(size)..size),
     ];
-    let size = splice::store(store, key, value, parts, IN_PLACE).await?;
+    let size = splice::store(keyspace, key, value, parts, IN_PLACE).await?;
     Ok(BytesFrame::Integer(size as i64))
 }

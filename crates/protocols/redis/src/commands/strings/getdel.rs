@@ -7,25 +7,25 @@
 //! value can read it.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{Since, TimeUnit, key, positive_time, word},
     dispatch::outcome::Outcome,
     error_reply::ErrorReply,
-    store::Store,
 };
 
-pub(crate) async fn get_and_delete<S: Store>(
-    store: &S,
+pub(crate) async fn get_and_delete(
+    keyspace: &Keyspace,
     args: &[Bytes],
-) -> Result<Outcome<S>, ErrorReply> {
+) -> Result<Outcome, ErrorReply> {
     let key = key(&args[1])?;
-    let held = store.hold(std::slice::from_ref(key)).await;
+    let held = keyspace.hold(std::slice::from_ref(key)).await;
     let Some(value) = held.find(key).await? else {
         return Ok(Outcome::absent(BytesFrame::Null));
     };
-    let outcome = Outcome::found(store, value).await?;
+    let outcome = Outcome::found(keyspace, value).await?;
     held.delete(key).await?;
     Ok(outcome)
 }
@@ -38,17 +38,17 @@ enum ExpiryChange<'a> {
     At(TimeUnit, Since, &'a Bytes),
 }
 
-pub(crate) async fn get_and_expire<S: Store>(
-    store: &S,
+pub(crate) async fn get_and_expire(
+    keyspace: &Keyspace,
     name: &str,
     args: &[Bytes],
-) -> Result<Outcome<S>, ErrorReply> {
+) -> Result<Outcome, ErrorReply> {
     let (key, change) = (key(&args[1])?, parse(&args[2..])?);
-    let held = store.hold(std::slice::from_ref(key)).await;
+    let held = keyspace.hold(std::slice::from_ref(key)).await;
     let Some(value) = held.find(key).await? else {
         return Ok(Outcome::absent(BytesFrame::Null));
     };
-    let outcome = Outcome::found(store, value).await?;
+    let outcome = Outcome::found(keyspace, value).await?;
     match change {
         ExpiryChange::Keep => {}
         ExpiryChange::Never => drop(held.set_expiry(key, None).await?),

@@ -7,20 +7,20 @@
 //! as it is.
 
 use bytes::Bytes;
+use infinicache_cache::Keyspace;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{decimal, decimal::Decimal};
 use crate::{
     arguments::{LONGEST_INTEGER, integer, key},
     error_reply::{Answer, ErrorReply},
-    store::{Store, StoredValue},
     table::spec::Increment,
     value::{read, splice::IN_PLACE},
 };
 
 const NOT_A_FLOAT: ErrorReply = ErrorReply::text("ERR value is not a valid float");
 
-pub(crate) async fn run<S: Store>(store: &S, step: Increment, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(keyspace: &Keyspace, step: Increment, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
     let by = match step {
         Increment::Up => 1,
@@ -30,8 +30,8 @@ pub(crate) async fn run<S: Store>(store: &S, step: Increment, args: &[Bytes]) ->
             .checked_neg()
             .ok_or(ErrorReply::text("ERR decrement would overflow"))?,
     };
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let number = match current(&store, key, LONGEST_INTEGER).await? {
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let number = match current(&keyspace, key, LONGEST_INTEGER).await? {
         Some(text) => integer(&text.ok_or(ErrorReply::NOT_AN_INTEGER)?)?,
         None => 0,
     };
@@ -39,14 +39,14 @@ pub(crate) async fn run<S: Store>(store: &S, step: Increment, args: &[Bytes]) ->
     let sum = sum.ok_or(ErrorReply::text(
         "ERR increment or decrement would overflow",
     ))?;
-    store.put(key, sum.to_string().into(), IN_PLACE).await?;
+    keyspace.put(key, sum.to_string().into(), IN_PLACE).await?;
     Ok(BytesFrame::Integer(sum))
 }
 
-pub(crate) async fn run_float<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+pub(crate) async fn run_float(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
-    let store = store.hold(std::slice::from_ref(key)).await;
-    let number = match current(&store, key, decimal::LONGEST as u64).await? {
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let number = match current(&keyspace, key, decimal::LONGEST as u64).await? {
         Some(text) => Decimal::parse(&text.ok_or(NOT_A_FLOAT)?).ok_or(NOT_A_FLOAT)?,
         None => Decimal::ZERO,
     };
@@ -56,21 +56,21 @@ pub(crate) async fn run_float<S: Store>(store: &S, args: &[Bytes]) -> Answer {
         "ERR increment would produce NaN or Infinity",
     ))?;
     let text = Bytes::from(sum.to_string());
-    store.put(key, text.clone(), IN_PLACE).await?;
+    keyspace.put(key, text.clone(), IN_PLACE).await?;
     Ok(BytesFrame::BulkString(text))
 }
 
 /// The value of a key, if it has one; `Some(None)` if that is longer than it may be.
-async fn current<S: Store>(
-    store: &S,
+async fn current(
+    keyspace: &Keyspace,
     key: &Bytes,
     longest: u64,
 ) -> Result<Option<Option<Bytes>>, ErrorReply> {
-    let Some(value) = store.find(key).await? else {
+    let Some(value) = keyspace.find(key).await? else {
         return Ok(None);
     };
     if value.size() > longest {
         return Ok(Some(None));
     }
-    Ok(read::all(store, value).await?.map(Some))
+    Ok(read::all(keyspace, value).await?.map(Some))
 }

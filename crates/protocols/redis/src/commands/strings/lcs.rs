@@ -7,6 +7,7 @@
 //! pair of bytes is kept.
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use infinicache_host::task;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::sync::Semaphore;
@@ -15,7 +16,6 @@ use crate::{
     arguments::{integer, key, word},
     error_reply::ErrorReply,
     session::reply::Reply,
-    store::{Store, StoredValue},
     value::read,
 };
 
@@ -33,11 +33,11 @@ struct LcsOptions {
     shortest: usize,
 }
 
-pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Result<Reply, ErrorReply> {
+pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     let keys = [key(&args[1])?.clone(), key(&args[2])?.clone()];
     let options = parse(&args[3..])?;
-    let found = store.find_all(&keys).await?;
-    let size = |value: &Option<S::Value>| value.as_ref().map_or(0, StoredValue::size);
+    let found = keyspace.find_all(&keys).await?;
+    let size = |value: &Option<ObjectRef>| value.as_ref().map_or(0, ObjectRef::size);
     let pairs = found.iter().map(|value| size(value).saturating_add(1));
     if pairs.reduce(u64::saturating_mul) > Some(MOST_PAIRS) {
         return Err(ErrorReply::text(
@@ -47,7 +47,7 @@ pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Result<Reply, Er
     let mut values = Vec::new();
     for value in found {
         values.push(match value {
-            Some(value) => read::all(store, value).await?.unwrap_or_default(),
+            Some(value) => read::all(keyspace, value).await?.unwrap_or_default(),
             None => Bytes::new(),
         });
     }

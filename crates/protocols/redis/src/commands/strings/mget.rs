@@ -6,24 +6,24 @@
 //! sent one after the other.
 
 use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::keys,
     dispatch::outcome::{Done, Outcome, ToSend},
     error_reply::ErrorReply,
-    store::{Store, StoredValue},
 };
 
 /// So many bytes that are at hand are answered at once.
 const AT_ONCE: u64 = 64 << 10;
 
-pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Result<Outcome<S>, ErrorReply> {
-    let found = store.find_all(keys(&args[1..])?).await?;
-    let size: u64 = found.iter().flatten().map(StoredValue::size).sum();
+pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, ErrorReply> {
+    let found = keyspace.find_all(keys(&args[1..])?).await?;
+    let size: u64 = found.iter().flatten().map(ObjectRef::size).sum();
     if size <= AT_ONCE {
-        let frame = |value: &Option<S::Value>| match value {
-            Some(value) => store
+        let frame = |value: &Option<ObjectRef>| match value {
+            Some(value) => keyspace
                 .at_hand(value, 0..value.size())
                 .map(BytesFrame::BulkString),
             None => Some(BytesFrame::Null),

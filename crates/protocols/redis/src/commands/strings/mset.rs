@@ -14,8 +14,9 @@ use std::iter;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_cache::{Cache, Keyspace};
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_engine::{Condition, WriteOptions};
+use infinicache_engine::{Condition, Upload, WriteOptions};
 use infinicache_host::hash::HashMap;
 use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 use infinicache_wire::write_options::WriteOptionsError;
@@ -30,7 +31,6 @@ use crate::{
     },
     error_reply::{Answer, ErrorReply},
     session::reply::ok,
-    store::{Store, Upload},
     table::spec::MSetForm,
     value::body::Body,
 };
@@ -42,9 +42,9 @@ const MOST: usize = 32;
 const MOST_KEPT: usize = 8 << 20;
 
 /// The last value of a key.
-enum Pending<S: Store> {
+enum Pending {
     Kept(Bytes),
-    Uploaded(S::Upload),
+    Uploaded(Upload<Cache>),
 }
 
 impl MSetForm {
@@ -98,35 +98,35 @@ impl MSetForm {
     }
 }
 
-pub(crate) async fn run<S: Store>(store: &S, name: &str, form: MSetForm, args: &[Bytes]) -> Answer {
+pub(crate) async fn run(keyspace: &Keyspace, name: &str, form: MSetForm, args: &[Bytes]) -> Answer {
     let count = form.keys(name, args, args.len())?;
     let (pairs, options) = args[form.first()..].split_at(count * 2);
-    let terms = form.terms(name, options, store.now())?;
+    let terms = form.terms(name, options, keyspace.now())?;
     // Of a key that comes twice the last value counts.
     let mut values = HashMap::default();
     for pair in pairs.chunks_exact(2) {
         values.insert(key(&pair[0])?.clone(), Pending::Kept(pair[1].clone()));
     }
-    Ok(form.answer(store_all(store, values, terms).await?))
+    Ok(form.answer(store_all(keyspace, values, terms).await?))
 }
 
 /// Stores all values, or none if their condition does not hold. Returns whether it stored them.
-async fn store_all<S: Store>(
-    store: &S,
-    values: HashMap<Bytes, Pending<S>>,
+async fn store_all(
+    keyspace: &Keyspace,
+    values: HashMap<Bytes, Pending>,
     terms: WriteOptions,
 ) -> Result<bool, ErrorReply> {
     let keys: Vec<Bytes> = values.keys().cloned().collect();
-    let store = store.hold(&keys).await;
-    let Some(terms) = met(&store, &keys, terms).await? else {
+    let keyspace = keyspace.hold(&keys).await;
+    let Some(terms) = met(&keyspace, &keys, terms).await? else {
         return Ok(false);
     };
-    let put = |(key, value): (Bytes, Pending<S>)| {
-        let store = &store;
+    let put = |(key, value): (Bytes, Pending)| {
+        let keyspace = &keyspace;
         async move {
             match value {
-                Pending::Kept(bytes) => store.put(&key, bytes, terms).await.map(drop),
-                Pending::Uploaded(upload) => upload.held_by(store).commit(terms).await.map(drop),
+                Pending::Kept(bytes) => keyspace.put(&key, bytes, terms).await.map(drop),
+                Pending::Uploaded(upload) => keyspace.adopt(upload).commit(&terms).await.map(drop),
             }
         }
     };
@@ -139,16 +139,16 @@ async fn store_all<S: Store>(
 }
 
 /// The terms without their condition, if that holds of all keys, and each may be changed.
-async fn met<S: Store>(
-    store: &S,
+async fn met(
+    keyspace: &Keyspace,
     keys: &[Bytes],
     terms: WriteOptions,
 ) -> Result<Option<WriteOptions>, ErrorReply> {
     for key in keys {
-        store.admit(key).await?;
+        keyspace.admit(key).await?;
     }
     if terms.condition.is_some() {
-        let found = store.find_all(keys).await?;
+        let found = keyspace.find_all(keys).await?;
         if !found
             .iter()
             .all(|value| terms.condition_holds(value.is_some()))
@@ -163,8 +163,8 @@ async fn met<S: Store>(
 }
 
 /// The values of a command that is too long to be read at once.
-struct Values<S: Store> {
-    by_key: HashMap<Bytes, Pending<S>>,
+struct Values {
+    by_key: HashMap<Bytes, Pending>,
     /// Pairs that were received, including repeated keys, and the bytes of their values.
     count: usize,
     size: u64,
@@ -173,7 +173,7 @@ struct Values<S: Store> {
     claim: MemoryClaim,
 }
 
-impl<S: Store> Values<S> {
+impl Values {
     fn new() -> Self {
         Self {
             by_key: HashMap::default(),
@@ -195,7 +195,7 @@ impl<S: Store> Values<S> {
     }
 
     /// Sets the value of a key. Dropping an earlier one aborts its upload.
-    fn insert(&mut self, key: &[u8], value: Pending<S>, size: u64) {
+    fn insert(&mut self, key: &[u8], value: Pending, size: u64) {
         self.count += 1;
         self.size += size;
         // A copy, or the key would keep its read buffer alive.
@@ -211,13 +211,13 @@ fn kept_cost(key: &[u8], value: &[u8]) -> usize {
 }
 
 /// Values that have been received, and that are not their keys' yet.
-pub(crate) struct ReceivedMSet<S: Store> {
-    values: Values<S>,
+pub(crate) struct ReceivedMSet {
+    values: Values,
     terms: WriteOptions,
     form: MSetForm,
 }
 
-impl<S: Store> ReceivedMSet<S> {
+impl ReceivedMSet {
     /// Their keys.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.values.by_key.keys()
@@ -232,8 +232,8 @@ impl<S: Store> ReceivedMSet<S> {
     }
 
     /// Makes them the values of their keys, whose locks `store` may hold.
-    pub(crate) async fn commit(self, store: &S) -> Outcome<S> {
-        let stored = store_all(store, self.values.by_key, self.terms).await;
+    pub(crate) async fn commit(self, keyspace: &Keyspace) -> Outcome {
+        let stored = store_all(keyspace, self.values.by_key, self.terms).await;
         let answer = stored.map(|is_stored| self.form.answer(is_stored).into());
         Outcome::Done(Done {
             moved: self.values.size,
@@ -247,15 +247,15 @@ impl<S: Store> ReceivedMSet<S> {
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn receive<S: Store, R: Input, W: Output>(
-    store: &S,
+pub(crate) async fn receive<R: Input, W: Output>(
+    keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
     name: &str,
     form: MSetForm,
     command: Command,
-) -> Result<Result<ReceivedMSet<S>, ErrorReply>, Error> {
+) -> Result<Result<ReceivedMSet, ErrorReply>, Error> {
     let refused = match form.keys(name, &command.args, command.count) {
-        Ok(count) => match receive_all(store, connection, name, form, command, count).await? {
+        Ok(count) => match receive_all(keyspace, connection, name, form, command, count).await? {
             Ok(received) => return Ok(Ok(received)),
             Err(refused) => refused,
         },
@@ -266,14 +266,14 @@ pub(crate) async fn receive<S: Store, R: Input, W: Output>(
     Ok(Err(refused))
 }
 
-async fn receive_all<S: Store, R: Input, W: Output>(
-    store: &S,
+async fn receive_all<R: Input, W: Output>(
+    keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
     name: &str,
     form: MSetForm,
     command: Command,
     keys: usize,
-) -> Result<Result<ReceivedMSet<S>, ErrorReply>, Error> {
+) -> Result<Result<ReceivedMSet, ErrorReply>, Error> {
     // As with `SET`: what follows the values is most likely a time.
     let is_blind = match form {
         MSetForm::Options => matches!(command.count - 2 - keys * 2, 0 | 2),
@@ -298,11 +298,11 @@ async fn receive_all<S: Store, R: Input, W: Output>(
                 break;
             };
             let size = value.len() as u64;
-            let is_small = size == 0 || store.is_small(size);
+            let is_small = size == 0 || keyspace.is_small(size);
             let pending = if is_small && values.reserve(&arg, &value, &memory) {
                 Pending::Kept(Bytes::copy_from_slice(&value))
             } else {
-                match store.upload(&arg, size, is_blind, value).await {
+                match keyspace.upload(&arg, size, is_blind, value).await {
                     Ok(upload) => Pending::Uploaded(upload),
                     Err(error) => return Ok(Err(error.into())),
                 }
@@ -312,7 +312,7 @@ async fn receive_all<S: Store, R: Input, W: Output>(
         let Some(length) = large else {
             let options: Vec<Bytes> = args.collect();
             return Ok(form
-                .terms(name, &options, store.now())
+                .terms(name, &options, keyspace.now())
                 .map(|terms| ReceivedMSet {
                     values,
                     terms,
@@ -338,7 +338,7 @@ async fn receive_all<S: Store, R: Input, W: Output>(
             continue;
         };
         let source = Body::new(connection.value(), reference.as_ref());
-        match store.upload(&of_large, length, is_blind, source).await {
+        match keyspace.upload(&of_large, length, is_blind, source).await {
             Ok(upload) => values.insert(&of_large, Pending::Uploaded(upload), length),
             Err(error) => return Ok(Err(error.into())),
         }

@@ -20,8 +20,9 @@
 //! that are most likely a time.
 
 use bytes::Bytes;
+use infinicache_cache::{Cache, Keyspace, SetOutcome};
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_engine::{Condition, Expiry, WriteOptions};
+use infinicache_engine::{Condition, Expiry, Upload, WriteOptions};
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -30,7 +31,6 @@ use crate::{
     arguments::{Since, key, positive_time},
     dispatch::outcome::{Done, Outcome, ToSend},
     error_reply::{Answer, ErrorReply},
-    store::{SetOutcome, Store, StoredValue, Upload},
     table::spec::SetForm,
     value::{body::Body, read::Readable},
 };
@@ -92,11 +92,11 @@ pub(crate) fn parse<'a>(
 
 impl Set<'_> {
     /// Has the store receive the value, to be made its key's later.
-    pub(crate) async fn send<S: Store>(self, store: &S) -> Result<ReceivedSet<S>, ErrorReply> {
+    pub(crate) async fn send(self, keyspace: &Keyspace) -> Result<ReceivedSet, ErrorReply> {
         let (size, is_blind) = (self.value.len() as u64, self.options.are_blind());
         let source = self.value.clone();
         Ok(ReceivedSet {
-            upload: store.upload(self.key, size, is_blind, source).await?,
+            upload: keyspace.upload(self.key, size, is_blind, source).await?,
             key: self.key.clone(),
             size,
             options: self.options,
@@ -114,22 +114,22 @@ impl Set<'_> {
         self.value.len()
     }
 
-    pub(crate) async fn run<S: Store>(self, store: &S) -> Outcome<S> {
+    pub(crate) async fn run(self, keyspace: &Keyspace) -> Outcome {
         let terms = self.options.terms;
         if terms.previous || self.options.comparison.is_some() {
-            let swapped = self.swap(store).await;
+            let swapped = self.swap(keyspace).await;
             return swapped.unwrap_or_else(|refused| refuse(refused, 0));
         }
-        let stored = store.put(self.key, self.value.clone(), terms).await;
-        outcome(store, stored, self.value.len() as u64, false, self.form)
+        let stored = keyspace.put(self.key, self.value.clone(), terms).await;
+        outcome(keyspace, stored, self.value.len() as u64, false, self.form)
     }
 }
 
 impl Set<'_> {
     /// Stores the value if the one before is as it has to be, and answers with that if it is asked
     /// for. It is read first if it is small: if it cannot be, nothing changes.
-    async fn swap<S: Store>(self, store: &S) -> Result<Outcome<S>, ErrorReply> {
-        let held = store.hold(std::slice::from_ref(self.key)).await;
+    async fn swap(self, keyspace: &Keyspace) -> Result<Outcome, ErrorReply> {
+        let held = keyspace.hold(std::slice::from_ref(self.key)).await;
         let found = held.find(self.key).await?;
         let SetOptions { terms, comparison } = self.options;
         let is_met = terms.condition_holds(found.is_some())
@@ -138,7 +138,7 @@ impl Set<'_> {
                 None => true,
             };
         let answer = match found {
-            Some(value) if terms.previous => Outcome::found(store, value).await?,
+            Some(value) if terms.previous => Outcome::found(keyspace, value).await?,
             _ if is_met && !terms.previous => done(Ok(BytesFrame::SimpleString(OK)), 0),
             _ => done(Ok(BytesFrame::Null), 0),
         };
@@ -155,15 +155,15 @@ impl Set<'_> {
 }
 
 /// A value that the store has received, and that is not its key's yet.
-pub(crate) struct ReceivedSet<S: Store> {
+pub(crate) struct ReceivedSet {
     pub(crate) key: Bytes,
-    upload: S::Upload,
+    upload: Upload<Cache>,
     size: u64,
     options: SetOptions,
     form: SetForm,
 }
 
-impl<S: Store> ReceivedSet<S> {
+impl ReceivedSet {
     /// Bytes of arguments that are held here until it is committed.
     pub(crate) fn held(&self) -> usize {
         let comparison = self.options.comparison.as_ref();
@@ -180,22 +180,22 @@ impl<S: Store> ReceivedSet<S> {
     }
 
     /// Makes it the value of its key, whose lock `store` may hold.
-    pub(crate) async fn commit(self, store: &S) -> Outcome<S> {
+    pub(crate) async fn commit(self, keyspace: &Keyspace) -> Outcome {
         let (size, previous, form) = (self.size, self.options.terms.previous, self.form);
-        outcome(store, self.store(store).await, size, previous, form)
+        outcome(keyspace, self.store(keyspace).await, size, previous, form)
     }
 
-    async fn store(self, store: &S) -> Result<SetOutcome<S::Value>, ErrorReply> {
+    async fn store(self, keyspace: &Keyspace) -> Result<SetOutcome, ErrorReply> {
         let SetOptions { terms, comparison } = self.options;
         let Some(comparison) = comparison else {
-            return Ok(self.upload.held_by(store).commit(terms).await?);
+            return Ok(keyspace.adopt(self.upload).commit(&terms).await?);
         };
-        let held = store.hold(std::slice::from_ref(&self.key)).await;
+        let held = keyspace.hold(std::slice::from_ref(&self.key)).await;
         let current = held.find(&self.key).await?;
         if !comparison.holds(&held, current.clone()).await? {
             return Ok(SetOutcome::ConditionFailed { current });
         }
-        Ok(self.upload.held_by(&held).commit(terms).await?)
+        Ok(held.adopt(self.upload).commit(&terms).await?)
     }
 }
 
@@ -210,14 +210,14 @@ pub(crate) fn is_value_large(form: SetForm, command: &Command) -> bool {
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn receive<S: Store, R: Input, W: Output>(
-    store: &S,
+pub(crate) async fn receive<R: Input, W: Output>(
+    keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
     name: &str,
     form: SetForm,
     command: Command,
-) -> Result<Result<ReceivedSet<S>, ErrorReply>, Error> {
-    let now = store.now();
+) -> Result<Result<ReceivedSet, ErrorReply>, Error> {
+    let now = keyspace.now();
     let args = &command.args[..];
     let terms = if args.len() == form.value_at() {
         key(&args[1]).and_then(|_| form.terms(name, args, now))
@@ -225,7 +225,7 @@ pub(crate) async fn receive<S: Store, R: Input, W: Output>(
         Err(ErrorReply::SYNTAX)
     };
     let refused = match terms {
-        Ok(terms) => return upload(store, connection, form, terms, command).await,
+        Ok(terms) => return upload(keyspace, connection, form, terms, command).await,
         Err(refused) => refused,
     };
     connection.discard_rest().await?;
@@ -233,20 +233,23 @@ pub(crate) async fn receive<S: Store, R: Input, W: Output>(
 }
 
 /// Takes a value from the socket, and then the options of a `SET`.
-async fn upload<S: Store, R: Input, W: Output>(
-    store: &S,
+async fn upload<R: Input, W: Output>(
+    keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
     form: SetForm,
     terms: WriteOptions,
     command: Command,
-) -> Result<Result<ReceivedSet<S>, ErrorReply>, Error> {
+) -> Result<Result<ReceivedSet, ErrorReply>, Error> {
     let source = Body::new(connection.value(), command.reference.as_ref());
     let size = command.large.unwrap_or(0);
     let is_blind = match form {
         SetForm::Options => matches!(command.count, 3 | 5),
         _ => terms.is_blind(),
     };
-    let upload = match store.upload(&command.args[1], size, is_blind, source).await {
+    let upload = match keyspace
+        .upload(&command.args[1], size, is_blind, source)
+        .await
+    {
         Ok(upload) => upload,
         Err(error) => {
             // If it was the connection that failed, this says so.
@@ -259,7 +262,7 @@ async fn upload<S: Store, R: Input, W: Output>(
         return Ok(Err(ErrorReply::ARGUMENTS_TOO_LONG));
     };
     let options = match form {
-        SetForm::Options => SetOptions::parse(&rest, store.now()),
+        SetForm::Options => SetOptions::parse(&rest, keyspace.now()),
         _ => Ok(terms.into()),
     };
     Ok(options.map(|options| ReceivedSet {
@@ -272,13 +275,13 @@ async fn upload<S: Store, R: Input, W: Output>(
 }
 
 /// What is answered: with `previous`, the value before, either way.
-fn outcome<S: Store>(
-    store: &S,
-    stored: Result<SetOutcome<S::Value>, impl Into<ErrorReply>>,
+fn outcome(
+    keyspace: &Keyspace,
+    stored: Result<SetOutcome, impl Into<ErrorReply>>,
     size: u64,
     previous: bool,
     form: SetForm,
-) -> Outcome<S> {
+) -> Outcome {
     let (before, is_stored) = match stored {
         Ok(SetOutcome::Stored { previous, .. }) => (previous, true),
         Ok(SetOutcome::ConditionFailed { current }) => (current, false),
@@ -294,7 +297,7 @@ fn outcome<S: Store>(
         };
         return done(Ok(frame), moved);
     };
-    match store.at_hand(&value, 0..value.size()) {
+    match keyspace.at_hand(&value, 0..value.size()) {
         Some(bytes) => {
             let moved = moved + bytes.len() as u64;
             done(Ok(BytesFrame::BulkString(bytes)), moved)
@@ -307,11 +310,11 @@ fn outcome<S: Store>(
     }
 }
 
-fn done<S: Store>(answer: Answer, moved: u64) -> Outcome<S> {
+fn done(answer: Answer, moved: u64) -> Outcome {
     let done = Done::answered(answer.map(Into::into));
     Outcome::Done(Done { moved, ..done })
 }
 
-fn refuse<S: Store>(refused: impl Into<ErrorReply>, moved: u64) -> Outcome<S> {
+fn refuse(refused: impl Into<ErrorReply>, moved: u64) -> Outcome {
     done(Err(refused.into()), moved)
 }

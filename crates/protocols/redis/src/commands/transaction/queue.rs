@@ -3,7 +3,7 @@
 use std::{borrow::Cow, iter};
 
 use bytes::Bytes;
-use infinicache_cache::Database;
+use infinicache_cache::{Database, Keyspace};
 use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 
@@ -14,7 +14,6 @@ use crate::{
     },
     dispatch::{large_keys, named_keys::named_keys},
     error_reply::ErrorReply,
-    store::Store,
     table::spec::{Spec, ValueVerb, Verb},
 };
 
@@ -28,8 +27,9 @@ const WORTH_SENDING: usize = 4 << 10;
 const SENT_COST: usize = 4 << 10;
 
 /// Commands that wait for `EXEC`.
-pub(super) struct CommandQueue<S: Store> {
-    pub(super) commands: Vec<Queued<S>>,
+#[derive(Default)]
+pub(super) struct CommandQueue {
+    pub(super) commands: Vec<Queued>,
     /// Bytes that they take.
     bytes: usize,
     claim: MemoryClaim,
@@ -38,30 +38,19 @@ pub(super) struct CommandQueue<S: Store> {
 }
 
 /// A command that waits for `EXEC`.
-pub(super) struct Queued<S: Store> {
+pub(super) struct Queued {
     pub(super) spec: &'static Spec,
-    pub(super) arguments: QueuedArguments<S>,
+    pub(super) arguments: QueuedArguments,
 }
 
-pub(super) enum QueuedArguments<S: Store> {
+pub(super) enum QueuedArguments {
     Held(Vec<Bytes>),
     /// A value that the store has received.
-    Set(Box<ReceivedSet<S>>),
-    MSet(ReceivedMSet<S>),
+    Set(Box<ReceivedSet>),
+    MSet(ReceivedMSet),
 }
 
-impl<S: Store> Default for CommandQueue<S> {
-    fn default() -> Self {
-        Self {
-            commands: Vec::new(),
-            bytes: 0,
-            claim: MemoryClaim::default(),
-            is_refused: false,
-        }
-    }
-}
-
-impl<S: Store> QueuedArguments<S> {
+impl QueuedArguments {
     /// Bytes that they take in this process.
     fn cost(&self) -> usize {
         match self {
@@ -82,7 +71,7 @@ impl<S: Store> QueuedArguments<S> {
     }
 }
 
-impl<S: Store> Queued<S> {
+impl Queued {
     /// What is called, but for values that the store has received.
     pub(super) fn call(&self) -> Cow<'_, [Bytes]> {
         let name = self.spec.name;
@@ -109,7 +98,7 @@ impl<S: Store> Queued<S> {
     }
 }
 
-impl<S: Store> CommandQueue<S> {
+impl CommandQueue {
     /// Receives a command, or tells why not; `None` if `EXEC` will be refused anyway.
     ///
     /// # Errors
@@ -117,11 +106,11 @@ impl<S: Store> CommandQueue<S> {
     /// When the connection cannot go on.
     pub(super) async fn receive<R: Input, W: Output>(
         &mut self,
-        store: &S,
+        keyspace: &Keyspace,
         connection: &mut Connection<R, W>,
         spec: &'static Spec,
         command: Command,
-    ) -> Result<Result<Option<Queued<S>>, ErrorReply>, Error> {
+    ) -> Result<Result<Option<Queued>, ErrorReply>, Error> {
         let is_forbidden = matches!(spec.verb, Verb::Smart(_)) || spec.flags.contains(&"no_multi");
         if self.is_refused || is_forbidden {
             if command.large.is_some() {
@@ -136,15 +125,15 @@ impl<S: Store> CommandQueue<S> {
         };
         let arguments = match (spec.verb, command.large) {
             (Verb::Values(ValueVerb::Set(form)), _) if set::is_value_large(form, &command) => {
-                let received = set::receive(store, connection, spec.name, form, command).await?;
+                let received = set::receive(keyspace, connection, spec.name, form, command).await?;
                 received.map(|received| QueuedArguments::Set(Box::new(received)))
             }
             (Verb::Values(ValueVerb::MSet(form)), Some(_)) => {
-                let received = mset::receive(store, connection, spec.name, form, command);
+                let received = mset::receive(keyspace, connection, spec.name, form, command);
                 received.await?.map(QueuedArguments::MSet)
             }
             _ => match connection.read_all_arguments(command).await? {
-                Some(args) => hold(store, spec, args, self.bytes >= HELD).await,
+                Some(args) => hold(keyspace, spec, args, self.bytes >= HELD).await,
                 None => Err(ErrorReply::ARGUMENTS_TOO_LONG),
             },
         };
@@ -152,12 +141,8 @@ impl<S: Store> CommandQueue<S> {
     }
 
     /// Queues a command if there is memory for it.
-    pub(super) fn push(
-        &mut self,
-        queued: Queued<S>,
-        memory: &ClientMemory,
-    ) -> Result<(), ErrorReply> {
-        self.bytes += queued.arguments.cost() + 2 * size_of::<Queued<S>>();
+    pub(super) fn push(&mut self, queued: Queued, memory: &ClientMemory) -> Result<(), ErrorReply> {
+        self.bytes += queued.arguments.cost() + 2 * size_of::<Queued>();
         if !self.claim.grow_to(memory, self.bytes) {
             return Err(ErrorReply::ARGUMENTS_TOO_LONG);
         }
@@ -175,18 +160,18 @@ impl<S: Store> CommandQueue<S> {
 }
 
 /// Keeps arguments until `EXEC`; or has the store receive the value, if many are kept.
-async fn hold<S: Store>(
-    store: &S,
+async fn hold(
+    keyspace: &Keyspace,
     spec: &Spec,
     args: Vec<Bytes>,
     are_many: bool,
-) -> Result<QueuedArguments<S>, ErrorReply> {
+) -> Result<QueuedArguments, ErrorReply> {
     if are_many
         && let Verb::Values(ValueVerb::Set(form)) = spec.verb
-        && let Ok(set) = set::parse(spec.name, form, &args, store.now())
+        && let Ok(set) = set::parse(spec.name, form, &args, keyspace.now())
         && set.length() >= WORTH_SENDING
     {
-        let received = set.send(store).await?;
+        let received = set.send(keyspace).await?;
         return Ok(QueuedArguments::Set(Box::new(received)));
     }
     Ok(QueuedArguments::Held(args))

@@ -3,7 +3,7 @@
 use std::mem;
 
 use bytes::Bytes;
-use infinicache_cache::key_changes;
+use infinicache_cache::{ScriptTurn, key_changes};
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::{ClientMemory, MemoryClaim};
@@ -18,14 +18,15 @@ use crate::{
         batch::Batch,
         invoke,
         outcome::{Done, Outcome},
-        permit, pipeline,
+        permit,
+        permit::until_open,
+        pipeline,
     },
     error_reply::ErrorReply,
     session::{
         RedisSession,
         reply::{Flow, Reply},
     },
-    store::{ScriptTurn, Store, until_open},
     table::spec::{PubSubVerb, Spec, Topic, ValueVerb, Verb},
 };
 
@@ -34,8 +35,8 @@ use crate::{
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(super) async fn exec<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+pub(super) async fn exec<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     name: &'static str,
 ) -> Result<Flow, Error> {
     let Some(queue) = session.transaction.queue.take() else {
@@ -65,15 +66,15 @@ pub(super) async fn exec<S: Store, R: Input, W: Output>(
 }
 
 /// Whether values may take more memory after some commands.
-fn takes_memory<S: Store>(commands: &[Queued<S>]) -> bool {
+fn takes_memory(commands: &[Queued]) -> bool {
     let mut flags = commands.iter().flat_map(|queued| queued.spec.flags);
     flags.any(|flag| *flag == "denyoom")
 }
 
-async fn answer<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
+async fn answer<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
     name: &'static str,
-    ran: Result<Option<Outcomes<S>>, ErrorReply>,
+    ran: Result<Option<Outcomes>, ErrorReply>,
 ) -> Result<Flow, Error> {
     let outcomes = match ran {
         Ok(Some(outcomes)) => outcomes,
@@ -99,16 +100,16 @@ async fn answer<S: Store, R: Input, W: Output>(
 }
 
 /// What commands were answered with.
-struct Outcomes<S: Store> {
-    all: Vec<(&'static str, Outcome<S>)>,
+struct Outcomes {
+    all: Vec<(&'static str, Outcome)>,
     /// Bytes that they take.
     bytes: usize,
     claim: MemoryClaim,
 }
 
-impl<S: Store> Outcomes<S> {
+impl Outcomes {
     /// Adds one; if there is no memory for it, it is that.
-    fn push(&mut self, name: &'static str, outcome: Outcome<S>, memory: &ClientMemory) {
+    fn push(&mut self, name: &'static str, outcome: Outcome, memory: &ClientMemory) {
         let bytes = self.bytes + outcome.bytes();
         if self.claim.grow_to(memory, bytes) {
             self.bytes = bytes;
@@ -121,21 +122,21 @@ impl<S: Store> Outcomes<S> {
 }
 
 /// What the commands are answered with; `None` if a key that was watched has been changed.
-async fn run<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    commands: Vec<Queued<S>>,
-    watched: WatchedKeys<S>,
-) -> Result<Option<Outcomes<S>>, ErrorReply> {
+async fn run<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    commands: Vec<Queued>,
+    watched: WatchedKeys,
+) -> Result<Option<Outcomes>, ErrorReply> {
     if watched.len() > 0 || commands.iter().any(|queued| queued.spec.needs_values()) {
-        until_open(&session.store).await?;
+        until_open(&session.keyspace).await?;
     }
     let mut keys: Vec<_> = watched.keys().collect();
-    let mut database = session.store.database();
+    let mut database = session.keyspace.database();
     for queued in &commands {
         queued.keys(&mut database, &mut keys);
     }
-    let free = session.store.clone();
-    let turn = |queued: &Queued<S>| match queued.spec.verb {
+    let free = session.keyspace.clone();
+    let turn = |queued: &Queued| match queued.spec.verb {
         Verb::Eval(form) => eval::turn(&session.state.scripts, form, &queued.call()),
         _ => ScriptTurn::Concurrent,
     };
@@ -144,21 +145,21 @@ async fn run<S: Store, R: Input, W: Output>(
         .map(turn)
         .find(|it| *it == ScriptTurn::Exclusive);
     let turn = exclusive.unwrap_or(ScriptTurn::Concurrent);
-    session.store = free.isolate(&keys, turn).await;
+    session.keyspace = free.isolate(&keys, turn).await;
     let outcomes = if watched.are_changed() {
         None
     } else {
         Some(run_held(session, commands).await)
     };
-    session.store = free.select(session.store.database());
+    session.keyspace = free.select(session.keyspace.database());
     Ok(outcomes)
 }
 
 /// Runs commands on the session's store, which holds their keys.
-async fn run_held<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    commands: Vec<Queued<S>>,
-) -> Outcomes<S> {
+async fn run_held<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    commands: Vec<Queued>,
+) -> Outcomes {
     let memory = session.connection.limits().memory.clone();
     let mut outcomes = Outcomes {
         all: Vec::with_capacity(commands.len()),
@@ -183,13 +184,12 @@ async fn run_held<S: Store, R: Input, W: Output>(
         }
         let mut together = vec![first];
         let account = session.client.account.clone();
-        let mut joins =
-            |next: &Queued<S>| account.may(&next.call()).is_ok() && next.joins(&mut batch);
+        let mut joins = |next: &Queued| account.may(&next.call()).is_ok() && next.joins(&mut batch);
         while let Some(next) = commands.next_if(&mut joins) {
             together.push(next);
         }
         let on_values = together.iter().filter_map(Queued::on_values).collect();
-        let ran = pipeline::run_batch(&session.store, on_values).await;
+        let ran = pipeline::run_batch(&session.keyspace, on_values).await;
         for (spec, _, args) in together.iter().filter_map(Queued::on_values) {
             session.note_run(spec, args, args.len(), clock::now() - begun);
         }
@@ -201,10 +201,7 @@ async fn run_held<S: Store, R: Input, W: Output>(
 }
 
 /// Runs a command that others may want to hear of.
-async fn run_one<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    queued: Queued<S>,
-) -> Outcome<S> {
+async fn run_one<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: Queued) -> Outcome {
     let is_seen = session.presence.hub.monitors.are_some();
     let seen = is_seen.then(|| queued.arguments.seen(queued.spec));
     if let QueuedArguments::Held(args) = &queued.arguments {
@@ -223,19 +220,16 @@ async fn run_one<S: Store, R: Input, W: Output>(
     outcome
 }
 
-async fn perform<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    queued: Queued<S>,
-) -> Outcome<S> {
+async fn perform<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: Queued) -> Outcome {
     let spec = queued.spec;
     let args = match queued.arguments {
         QueuedArguments::Held(args) => args,
-        QueuedArguments::Set(received) => return received.commit(&session.store).await,
-        QueuedArguments::MSet(received) => return received.commit(&session.store).await,
+        QueuedArguments::Set(received) => return received.commit(&session.keyspace).await,
+        QueuedArguments::MSet(received) => return received.commit(&session.keyspace).await,
     };
     let begun = clock::now();
     if let Verb::Values(verb) = spec.verb {
-        let outcome = pipeline::run_one(&session.store, spec, verb, &args).await;
+        let outcome = pipeline::run_one(&session.keyspace, spec, verb, &args).await;
         session.note_run(spec, &args, args.len(), clock::now() - begun);
         return outcome;
     }
@@ -256,7 +250,7 @@ async fn perform<S: Store, R: Input, W: Output>(
     Outcome::Done(Done::answered(answer.map(|(reply, _)| reply)))
 }
 
-impl<S: Store> Queued<S> {
+impl Queued {
     /// Whether it can be run at the same time as those of a batch, which takes it then.
     fn joins(&self, batch: &mut Batch) -> bool {
         let on_values = self.on_values();

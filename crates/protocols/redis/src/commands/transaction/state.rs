@@ -6,25 +6,17 @@ use bytes::Bytes;
 use infinicache_cache::Database;
 
 use super::{queue::CommandQueue, watched::WatchedKeys};
-use crate::{acl::denials::Context, store::Store, table::spec::Spec};
+use crate::{acl::denials::Context, table::spec::Spec};
 
 /// What a connection has begun with `MULTI` and `WATCH`.
-pub(crate) struct Transaction<S: Store> {
+#[derive(Default)]
+pub(crate) struct Transaction {
     /// Those that wait for `EXEC`, after `MULTI`.
-    pub(super) queue: Option<CommandQueue<S>>,
-    pub(super) watched: WatchedKeys<S>,
+    pub(super) queue: Option<CommandQueue>,
+    pub(super) watched: WatchedKeys,
 }
 
-impl<S: Store> Default for Transaction<S> {
-    fn default() -> Self {
-        Self {
-            queue: None,
-            watched: WatchedKeys::default(),
-        }
-    }
-}
-
-impl<S: Store> Transaction<S> {
+impl Transaction {
     /// Whether commands are queued.
     pub(crate) fn is_begun(&self) -> bool {
         self.queue.is_some()

@@ -1,14 +1,11 @@
 //! Keys that `EXEC` wants to be unchanged.
 
 use bytes::Bytes;
-use infinicache_cache::Database;
+use infinicache_cache::{Database, KeyWatch, Keyspace};
 use infinicache_host::hash::HashMap;
 use infinicache_resp::{ClientMemory, MemoryClaim};
 
-use crate::{
-    error_reply::ErrorReply,
-    store::{Store, Watch},
-};
+use crate::error_reply::ErrorReply;
 
 /// What a key takes besides its bytes, of which there are three copies.
 const KEY_COST: usize = 300;
@@ -17,8 +14,9 @@ const KEY_COST: usize = 300;
 const STAMPED: usize = 20_000;
 
 /// The keys that a connection watches.
-pub(super) struct WatchedKeys<S: Store> {
-    watches: HashMap<(Database, Bytes), S::Watch>,
+#[derive(Default)]
+pub(super) struct WatchedKeys {
+    watches: HashMap<(Database, Bytes), KeyWatch>,
     /// What they take.
     bytes: usize,
     claim: MemoryClaim,
@@ -26,27 +24,16 @@ pub(super) struct WatchedKeys<S: Store> {
     pub(super) is_missed: bool,
 }
 
-impl<S: Store> Default for WatchedKeys<S> {
-    fn default() -> Self {
-        Self {
-            watches: HashMap::default(),
-            bytes: 0,
-            claim: MemoryClaim::default(),
-            is_missed: false,
-        }
-    }
-}
-
-impl<S: Store> WatchedKeys<S> {
+impl WatchedKeys {
     /// Watches a key of the store, if there is memory for it.
     pub(super) async fn watch(
         &mut self,
-        store: &S,
+        keyspace: &Keyspace,
         key: &[u8],
         memory: &ClientMemory,
     ) -> Result<(), ErrorReply> {
         // A copy of its own, or the key would hold the read buffer that it came in.
-        let place = (store.database(), Bytes::copy_from_slice(key));
+        let place = (keyspace.database(), Bytes::copy_from_slice(key));
         if self.watches.contains_key(&place) {
             return Ok(());
         }
@@ -55,7 +42,7 @@ impl<S: Store> WatchedKeys<S> {
             return Err(ErrorReply::ARGUMENTS_TOO_LONG);
         }
         self.bytes = bytes;
-        self.watches.insert(place, store.watch(key).await);
+        self.watches.insert(place, keyspace.watch(key).await);
         Ok(())
     }
 
@@ -69,7 +56,7 @@ impl<S: Store> WatchedKeys<S> {
         self.watches.keys().cloned()
     }
 
-    /// Each key with its [stamp](Watch::stamp), if all are unchanged, of this database, and few.
+    /// Each key with its [stamp](KeyWatch::stamp), if all are unchanged, of this database, and few.
     pub(super) fn stamps(&self, here: Database) -> Option<Vec<(&Bytes, String)>> {
         if self.bytes > STAMPED || self.are_changed() {
             return None;
@@ -90,6 +77,6 @@ impl<S: Store> WatchedKeys<S> {
 
     /// Whether one of them has been changed.
     pub(super) fn are_changed(&self) -> bool {
-        self.is_missed || self.watches.values().any(Watch::is_changed)
+        self.is_missed || self.watches.values().any(KeyWatch::is_changed)
     }
 }

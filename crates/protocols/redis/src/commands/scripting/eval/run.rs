@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_cache::{Database, key_changes};
+use infinicache_cache::{Database, Keyspace, ScriptTurn, key_changes};
 use infinicache_host::{clock, hash::HashSet, task};
 use infinicache_script::{HostRequest, Script, Stop};
 use redis_protocol::resp2::types::BytesFrame;
@@ -37,7 +37,6 @@ use crate::{
     error_reply::{Answer, ErrorReply},
     notify::monitors::SeenCommand,
     session::{Client, ServerContext, presence::Presence, reply::Reply},
-    store::{ScriptTurn, Store, StoredValue, ValueStream},
     table,
     table::spec::{Spec, Verb, admits},
     value::{read, read::Reading},
@@ -70,10 +69,10 @@ pub(super) struct Invocation<'a> {
 
 impl Invocation<'_> {
     /// Runs it while no other client changes its keys.
-    pub(super) async fn run<S: Store>(self, call: Call<'_, S>) -> Answer {
+    pub(super) async fn run(self, call: Call<'_>) -> Answer {
         let Call {
             state,
-            store,
+            keyspace,
             client,
             presence,
             ..
@@ -83,14 +82,17 @@ impl Invocation<'_> {
             Context::Transaction => ScriptTurn::Concurrent,
             _ => state.scripts.turn(&self.script),
         };
-        let declared = self.keys.iter().map(|key| (store.database(), key.clone()));
+        let declared = self
+            .keys
+            .iter()
+            .map(|key| (keyspace.database(), key.clone()));
         let declared: Vec<_> = declared.collect();
         // Locks first: scripts that wait for their turn must not take the threads of others.
         let waiting = async {
-            let store = store.isolate(&declared, turn).await;
-            (store, state.scripts.slots.clone().acquire_owned().await)
+            let keyspace = keyspace.isolate(&declared, turn).await;
+            (keyspace, state.scripts.slots.clone().acquire_owned().await)
         };
-        let Ok((mut store, Ok(slot))) = time::timeout(LONGEST_WAIT, waiting).await else {
+        let Ok((mut keyspace, Ok(slot))) = time::timeout(LONGEST_WAIT, waiting).await else {
             return Err(BUSY);
         };
         let deadline = clock::now() + LONGEST;
@@ -122,7 +124,7 @@ impl Invocation<'_> {
         let answering = async {
             while let Some((question, reply)) = asked.recv().await {
                 let answer = match question {
-                    HostRequest::Call(args) => commands.run(&mut store, &args).await,
+                    HostRequest::Call(args) => commands.run(&mut keyspace, &args).await,
                     HostRequest::MayCall(args) => commands.may_run(&args),
                 };
                 let _ = reply.send(answer);
@@ -158,8 +160,8 @@ fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: HostRequest) -> BytesFra
 }
 
 /// Runs the commands of a script.
-struct Commands<'a, S: Store> {
-    state: &'a ServerContext<S>,
+struct Commands<'a> {
+    state: &'a ServerContext,
     client: Client,
     presence: &'a mut Presence,
     is_read_only: bool,
@@ -170,18 +172,18 @@ struct Commands<'a, S: Store> {
     lock_memory: usize,
 }
 
-impl<S: Store> Commands<'_, S> {
-    async fn run(&mut self, store: &mut S, args: &[Bytes]) -> BytesFrame {
+impl Commands<'_> {
+    async fn run(&mut self, keyspace: &mut Keyspace, args: &[Bytes]) -> BytesFrame {
         let answer = match self.find(args) {
             Ok(spec) => {
                 let author = self.presence.author(spec.name);
-                let answering = self.answer(store, spec, args);
+                let answering = self.answer(keyspace, spec, args);
                 let answer = match author {
                     Some(author) => Box::pin(key_changes::on_behalf_of(author, answering)).await,
                     None => answering.await,
                 };
                 self.presence.show(&SeenCommand {
-                    database: store.database(),
+                    database: keyspace.database(),
                     from: "lua",
                     args,
                 });
@@ -236,8 +238,13 @@ impl<S: Store> Commands<'_, S> {
     }
 
     /// Locks the keys of a command until the script ends.
-    async fn lock(&mut self, store: &S, spec: &Spec, args: &[Bytes]) -> Result<(), ErrorReply> {
-        let mut keys: Vec<_> = named_keys(spec, args, store.database()).collect();
+    async fn lock(
+        &mut self,
+        keyspace: &Keyspace,
+        spec: &Spec,
+        args: &[Bytes],
+    ) -> Result<(), ErrorReply> {
+        let mut keys: Vec<_> = named_keys(spec, args, keyspace.database()).collect();
         keys.retain(|key| !self.locked.contains(key));
         let bytes: usize = keys.iter().map(|(_, key)| key.len() + LOCK_OVERHEAD).sum();
         self.lock_memory += bytes;
@@ -246,26 +253,31 @@ impl<S: Store> Commands<'_, S> {
                 "ERR the script uses too many undeclared keys: their locks may take 64 MiB",
             ));
         }
-        store.isolate_more(&keys).await;
+        keyspace.isolate_more(&keys).await;
         self.locked.extend(keys);
         Ok(())
     }
 
-    async fn answer(&mut self, store: &mut S, spec: &'static Spec, args: &[Bytes]) -> Answer {
-        self.lock(store, spec, args).await?;
+    async fn answer(
+        &mut self,
+        keyspace: &mut Keyspace,
+        spec: &'static Spec,
+        args: &[Bytes],
+    ) -> Answer {
+        self.lock(keyspace, spec, args).await?;
         self.presence.track_reads(spec, args);
         let reply = if let Verb::Values(verb) = spec.verb {
-            match pipeline::run_one(store, spec, verb, args).await {
+            match pipeline::run_one(keyspace, spec, verb, args).await {
                 Outcome::Done(Done { answer, .. }) => answer?,
-                Outcome::Value { value, .. } => return whole(store, value).await,
+                Outcome::Value { value, .. } => return whole(keyspace, value).await,
             }
         } else {
             let call = Call {
                 state: self.state,
-                store,
+                keyspace,
                 client: &mut self.client,
                 presence: self.presence,
-                owned: &mut self.state.store.no_resources(),
+                owned: &mut self.state.keyspace.no_resources(),
                 args,
             };
             let (reply, _) = Box::pin(call.run(spec.verb)).await?;
@@ -280,13 +292,13 @@ impl<S: Store> Commands<'_, S> {
 }
 
 /// Reads what a command is answered with, which a script has to hold.
-async fn whole<S: Store>(store: &S, value: ToSend<S>) -> Answer {
+async fn whole(keyspace: &Keyspace, value: ToSend) -> Answer {
     const TOO_LARGE: ErrorReply = ErrorReply::text("ERR the value is too large for a script");
     if value.held() > LONGEST_VALUE {
         return Err(TOO_LARGE);
     }
     let value = match value {
-        ToSend::Readable(readable) => ToSend::Begun(readable.begin(store).await),
+        ToSend::Readable(readable) => ToSend::Begun(readable.begin(keyspace).await),
         value => value,
     };
     match value {
@@ -301,7 +313,7 @@ async fn whole<S: Store>(store: &S, value: ToSend<S>) -> Answer {
             for value in values {
                 let read = match value {
                     Some(value) if value.size() == 0 => Some(Bytes::new()),
-                    Some(value) => read::all(store, value).await?,
+                    Some(value) => read::all(keyspace, value).await?,
                     None => None,
                 };
                 frames.push(read.map_or(BytesFrame::Null, BytesFrame::BulkString));

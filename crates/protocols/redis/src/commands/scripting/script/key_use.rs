@@ -5,8 +5,9 @@
 //! name for it. Anything that this check does not understand counts as an undeclared key. A script written
 //! to deceive it still locks each key that it uses, and its time limit ends a deadlock.
 
+use infinicache_cache::ScriptTurn;
+
 use crate::{
-    store::ScriptTurn,
     table,
     table::spec::{KeyPlaces, Verb},
 };

@@ -9,13 +9,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_cache::ScriptTurn;
 use infinicache_script::{Digest, Script, Stop};
 use parking_lot::{Mutex, MutexGuard};
 use quick_cache::{Weighter, sync::Cache};
 use tokio::sync::Semaphore;
 
 use super::{key_use, preserved::PreservedScripts};
-use crate::{error_reply::ErrorReply, store::ScriptTurn};
+use crate::error_reply::ErrorReply;
 
 /// Bytes that scripts take whose text is kept. Those that are called least are forgotten first, and
 /// their clients send them again.

@@ -11,7 +11,7 @@ use infinicache_resp::CLAIM_MAX;
 use crate::{
     notify::key_events::KeyEvents,
     session::ServerContext,
-    stats::{observe::Observe, slow_log},
+    stats::{observer::RedisObserver, slow_log},
 };
 
 /// A parameter with what it is now.
@@ -28,11 +28,11 @@ pub(super) enum Setting<'a> {
     Number(&'a AtomicI64, i64, i64),
     KeyEvents(&'a KeyEvents),
     /// How many bytes values may have together.
-    Memory(&'a dyn Observe),
+    Memory(&'a RedisObserver),
 }
 
 /// All there are, by name.
-pub(super) fn all<S>(state: &ServerContext<S>) -> Vec<Parameter<'_>> {
+pub(super) fn all(state: &ServerContext) -> Vec<Parameter<'_>> {
     let figures = state.observer.figures();
     let limits = figures.limits;
     // Of a part of a second, which Redis does not know, a client had better hear as of a whole one.
