@@ -28,8 +28,8 @@ mod chunk_holders;
 mod commit;
 mod delete;
 pub(crate) mod duplicate;
-#[cfg(any(test, feature = "testing"))]
-pub mod fixture;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod flush;
 pub(crate) mod handover;
 mod metered_source;

@@ -19,8 +19,6 @@ mod tasks;
 mod tier_options;
 mod tiers;
 
-#[cfg(feature = "testing")]
-pub use crate::cache::fixture;
 pub use crate::{
     cache::{Cache, Closed, Settings},
     keys::{

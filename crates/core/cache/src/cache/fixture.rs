@@ -1,5 +1,4 @@
 //! A cache over one node that is a test, and objects on that node.
-#![cfg_attr(not(test), allow(dead_code))]
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,14 +11,14 @@ use infinicache_wire::{MemberId, Version, WriteId};
 use super::{Cache, Settings};
 use crate::metadata::catalog::{Object, expiration::Expiration};
 
-pub struct OneNode {
+pub(crate) struct OneNode {
     pub(crate) pool: Pool,
-    pub cache: Cache,
+    pub(crate) cache: Cache,
     pub(crate) member: MemberId,
 }
 
 impl OneNode {
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let pool = Pool::new(TIMING).await;
         let member = pool.awake().await.id;
         let settings = Settings {
