@@ -16,7 +16,7 @@ use infinicache_wire::cache_report::is_probe;
 
 /// The time at which a client last used the cache. Clones share it.
 #[derive(Clone, Debug)]
-pub struct LastUse(Arc<State>);
+pub(crate) struct LastUse(Arc<State>);
 
 #[derive(Debug)]
 struct State {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A command that was answered.
 #[derive(Clone, Copy, Debug)]
-pub struct CommandRecord {
+pub(crate) struct CommandRecord {
     /// Its name, or `unknown`.
     pub(crate) name: &'static str,
     pub(crate) result: CommandResult,

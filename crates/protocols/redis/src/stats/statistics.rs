@@ -30,7 +30,7 @@ const MAGNITUDES: usize = 32;
 
 /// The figures of all commands.
 #[derive(Debug)]
-pub struct CommandStatistics {
+pub(crate) struct CommandStatistics {
     commands: IdMap<&'static str, CommandCounters>,
     /// By the first word of their text.
     errors: Mutex<BTreeMap<Box<str>, u64>>,

@@ -8,7 +8,7 @@ use infinicache_wire::{cache_report::StoreReport, control::ClassUsage};
 
 /// The figures of `INFO`.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub(crate) struct Figures {
     pub(crate) uptime: Duration,
     /// The Redis port.
     pub(crate) port: u16,
