@@ -1,12 +1,21 @@
-//! From a command's name to its file.
+//! Takes a command from its name to its handler.
+//!
+//! [`dispatch`] is the entry for every client. It calls [`execute`], directly or, for a front,
+//! through [`turn`]. That applies the [`admission`] checks and routes the command:
+//!
+//! - commands on keys go to [`pipeline`], which runs `GET` and `SET` itself and finds the handlers
+//!   of the others in [`values`];
+//! - commands on the connection or the server go to [`call`];
+//! - commands after `MULTI` go to [`transaction`].
+//!
+//! [`dispatch_cached`] is a shortcut for reads that need no node.
 
+pub(crate) mod admission;
 pub(crate) mod batch;
 pub(crate) mod call;
-pub(crate) mod invoke;
 pub(crate) mod large_keys;
 pub(crate) mod named_keys;
 pub(crate) mod outcome;
-pub(crate) mod permit;
 pub(crate) mod pipeline;
 pub(crate) mod values;
 
@@ -19,40 +28,57 @@ use infinicache_host::clock;
 use infinicache_resp::Command;
 use tracing::{Instrument, debug_span};
 
-use self::permit::until_open;
 use super::{error_reply::ErrorReply, session::RedisSession, table};
 use crate::{
     acl,
     commands::{transaction, transaction::state::Transaction},
+    forwarded::turn,
     session::reply::Flow,
     stats::record::CommandResult,
-    table::spec::{PubSubVerb, Spec, TransactionVerb, Verb, admits},
+    table::spec::{PubSubVerb, Spec, Verb},
 };
 
-/// Answers a command if that takes nothing but what is at hand; whether it did.
-pub(crate) fn answer_now<R: Input, W: Output>(
-    session: &mut RedisSession<R, W>,
-    command: &Command,
-) -> bool {
-    let spec = command.args.first().and_then(|name| table::find(name));
-    let may_be_run = session.is_known() && session.presence.is_plain();
-    spec.is_some_and(|spec| {
-        may_be_run
-            && !session.transaction.is_begun()
-            && session.client.account.may(&command.args).is_ok()
-            && {
-                session.presence.note(spec, &command.args);
-                pipeline::answer_now(session, spec, command)
-            }
-    })
-}
-
-/// Runs one command and queues its reply.
+/// Runs a command that a client has sent, and queues its reply.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
-pub(crate) async fn run<R: Input, W: Output>(
+/// Fails if the connection cannot continue.
+pub(crate) async fn dispatch<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    command: Command,
+) -> Result<Flow, Error> {
+    if turn::is_forwarded(session, &command) {
+        turn::run_forwarded(session, command).await
+    } else {
+        execute(session, command).await
+    }
+}
+
+/// Answers a command from the proxy's memory if possible, and returns whether it did. Otherwise the
+/// caller must pass the command to [`dispatch`].
+pub(crate) fn dispatch_cached<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    command: &Command,
+) -> bool {
+    let Some(spec) = command.args.first().and_then(|name| table::find(name)) else {
+        return false;
+    };
+    if !session.presence.is_plain()
+        || session.transaction.is_begun()
+        || admission::admit(&session.state, &session.client, spec, &command.args).is_err()
+    {
+        return false;
+    }
+    session.presence.note(spec, &command.args);
+    pipeline::answer_cached(session, spec, command)
+}
+
+/// Looks up a command, admits or rejects it, and queues its reply.
+///
+/// # Errors
+///
+/// Fails if the connection cannot continue.
+pub(crate) async fn execute<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
@@ -61,23 +87,23 @@ pub(crate) async fn run<R: Input, W: Output>(
     let spec = command.args.first().and_then(|name| table::find(name));
     let _in_use = spec.and_then(|spec| session.state.observer.last_use().running(spec.name));
     let admitted = match spec {
-        Some(spec) => admit(session, spec, &command).await?,
+        Some(spec) => admission::wait_until_runnable(session, spec, &command).await?,
         None => Ok(()),
     };
     let flow = match (spec, admitted) {
         (Some(spec), Ok(())) => match session.presence.author(spec.name) {
             Some(author) => {
-                let running = run_admitted(session, spec, command);
+                let running = route(session, spec, command);
                 Box::pin(key_changes::on_behalf_of(author, running)).await
             }
-            None => run_admitted(session, spec, command).await,
+            None => route(session, spec, command).await,
         },
         (spec, admitted) => {
             session.transaction.refuse();
             // What was before is to be seen in the metrics.
             session.tell();
             let flow = match admitted {
-                Ok(()) => unknown(session, command).await,
+                Ok(()) => reject_unknown(session, command).await,
                 Err(refused) => reject(session, &command, refused).await,
             };
             report(session, spec.map_or("unknown", |spec| spec.name), flow)
@@ -94,8 +120,8 @@ pub(crate) async fn run<R: Input, W: Output>(
     }
 }
 
-/// Runs a command, or queues it, and tells others of it who want to hear of any.
-async fn run_admitted<R: Input, W: Output>(
+/// Passes an admitted command to the module that runs or queues it, and feeds monitors.
+async fn route<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: Command,
@@ -118,7 +144,7 @@ async fn run_admitted<R: Input, W: Output>(
     let flow = match spec.verb {
         Verb::Values(verb) => {
             // Pinned first: a large future would be copied into the one with the span.
-            let running = pin!(pipeline::run(session, spec, verb, command));
+            let running = pin!(pipeline::run_with_followers(session, spec, verb, command));
             running.instrument(span).await
         }
         Verb::Transaction(verb) => {
@@ -132,7 +158,9 @@ async fn run_admitted<R: Input, W: Output>(
             // What was before is to be seen in the metrics.
             session.tell();
             let name = name(spec, &command.args);
-            let flow = whole(session, spec, command).instrument(span).await;
+            let flow = run_session_command(session, spec, command)
+                .instrument(span)
+                .await;
             report(session, name, flow)
         }
     };
@@ -161,75 +189,8 @@ fn report<R: Input, W: Output>(
     flow
 }
 
-/// Whether a command may be run, once it need not wait any more; if not, what it is refused with.
-///
-/// # Errors
-///
-/// When the connection cannot go on.
-async fn admit<R: Input, W: Output>(
-    session: &mut RedisSession<R, W>,
-    spec: &'static Spec,
-    command: &Command,
-) -> Result<Result<(), ErrorReply>, Error> {
-    // Before the checks: `ACL LOG` shows the command that was refused.
-    session.presence.note(spec, &command.args);
-    if let Err(refused) = check(session, spec, command) {
-        return Ok(Err(refused));
-    }
-    // A front that begins to speak asks for nothing yet, and takes silence for a failure.
-    if session.presence.hub.pause.is_on() && spec.verb != Verb::Front {
-        let hub = session.presence.hub.clone();
-        let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
-        let changes_others =
-            spec.changes_others() || is_exec && session.transaction.changes_others();
-        session.send_all_replies().await?;
-        hub.pause.pass(changes_others).await;
-        // The user may have lost the permission meanwhile.
-        if let Err(refused) = check(session, spec, command) {
-            return Ok(Err(refused));
-        }
-    }
-    if spec.needs_values()
-        && let Err(refused) = until_open(&session.keyspace).await
-    {
-        return Ok(Err(refused));
-    }
-    // As Redis has it, what waits for `EXEC` takes memory too.
-    let takes_memory = || {
-        let is_queued = session.transaction.is_begun() && !transaction::is_run_at_once(spec);
-        is_queued || spec.flags.contains(&"denyoom")
-    };
-    Ok(
-        if session.state.observer.is_out_of_memory() && takes_memory() {
-            Err(ErrorReply::OUT_OF_MEMORY)
-        } else {
-            Ok(())
-        },
-    )
-}
-
-/// Whether a client may call a command as it does.
-fn check<R: Input, W: Output>(
-    session: &RedisSession<R, W>,
-    spec: &Spec,
-    command: &Command,
-) -> Result<(), ErrorReply> {
-    if !admits(spec.arity, command.count) {
-        return Err(ErrorReply::arity(spec.name));
-    }
-    if !session.is_known() && !spec.flags.contains(&"no_auth") {
-        return Err(ErrorReply::UNKNOWN_CLIENT);
-    }
-    if let (Verb::Refuse, [_, reason, ..]) = (spec.verb, &command.args[..]) {
-        return Err(ErrorReply::quoting(&reason[..]));
-    }
-    permit::check(&session.state, &session.client, &command.args)?;
-    let protocol = session.client.protocol;
-    session.presence.admit(spec, &command.args, protocol)
-}
-
 /// Runs a command on the connection or the server, if all its arguments can be held.
-async fn whole<R: Input, W: Output>(
+async fn run_session_command<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: Command,
@@ -237,14 +198,14 @@ async fn whole<R: Input, W: Output>(
     if spec.verb == Verb::Reset {
         session.transaction = Transaction::default();
     }
-    let args = match permit::receive(session, command).await? {
+    let args = match admission::receive(session, spec, command).await? {
         Ok(args) => args,
         Err(refused) => {
             session.refuse(refused);
             return Ok(Flow::Continue);
         }
     };
-    let (answer, flow) = match invoke::run(session, spec.verb, &args).await {
+    let (answer, flow) = match call::call_in_session(session, spec.verb, &args).await {
         Ok((reply, flow)) => (Ok(reply), flow),
         Err(refused) => (Err(refused), Flow::Continue),
     };
@@ -267,7 +228,8 @@ async fn whole<R: Input, W: Output>(
     Ok(flow)
 }
 
-async fn unknown<R: Input, W: Output>(
+/// Rejects a command that is not in the table.
+async fn reject_unknown<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {

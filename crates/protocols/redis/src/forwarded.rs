@@ -36,7 +36,11 @@ use crate::commands::connection::reset;
 /// The longest address of a client that the proxy takes from a front.
 const LONGEST: usize = 128;
 
-pub(crate) fn run<R: Input, W: Output>(session: &mut RedisSession<R, W>, args: &[Bytes]) -> Answer {
+/// Runs `IC.FRONT`: resets the session and hands it to a front.
+pub(crate) fn attach_front<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    args: &[Bytes],
+) -> Answer {
     if session.front.is_some() {
         return Err(ErrorReply::text("ERR a front speaks here already"));
     }

@@ -19,7 +19,7 @@ use super::{
     pattern,
     pattern::Case,
 };
-use crate::{acl::acl_text::AclText, commands::keys::rdb};
+use crate::{acl::acl_text::AclText, commands::keys::rdb, dispatch::dispatch};
 
 /// How long a session may take: a script may go on for ever, and a pause last as long.
 const LONGEST: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ async fn commands(session: &mut RedisSession<&[u8], DuplexStream>) -> Result<(),
     loop {
         session.send_replies().await?;
         let flow = match session.next(&draining).await? {
-            Next::Command(command, _) => super::run(session, command).await?,
+            Next::Command(command, _) => dispatch(session, command).await?,
             Next::Messages => Flow::Continue,
             Next::End => return Ok(()),
         };

@@ -1,16 +1,21 @@
-//! The Redis commands: one file each, or one for some that are alike, with its grammar, `parse` where there is
-//! something to parse, and `run`.
+//! The Redis server of a proxy. It runs commands on the cache's
+//! [`Keyspace`](infinicache_cache::Keyspace), and knows nothing of placement, repair or leadership.
 //!
-//! [`run`] takes a [`Command`](infinicache_resp::Command) as far as the connection
-//! has read it, finds its row in the [`table`], checks the number of
-//! arguments, and calls the command's file. Commands act on a [`Store`] and
-//! tell an [`Observe`] what became of them; they know nothing of nodes.
+//! A failed command gets an error reply, and the connection stays open. Only a broken stream or a
+//! reply that cannot be completed closes it.
 //!
-//! To add a command: a file with its `run`, its `mod` here, its row in the [`table`], its verb, and
-//! the verb's arm: in [`values`] if it needs nothing but the store, else in [`call`].
+//! Modules, in reading order:
 //!
-//! A command that cannot be done is answered with an error, and the connection
-//! lives on; only a broken stream, or a reply that cannot be completed, ends it.
+//! - `server`: accepts connections and drains them; `session`: the state of one connection;
+//! - `dispatch`: admits a command and calls its handler; `table`: the metadata of all commands;
+//! - `commands`: the handlers, by family; `arguments`, `pattern`, `error_reply`: their helpers;
+//! - `value`: reads and writes values as streams;
+//! - `acl`: users and permissions; `options`: their flags, and those of TLS;
+//! - `notify`: Pub/Sub, key tracking and monitors; `stats`: metrics, `INFO` and the slow log;
+//! - `forwarded`: sessions that come through a front; `native`: the commands of smart clients.
+//!
+//! To add a command, write its handler in `commands`, and add its row and verb to `table`. Call the
+//! handler from `dispatch::values` if it needs only the keyspace, and from `dispatch::call` otherwise.
 #![forbid(unsafe_code)]
 
 mod acl;
@@ -29,19 +34,10 @@ mod stats;
 mod table;
 mod value;
 
-pub(crate) use dispatch::answer_now;
 pub(crate) use error_reply::Answer;
-pub(crate) use session::{Next, RedisSession, ServerContext};
+pub(crate) use session::{Next, RedisSession, ServerContext, reply::Flow};
 pub use stats::slow_log::SlowLog;
 
-pub(crate) use crate::{
-    commands::connection::auth::log_in_by_certificate,
-    forwarded::{
-        expect_peer, give_up_refused, is_of_peer, limit_unknown,
-        turn::{leave, run},
-    },
-    session::reply::Flow,
-};
 pub use crate::{
     options::{
         access::{Access, AccessOptions},

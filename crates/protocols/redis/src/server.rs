@@ -32,6 +32,10 @@ use self::{
 use crate::{
     Flow, Next, RedisSession, ServerContext,
     acl::{accounts::Accounts, acl_file::AclFile},
+    commands::connection::auth,
+    dispatch::{dispatch, dispatch_cached},
+    forwarded,
+    forwarded::turn,
     native::relay::Relay,
     stats::{info::ClientLimits, metrics::Metrics, observer::RedisObserver, slow_log::SlowLog},
 };
@@ -272,11 +276,11 @@ async fn serve_one(
     let (peer, local) = (peer.to_string(), local.to_string());
     let mut session = RedisSession::new(state, connection, peer, local, end);
     if let Some(user) = user {
-        crate::log_in_by_certificate(&mut session, &user);
+        auth::log_in_by_certificate(&mut session, &user);
     }
     let mut place = server.draining.enter();
     if is_for_peers {
-        crate::expect_peer(&mut session);
+        forwarded::expect_peer(&mut session);
         place.is_of_peer();
     }
     if place.end().is_cancelled() {
@@ -315,7 +319,7 @@ async fn serve_one(
         // The proxy sends this peer nothing more, not even answers to earlier commands.
         Ok(Flow::HangUp) => {}
         Ok(flow) => {
-            crate::leave(&mut session, flow != Flow::Away);
+            turn::leave(&mut session, flow != Flow::Away);
             // It has left for others, whenever the client notices.
             drop((session.presence, place));
             session.connection.close().await;
@@ -343,7 +347,7 @@ async fn commands<R: Input, W: Output>(
     slot: &mut Option<ClientSlot>,
 ) -> Result<Flow, Error> {
     let (mut finds_at_hand, mut suits_event_loop) = (Habit::default(), Habit::default());
-    crate::limit_unknown(session);
+    forwarded::limit_unknown(session);
     let mut in_use = None;
     loop {
         // Such a session never moves to an event loop, so it stays in this function.
@@ -353,7 +357,7 @@ async fn commands<R: Input, W: Output>(
             in_use = None;
         }
         session.send_replies().await?;
-        if crate::is_of_peer(session) {
+        if forwarded::is_of_peer(session) {
             place.is_of_peer();
             // The proxy that accepted the client counts it.
             *slot = None;
@@ -375,10 +379,10 @@ async fn commands<R: Input, W: Output>(
         // A pipeline stays here, but is answered as an event loop would answer it.
         let is_likely = finds_at_hand.is_settled() && !session.is_behind();
         let mut flow = Flow::Immediate;
-        if !(is_likely && crate::answer_now(session, &command)) {
-            flow = crate::run(session, command).await?;
-            crate::give_up_refused(session);
-            crate::limit_unknown(session);
+        if !(is_likely && dispatch_cached(session, &command)) {
+            flow = dispatch(session, command).await?;
+            forwarded::give_up_refused(session);
+            forwarded::limit_unknown(session);
         }
         if !matches!(flow, Flow::Continue | Flow::Immediate) {
             return Ok(flow);

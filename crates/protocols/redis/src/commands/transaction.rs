@@ -24,7 +24,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use self::{queue::CommandQueue, state::Transaction, watched::WatchedKeys};
 use crate::{
     arguments::keys,
-    dispatch::permit,
+    dispatch::{admission, admission::Caller},
     error_reply::{Answer, ErrorReply},
     session::{
         RedisSession,
@@ -62,7 +62,8 @@ pub(crate) async fn queue<R: Input, W: Output>(
             return Ok(());
         };
         if !had_all {
-            permit::check(&session.state, &session.client, &received.call())?;
+            let (state, client) = (&session.state, &session.client);
+            admission::enforce(state, client, spec, &received.call(), Caller::Client)?;
         }
         connection.release_arguments();
         queue.push(received, &connection.limits().memory)
@@ -89,7 +90,7 @@ pub(crate) async fn run<R: Input, W: Output>(
     verb: TransactionVerb,
     command: Command,
 ) -> Result<Flow, Error> {
-    let args = match permit::receive(session, command).await? {
+    let args = match admission::receive(session, spec, command).await? {
         Ok(args) => args,
         Err(refused) => {
             session.refuse(refused);

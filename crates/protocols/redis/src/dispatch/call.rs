@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace};
+use infinicache_connection::{Input, Output};
 use infinicache_resp::Protocol;
 
 use crate::{
@@ -9,19 +10,54 @@ use crate::{
         connection::{auth, client, echo, hello, ping, quit, reset, select},
         keys::memory,
         pubsub,
-        scripting::{function, script},
+        scripting::{eval, function, script},
         server::{acl, cluster, command as commands, config, info, role, time},
     },
     error_reply::ErrorReply,
+    forwarded,
     native::command as smart,
     session::{
-        Client, ServerContext,
+        Client, RedisSession, ServerContext,
         presence::Presence,
         reply::{Flow, Reply},
     },
     stats::{latency, slow_log},
     table::{COMMANDS, spec::Verb},
 };
+
+/// Runs a fully received command or script, directly or for `EXEC`, and applies any change of user
+/// or protocol to the session.
+pub(crate) async fn call_in_session<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    verb: Verb,
+    args: &[Bytes],
+) -> Result<(Reply, Flow), ErrorReply> {
+    if verb == Verb::Front {
+        return Ok((
+            forwarded::attach_front(session, args)?.into(),
+            Flow::Continue,
+        ));
+    }
+    let call = Call {
+        state: &session.state,
+        keyspace: &mut session.keyspace,
+        client: &mut session.client,
+        presence: &mut session.presence,
+        owned: &mut session.owned,
+        args,
+    };
+    let answer = match verb {
+        Verb::Eval(form) => {
+            let answer = eval::run(call, form).await;
+            answer.map(|frame| (frame.into(), Flow::Continue))
+        }
+        _ => call.call_handler(verb).await,
+    };
+    // It may be another by now, whatever the answer is.
+    auth::follow_user(session);
+    session.connection.replies().protocol = session.client.protocol;
+    answer
+}
 
 /// A command that is called, and what it may act on.
 pub(crate) struct Call<'a> {
@@ -34,8 +70,8 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Runs it.
-    pub(crate) async fn run(self, verb: Verb) -> Result<(Reply, Flow), ErrorReply> {
+    /// Calls the handler of `verb`.
+    pub(crate) async fn call_handler(self, verb: Verb) -> Result<(Reply, Flow), ErrorReply> {
         let Self {
             state,
             keyspace,

@@ -22,15 +22,17 @@ use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
+    admission,
+    admission::Caller,
     batch::Batch,
     large_keys,
     outcome::{Done, Outcome, ToSend},
-    permit, values,
+    values,
 };
 use crate::{
     commands::strings::{get, getrange, mset, set, set::Set},
     error_reply::ErrorReply,
-    session::{Client, RedisSession, reply::Flow},
+    session::{RedisSession, reply::Flow},
     stats::record::{CommandRecord, CommandResult},
     table,
     table::spec::{Spec, ValueVerb, Verb, admits},
@@ -129,7 +131,7 @@ async fn finish(held: Held<'_>, begun: Begun<'_>) -> Outcome {
         Begun::Write(set) => set.run(held.keyspace).await,
         // Its future would make that of every read larger.
         Begun::Other(spec, verb, args) => {
-            Box::pin(values::run(held.keyspace, spec, verb, args)).await
+            Box::pin(values::run_value_command(held.keyspace, spec, verb, args)).await
         }
         Begun::Read(readable) if held.takes(readable.value_size()) => {
             read_small(held.keyspace, readable).await
@@ -188,7 +190,7 @@ impl<'a> Held<'a> {
 }
 
 /// Answers a command if that takes nothing but what is at hand; whether it did.
-pub(crate) fn answer_now<R: Input, W: Output>(
+pub(crate) fn answer_cached<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: &Command,
@@ -217,7 +219,7 @@ pub(crate) fn answer_now<R: Input, W: Output>(
 /// # Errors
 ///
 /// When the connection cannot go on.
-pub(crate) async fn run<R: Input, W: Output>(
+pub(crate) async fn run_with_followers<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     verb: ValueVerb,
@@ -228,8 +230,20 @@ pub(crate) async fn run<R: Input, W: Output>(
     }
     let held = Held::new(&session.keyspace, session.is_behind());
     let together = session.presence.is_plain();
-    let (connection, client) = (&mut session.connection, &session.client);
-    let ran = run_all(held, connection, client, spec, verb, &command, together).await;
+    let (state, client) = (&*session.state, &session.client);
+    let is_admitted =
+        |spec: &Spec, args: &[Bytes]| admission::admit(state, client, spec, args).is_ok();
+    let connection = &mut session.connection;
+    let ran = run_concurrently(
+        held,
+        connection,
+        is_admitted,
+        spec,
+        verb,
+        &command,
+        together,
+    )
+    .await;
     let (first, rest) = match ran {
         Ran::AtHand(done) => {
             answer_done(session, spec.name, done);
@@ -261,6 +275,8 @@ async fn run_large<R: Input, W: Output>(
     let is_behind = session.is_behind();
     let (args, count) = (command.args.clone(), command.count);
     let (state, client) = (&session.state, &session.client);
+    // Arguments that were still in the socket have not been checked, and rules may have changed.
+    let recheck = |args: &[Bytes]| admission::enforce(state, client, spec, args, Caller::Client);
     let (keyspace, connection) = (&session.keyspace, &mut session.connection);
     let running = async {
         let taken = large_keys::take(connection, spec.keys, command).await?;
@@ -272,7 +288,7 @@ async fn run_large<R: Input, W: Output>(
             ValueVerb::Set(form) if set::is_value_large(form, &command) => {
                 let received = set::receive(keyspace, connection, spec.name, form, command);
                 let received = received.await?.and_then(|received| {
-                    permit::check(state, client, &received.call(spec.name))?;
+                    recheck(&received.call(spec.name))?;
                     Ok(received)
                 });
                 return Ok(match received {
@@ -283,7 +299,7 @@ async fn run_large<R: Input, W: Output>(
             ValueVerb::MSet(form) if command.large.is_some() => {
                 let received = mset::receive(keyspace, connection, spec.name, form, command);
                 let received = received.await?.and_then(|received| {
-                    permit::check(state, client, &received.call(spec.name))?;
+                    recheck(&received.call(spec.name))?;
                     Ok(received)
                 });
                 return Ok(match received {
@@ -297,7 +313,7 @@ async fn run_large<R: Input, W: Output>(
             let refused = Done::refused(ErrorReply::ARGUMENTS_TOO_LONG, None);
             return Ok(Outcome::Done(refused));
         };
-        if let Err(refused) = permit::check(state, client, &args) {
+        if let Err(refused) = recheck(&args) {
             return Ok(Outcome::Done(Done::refused(refused, None)));
         };
         let held = Held::new(keyspace, is_behind);
@@ -327,10 +343,10 @@ enum Ran {
 /// A command that was received behind another.
 type Received = (&'static Spec, ValueVerb, Command);
 
-async fn run_all<R: Input, W: Output>(
+async fn run_concurrently<R: Input, W: Output>(
     held: Held<'_>,
     connection: &mut Connection<R, W>,
-    client: &Client,
+    is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
     spec: &'static Spec,
     verb: ValueVerb,
     command: &Command,
@@ -357,7 +373,7 @@ async fn run_all<R: Input, W: Output>(
     if is_alone || !connection.is_ready() {
         return Ran::Waited(first.as_mut().await, Vec::new());
     }
-    let others = others(connection, client, spec, &command.args);
+    let others = take_followers(connection, is_admitted, spec, &command.args);
     let rest = others.iter().map(async |(spec, verb, command)| {
         let begun = begin(held, spec, *verb, &command.args).await;
         finish(held, begun).await
@@ -367,9 +383,9 @@ async fn run_all<R: Input, W: Output>(
 }
 
 /// The commands behind one that have been received, and of which none could see what another does.
-fn others<R: Input, W: Output>(
+fn take_followers<R: Input, W: Output>(
     connection: &mut Connection<R, W>,
-    client: &Client,
+    is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
     spec: &Spec,
     args: &[Bytes],
 ) -> Vec<Received> {
@@ -381,7 +397,7 @@ fn others<R: Input, W: Output>(
         let other = spec.and_then(|spec| Some((spec, verb(spec)?)));
         let other = other.filter(|(spec, _)| {
             is_on_keys(spec, &command)
-                && client.account.may(&command.args).is_ok()
+                && is_admitted(spec, &command.args)
                 && batch.takes(spec, &command.args)
         });
         let Some((spec, verb)) = other else {

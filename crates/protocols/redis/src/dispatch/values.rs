@@ -21,19 +21,19 @@ use crate::{
 /// Runs a command whose arguments are all here.
 ///
 /// What only reads a value, or only sets one, the [pipeline](super::pipeline) runs itself.
-pub(crate) async fn run(
+pub(crate) async fn run_value_command(
     keyspace: &Keyspace,
     spec: &Spec,
     verb: ValueVerb,
     args: &[Bytes],
 ) -> Outcome {
-    match answer(keyspace, spec, verb, args).await {
+    match call_handler(keyspace, spec, verb, args).await {
         Ok(outcome) => outcome,
         Err(refused) => Outcome::Done(Done::refused(refused, None)),
     }
 }
 
-async fn answer(
+async fn call_handler(
     keyspace: &Keyspace,
     spec: &Spec,
     verb: ValueVerb,

@@ -20,7 +20,10 @@ use super::{
 };
 use crate::{
     commands::{keys::rename, strings::set, transaction},
-    dispatch::outcome::{Done, Outcome},
+    dispatch::{
+        admission::admit,
+        outcome::{Done, Outcome},
+    },
     table::{
         key_flags,
         spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, admits},
@@ -109,7 +112,7 @@ pub(super) async fn decide<R, W>(
         let keyspace = session.keyspace.select(*database);
         let history = keyspace.history(key, since).await;
         if !was_not_run(changed.effect, history) {
-            if !session.is_known() || session.client.account.may(&command.args).is_err() {
+            if admit(&session.state, &session.client, spec, &command.args).is_err() {
                 return Repeat::InDoubt;
             }
             return Box::pin(compare(&keyspace, spec, command, since)).await;

@@ -24,6 +24,7 @@ use super::{
 use crate::{
     acl::accounts::Accounts,
     commands::{connection::auth, server::config},
+    dispatch::admission::admit,
     notify::message::Message,
     session::{
         presence::ReplyMode,
@@ -41,23 +42,26 @@ const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
 /// How often it is looked whether that is so.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Runs one command and queues its reply.
+/// Returns whether `command` comes from a front, or from a connection that must prove to be one.
+pub(crate) fn is_forwarded<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
+    session.front.is_some() || session.proof.is_missing() || is_own(session, command)
+}
+
+/// Runs a command for which [`is_forwarded`] holds, and queues its reply.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
-pub(crate) async fn run<R: Input, W: Output>(
+/// Fails if the connection cannot continue.
+pub(crate) async fn run_forwarded<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
     if is_own(session, &command) {
-        return run_own(session, command).await;
+        return run_front_command(session, command).await;
     }
-    if session.proof.is_missing() {
+    // Only a connection that has yet to prove that it knows the secret can get here without a front.
+    let (Some(front), false) = (&mut session.front, session.proof.is_missing()) else {
         return Ok(Flow::HangUp);
-    }
-    let Some(front) = &mut session.front else {
-        return dispatch::run(session, command).await;
     };
     if front.is_restoring {
         return restore(session, command).await;
@@ -85,7 +89,7 @@ pub(crate) async fn run<R: Input, W: Output>(
         _ => Repeat::Run,
     };
     let flow = match repeat {
-        Repeat::Run => dispatch::run(session, command).await?,
+        Repeat::Run => dispatch::execute(session, command).await?,
         answered => answer(session, spec, &command, answered).await?,
     };
     let is_of_values = spec.is_some_and(|spec| matches!(spec.verb, Verb::Values(_) | Verb::Ping));
@@ -148,7 +152,7 @@ async fn restore<R: Input, W: Output>(
         return Ok(Flow::Away);
     }
     let queued = session.connection.replies().take_all();
-    Box::pin(dispatch::run(session, command)).await?;
+    Box::pin(dispatch::execute(session, command)).await?;
     *session.connection.replies() = queued;
     session.connection.replies().protocol = session.client.protocol;
     let (is_begun, taken) = (session.transaction.is_begun(), session.connection.taken());
@@ -210,7 +214,7 @@ fn is_own<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
     }
 }
 
-async fn run_own<R: Input, W: Output>(
+async fn run_front_command<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
@@ -274,7 +278,8 @@ fn log_in<R: Input, W: Output>(session: &mut RedisSession<R, W>, name: &Bytes) {
 /// Applies a parameter if the front or the session's user may. It is enough if another session has.
 fn restore_setting<R, W>(session: &mut RedisSession<R, W>, at: u64, name: Bytes, value: Bytes) {
     let call = ["CONFIG".into(), "SET".into(), name, value];
-    let may = is_peer(session) || session.is_known() && session.client.account.may(&call).is_ok();
+    let is_admitted = |spec| admit(&session.state, &session.client, spec, &call).is_ok();
+    let may = is_peer(session) || table::find(&call[0]).is_some_and(is_admitted);
     let set = || may.then(|| config::set(&session.state, &call[2..]).ok())?;
     let is_restored = session
         .state

@@ -26,7 +26,7 @@ use tokio_util::{
 use tracing::warn;
 
 use super::streak::Habit;
-use crate::{Flow, Next, RedisSession};
+use crate::{Flow, Next, RedisSession, dispatch::dispatch_cached};
 
 /// Cores to an event loop: the workers need some, and so may clients.
 const CORES_EACH: usize = 2;
@@ -106,7 +106,7 @@ async fn commands_now<R: Input, W: Output>(
             Next::End if draining.is_cancelled() => return Ok(Flow::Away),
             Next::End => return Ok(Flow::Close),
         };
-        if !crate::answer_now(session, &command) {
+        if !dispatch_cached(session, &command) {
             session.connection.put_back(command);
             return Ok(Flow::Continue);
         }

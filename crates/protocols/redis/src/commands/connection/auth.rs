@@ -11,7 +11,7 @@ use tracing::debug;
 
 use crate::{
     acl::users::DEFAULT,
-    dispatch::permit,
+    dispatch::admission,
     error_reply::{Answer, ErrorReply},
     session::{Client, RedisSession, ServerContext, reply::ok},
 };
@@ -40,7 +40,7 @@ pub(crate) fn check(
     given: &[u8],
 ) -> Result<(), ErrorReply> {
     let Some(account) = state.accounts().authenticate(user, given) else {
-        permit::note(
+        admission::note(
             state,
             client,
             "auth",

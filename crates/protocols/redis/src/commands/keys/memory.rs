@@ -12,7 +12,7 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     arguments::{integer, key, word},
-    dispatch::permit::until_open,
+    dispatch::admission::until_open,
     error_reply::{Answer, ErrorReply},
     session::{
         ServerContext,

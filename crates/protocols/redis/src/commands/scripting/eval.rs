@@ -19,7 +19,7 @@ use self::run::Invocation;
 use super::{script, script::library::Scripts};
 use crate::{
     arguments::{declared_keys, keys},
-    dispatch::{call::Call, permit::until_open},
+    dispatch::{admission::until_open, call::Call},
     error_reply::{Answer, ErrorReply},
     table::spec::EvalForm,
 };

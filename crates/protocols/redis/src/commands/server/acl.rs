@@ -22,7 +22,7 @@ use crate::{
         tenancy::Tenancy, user::User, users::is_name,
     },
     arguments::{excerpt, integer, word},
-    dispatch::permit,
+    dispatch::admission,
     error_reply::{Answer, ErrorReply},
     session::{
         Client, ServerContext,
@@ -222,7 +222,7 @@ fn try_out(state: &ServerContext, args: &[Bytes]) -> Answer {
     }
     Ok(match user.may(&demand) {
         Ok(()) => ok(),
-        Err(denied) => bytes(permit::explain(name, call, denied)),
+        Err(denied) => bytes(admission::explain(name, call, denied)),
     })
 }
 

@@ -15,11 +15,11 @@ use super::{
 use crate::{
     commands::scripting::eval,
     dispatch::{
+        admission,
+        admission::{Caller, until_open},
         batch::Batch,
-        invoke,
+        call,
         outcome::{Done, Outcome},
-        permit,
-        permit::until_open,
         pipeline,
     },
     error_reply::ErrorReply,
@@ -169,7 +169,8 @@ async fn run_held<R: Input, W: Output>(
     let mut commands = commands.into_iter().peekable();
     while let Some(first) = commands.next() {
         // Rules may have changed since it was queued.
-        let checked = permit::check_queued(&session.state, &session.client, &first.call());
+        let (state, client) = (&session.state, &session.client);
+        let checked = admission::enforce(state, client, first.spec, &first.call(), Caller::Exec);
         if let Err(refused) = checked {
             let refused = Outcome::Done(Done::refused(refused, None));
             outcomes.push(first.spec.name, refused, &memory);
@@ -183,8 +184,10 @@ async fn run_held<R: Input, W: Output>(
             continue;
         }
         let mut together = vec![first];
-        let account = session.client.account.clone();
-        let mut joins = |next: &Queued| account.may(&next.call()).is_ok() && next.joins(&mut batch);
+        let mut joins = |next: &Queued| {
+            admission::admit(state, client, next.spec, &next.call()).is_ok()
+                && next.joins(&mut batch)
+        };
         while let Some(next) = commands.next_if(&mut joins) {
             together.push(next);
         }
@@ -243,7 +246,7 @@ async fn perform<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: 
     if let Some(text) = is_refused {
         return Outcome::Done(Done::refused(ErrorReply::text(text), None));
     }
-    let answer = invoke::run(session, spec.verb, &args).await;
+    let answer = call::call_in_session(session, spec.verb, &args).await;
     if spec.verb.is_logged() {
         session.note_run(spec, &args, args.len(), clock::now() - begun);
     }

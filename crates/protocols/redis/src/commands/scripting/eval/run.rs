@@ -29,10 +29,12 @@ use super::super::script::library::{BUSY, LONGEST_WAIT, Running};
 use crate::{
     acl::{demand::Demand, denials::Context},
     dispatch::{
+        admission,
+        admission::Caller,
         call::Call,
         named_keys::named_keys,
         outcome::{Done, Outcome, ToSend},
-        permit, pipeline,
+        pipeline,
     },
     error_reply::{Answer, ErrorReply},
     notify::monitors::SeenCommand,
@@ -222,7 +224,7 @@ impl Commands<'_> {
                 "ERR This Redis command is not allowed from script",
             ));
         }
-        permit::check_scripted(self.state, &self.client, args)?;
+        admission::enforce(self.state, &self.client, spec, args, Caller::Script)?;
         if spec.writes() {
             if self.is_read_only {
                 return Err(ErrorReply::text(
@@ -280,7 +282,7 @@ impl Commands<'_> {
                 owned: &mut self.state.keyspace.no_resources(),
                 args,
             };
-            let (reply, _) = Box::pin(call.run(spec.verb)).await?;
+            let (reply, _) = Box::pin(call.call_handler(spec.verb)).await?;
             reply
         };
         match reply {
