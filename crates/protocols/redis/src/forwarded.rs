@@ -31,7 +31,7 @@ use super::{
     error_reply::{Answer, ErrorReply},
     session::RedisSession,
 };
-use crate::commands::connection::reset;
+use crate::commands::connection;
 
 /// The longest address of a client that the proxy takes from a front.
 const LONGEST: usize = 128;
@@ -45,7 +45,7 @@ pub(crate) fn attach_front<R: Input, W: Output>(
         return Err(ErrorReply::text("ERR a front speaks here already"));
     }
     let link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
-    reset::run(&session.state, &mut session.keyspace, &mut session.client);
+    connection::reset(&session.state, &mut session.keyspace, &mut session.client);
     session.keyspace = session.keyspace.through_front();
     session.front = Some(Box::new(link));
     session.connection.limits().allows_references = true;

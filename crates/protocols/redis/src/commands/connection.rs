@@ -1,10 +1,85 @@
-//! TODO
+//! Commands on the connection. The larger ones have modules of their own.
 
 pub(crate) mod auth;
 pub(crate) mod client;
-pub(crate) mod echo;
 pub(crate) mod hello;
-pub(crate) mod ping;
-pub(crate) mod quit;
-pub(crate) mod reset;
-pub(crate) mod select;
+
+use bytes::Bytes;
+use infinicache_cache::{Database, Keyspace};
+use infinicache_resp::Protocol;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::integer,
+    error_reply::{Answer, ErrorReply},
+    session::{Client, ServerContext, reply::ok},
+};
+
+/// ```text
+/// PING [message]
+/// ```
+///
+/// `PONG`, or the message.
+pub(crate) fn ping(args: &[Bytes]) -> Answer {
+    match args {
+        [_] => Ok(BytesFrame::SimpleString("PONG".into())),
+        [_, message] => Ok(BytesFrame::BulkString(message.clone())),
+        _ => Err(ErrorReply::arity("ping")),
+    }
+}
+
+/// ```text
+/// ECHO message
+/// ```
+///
+/// The message.
+pub(crate) fn echo(args: &[Bytes]) -> Answer {
+    Ok(BytesFrame::BulkString(args[1].clone()))
+}
+
+/// ```text
+/// QUIT
+/// ```
+///
+/// `OK`, and the connection is closed.
+pub(crate) fn quit() -> Answer {
+    Ok(ok())
+}
+
+/// ```text
+/// SELECT index
+/// ```
+///
+/// The connection's commands are on the keys of another [database](Database).
+pub(crate) fn select(keyspace: &mut Keyspace, args: &[Bytes]) -> Answer {
+    *keyspace = keyspace.select(database(&args[1])?);
+    Ok(ok())
+}
+
+/// The database of a number.
+pub(crate) fn database(index: &[u8]) -> Result<Database, ErrorReply> {
+    let index = i32::try_from(integer(index)?).map_err(|_| {
+        ErrorReply::text("ERR value is out of range, value must between -2147483648 and 2147483647")
+    })?;
+    let database = u64::try_from(index).ok().and_then(Database::new);
+    database.ok_or(ErrorReply::text("ERR DB index is out of range"))
+}
+
+/// ```text
+/// RESET
+/// ```
+///
+/// The connection is as it was when it was accepted: its client has to authenticate again, and has
+/// no name. What it told of its library stays.
+pub(crate) fn reset(
+    state: &ServerContext,
+    keyspace: &mut Keyspace,
+    client: &mut Client,
+) -> BytesFrame {
+    *keyspace = keyspace.select(Database::default());
+    client.protocol = Protocol::default();
+    client.name = Bytes::new();
+    client.account = state.accounts().default_account().clone();
+    client.is_known = client.account.needs_no_password();
+    BytesFrame::SimpleString("RESET".into())
+}

@@ -1,16 +1,102 @@
-//! TODO
+//! Commands on keys of any type. The larger ones have modules of their own.
 
-pub(crate) mod dbsize;
-pub(crate) mod del;
 pub(crate) mod dump;
-pub(crate) mod exists;
 pub(crate) mod expire;
-pub(crate) mod flush;
-pub(crate) mod key_type;
 pub(crate) mod memory;
 pub(crate) mod object;
-pub(crate) mod persist;
 pub(crate) mod rdb;
 pub(crate) mod rename;
 pub(crate) mod scan;
-pub(crate) mod ttl;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use infinicache_cache::{ClearScope, Keyspace};
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{key, keys, word},
+    error_reply::{Answer, ErrorReply},
+    session::reply::ok,
+};
+
+/// Keys that are deleted at the same time: a client may send all that it has.
+const AT_ONCE: usize = 64;
+
+/// ```text
+/// DEL key [key ...]
+/// UNLINK key [key ...]
+/// ```
+///
+/// How many of the keys there were. The memory is freed in the background
+/// either way.
+pub(crate) async fn del(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let mut deleted = 0;
+    for keys in keys(&args[1..])?.chunks(AT_ONCE) {
+        for is_deleted in join_all(keys.iter().map(|key| keyspace.delete(key))).await {
+            deleted += i64::from(is_deleted?);
+        }
+    }
+    Ok(BytesFrame::Integer(deleted))
+}
+
+/// ```text
+/// EXISTS key [key ...]
+/// TOUCH key [key ...]
+/// ```
+///
+/// How many of the keys there are; a key that is named twice counts twice. Only `TOUCH` counts as a
+/// use, which keeps a value from being evicted.
+pub(crate) async fn exists(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let mut present = 0;
+    for key in keys(&args[1..])? {
+        present += i64::from(keyspace.stat(key).await?.is_some());
+    }
+    Ok(BytesFrame::Integer(present))
+}
+
+pub(crate) async fn touch(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let mut present = 0;
+    for key in keys(&args[1..])? {
+        present += i64::from(keyspace.find(key).await?.is_some());
+    }
+    Ok(BytesFrame::Integer(present))
+}
+
+/// ```text
+/// TYPE key
+/// ```
+///
+/// `string`, or `none` if there is no such key.
+pub(crate) async fn key_type(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let kind = match keyspace.stat(key(&args[1])?).await? {
+        Some(_) => "string",
+        None => "none",
+    };
+    Ok(BytesFrame::SimpleString(kind.into()))
+}
+
+/// ```text
+/// DBSIZE
+/// ```
+///
+/// How many keys there are.
+pub(crate) async fn dbsize(keyspace: &Keyspace) -> Answer {
+    Ok(BytesFrame::Integer(keyspace.len().await? as i64))
+}
+
+/// ```text
+/// FLUSHALL [ASYNC | SYNC]
+/// FLUSHDB [ASYNC | SYNC]
+/// ```
+///
+/// Removes every key, of all databases or of the one that is selected. With `ASYNC` the reply does not
+/// wait until the nodes have deleted the values.
+pub(crate) async fn flush(keyspace: &Keyspace, scope: ClearScope, args: &[Bytes]) -> Answer {
+    match &args[1..] {
+        [] => keyspace.clear(scope).await?,
+        [mode] if word(mode) == "SYNC" => keyspace.clear(scope).await?,
+        [mode] if word(mode) == "ASYNC" => keyspace.clear_in_background(scope).await?,
+        _ => return Err(ErrorReply::SYNTAX),
+    }
+    Ok(ok())
+}

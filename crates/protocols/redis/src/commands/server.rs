@@ -1,11 +1,90 @@
-//! TODO
+//! Commands on the server. The larger ones have modules of their own.
 
 pub(crate) mod acl;
 pub(crate) mod cluster;
 pub(crate) mod command;
 pub(crate) mod config;
 pub(crate) mod encoding_bounds;
-pub(crate) mod info;
-pub(crate) mod role;
 pub(crate) mod runtime_changes;
-pub(crate) mod time;
+
+use bytes::Bytes;
+use infinicache_cache::Keyspace;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{integer, word},
+    error_reply::{Answer, ErrorReply},
+    session::ServerContext,
+    stats::{info, info::Told},
+};
+
+/// ```text
+/// INFO [section ...]
+/// ```
+///
+/// Lines of `name:value` in sections; see [`info::render`].
+///
+/// The proxy reports to a tenant only the tenant's own keys.
+pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let sections: Vec<String> = args[1..].iter().map(|arg| word(arg)).collect();
+    let mut reading = state.meter.read(state.observer.figures());
+    reading.figures = reading.figures.seen_by(&keyspace.keys().prefix);
+    let told = Told {
+        reading,
+        commands: state.observer.statistics().figures(),
+        errors: state.observer.statistics().errors(),
+        blocked_clients: state.hub.pause.waiting(),
+        tracking_clients: state.hub.tracked_keys.clients(),
+        scripts: state.scripts.kept(),
+        run_id: &state.run_id,
+        now: state.keyspace.now(),
+    };
+    let text = info::render(&sections, &told);
+    Ok(BytesFrame::BulkString(text.into()))
+}
+
+/// ```text
+/// ROLE
+/// WAIT numreplicas timeout
+/// ```
+///
+/// The proxy has no replicas: it acknowledges a write once the members have it. So it tells a client
+/// that waits for replicas at once that there is none, whatever the time-out.
+pub(crate) fn role() -> BytesFrame {
+    BytesFrame::Array(vec![
+        BytesFrame::BulkString("master".into()),
+        BytesFrame::Integer(0),
+        BytesFrame::Array(Vec::new()),
+    ])
+}
+
+pub(crate) fn wait(args: &[Bytes]) -> Answer {
+    integer(&args[1])?;
+    match integer(&args[2]) {
+        Ok(0..) => Ok(BytesFrame::Integer(0)),
+        Ok(_) => Err(ErrorReply::text("ERR timeout is negative")),
+        Err(_) => Err(ErrorReply::text(
+            "ERR timeout is not an integer or out of range",
+        )),
+    }
+}
+
+/// ```text
+/// TIME
+/// LASTSAVE
+/// ```
+///
+/// The time by which keys expire, as seconds since 1970 and microseconds. Nothing is saved: the
+/// proxy reports its start as the last save, as Redis does until it has saved.
+pub(crate) fn time(keyspace: &Keyspace) -> BytesFrame {
+    let now = keyspace.now();
+    let parts = [now / 1_000, now % 1_000 * 1_000];
+    let part = |part: u64| BytesFrame::BulkString(part.to_string().into());
+    BytesFrame::Array(parts.map(part).into())
+}
+
+pub(crate) fn last_save(state: &ServerContext) -> BytesFrame {
+    let uptime = state.observer.figures().uptime;
+    let started = (state.keyspace.now() / 1_000).saturating_sub(uptime.as_secs());
+    BytesFrame::Integer(started as i64)
+}

@@ -1,16 +1,128 @@
-//! TODO
+//! Commands on string values. The larger ones have modules of their own.
 
 pub(crate) mod comparison;
 pub(crate) mod decimal;
-pub(crate) mod digest;
 pub(crate) mod edit;
-pub(crate) mod get;
 pub(crate) mod getdel;
-pub(crate) mod getrange;
 pub(crate) mod increment;
 pub(crate) mod lcs;
-pub(crate) mod mget;
 pub(crate) mod mset;
 pub(crate) mod set;
 pub(crate) mod set_options;
-pub(crate) mod strlen;
+
+use std::{hash::Hasher, ops::ControlFlow};
+
+use bytes::Bytes;
+use infinicache_cache::{Keyspace, ObjectRef};
+use redis_protocol::resp2::types::BytesFrame;
+use twox_hash::XxHash3_64;
+
+use crate::{
+    arguments::{integer, key, keys},
+    dispatch::outcome::{Done, Outcome, ToSend},
+    error_reply::{Answer, ErrorReply},
+    value::{
+        read,
+        read::{Part, Read},
+    },
+};
+
+/// ```text
+/// GET key
+/// ```
+///
+/// The value, or null. A value that was lost is a miss.
+pub(crate) fn parse_get(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
+    Ok(Read {
+        key: key(&args[1])?,
+        part: Part::All,
+    })
+}
+
+/// ```text
+/// GETRANGE key start end
+/// ```
+///
+/// The bytes from `start` to `end`, both included; negative ones count from the
+/// end of the value. Only the stripes that hold them are read.
+pub(crate) fn parse_getrange(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
+    let part = Part::Between(integer(&args[2])?, integer(&args[3])?);
+    Ok(Read {
+        key: key(&args[1])?,
+        part,
+    })
+}
+
+/// So many bytes that are at hand are answered at once.
+const AT_ONCE: u64 = 64 << 10;
+
+/// ```text
+/// MGET key [key ...]
+/// ```
+///
+/// The values of all keys as they were at one moment, null for those that have none. Large ones are
+/// sent one after the other.
+pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, ErrorReply> {
+    let found = keyspace.find_all(keys(&args[1..])?).await?;
+    let size: u64 = found.iter().flatten().map(ObjectRef::size).sum();
+    if size <= AT_ONCE {
+        let frame = |value: &Option<ObjectRef>| match value {
+            Some(value) => keyspace
+                .at_hand(value, 0..value.size())
+                .map(BytesFrame::BulkString),
+            None => Some(BytesFrame::Null),
+        };
+        if let Some(frames) = found.iter().map(frame).collect() {
+            let done = Done::answered(Ok(BytesFrame::Array(frames).into()));
+            return Ok(Outcome::Done(Done {
+                moved: size,
+                ..done
+            }));
+        }
+    }
+    Ok(Outcome::Value {
+        value: ToSend::Many(found),
+        moved: 0,
+        hit: None,
+    })
+}
+
+/// ```text
+/// STRLEN key
+/// ```
+///
+/// The length of the value; 0 if there is none.
+pub(crate) async fn strlen(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let found = keyspace.find(key(&args[1])?).await?;
+    let size = found.map_or(0, |found| found.size());
+    Ok(BytesFrame::Integer(size as i64))
+}
+
+/// The length of a digest.
+pub(crate) const DIGEST_DIGITS: usize = 16;
+
+/// ```text
+/// DIGEST key
+/// ```
+///
+/// The digest of a value, by which clients tell whether it is still the one that they know without
+/// reading it: its XXH3 of 64 bits, without a seed, as 16 hexadecimal digits in lower case.
+pub(crate) async fn digest(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let Some(value) = keyspace.find(key(&args[1])?).await? else {
+        return Ok(BytesFrame::Null);
+    };
+    let digest = digest_of(keyspace, value).await?;
+    Ok(BytesFrame::BulkString(digest.into()))
+}
+
+/// The digest of a value that was found.
+pub(crate) async fn digest_of(keyspace: &Keyspace, value: ObjectRef) -> Result<String, ErrorReply> {
+    let mut hasher = XxHash3_64::new();
+    let all = 0..value.size();
+    read::each_piece(keyspace, value, all, |piece| {
+        hasher.write(piece);
+        ControlFlow::Continue(())
+    })
+    .await?;
+    Ok(format!("{:0DIGEST_DIGITS$x}", hasher.finish()))
+}

@@ -30,7 +30,10 @@ use super::{
     values,
 };
 use crate::{
-    commands::strings::{get, getrange, mset, set, set::Set},
+    commands::{
+        strings,
+        strings::{mset, set, set::Set},
+    },
     error_reply::ErrorReply,
     session::{RedisSession, reply::Flow},
     stats::record::{CommandRecord, CommandResult},
@@ -74,8 +77,8 @@ async fn begin<'a>(
     args: &'a [Bytes],
 ) -> Begun<'a> {
     let read = match verb {
-        ValueVerb::Get => get::parse(args),
-        ValueVerb::GetRange => getrange::parse(args),
+        ValueVerb::Get => strings::parse_get(args),
+        ValueVerb::GetRange => strings::parse_getrange(args),
         ValueVerb::Set(form) => match set::parse(spec.name, form, args, held.keyspace.now()) {
             Ok(set) => return Begun::Write(set),
             Err(refused) => Err(refused),

@@ -8,10 +8,10 @@ use crate::{
     commands::{
         bits,
         bits::{bitfield, bitop},
-        keys::{
-            dbsize, del, dump, exists, expire, flush, key_type, object, persist, rename, scan, ttl,
-        },
-        strings::{comparison, digest, edit, getdel, increment, lcs, mget, mset, strlen},
+        keys,
+        keys::{dump, expire, object, rename, scan},
+        strings,
+        strings::{comparison, edit, getdel, increment, lcs, mset},
     },
     error_reply::ErrorReply,
     session::reply::Reply,
@@ -48,18 +48,18 @@ async fn call_handler(
         ValueVerb::BitOp => bitop::run(keyspace, args).await?,
         ValueVerb::BitPos => bits::position(keyspace, args).await?,
         ValueVerb::Copy => rename::copy(keyspace, args).await?,
-        ValueVerb::DbSize => dbsize::run(keyspace).await?,
-        ValueVerb::Del => del::run(keyspace, args).await?,
+        ValueVerb::DbSize => keys::dbsize(keyspace).await?,
+        ValueVerb::Del => keys::del(keyspace, args).await?,
         ValueVerb::DelEx => comparison::delete(keyspace, spec.name, args).await?,
         ValueVerb::DelIfEq => comparison::delete_if_equal(keyspace, args).await?,
-        ValueVerb::Digest => digest::run(keyspace, args).await?,
+        ValueVerb::Digest => strings::digest(keyspace, args).await?,
         ValueVerb::Dump => dump::dump(keyspace, args).await?,
-        ValueVerb::Exists => exists::run(keyspace, args).await?,
+        ValueVerb::Exists => keys::exists(keyspace, args).await?,
         ValueVerb::Expire(unit, since) => {
             expire::run(keyspace, spec.name, unit, since, args).await?
         }
-        ValueVerb::ExpireTime(unit) => ttl::expire_time(keyspace, unit, args).await?,
-        ValueVerb::Flush(scope) => flush::run(keyspace, scope, args).await?,
+        ValueVerb::ExpireTime(unit) => expire::expire_time(keyspace, unit, args).await?,
+        ValueVerb::Flush(scope) => keys::flush(keyspace, scope, args).await?,
         ValueVerb::Get | ValueVerb::GetRange | ValueVerb::Set(_) => {
             unreachable!("the pipeline runs these")
         }
@@ -69,21 +69,21 @@ async fn call_handler(
         ValueVerb::Add(step) => increment::run(keyspace, step, args).await?,
         ValueVerb::AddFloat => increment::run_float(keyspace, args).await?,
         ValueVerb::Lcs => return Ok(done(lcs::run(keyspace, args).await?)),
-        ValueVerb::MGet => return mget::run(keyspace, args).await,
+        ValueVerb::MGet => return strings::mget(keyspace, args).await,
         ValueVerb::MSet(form) => mset::run(keyspace, spec.name, form, args).await?,
         ValueVerb::Move => rename::move_to(keyspace, args).await?,
         ValueVerb::Object => object::run(keyspace, args).await?,
-        ValueVerb::Persist => persist::run(keyspace, args).await?,
+        ValueVerb::Persist => expire::persist(keyspace, args).await?,
         ValueVerb::RandomKey => scan::random(keyspace).await?,
         ValueVerb::Rename(overwrite) => rename::rename(keyspace, overwrite, args).await?,
         ValueVerb::Restore => dump::restore(keyspace, args).await?,
         ValueVerb::Scan => scan::scan(keyspace, args).await?,
         ValueVerb::SetBit => bits::set(keyspace, args).await?,
         ValueVerb::SetRange => edit::set_range(keyspace, args).await?,
-        ValueVerb::StrLen => strlen::run(keyspace, args).await?,
-        ValueVerb::Touch => exists::touch(keyspace, args).await?,
-        ValueVerb::Ttl(unit) => ttl::run(keyspace, unit, args).await?,
-        ValueVerb::Type => key_type::run(keyspace, args).await?,
+        ValueVerb::StrLen => strings::strlen(keyspace, args).await?,
+        ValueVerb::Touch => keys::touch(keyspace, args).await?,
+        ValueVerb::Ttl(unit) => expire::ttl(keyspace, unit, args).await?,
+        ValueVerb::Type => keys::key_type(keyspace, args).await?,
     };
     Ok(done(frame.into()))
 }

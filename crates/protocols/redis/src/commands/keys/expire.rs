@@ -93,3 +93,51 @@ fn time(number: i64, unit: TimeUnit, base: u64) -> Option<u64> {
     let at = unit.milliseconds(number)?.checked_add(base)?;
     Some(at.max(0) as u64)
 }
+
+/// ```text
+/// PERSIST key
+/// ```
+///
+/// 1 if the key would have expired and now never does, else 0.
+pub(crate) async fn persist(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
+    let key = key(&args[1])?;
+    let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
+    let found = keyspace.stat(key).await?;
+    let expires = found.is_some_and(|found| found.expires_at.is_some());
+    let cleared = expires && keyspace.set_expiry(key, None).await?;
+    Ok(BytesFrame::Integer(i64::from(cleared)))
+}
+
+/// ```text
+/// TTL key
+/// PTTL key
+/// ```
+///
+/// The seconds or milliseconds until a key expires: -1 if it never does, -2 if
+/// there is no such key.
+pub(crate) async fn ttl(keyspace: &Keyspace, unit: TimeUnit, args: &[Bytes]) -> Answer {
+    let left = match keyspace.stat(key(&args[1])?).await? {
+        None => -2,
+        Some(stat) => match stat.expires_at {
+            None => -1,
+            Some(at) => in_unit(at.saturating_sub(keyspace.now()), unit),
+        },
+    };
+    Ok(BytesFrame::Integer(left))
+}
+
+pub(crate) async fn expire_time(keyspace: &Keyspace, unit: TimeUnit, args: &[Bytes]) -> Answer {
+    let at = match keyspace.stat(key(&args[1])?).await? {
+        None => -2,
+        Some(stat) => stat.expires_at.map_or(-1, |at| in_unit(at, unit)),
+    };
+    Ok(BytesFrame::Integer(at))
+}
+
+fn in_unit(milliseconds: u64, unit: TimeUnit) -> i64 {
+    match unit {
+        // Rounded, as Redis does, so that a TTL that was just set reads as it was set.
+        TimeUnit::Seconds => (milliseconds.saturating_add(500) / 1000) as i64,
+        TimeUnit::Milliseconds => milliseconds as i64,
+    }
+}

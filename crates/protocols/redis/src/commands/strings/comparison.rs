@@ -15,7 +15,7 @@ use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::digest;
+use super::{DIGEST_DIGITS, digest_of};
 use crate::{
     arguments::{key, word},
     error_reply::{Answer, ErrorReply},
@@ -139,8 +139,8 @@ impl Comparison {
         };
         let is_equal = match &self.with {
             With::Value(bytes) => is(keyspace, value, bytes).await?,
-            With::Digest(digest) if digest.len() == digest::DIGITS => {
-                let is = digest::of(keyspace, value).await?;
+            With::Digest(digest) if digest.len() == DIGEST_DIGITS => {
+                let is = digest_of(keyspace, value).await?;
                 is.as_bytes().eq_ignore_ascii_case(digest)
             }
             With::Digest(_) => {

@@ -9,7 +9,7 @@ use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 
 use crate::{
     commands::{
-        connection::select,
+        connection,
         strings::{mset, mset::ReceivedMSet, set, set::ReceivedSet},
     },
     dispatch::{large_keys, named_keys::named_keys},
@@ -93,7 +93,7 @@ impl Queued {
         };
         keys.extend(named_keys(self.spec, args, here));
         if self.spec.verb == Verb::Select {
-            *database = select::database(&args[1]).unwrap_or(here);
+            *database = connection::database(&args[1]).unwrap_or(here);
         }
     }
 }
