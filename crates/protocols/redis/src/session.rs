@@ -1,6 +1,9 @@
 //! One client's connection, and what all of them share.
 
+mod accounting;
 pub(crate) mod backlog;
+mod context;
+mod output;
 pub(crate) mod presence;
 pub(crate) mod reply;
 pub(crate) mod revocation;
@@ -9,153 +12,35 @@ pub(crate) mod unread;
 
 use std::{
     future::pending,
-    io, mem,
+    io,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_util::future::{Either, select};
-use infinicache_cache::{Cache, ConnectionResources, Keyspace};
+use infinicache_cache::{ConnectionResources, Keyspace};
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_host::{clock, random};
+use infinicache_host::clock;
 use infinicache_resp::{Command, MemoryClaim, Protocol};
-use infinicache_wire::Secret;
-use redis_protocol::resp2::types::BytesFrame;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::context::ServerContext;
 use self::{
-    backlog::{Backlog, Item, PendingValue, Sending},
+    backlog::Backlog,
     presence::{Presence, ReplyMode},
-    reply::{Reply, hexadecimal},
-    send::ReplySender,
-    unread::Unread,
 };
-use super::error_reply::ErrorReply;
 use crate::{
     acl::{
-        accounts::{Account, AccountListener, Accounts},
-        acl_file::AclFile,
+        accounts::{Account, Accounts},
         denials::Context,
     },
-    commands::{
-        scripting::script::library::Scripts,
-        server::{encoding_bounds::EncodingBounds, runtime_changes::RuntimeChanges},
-        transaction::state::Transaction,
-    },
-    dispatch::outcome::ToSend,
+    commands::transaction::state::Transaction,
     forwarded::{link::FrontLink, peer::Proof},
-    notify::{Hub, monitors::SeenCommand},
-    server::ServerSettings,
-    stats::{
-        info::Meter,
-        latency::LatencyMonitor,
-        observer::RedisObserver,
-        record::{CommandRecord, CommandResult},
-        slow_log::{Sender, SlowLog},
-    },
-    table::spec::Spec,
+    notify::monitors::SeenCommand,
+    stats::record::{CommandRecord, CommandResult},
 };
-
-/// How long a client may take nothing of its replies before more of its commands are run.
-const SEND_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// Bytes of replies that every connection may have queued. For more there has to be memory.
-const QUEUED: usize = 64 << 10;
-
-/// Commands that are reported at once, if so many follow each other without a wait.
-const TOLD_AT_ONCE: usize = 64;
-
-/// What all connections share.
-pub(crate) struct ServerContext {
-    pub(crate) keyspace: Keyspace,
-    pub(crate) observer: Arc<RedisObserver>,
-    pub(crate) hub: Arc<Hub>,
-    /// Who may do what.
-    accounts: Accounts,
-    /// Where that is kept, if it is.
-    acl_file: Option<AclFile>,
-    /// What is kept for clients that do not read.
-    unread: Unread,
-    pub(crate) scripts: Scripts,
-    /// The id of the last connection.
-    last_client: AtomicU64,
-    /// What no other run of the proxy has: 40 hexadecimal digits.
-    pub(crate) run_id: String,
-    pub(crate) meter: Meter,
-    pub(crate) slow_log: Arc<SlowLog>,
-    pub(crate) latency: LatencyMonitor,
-    pub(crate) encodings: EncodingBounds,
-    pub(crate) runtime_changes: RuntimeChanges,
-    /// The pool's secret. A front that knows it may act for any user.
-    pub(crate) secret: Secret,
-    /// The number of commands that event loops have answered.
-    #[cfg(test)]
-    pub(crate) event_loop_replies: AtomicU64,
-}
-
-impl ServerContext {
-    /// Creates the context for clients of `cache`.
-    pub(crate) fn new(cache: Cache, settings: ServerSettings) -> Self {
-        let keyspace = Keyspace::new(cache.clone());
-        let hub = Arc::new(Hub::new(keyspace.key_changes()));
-        let (tenants_of, key_events) = (keyspace.clone(), hub.key_events.clone());
-        let announcer = hub.clone();
-        settings.accounts.listen(AccountListener {
-            set_tenants: Box::new(move |tenants| {
-                key_events.set_tenants(tenants.clone());
-                tenants_of.set_tenants(tenants);
-            }),
-            changed: Box::new(move || announcer.announce_change()),
-        });
-        let observer = RedisObserver::new(cache, settings.metrics, settings.port, settings.limits);
-        Self {
-            keyspace,
-            runtime_changes: RuntimeChanges::new(hub.clone()),
-            hub,
-            observer: Arc::new(observer),
-            accounts: settings.accounts,
-            acl_file: settings.acl_file,
-            unread: Unread::default(),
-            scripts: Scripts::default(),
-            last_client: AtomicU64::new(0),
-            run_id: run_id(),
-            meter: Meter::default(),
-            slow_log: settings.slow_log,
-            latency: LatencyMonitor::default(),
-            encodings: EncodingBounds::default(),
-            secret: settings.secret,
-            #[cfg(test)]
-            event_loop_replies: AtomicU64::new(0),
-        }
-    }
-
-    /// Has all connections look what there is to do.
-    pub(crate) fn call_all(&self) {
-        self.hub.call_all();
-    }
-
-    /// Who may do what.
-    pub(crate) fn accounts(&self) -> &Accounts {
-        &self.accounts
-    }
-
-    /// Where that is kept, if it is.
-    pub(crate) fn acl_file(&self) -> Option<&AclFile> {
-        self.acl_file.as_ref()
-    }
-}
-
-fn run_id() -> String {
-    let mut random = [0; 20];
-    // It tells runs apart for people and tools; the proxy does without it.
-    let _ = random::fill(&mut random);
-    hexadecimal(&random)
-}
 
 /// What a client told about itself, and what `CLIENT` tells about it.
 #[derive(Clone, Debug)]
@@ -233,7 +118,7 @@ pub(crate) enum Next {
 impl<R, W> RedisSession<R, W> {
     /// Whether the client may ask for anything.
     pub(crate) fn is_known(&self) -> bool {
-        self.client.is_known(&self.state.accounts)
+        self.client.is_known(self.state.accounts())
     }
 }
 
@@ -245,7 +130,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         local: String,
         end: CancellationToken,
     ) -> Self {
-        let account = state.accounts.default_account().clone();
+        let account = state.accounts().default_account().clone();
         let client = Client {
             id: state.last_client.fetch_add(1, Ordering::Relaxed) + 1,
             peer,
@@ -384,217 +269,6 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         self.backlog.is_some()
     }
 
-    /// Sends replies if that is due; whether the client has taken them. If not, they stay queued.
-    pub(crate) async fn sends_now(&mut self) -> Result<bool, Error> {
-        self.mark_for_front();
-        let are_taken = self.connection.flush_if_due(SEND_TIMEOUT).await?;
-        if are_taken {
-            self.queued = MemoryClaim::default();
-        }
-        Ok(are_taken)
-    }
-
-    /// Queues the marks that the client's front is due, if there is a front.
-    fn mark_for_front(&mut self) {
-        self.refresh_description();
-        if let Some(front) = &mut self.front {
-            front.mark(&mut self.connection, || self.keyspace.committed());
-        }
-    }
-
-    /// Whether there is memory for a reply behind those that are queued.
-    fn pays_for(&mut self, reply: usize) -> bool {
-        let queued = self.connection.replies().remaining() + reply;
-        let memory = &self.connection.limits().memory;
-        queued <= QUEUED || self.queued.grow_to(memory, queued)
-    }
-
-    /// Queues some of what others have for the client, unless it has enough to read.
-    fn take_messages(&mut self) {
-        if !self.presence.client.inbox.has_some() {
-            return;
-        }
-        // A message may have been published after the permission to receive it was revoked.
-        self.check_permissions();
-        if self.backlog.as_ref().is_none_or(Backlog::is_through) {
-            let inbox = &self.presence.client.inbox;
-            inbox.take_some(self.connection.replies(), self.presence.subscribes());
-        }
-    }
-
-    /// Sends replies if that is due, or has them sent while other commands are run.
-    pub(crate) async fn send_replies(&mut self) -> Result<(), Error> {
-        self.take_messages();
-        if self.is_behind() {
-            self.mark_for_front();
-        }
-        if self.is_behind() && self.connection.is_reply_due() {
-            self.hand_replies_over().await?;
-        }
-        if self.is_behind() || self.sends_now().await? {
-            return Ok(());
-        }
-        self.send_on(None, Duration::ZERO).await
-    }
-
-    /// Sends all replies, or has them sent: what comes next may take long.
-    pub(crate) async fn send_all_replies(&mut self) -> Result<(), Error> {
-        if self.is_behind() {
-            return self.hand_replies_over().await;
-        }
-        self.send_on(None, Duration::ZERO).await
-    }
-
-    /// Sends replies, or has them sent, if they are many.
-    pub(crate) async fn send_large_replies(&mut self) -> Result<(), Error> {
-        if self.connection.replies().remaining() < QUEUED {
-            return Ok(());
-        }
-        self.send_replies().await
-    }
-
-    /// Answers a command with a large value, behind the replies that are queued.
-    pub(crate) async fn send_value(
-        &mut self,
-        value: ToSend,
-        record: CommandRecord,
-    ) -> Result<(), Error> {
-        if self.presence.replies != ReplyMode::On {
-            self.answered(record.name);
-            return Ok(());
-        }
-        if !self.pays_for(value.bytes()) {
-            self.refuse(ErrorReply::REPLY_TOO_LONG);
-            self.answered(record.name);
-            return Ok(());
-        }
-        // What was before is to be seen in the metrics.
-        self.tell();
-        let begun = mem::replace(&mut self.begun, clock::now());
-        self.elapsed = self.begun - begun;
-        let mut value = PendingValue {
-            value,
-            record,
-            begun,
-        };
-        self.hand_replies_over().await?;
-        if let Some(backlog) = &self.backlog {
-            value.value = value.value.kept();
-            let Err(Item::Value(returned)) = backlog.push(Item::Value(value)).await else {
-                return Ok(());
-            };
-            value = returned;
-            self.catch_up().await?;
-        }
-        // It is the value of this moment, whatever is run before all of it is sent.
-        value.value = value.value.begun(&self.keyspace).await;
-        self.send_on(Some(value), SEND_TIMEOUT).await
-    }
-
-    /// Puts the replies that are queued behind those that the client does not read yet, if it has
-    /// not read them by now.
-    async fn hand_replies_over(&mut self) -> Result<(), Error> {
-        let Some(backlog) = &self.backlog else {
-            return Ok(());
-        };
-        let replies = Item::Replies(self.connection.replies().take_all());
-        match backlog.push(replies).await {
-            Err(Item::Replies(replies)) => {
-                *self.connection.replies() = replies;
-                self.catch_up().await?;
-            }
-            _ => self.queued = MemoryClaim::default(),
-        }
-        Ok(())
-    }
-
-    /// Sends all that is queued, and then a value; what takes longer than `timeout` is sent while
-    /// other commands are run.
-    async fn send_on(
-        &mut self,
-        value: Option<PendingValue>,
-        timeout: Duration,
-    ) -> Result<(), Error> {
-        let Some(writer) = self.connection.take_writer() else {
-            return Err(io::Error::from(io::ErrorKind::NotConnected).into());
-        };
-        let sender = ReplySender {
-            writer,
-            replies: self.connection.replies().take_all(),
-        };
-        let state = &self.state;
-        let claim = mem::take(&mut self.queued);
-        let (keyspace, observer) = (self.keyspace.clone(), state.observer.clone());
-        let sending = Sending::new(keyspace, observer, sender, value, claim);
-        let capacity = || state.observer.figures().capacity_bytes;
-        match sending
-            .finish(timeout, state.unread.clone(), capacity)
-            .await
-        {
-            Ok(writer) => self.connection.restore_writer(writer?),
-            Err(backlog) => self.backlog = Some(backlog),
-        }
-        Ok(())
-    }
-
-    /// Waits until the client has taken all replies but those that are queued still.
-    ///
-    /// # Errors
-    ///
-    /// When the connection cannot go on.
-    pub(crate) async fn catch_up(&mut self) -> Result<(), Error> {
-        if let Some(backlog) = self.backlog.take() {
-            self.connection.restore_writer(backlog.sent().await?);
-        }
-        Ok(())
-    }
-
-    /// Another command is run from now on.
-    pub(crate) fn forget_result(&mut self) {
-        (self.result, self.moved, self.hit) = (CommandResult::Ok, 0, None);
-    }
-
-    /// A command has been answered. If others have been received with it, the next is run since now.
-    pub(crate) fn answered(&mut self, name: &'static str) {
-        let now = clock::now();
-        let begun = mem::replace(&mut self.begun, now);
-        self.elapsed = now - begun;
-        self.answered.push(CommandRecord {
-            name,
-            result: self.result,
-            hit: self.hit,
-            bytes: self.moved,
-            elapsed: self.elapsed,
-        });
-        if self.answered.len() == TOLD_AT_ONCE {
-            self.tell();
-        }
-    }
-
-    /// Notes the command that was answered last, if it took long. Of its `count` arguments these are
-    /// here.
-    pub(crate) fn note(&self, spec: &Spec, args: &[Bytes], count: usize) {
-        self.note_run(spec, args, count, self.elapsed);
-    }
-
-    /// The same of one that was run, and took so long.
-    pub(crate) fn note_run(&self, spec: &Spec, args: &[Bytes], count: usize, elapsed: Duration) {
-        let sender = Sender {
-            peer: &self.client.peer,
-            name: &self.client.name,
-        };
-        self.state.slow_log.ran(args, count, elapsed, sender);
-        self.state.latency.ran(spec, elapsed);
-    }
-
-    /// Reports the commands that were answered to the observer.
-    pub(crate) fn tell(&mut self) {
-        if !self.answered.is_empty() {
-            self.state.observer.commands(&self.answered);
-            self.answered.clear();
-        }
-    }
-
     /// Others see what the client has told of itself, and what it has begun.
     pub(crate) fn introduce(&self) {
         let mut about = self.presence.client.about();
@@ -609,35 +283,6 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         about.watched = self.transaction.watched();
     }
 
-    /// Queues the answer to the command that is being run, unless the client wants none.
-    pub(crate) fn answer(&mut self, answer: Result<Reply, ErrorReply>) {
-        let is_push = matches!(answer, Ok(Reply::Pushes(_)));
-        if answer.is_ok() && !is_push && self.presence.replies != ReplyMode::On {
-            return;
-        }
-        let reply = match answer {
-            Ok(reply) if !self.pays_for(reply.bytes()) => Err(ErrorReply::REPLY_TOO_LONG),
-            answer => answer,
-        };
-        let replies = self.connection.replies();
-        match reply {
-            Ok(Reply::Pushes(pushes)) => pushes.iter().for_each(|push| replies.push(push)),
-            // Of a script, which made it itself.
-            Ok(Reply::Frame(BytesFrame::Error(text))) => {
-                self.refuse(ErrorReply::quoting(text.as_bytes()));
-            }
-            Ok(Reply::Frame(frame)) => replies.frame(&frame),
-            Ok(Reply::Map(frame)) => replies.map(&frame),
-            Ok(Reply::Maps(maps)) => {
-                replies.begin_array(maps.len());
-                maps.iter().for_each(|map| replies.map(map));
-            }
-            Ok(Reply::Elements(count)) => replies.begin_array(count),
-            Ok(Reply::NoArray) => replies.null_array(),
-            Err(refused) => self.refuse(refused),
-        }
-    }
-
     /// Monitors are shown a command that was run.
     pub(crate) fn show(&self, args: &[Bytes]) {
         self.presence.show(&SeenCommand {
@@ -645,18 +290,5 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             from: &self.client.peer,
             args,
         });
-    }
-
-    /// Queues an error reply.
-    pub(crate) fn refuse(&mut self, refused: impl Into<ErrorReply>) {
-        let refused = refused.into();
-        self.result = CommandResult::Error;
-        self.state
-            .observer
-            .statistics()
-            .count_error(refused.as_bytes());
-        if self.presence.replies == ReplyMode::On {
-            self.connection.replies().error(refused.as_bytes());
-        }
     }
 }

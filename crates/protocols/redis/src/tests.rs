@@ -9,6 +9,7 @@ mod harness;
 mod limits;
 mod page;
 mod push;
+mod real_redis;
 mod replies;
 mod revocation;
 mod streams;

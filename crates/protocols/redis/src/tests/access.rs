@@ -10,8 +10,8 @@ use proptest::{
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
-    against_redis::Redis,
     harness::{Peer, Running, bulk, error, request, simple},
+    real_redis::Redis,
 };
 use crate::{acl, table::COMMANDS};
 

@@ -3,8 +3,8 @@
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
-    against_redis::Redis,
     harness::{Peer, Running, bulk, error, simple},
+    real_redis::Redis,
 };
 
 /// Requests that the proxy answers like a Redis that no client has asked anything yet.

@@ -3,8 +3,8 @@
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
-    against_redis::Redis,
     harness::{Peer, Running, bulk, simple},
+    real_redis::Redis,
 };
 
 /// Has one server dump a value, and the other restore it.

@@ -8,7 +8,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{against_redis::Redis, harness::Running};
+use super::{harness::Running, real_redis::Redis};
 
 /// Asked behind each command, to know where its replies end.
 const MARK: &str = "the-end-of-it";
