@@ -78,7 +78,7 @@ async fn encoding(keyspace: &Keyspace, value: ObjectRef) -> Result<&'static str,
 
 const HELP: &[&str] = &[
     "ENCODING <key>",
-    "    Return the kind of internal representation used in order to keyspace the value",
+    "    Return the kind of internal representation used in order to store the value",
     "    associated with a <key>.",
     "FREQ <key>",
     "    Return the access frequency index of the <key>. The returned integer is",

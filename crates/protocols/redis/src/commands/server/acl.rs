@@ -273,7 +273,7 @@ fn file(state: &ServerContext) -> Result<AclFile, ErrorReply> {
     state.acl_file().cloned().ok_or(ErrorReply::text(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify \
          users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a \
-         Redis configuration file set) in order to keyspace users in the Redis configuration.",
+         Redis configuration file set) in order to store users in the Redis configuration.",
     ))
 }
 
