@@ -8,9 +8,9 @@ use infinicache_cache::{BackgroundTasks, Cache, Keyspace, Settings};
 use infinicache_connection::Shedder;
 use infinicache_erasure::Code;
 use infinicache_host::watch;
-use infinicache_membership::Epoch;
+use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
 use infinicache_node::{LocalLink, Node};
-use infinicache_pool::{LifecycleTimings, Nodes, PoolClock, accept_nodes};
+use infinicache_pool::{LifecycleTimings, NodeAddress, Nodes, PoolClock, accept_nodes};
 use infinicache_socket::Keepalive;
 use infinicache_tiers::TierMetrics;
 use infinicache_wire::{ChunkId, Request, RunId, Secret, WriteId, wake::Lifetimes};
@@ -39,6 +39,17 @@ const TIMING: LifecycleTimings = LifecycleTimings {
     keep_awake_every: Duration::from_secs(20),
 };
 
+/// The timeouts of a recovery whose previous leader has resigned.
+pub(crate) const RECOVERY: PrepareTimeouts = PrepareTimeouts {
+    lease: None,
+    straggler_grace: Duration::ZERO,
+    deadline: LONG,
+    longest_deadline: LONG,
+    dead_after: LONG,
+    leader_lease: LONG,
+    has_members: true,
+};
+
 /// The sizes of a [`TestCache`], in bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
@@ -63,10 +74,12 @@ impl Default for Sizes {
 pub(crate) struct TestCache {
     pub(crate) cache: Cache,
     pub(crate) keyspace: Keyspace,
+    nodes: Nodes,
+    tasks: BackgroundTasks,
     sizes: Sizes,
+    address: NodeAddress,
     node: LocalLink,
     node_task: AbortOnDropHandle<anyhow::Result<()>>,
-    _tasks: BackgroundTasks,
 }
 
 impl TestCache {
@@ -74,32 +87,28 @@ impl TestCache {
     pub(crate) async fn start(sizes: Sizes) -> Self {
         let node = bind_node(sizes.node).await;
         let address = format!("node=http://{}", node.local_addr().unwrap());
+        let address: NodeAddress = address.parse().unwrap();
         let link = node.local_link();
         let node_task = AbortOnDropHandle::new(tokio::spawn(node.run(pending().boxed())));
-
-        let local = (Ipv4Addr::LOCALHOST, 0).into();
-        let listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
-        let listener = listener.await.unwrap();
-        let pool = pool_settings(listener.local_addr().unwrap().to_string());
-        let settings = cache_settings(sizes, pool.epoch.clone());
-        let nodes = Nodes::new(pool, vec![address.parse().unwrap()]);
-        let cache = Cache::new(settings, nodes.clone());
-        let mut tasks = BackgroundTasks::default();
-        cache.spawn_housekeeping(&mut tasks);
-        tasks.spawn(nodes.clone().live());
-        tasks.spawn(accept_nodes(listener, nodes.admission().clone()));
-
-        nodes.wakes().wake_all();
-        let is_member = || nodes.members().of_instance(link.instance()).is_some();
-        eventually("the cache opens", || is_member() && cache.is_open().is_ok()).await;
+        let (nodes, cache, tasks) = lead(sizes, &address, &link, 1).await;
         Self {
             keyspace: Keyspace::new(cache.clone()),
             cache,
+            nodes,
+            tasks,
             sizes,
+            address,
             node: link,
             node_task,
-            _tasks: tasks,
         }
+    }
+
+    /// Replaces the cache with one that has recovered from it, as a new leader does.
+    pub(crate) async fn fail_over(&mut self) {
+        self.nodes.resign().await;
+        self.tasks = BackgroundTasks::default();
+        (self.nodes, self.cache, self.tasks) = lead(self.sizes, &self.address, &self.node, 2).await;
+        self.keyspace = Keyspace::new(self.cache.clone());
     }
 
     /// Returns the default settings of a server for this cache.
@@ -171,14 +180,42 @@ async fn bind_node(memory: u64) -> Node {
     Node::bind(config).await.unwrap()
 }
 
-fn pool_settings(advertise: String) -> infinicache_pool::Settings {
+/// Starts leader number `term` of the node's pool, and waits until its cache is open.
+async fn lead(
+    sizes: Sizes,
+    address: &NodeAddress,
+    node: &LocalLink,
+    term: u16,
+) -> (Nodes, Cache, BackgroundTasks) {
+    let local = (Ipv4Addr::LOCALHOST, 0).into();
+    let listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
+    let listener = listener.await.unwrap();
+    let pool = pool_settings(listener.local_addr().unwrap().to_string(), term);
+    let settings = cache_settings(sizes, pool.epoch.clone());
+    let nodes = Nodes::new(pool, vec![address.clone()]);
+    let cache = Cache::new(settings, nodes.clone());
+    if term > 1 {
+        cache.prepare_recovery(1, RECOVERY);
+    }
+    let mut tasks = BackgroundTasks::default();
+    cache.spawn_housekeeping(&mut tasks);
+    tasks.spawn(nodes.clone().live());
+    tasks.spawn(accept_nodes(listener, nodes.admission().clone()));
+    cache.spawn_recovery(&mut tasks, None, u64::MAX, None);
+
+    nodes.wakes().wake_all();
+    let is_member = || nodes.members().of_instance(node.instance()).is_some();
+    eventually("the cache opens", || is_member() && cache.is_open().is_ok()).await;
+    (nodes, cache, tasks)
+}
+
+fn pool_settings(advertise: String, term: u16) -> infinicache_pool::Settings {
     infinicache_pool::Settings {
         timing: TIMING,
         secret: secret(),
         advertise,
-        // Versions are then `1-1`, `1-2` and so on.
-        epoch: Epoch::new(0, 1),
-        run: RunId(1),
+        epoch: Epoch::new(0, term),
+        run: RunId(term.into()),
         parity: 0,
         lease: LONG,
         lifetimes: Lifetimes::default(),

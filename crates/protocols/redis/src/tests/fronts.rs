@@ -1,7 +1,7 @@
 //! What the proxy tells a front, and how the front restores the session of a client elsewhere.
 
 use infinicache_socket::client_listener::ClientListener;
-use infinicache_wire::{front, front::Mark};
+use infinicache_wire::{Version, front, front::Mark};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -203,45 +203,52 @@ async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
 
 #[tokio::test]
 async fn a_command_is_run_again_only_if_it_was_not_run() {
-    let server = Running::start().await;
+    let server = Running::after_failover().await;
     let mut front = Front::begin(&server, b"").await;
     front.answers().await;
+    let before = server.committed();
     front.ask("SET k 1\r\nSET other 1").await;
-    // The clock of changes stands at 2.
-    let again = async |front: &mut Front, since: u64, command: &str| {
+    let after = server.committed();
+    let latest = Version {
+        counter: u64::MAX,
+        ..after
+    };
+    let again = async |front: &mut Front, since: Version, command: &str| {
         // Commands that are run again one after the other are seen together.
         front.ask("PING").await;
-        let answers = front.ask(&format!("IC.AGAIN 1-{since}\r\n{command}")).await;
+        let answers = front.ask(&format!("IC.AGAIN {since}\r\n{command}")).await;
         let (mark, answer) = answers.split_last().unwrap();
         assert_eq!(mark, "@+1", "it counts once");
         answer.join(" ")
     };
-    assert_eq!(again(&mut front, 2, "INCR k").await, ":2");
+    assert_eq!(again(&mut front, after, "INCR k").await, ":2");
     for (since, command) in [
-        (2, "INCR k"),
-        (0, "DEL other"),
-        (2, "SET k 9"),
-        (9, "FLUSHALL"),
-        (9, "PUBLISH a b"),
-        (9, "DEL none"),
+        (after, "INCR k"),
+        (before, "DEL other"),
+        (after, "SET k 9"),
+        (latest, "FLUSHALL"),
+        (latest, "PUBLISH a b"),
+        (latest, "DEL none"),
     ] {
         let answer = again(&mut front, since, command).await;
         assert!(answer.starts_with("-INDOUBT "), "{command}: {answer}");
     }
-    assert_eq!(again(&mut front, 0, "GET k").await, "$1 2");
+    assert_eq!(again(&mut front, before, "GET k").await, "$1 2");
     assert_eq!(
-        again(&mut front, 0, "SET k 2").await,
+        again(&mut front, before, "SET k 2").await,
         "+OK",
         "as it is there already"
     );
-    assert_eq!(again(&mut front, 9, "MSET k 3 new 1").await, "+OK");
+    assert_eq!(again(&mut front, latest, "MSET k 3 new 1").await, "+OK");
     // Its own commands, which are run again one after the other, are no others.
     let both = front
-        .ask("IC.AGAIN 1-9\r\nSET k 5\r\nIC.AGAIN 1-9\r\nINCR k")
+        .ask(&format!(
+            "IC.AGAIN {latest}\r\nSET k 5\r\nIC.AGAIN {latest}\r\nINCR k"
+        ))
         .await;
     assert_eq!(both, ["+OK", ":6", "@+2"]);
-    let queued = "MULTI\r\nIC.AGAIN 1-0\r\nINCR k\r\nIC.AGAIN 1-0\r\nEXEC";
-    let answers = front.ask(queued).await;
+    let queued = format!("MULTI\r\nIC.AGAIN {before}\r\nINCR k\r\nIC.AGAIN {before}\r\nEXEC");
+    let answers = front.ask(&queued).await;
     assert!(answers[2].starts_with("-INDOUBT "), "{answers:?}");
     assert_eq!(front.ask("GET k").await, ["$1", "6", "@+1"]);
 }
@@ -257,30 +264,31 @@ async fn a_transaction_that_the_front_could_not_keep_may_have_been_run() {
 
 #[tokio::test]
 async fn a_command_that_is_run_again_does_not_see_a_write_behind_it() {
-    let server = Running::start().await;
+    let server = Running::after_failover().await;
+    let before = server.committed();
     server.connect().await.ask("SET k new").await;
-    // The clock of changes stands at 1.
+    let after = server.committed();
     for (since, read, behind, is_in_doubt) in [
-        (0, "GET k", "1 SET k new", true),
-        (0, "MGET other k", "2 SET k new", true),
-        (0, "GET k", "1", true),
-        (1, "GET none", "1 DEL none", true),
-        (1, "GET none", "1 FLUSHALL", true),
-        (1, "SETNX none 1", "1 DEL none", true),
-        (1, "COPY none copy", "1 DEL none", true),
-        (1, "DBSIZE", "1 SET other 1", true),
-        (1, "DBSIZE", "1 GET other", false),
-        (1, "INCR count", "1 EXPIRE count 60", false),
-        (1, "GET none", "1 SET none 1", false),
-        (1, "GET k", "1 SET k newer", false),
-        (0, "GET k", "1 SET other 1", false),
-        (0, "GET k", "1 GET k", false),
-        (0, "GET k", "1 PUBLISH k 1", false),
+        (before, "GET k", "1 SET k new", true),
+        (before, "MGET other k", "2 SET k new", true),
+        (before, "GET k", "1", true),
+        (after, "GET none", "1 DEL none", true),
+        (after, "GET none", "1 FLUSHALL", true),
+        (after, "SETNX none 1", "1 DEL none", true),
+        (after, "COPY none copy", "1 DEL none", true),
+        (after, "DBSIZE", "1 SET other 1", true),
+        (after, "DBSIZE", "1 GET other", false),
+        (after, "INCR count", "1 EXPIRE count 60", false),
+        (after, "GET none", "1 SET none 1", false),
+        (after, "GET k", "1 SET k newer", false),
+        (before, "GET k", "1 SET other 1", false),
+        (before, "GET k", "1 GET k", false),
+        (before, "GET k", "1 PUBLISH k 1", false),
     ] {
         let announced = format!("IC.AHEAD {behind}\r\n");
         let mut front = Front::begin(&server, announced.as_bytes()).await;
         front.answers().await;
-        let answers = front.ask(&format!("IC.AGAIN 1-{since}\r\n{read}")).await;
+        let answers = front.ask(&format!("IC.AGAIN {since}\r\n{read}")).await;
         let is_refused = answers[0].starts_with("-INDOUBT ");
         assert_eq!(is_refused, is_in_doubt, "{read}, {behind}: {answers:?}");
     }

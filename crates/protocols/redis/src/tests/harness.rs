@@ -7,7 +7,9 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use infinicache_daemon::exposition;
+use infinicache_engine::WriteOptions;
 use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
+use infinicache_wire::Version;
 use prometheus_client::registry::Registry;
 use redis_protocol::resp2::{decode::decode_bytes_mut, types::BytesFrame};
 use tokio::{
@@ -62,21 +64,43 @@ impl Running {
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
-        Self::launch(Sizes::default(), entrance, accounts, config).await
+        let cache = TestCache::start(Sizes::default()).await;
+        Self::launch(cache, entrance, accounts, config).await
     }
 
     /// Starts a server whose cache has these sizes.
     pub(crate) async fn with_sizes(sizes: Sizes) -> Self {
-        Self::launch(sizes, |it| it, Accounts::default(), ServerConfig::default()).await
+        Self::over(TestCache::start(sizes).await).await
+    }
+
+    /// Starts a server whose cache is empty and has recovered from a previous leader. Only such a
+    /// cache can tell whether a command that a front repeats has already run.
+    pub(crate) async fn after_failover() -> Self {
+        let mut cache = TestCache::start(Sizes::default()).await;
+        let stored = cache
+            .keyspace
+            .put(b"k", "v".into(), WriteOptions::default());
+        stored.await.unwrap();
+        cache.keyspace.delete(b"k").await.unwrap();
+        cache.fail_over().await;
+        Self::over(cache).await
+    }
+
+    async fn over(cache: TestCache) -> Self {
+        Self::launch(cache, |it| it, Accounts::default(), ServerConfig::default()).await
+    }
+
+    /// Returns the version of the latest commit.
+    pub(crate) fn committed(&self) -> Version {
+        self.cache.keyspace.committed().unwrap()
     }
 
     async fn launch(
-        sizes: Sizes,
+        cache: TestCache,
         entrance: impl FnOnce(ClientListener) -> ClientListener,
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
-        let cache = TestCache::start(sizes).await;
         let listener =
             infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::INTERNAL);
         let listener = listener.await.unwrap();

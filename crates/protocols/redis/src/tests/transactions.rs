@@ -1,11 +1,9 @@
 //! Transactions of clients that meet.
 
-use std::time::Duration;
-
-use infinicache_membership::prepare::PrepareTimeouts;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Running, bulk, error, request, simple};
+use crate::fixture::RECOVERY;
 
 #[tokio::test]
 async fn a_key_that_another_client_changes_ends_the_transaction_that_watches_it() {
@@ -67,8 +65,9 @@ async fn a_transaction_that_holds_much_has_the_store_receive_its_values() {
     }
     requests.extend(request(&[b"EXEC"]));
     peer.send(&requests).await;
-    for _ in 0..101 {
-        peer.reply().await.unwrap();
+    assert_eq!(peer.reply().await, Some(simple("OK")));
+    for number in 0..100 {
+        assert_eq!(peer.reply().await, Some(simple("QUEUED")), "{number}");
     }
     let stored = BytesFrame::Array(vec![simple("OK"); 100]);
     assert_eq!(peer.reply().await, Some(stored));
@@ -82,17 +81,7 @@ async fn nothing_is_run_while_the_store_does_not_know_what_there_is() {
     peer.ask("MULTI").await;
     peer.ask("SET k v").await;
     // The cache stays closed, because nothing runs the recovery.
-    let long = Duration::from_secs(600);
-    let timeouts = PrepareTimeouts {
-        lease: None,
-        straggler_grace: long,
-        deadline: long,
-        longest_deadline: long,
-        dead_after: long,
-        leader_lease: long,
-        has_members: true,
-    };
-    server.cache.cache.prepare_recovery(1, timeouts);
+    server.cache.cache.prepare_recovery(1, RECOVERY);
     let BytesFrame::Error(refused) = peer.ask("EXEC").await else {
         panic!("it cannot be run");
     };

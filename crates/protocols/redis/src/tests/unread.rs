@@ -14,16 +14,18 @@ fn value(number: usize, length: usize) -> Vec<u8> {
     value
 }
 
-/// Sends so many pairs of a `SET` and a `GET` of it before it reads a reply.
-async fn pairs_are_answered(peer: &mut Peer, pairs: usize, length: usize) {
-    for number in 0..pairs {
+/// Sends `sets` values, each followed by `gets` reads of it, before reading any reply.
+async fn pipeline_is_answered(peer: &mut Peer, sets: usize, gets: usize, length: usize) {
+    for number in 0..sets {
         let set = request(&[b"SET", b"k", &value(number, length)]);
-        peer.send(&[&set[..], b"GET k\r\n"].concat()).await;
+        peer.send(&[set, b"GET k\r\n".repeat(gets)].concat()).await;
     }
-    for number in 0..pairs {
+    for number in 0..sets {
         assert_eq!(peer.reply().await, Some(simple("OK")), "{number}");
-        let reply = peer.reply().await;
-        assert!(reply == Some(bulk(value(number, length))), "{number}");
+        let expected = Some(bulk(value(number, length)));
+        for _ in 0..gets {
+            assert!(peer.reply().await == expected, "{number}");
+        }
     }
 }
 
@@ -31,8 +33,8 @@ async fn pairs_are_answered(peer: &mut Peer, pairs: usize, length: usize) {
 async fn a_client_may_send_all_its_commands_before_it_reads() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    for (pairs, length) in [(10, 1 << 20), (300, 50_000), (100_000, 100)] {
-        pairs_are_answered(&mut peer, pairs, length).await;
+    for (sets, gets, length) in [(10, 1, 1 << 20), (300, 1, 50_000), (1_000, 100, 100)] {
+        pipeline_is_answered(&mut peer, sets, gets, length).await;
     }
     peer.until_closed_after_quit().await;
 }
