@@ -22,7 +22,7 @@ use infinicache_host::{clock, shared_task::SharedTask};
 use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request, frame::NO_REPLY_ID};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::yield_now,
     time,
 };
@@ -189,13 +189,34 @@ impl MuxLink {
     }
 
     /// Queues a request. `made` is its start time on the lease clock.
-    fn queue(&self, request: Request, made: Instant, deadline: Instant) -> PendingCall {
+    fn queue(
+        &self,
+        request: Request,
+        credit: Option<OwnedSemaphorePermit>,
+        made: Instant,
+        deadline: Instant,
+    ) -> PendingCall {
         let frame = request.into_frame(NO_REPLY_ID, self.member);
-        let id = self.mux.shared().slots().begin(frame, made, deadline);
+        let mut slots = self.mux.shared().slots();
+        let id = slots.begin(frame, made, deadline);
+        if let Some(credit) = credit {
+            slots.hold_credit(id, credit);
+        }
         PendingCall {
             mux: Some(self.mux.clone()),
             id,
         }
+    }
+
+    /// Waits for credit to send `bytes`. Returns `None` if there is none by `deadline`.
+    async fn take_credit(&self, bytes: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        let bytes = u32::try_from(bytes).expect("a payload is at most one unit");
+        if let Ok(credit) = self.credit.clone().try_acquire_many_owned(bytes) {
+            return Some(credit);
+        }
+        let acquiring = self.credit.clone().acquire_many_owned(bytes);
+        let credit = Box::pin(time::timeout_at(deadline.into(), acquiring)).await;
+        Some(credit.ok()?.expect("never closed"))
     }
 
     async fn call_with_credit(
@@ -206,24 +227,14 @@ impl MuxLink {
     ) -> Reply {
         let deadline = clock::now() + deadline;
         // Only units consume credit, so that control requests never queue behind them.
-        let weight = match &request {
-            Request::Put { bytes, .. } => bytes.len(),
-            _ => 0,
-        };
-        let credit = u32::try_from(weight).expect("a payload is at most one unit");
-        let _credit = match self.credit.try_acquire_many(credit) {
-            Ok(credit) => credit,
-            Err(_) => match Box::pin(time::timeout_at(
-                deadline.into(),
-                self.credit.acquire_many(credit),
-            ))
-            .await
-            {
-                Ok(credit) => credit.expect("never closed"),
-                Err(_) => return Reply::Late,
+        let credit = match &request {
+            Request::Put { bytes, .. } => match self.take_credit(bytes.len(), deadline).await {
+                Some(credit) => Some(credit),
+                None => return Reply::Late,
             },
+            _ => None,
         };
-        let call = self.queue(request, clock::boottime(), deadline);
+        let call = self.queue(request, credit, clock::boottime(), deadline);
         sent();
         let reply = call.await;
         if reply == Reply::Unreachable {
@@ -259,7 +270,7 @@ impl NodeLink for MuxLink {
 pub async fn ask_at_once(asked: Vec<(MuxLink, Request)>, deadline: Instant) -> Vec<Reply> {
     let (mut calls, made) = (Vec::with_capacity(asked.len()), clock::boottime());
     for (link, request) in asked {
-        calls.push(link.queue(request, made, deadline));
+        calls.push(link.queue(request, None, made, deadline));
     }
     let mut replies = Vec::with_capacity(calls.len());
     // Await in reverse: the last reply probably arrives last, so the task is woken only once.

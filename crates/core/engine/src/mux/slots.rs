@@ -10,6 +10,7 @@ use std::{
 
 use infinicache_host::hash::IdMap;
 use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::NO_REPLY_ID};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::overlap::Overlap;
 
@@ -53,6 +54,8 @@ enum Slot {
         /// The length of the requested unit in bytes.
         want: u32,
         caller: Option<Waker>,
+        /// The member's credit that the request uses.
+        credit: Option<OwnedSemaphorePermit>,
     },
     Answered(Reply),
 }
@@ -105,12 +108,21 @@ impl Slots {
                 deadline,
                 want,
                 caller: None,
+                credit: None,
             },
         );
         self.waiting += 1;
         self.set_alarm_by(deadline);
         self.flush();
         self.last
+    }
+
+    /// Holds `permit` until request `id` is answered or canceled. The caller must not hold it: an
+    /// upload that waits for its commit is not polled, and would block all writes to the member.
+    pub(super) fn hold_credit(&mut self, id: u32, permit: OwnedSemaphorePermit) {
+        if let Some(Slot::Waiting { credit, .. }) = self.slots.get_mut(&id) {
+            *credit = Some(permit);
+        }
     }
 
     /// Queues a frame that expects no reply. Returns false if the queue is full or closed.
