@@ -1,4 +1,4 @@
-//! One client's connection, and what all of them share.
+//! The state of one client's connection.
 
 mod accounting;
 pub(crate) mod backlog;
