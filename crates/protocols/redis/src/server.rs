@@ -45,6 +45,7 @@ use crate::{
 pub struct ServerConfig {
     /// How many connections may be open at once.
     pub max_connections: usize,
+    /// How long a client may stall or be idle.
     pub timeouts: Timeouts,
     /// How long open connections may take to finish once shutdown begins.
     pub drain_timeout: Duration,

@@ -233,7 +233,7 @@ pub(crate) async fn run_with_followers<R: Input, W: Output>(
     }
     let held = Held::new(&session.keyspace, session.is_behind());
     let together = session.presence.is_plain();
-    let (state, client) = (&*session.state, &session.client);
+    let (state, client) = (&session.state, &session.client);
     let is_admitted =
         |spec: &Spec, args: &[Bytes]| admission::admit(state, client, spec, args).is_ok();
     let connection = &mut session.connection;

@@ -102,11 +102,11 @@ impl<W: Output> Sending<W> {
         let work = async move {
             let sent = async {
                 match first {
-                    Some(first) => first.send(&keyspace, &*observer, &mut sender).await?,
+                    Some(first) => first.send(&keyspace, &observer, &mut sender).await?,
                     None => sender.flush().await?,
                 }
                 drop(claim);
-                items.send_all(&keyspace, &*observer, &mut sender).await
+                items.send_all(&keyspace, &observer, &mut sender).await
             };
             sent.await.inspect_err(|_| items.fail())?;
             Ok(sender.writer)
@@ -140,6 +140,7 @@ impl<W: Output> Sending<W> {
 impl<W> Backlog<W> {
     /// Queues what is to be sent, once there is room for it; gives it back if all that was before it
     /// has been sent, or cannot be.
+    #[allow(clippy::result_large_err, reason = "boxing the item would allocate")]
     pub(crate) async fn push(&self, item: Item) -> Result<(), Item> {
         let (bytes, value) = match &item {
             Item::Replies(replies) if !replies.has_remaining() => return Ok(()),

@@ -79,7 +79,7 @@ pub(super) fn all(state: &ServerContext) -> Vec<Parameter<'_>> {
     let memory = Parameter {
         name: "maxmemory",
         value: figures.max_memory().to_string(),
-        setting: Some(Setting::Memory(&*state.observer)),
+        setting: Some(Setting::Memory(&state.observer)),
     };
     let events = Parameter {
         name: "notify-keyspace-events",
