@@ -12,6 +12,7 @@ pub(crate) mod subcommand;
 pub(crate) mod subcommands;
 pub(crate) mod syntax;
 
+use infinicache_cache::ClearScope;
 use infinicache_wire::control;
 
 use self::{
@@ -28,12 +29,9 @@ use self::{
         TransactionVerb::*, ValueVerb::*, Verb, Verb::*,
     },
 };
-use super::{
-    arguments::{
-        Since,
-        TimeUnit::{Milliseconds, Seconds},
-    },
-    store::ClearScope,
+use super::arguments::{
+    Since,
+    TimeUnit::{Milliseconds, Seconds},
 };
 
 const READONLY: &[&str] = &["readonly"];

@@ -1,4 +1,4 @@
-//! Commands over a real socket, with a store in memory.
+//! Commands over a real socket, with a real cache and node.
 
 mod access;
 mod administration;
@@ -9,6 +9,7 @@ mod harness;
 mod limits;
 mod page;
 mod push;
+mod real_redis;
 mod replies;
 mod revocation;
 mod streams;

@@ -1,5 +1,4 @@
 //! A test fixture: a cache with one fake node, and objects on that node.
-#![cfg_attr(not(test), allow(dead_code))]
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,16 +12,16 @@ use super::{Cache, Settings};
 use crate::metadata::catalog::{Object, expiration::Expiration};
 
 /// A cache whose pool is a single fake node.
-pub struct OneNode {
+pub(crate) struct OneNode {
     pub(crate) pool: Pool,
     /// The cache under test.
-    pub cache: Cache,
+    pub(crate) cache: Cache,
     pub(crate) member: MemberId,
 }
 
 impl OneNode {
     /// Creates the cache, with the code 1+1, and wakes its node.
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let pool = Pool::new(TIMING).await;
         let member = pool.awake().await.id;
         let settings = Settings {

@@ -1,44 +1,82 @@
 //! The commands on the connection and the server.
 
 use bytes::Bytes;
+use infinicache_cache::{ConnectionResources, Keyspace};
+use infinicache_connection::{Input, Output};
 use infinicache_resp::Protocol;
 
 use crate::{
     commands::{
-        connection::{auth, client, echo, hello, ping, quit, reset, select},
+        connection,
+        connection::{auth, client, hello},
         keys::memory,
         pubsub,
-        scripting::{function, script},
-        server::{acl, cluster, command as commands, config, info, role, time},
+        scripting::{eval, function, script},
+        server,
+        server::{acl, cluster, command as commands, config},
     },
     error_reply::ErrorReply,
+    forwarded,
     native::command as smart,
     session::{
-        Client, ServerContext,
+        Client, RedisSession, ServerContext,
         presence::Presence,
         reply::{Flow, Reply},
     },
     stats::{latency, slow_log},
-    store::Store,
     table::{COMMANDS, spec::Verb},
 };
 
+/// Runs a fully received command or script, directly or for `EXEC`, and applies any change of user
+/// or protocol to the session.
+pub(crate) async fn call_in_session<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    verb: Verb,
+    args: &[Bytes],
+) -> Result<(Reply, Flow), ErrorReply> {
+    if verb == Verb::Front {
+        return Ok((
+            forwarded::attach_front(session, args)?.into(),
+            Flow::Continue,
+        ));
+    }
+    let call = Call {
+        state: &session.state,
+        keyspace: &mut session.keyspace,
+        client: &mut session.client,
+        presence: &mut session.presence,
+        owned: &mut session.owned,
+        args,
+    };
+    let answer = match verb {
+        Verb::Eval(form) => {
+            let answer = eval::run(call, form).await;
+            answer.map(|frame| (frame.into(), Flow::Continue))
+        }
+        _ => call.call_handler(verb).await,
+    };
+    // It may be another by now, whatever the answer is.
+    auth::follow_user(session);
+    session.connection.replies().protocol = session.client.protocol;
+    answer
+}
+
 /// A command that is called, and what it may act on.
-pub(crate) struct Call<'a, S: Store> {
-    pub(crate) state: &'a ServerContext<S>,
-    pub(crate) store: &'a mut S,
+pub(crate) struct Call<'a> {
+    pub(crate) state: &'a ServerContext,
+    pub(crate) keyspace: &'a mut Keyspace,
     pub(crate) client: &'a mut Client,
     pub(crate) presence: &'a mut Presence,
-    pub(crate) owned: &'a mut S::Resources,
+    pub(crate) owned: &'a mut ConnectionResources,
     pub(crate) args: &'a [Bytes],
 }
 
-impl<S: Store> Call<'_, S> {
-    /// Runs it.
-    pub(crate) async fn run(self, verb: Verb) -> Result<(Reply, Flow), ErrorReply> {
+impl Call<'_> {
+    /// Calls the handler of `verb`.
+    pub(crate) async fn call_handler(self, verb: Verb) -> Result<(Reply, Flow), ErrorReply> {
         let Self {
             state,
-            store,
+            keyspace,
             client,
             presence,
             owned,
@@ -47,47 +85,47 @@ impl<S: Store> Call<'_, S> {
         let reply = match verb {
             Verb::Values(_) => unreachable!("the pipeline runs these"),
             Verb::Eval(_) => unreachable!("no script runs another"),
-            Verb::Accept => quit::run()?.into(),
+            Verb::Accept => connection::quit()?.into(),
             Verb::Acl => acl::run(state, client, args).await?,
             Verb::Auth => auth::run(state, client, args)?.into(),
             Verb::Client => client::run(state.accounts(), presence, client, args)?,
             Verb::Cluster => cluster::run(client, args)?.into(),
             Verb::Commands => commands::run(COMMANDS, args)?.into(),
             Verb::Config => config::run(state, args)?,
-            Verb::Echo => echo::run(args)?.into(),
+            Verb::Echo => connection::echo(args)?.into(),
             Verb::Front => unreachable!("it changes the session itself"),
             Verb::Refuse => return Err(ErrorReply::quoting(&args[1][..])),
             Verb::Function => function::run(args)?,
             Verb::Hello => Reply::Map(hello::run(state, client, args)?),
-            Verb::Info => info::run(state, store, args)?.into(),
-            Verb::LastSave => time::last_save(state).into(),
+            Verb::Info => server::info(state, keyspace, args)?.into(),
+            Verb::LastSave => server::last_save(state).into(),
             Verb::Latency => latency::run(&state.latency, state.observer.statistics(), args)?,
-            Verb::Memory => memory::run(state, store, args).await?,
-            Verb::Monitor if presence.monitor() => quit::run()?.into(),
+            Verb::Memory => memory::run(state, keyspace, args).await?,
+            Verb::Monitor if presence.monitor() => connection::quit()?.into(),
             Verb::Monitor => Reply::Pushes(Vec::new()),
             Verb::Ping if client.protocol == Protocol::Resp2 && presence.subscribes() => {
                 pubsub::ping(args)?.into()
             }
-            Verb::Ping => ping::run(args)?.into(),
+            Verb::Ping => connection::ping(args)?.into(),
             Verb::PubSub(verb) => pubsub::run(presence, verb, args)?,
-            Verb::Quit => return Ok((quit::run()?.into(), Flow::Close)),
+            Verb::Quit => return Ok((connection::quit()?.into(), Flow::Close)),
             Verb::Refused(why) => return Err(ErrorReply::text(why)),
             Verb::Reset => {
                 presence.reset();
-                reset::run(state, store, client).into()
+                connection::reset(state, keyspace, client).into()
             }
-            Verb::Role => role::run().into(),
+            Verb::Role => server::role().into(),
             Verb::Script => script::run(state, client, args).await?.into(),
-            Verb::Select => select::run(store, args)?.into(),
+            Verb::Select => connection::select(keyspace, args)?.into(),
             Verb::SlowLog => slow_log::run(&state.slow_log, args)?.into(),
             Verb::Smart(_) => {
-                let (frame, flow) = smart::run(store, owned, args).await?;
+                let (frame, flow) = smart::run(keyspace, owned, args).await?;
                 return Ok((frame.into(), flow));
             }
             // `UNWATCH` in a transaction: nothing is watched any more.
-            Verb::Transaction(_) => quit::run()?.into(),
-            Verb::Time => time::run(store).into(),
-            Verb::Wait => role::wait(args)?.into(),
+            Verb::Transaction(_) => connection::quit()?.into(),
+            Verb::Time => server::time(keyspace).into(),
+            Verb::Wait => server::wait(args)?.into(),
         };
         Ok((reply, Flow::Continue))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The outcome of one completed command.
 #[derive(Clone, Copy, Debug)]
-pub struct CommandRecord {
+pub(crate) struct CommandRecord {
     /// The command's name, or `unknown`.
     pub(crate) name: &'static str,
     pub(crate) result: CommandResult,

@@ -33,7 +33,7 @@ const MAGNITUDES: usize = 32;
 
 /// The counters of all commands and error codes.
 #[derive(Debug)]
-pub struct CommandStatistics {
+pub(crate) struct CommandStatistics {
     commands: IdMap<&'static str, CommandCounters>,
     /// Number of error replies by error code, which is their first word.
     errors: Mutex<BTreeMap<Box<str>, u64>>,

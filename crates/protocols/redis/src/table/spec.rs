@@ -1,15 +1,13 @@
 //! The types that make up a row of the [command table](super).
 
 use bytes::Bytes;
+use infinicache_cache::ClearScope;
 
 use super::{
     category::{self, Categories},
     key_flags::KeyUse,
 };
-use crate::{
-    arguments::{Since, TimeUnit, integer},
-    store::ClearScope,
-};
+use crate::arguments::{Since, TimeUnit, integer};
 
 /// The description of a command, with the fields of `COMMAND INFO` and `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug)]

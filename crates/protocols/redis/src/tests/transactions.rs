@@ -3,7 +3,7 @@
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Running, bulk, error, request, simple};
-use crate::fake::Faults;
+use crate::fixture::RECOVERY;
 
 #[tokio::test]
 async fn a_key_that_another_client_changes_ends_the_transaction_that_watches_it() {
@@ -65,8 +65,9 @@ async fn a_transaction_that_holds_much_has_the_store_receive_its_values() {
     }
     requests.extend(request(&[b"EXEC"]));
     peer.send(&requests).await;
-    for _ in 0..101 {
-        peer.reply().await.unwrap();
+    assert_eq!(peer.reply().await, Some(simple("OK")));
+    for number in 0..100 {
+        assert_eq!(peer.reply().await, Some(simple("QUEUED")), "{number}");
     }
     let stored = BytesFrame::Array(vec![simple("OK"); 100]);
     assert_eq!(peer.reply().await, Some(stored));
@@ -79,10 +80,8 @@ async fn nothing_is_run_while_the_store_does_not_know_what_there_is() {
     let mut peer = server.connect().await;
     peer.ask("MULTI").await;
     peer.ask("SET k v").await;
-    server.store.inject(Faults {
-        closed: true,
-        ..Faults::default()
-    });
+    // The cache stays closed, because nothing runs the recovery.
+    server.cache.cache.prepare_recovery(1, RECOVERY);
     let BytesFrame::Error(refused) = peer.ask("EXEC").await else {
         panic!("it cannot be run");
     };

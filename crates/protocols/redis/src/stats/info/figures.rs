@@ -9,7 +9,7 @@ use infinicache_wire::{cache_report::StoreReport, control::ClassUsage};
 /// A snapshot of the counters and gauges of the server and the cache.
 #[derive(Clone, Debug, Default)]
 // RENAME Figures ServerStats
-pub struct Figures {
+pub(crate) struct Figures {
     pub(crate) uptime: Duration,
     /// The Redis port.
     pub(crate) port: u16,
