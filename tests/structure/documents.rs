@@ -206,18 +206,3 @@ fn moved_log_targets_exist() {
         assert!(known.contains_key(module), "{target}");
     }
 }
-
-#[test]
-fn moved_log_targets_exist() {
-    let crates = root().join("crates");
-    let mut known = modules(&crates);
-    known.extend(roots(&crates));
-    let source = fs::read_to_string(crates.join("base/daemon/src/moved_targets.rs")).unwrap();
-    let rows = source.lines().filter(|it| it.starts_with("    (\""));
-    let targets: Vec<_> = rows.filter_map(|it| it.split('"').nth(3)).collect();
-    assert!(!targets.is_empty());
-    for target in targets {
-        let module = target.trim_start_matches("infinicache_");
-        assert!(known.contains_key(module), "{target}");
-    }
-}

@@ -9,19 +9,16 @@ use crate::config::Config;
 
 /// Descriptors reserved for node handshakes, the admin port, the Kubernetes API, wakes of
 /// discovered nodes, and the event loops of threads.
-// RENAME KEPT RESERVED
-const KEPT: u64 = 1024;
+const RESERVED: u64 = 1024;
 
 /// Descriptors reserved for each configured node: its link, its predecessor's link, and a wake.
-// RENAME KEPT_FOR_NODE RESERVED_PER_NODE
-const KEPT_FOR_NODE: u64 = 3;
+const RESERVED_PER_NODE: u64 = 3;
 
 /// Returns the maximum number of clients under a limit of `open_files`. Logs a warning if that is
 /// less than `--max-connections`.
-// RENAME affordable max_connections
-pub(crate) fn affordable(config: &Config, open_files: u64) -> usize {
+pub(crate) fn max_connections(config: &Config, open_files: u64) -> usize {
     let wanted = config.max_connections;
-    let affordable = wanted.min(at_most(config.nodes.len(), open_files));
+    let affordable = wanted.min(available_to_clients(config.nodes.len(), open_files));
     if affordable < wanted {
         warn!(
             wanted,
@@ -34,9 +31,8 @@ pub(crate) fn affordable(config: &Config, open_files: u64) -> usize {
 }
 
 /// Returns the descriptors left for clients: at least half, so that a low limit still admits some.
-// RENAME at_most available_to_clients
-fn at_most(nodes: usize, open_files: u64) -> usize {
-    let reserved = KEPT + KEPT_FOR_NODE * nodes as u64;
+fn available_to_clients(nodes: usize, open_files: u64) -> usize {
+    let reserved = RESERVED + RESERVED_PER_NODE * nodes as u64;
     let left = open_files - reserved.min(open_files / 2);
     usize::try_from(left).unwrap_or(usize::MAX)
 }
@@ -57,7 +53,11 @@ mod tests {
             (14, 20_000, 18_934),
             (0, u64::MAX, usize::MAX - 1024),
         ] {
-            assert_eq!(at_most(nodes, open_files), clients, "{nodes} {open_files}");
+            assert_eq!(
+                available_to_clients(nodes, open_files),
+                clients,
+                "{nodes} {open_files}"
+            );
         }
     }
 }

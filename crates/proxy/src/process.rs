@@ -33,8 +33,7 @@ pub use self::{
 use crate::{admin, config::Config, connection_limit};
 
 /// The maximum interval between reports of a term's status to its replica.
-// RENAME REPORT REPORT_INTERVAL
-const REPORT: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a proxy until `shutdown` completes. Both futures are boxed, so that the proxy is compiled
 /// once with this crate instead of with every program that runs it.
@@ -84,7 +83,7 @@ async fn serve(
         .last_good
         .restore(&config.access, &config.tiers, code);
     let access = config.access.load()?;
-    let max_connections = connection_limit::affordable(&config, files::limit());
+    let max_connections = connection_limit::max_connections(&config, files::limit());
 
     let (nodes, cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
     if let Some(timeouts) = settings::prepare_timeouts(&config, term.is_some()) {
@@ -97,8 +96,10 @@ async fn serve(
     let inherited = term.as_ref().map(|it| it.inherited.clone());
     let inherited = inherited.unwrap_or_default();
     discover(&mut tasks, &nodes, watcher, &inherited);
-    let (discovery_timeout, checkpoint_every) =
-        (settings::first_look(&config), config.tiers.checkpoint_every);
+    let (discovery_timeout, checkpoint_every) = (
+        settings::discovery_timeout(&config),
+        config.tiers.checkpoint_every,
+    );
     let open = cache.spawn_recovery(
         &mut tasks,
         discovery_timeout,
@@ -107,7 +108,7 @@ async fn serve(
     );
     cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
-    let state = shown(&mut tasks, &config, &nodes, &cache, &secret);
+    let state = admin_state(&mut tasks, &config, &nodes, &cache, &secret);
     let (slow_log, metrics) = (state.slow_log.clone(), state.redis_metrics.clone());
     let admin = Admin::start(state, &ports, term.as_ref());
 
@@ -184,12 +185,12 @@ async fn begin_term(
     open: CancellationToken,
     shutdown: impl Future<Output = ()>,
 ) -> Option<anyhow::Result<()>> {
-    tasks.spawn(follow_term(term.clone(), nodes.clone(), cache.clone()));
+    tasks.spawn(report_term(term.clone(), nodes.clone(), cache.clone()));
     tasks.spawn(term::end_when_fenced(nodes.clone()));
     tokio::select! {
         biased;
         () = shutdown => Some(Ok(())),
-        why = nodes.termination().over() => Some(Err(why.into())),
+        why = nodes.termination().wait() => Some(Err(why.into())),
         () = open.cancelled() => None,
     }
 }
@@ -210,7 +211,7 @@ fn follow_access(
     ports: &Ports,
     has_peers: bool,
 ) {
-    let on_reload = move |is_followed| metrics.users_followed(is_followed);
+    let on_reload = move |is_followed| metrics.record_users_reload(is_followed);
     tasks.spawn(access.clone().follow(on_reload));
     // A replica reloads the certificate itself, in any role.
     if let Some(certificate) = ports.certificate.clone().filter(|_| !has_peers) {
@@ -219,13 +220,12 @@ fn follow_access(
 }
 
 /// Reports the term's status to the replica until the leader resigns.
-// RENAME follow_term report_term
-async fn follow_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
+async fn report_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
     let mut changes = nodes.membership().changes();
     while !nodes.lease().has_resigned() {
         changes.mark_unchanged();
         term.report(&nodes, &cache);
-        let _ = time::timeout(REPORT, changes.changed()).await;
+        let _ = time::timeout(REPORT_INTERVAL, changes.changed()).await;
     }
 }
 
@@ -241,7 +241,7 @@ async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Opti
 
 /// Spawns the pool's ticker and the task that accepts nodes.
 fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
-    tasks.spawn(nodes.clone().live());
+    tasks.spawn(nodes.clone().run());
     tasks.spawn(infinicache_pool::accept_nodes(
         listener,
         nodes.admission().clone(),
@@ -266,8 +266,7 @@ fn discover(
 }
 
 /// Creates the state behind the admin pages, and starts sampling throughput.
-// RENAME shown admin_state
-fn shown(
+fn admin_state(
     tasks: &mut BackgroundTasks,
     config: &Config,
     nodes: &Nodes,
@@ -369,7 +368,7 @@ impl Clients<'_> {
             tokio::select! {
                 biased;
                 () = shutdown => {}
-                why = self.nodes.termination().over() => { over.get_or_init(|| why); }
+                why = self.nodes.termination().wait() => { over.get_or_init(|| why); }
             }
             cache.begin_handover();
         };

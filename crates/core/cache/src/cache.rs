@@ -79,7 +79,7 @@ use infinicache_wire::{
 };
 use tracing::warn;
 
-pub(crate) use self::reconcile::page;
+pub(crate) use self::reconcile::fetch_inventory_page;
 use self::{
     chunk_holders::ChunkHolders,
     commit::Commits,
@@ -94,7 +94,7 @@ use self::{
 use crate::{
     capacity::{
         growth::{Growth, GrowthPolicy},
-        open_writes::{OpenWrites, RoomFor},
+        open_writes::{OpenWrites, ReserveMode},
         sizing::Widths,
     },
     gc_queue::GcQueue,
@@ -112,8 +112,7 @@ use crate::{
 };
 
 /// The number of objects that expiration or a flush handles in one batch.
-// RENAME BATCH BATCH_SIZE
-const BATCH: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// The configuration of a [`Cache`].
 #[derive(Clone, Debug)]
@@ -133,8 +132,7 @@ pub struct Settings {
     /// The time limit for placing a write, including waking nodes.
     pub place_deadline: Duration,
     /// The maximum size of a value that is stored in one round trip and kept in the hot cache.
-    // RENAME small_value small_value_bytes
-    pub small_value: u64,
+    pub small_value_bytes: u64,
     /// The capacity of the hot cache.
     pub hot_cache_bytes: u64,
     /// The status of the pool's proxies, if there are several.
@@ -186,9 +184,9 @@ impl Cache {
         let tombstones = Arc::new(Tombstones::default());
         let reclaimer = Arc::new(GcQueue::new(nodes.members().clone(), tombstones.clone()));
         let hot_cache = Arc::new(HotCache::new(
-            settings.small_value,
+            settings.small_value_bytes,
             settings.hot_cache_bytes,
-            metrics.served().hot_cache_lookups(),
+            metrics.requests().hot_cache_lookups(),
         ));
         let metadata = Arc::new(Metadata::new(
             nodes.clock().clone(),
@@ -258,7 +256,7 @@ impl Cache {
             quorum: quorum.clone(),
             reclaimer: reclaimer.clone(),
             epoch: settings.epoch.clone(),
-            last: AtomicU64::new(0),
+            last_counter: AtomicU64::new(0),
         };
         let reconciler = Reconciler {
             metadata: metadata.clone(),
@@ -292,9 +290,13 @@ impl Cache {
 
     /// Locks `keys` and returns a handle that holds the locks. No other caller can change the keys
     /// until that handle and its clones are dropped.
-    // RENAME hold lock
-    pub(crate) async fn hold(&self, keys: &[Bytes]) -> Self {
-        let held = self.shared.metadata.key_locks.hold(keys, &self.held).await;
+    pub(crate) async fn lock(&self, keys: &[Bytes]) -> Self {
+        let held = self
+            .shared
+            .metadata
+            .key_locks
+            .lock_all(keys, &self.held)
+            .await;
         self.with_locks(held)
     }
 
@@ -372,8 +374,7 @@ impl Cache {
     }
 
     /// Returns the key locks that this handle holds.
-    // RENAME held held_locks
-    pub(crate) fn held(&self) -> &HeldKeys {
+    pub(crate) fn held_locks(&self) -> &HeldKeys {
         &self.held
     }
 
@@ -402,8 +403,7 @@ impl Cache {
     /// # Errors
     ///
     /// [`Closed`] during recovery, and while the leader has no lease.
-    // RENAME is_open check_open
-    pub fn is_open(&self) -> Result<(), Closed> {
+    pub fn check_open(&self) -> Result<(), Closed> {
         let is_log_loading = self
             .shared
             .metadata
@@ -416,7 +416,7 @@ impl Cache {
         if self.shared.nodes.lease().may_answer() {
             Ok(())
         } else {
-            Err(Closed::OutOfTouch)
+            Err(Closed::NoLease)
         }
     }
 
@@ -431,7 +431,7 @@ impl Cache {
         // The current value hides earlier versions that are still being deleted. Wait for those
         // first, or a new leader could recover one of them.
         if !fail_point("tombstones_stay_covered") {
-            self.shared.deletes.until_done(key).await?;
+            self.shared.deletes.until_cleared(key).await?;
         }
         let found = self.shared.metadata.find(key);
         let removed = match &found {
@@ -484,7 +484,7 @@ impl Cache {
         };
         // Earlier versions must be deleted first, or they could be recovered once this one expires.
         if !fail_point("tombstones_stay_covered") {
-            self.shared.deletes.until_done(key).await?;
+            self.shared.deletes.until_cleared(key).await?;
         }
         self.shared.metadata.catalog.set_expiry(&object, at_ms);
         let expiry = object.expiration().entry();
@@ -493,7 +493,7 @@ impl Cache {
             expiry,
         };
         if !fail_point("expiry_acknowledged") {
-            self.shared.deletes.change(&object, request).await?;
+            self.shared.deletes.update_chunks(&object, request).await?;
         }
         self.shared.metadata.until_logged(key).await?;
         self.shared.quorum.confirm_lease().await?;
@@ -505,14 +505,14 @@ impl Cache {
         let metadata = &self.shared.metadata;
         // A value that hides earlier versions must stay until those are deleted.
         let may_remove = |object: &Object| {
-            !metadata.may_cover(object.key()) || fail_point("tombstones_stay_covered")
+            !metadata.may_hide_older_versions(object.key()) || fail_point("tombstones_stay_covered")
         };
         let now_ms = metadata.now_ms();
-        let expired = metadata.catalog.expire(now_ms, BATCH, may_remove);
+        let expired = metadata.catalog.expire(now_ms, BATCH_SIZE, may_remove);
         for object in &expired {
             self.shared.deletes.delete_in_background(object, "expired");
         }
-        expired.len() == BATCH
+        expired.len() == BATCH_SIZE
     }
 }
 
@@ -522,8 +522,7 @@ pub enum Closed {
     /// It is recovering the metadata from its nodes, or reading the log of its backing store.
     Loading,
     /// Too few members respond to renew the lease, so there may be a newer leader.
-    // RENAME OutOfTouch NoLease
-    OutOfTouch,
+    NoLease,
 }
 
 impl Pool for Cache {
@@ -579,7 +578,7 @@ impl Pool for Cache {
         }
         self.shared
             .writes
-            .open_on(key, size, blind, RoomFor::Arrived, &[])
+            .open_on(key, size, blind, ReserveMode::Arrived, &[])
             .await
     }
 
@@ -588,7 +587,7 @@ impl Pool for Cache {
     }
 
     async fn reserve_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        self.shared.writes.take_unused(write, bytes)
+        self.shared.writes.reserve_free(write, bytes)
     }
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
@@ -608,6 +607,6 @@ impl Pool for Cache {
     }
 
     fn abort(&self, write: WriteId) {
-        self.shared.writes.give_up(write);
+        self.shared.writes.abort(write);
     }
 }

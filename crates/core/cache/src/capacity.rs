@@ -27,8 +27,7 @@ use crate::metadata::catalog::{
 
 /// The minimum bytes per member for which a write waits for space that is being freed. A smaller
 /// write evicts instead, which costs little and leaves space for the next one.
-// RENAME WORTH_WAITING MIN_BYTES_TO_WAIT
-const WORTH_WAITING: u64 = 64 << 10;
+const MIN_BYTES_TO_WAIT: u64 = 64 << 10;
 
 /// Serializes reservations, so that checking and reserving space is atomic.
 #[derive(Debug, Default)]
@@ -41,8 +40,7 @@ pub(crate) struct Share {
     /// Bytes to reserve now.
     pub(crate) bytes: u64,
     /// Bytes to reserve now and later. Nothing is evicted unless all of them can fit.
-    // RENAME in_all total
-    pub(crate) in_all: u64,
+    pub(crate) total: u64,
 }
 
 impl Share {
@@ -51,7 +49,7 @@ impl Share {
         Self {
             member,
             bytes,
-            in_all: bytes,
+            total: bytes,
         }
     }
 
@@ -107,8 +105,7 @@ impl InsufficientCapacity {
     }
 
     /// Returns how many more bytes would have to be free.
-    // RENAME lacking missing_bytes
-    pub(crate) fn lacking(&self) -> u64 {
+    pub(crate) fn missing_bytes(&self) -> u64 {
         self.needed.saturating_sub(self.free)
     }
 
@@ -118,14 +115,12 @@ impl InsufficientCapacity {
     }
 
     /// Returns the error for `bytes` that exceed a quota, or the limit on open writes.
-    // RENAME in_quota over_quota
-    pub(crate) fn in_quota(member: &Arc<Member>, bytes: u64, outlook: Outlook) -> Self {
+    pub(crate) fn over_quota(member: &Arc<Member>, bytes: u64, outlook: Outlook) -> Self {
         let share = Share::whole(member.clone(), bytes);
         Self::on(&share, bytes, outlook)
     }
 
-    // RENAME too_little too_little_evictable
-    fn too_little(shares: &[Share], found: NotEnough) -> Self {
+    fn too_little_evictable(shares: &[Share], found: NotEnough) -> Self {
         let is_short = |share: &&Share| share.member.id == found.on;
         let share = shares.iter().find(is_short).unwrap_or(&shares[0]);
         let outlook = if !found.soon {
@@ -135,7 +130,7 @@ impl InsufficientCapacity {
         } else {
             Outlook::Uncertain
         };
-        Self::on(share, share.in_all, outlook)
+        Self::on(share, share.total, outlook)
     }
 }
 
@@ -145,7 +140,9 @@ impl CapacityPlanner {
         let _one_at_a_time = self.0.lock();
         let is_free = members.iter().all(|member| member.memory.free() >= bytes);
         if is_free {
-            members.iter().for_each(|member| member.memory.take(bytes));
+            members
+                .iter()
+                .for_each(|member| member.memory.allocate(bytes));
         }
         is_free
     }
@@ -161,11 +158,13 @@ impl CapacityPlanner {
         headroom: impl Fn(&Share) -> u64,
     ) -> Result<(), &'a Share> {
         let _one_at_a_time = self.0.lock();
-        let does_not_fit = |it: &&Share| it.member.memory.free() < it.in_all + headroom(it);
+        let does_not_fit = |it: &&Share| it.member.memory.free() < it.total + headroom(it);
         if let Some(share) = shares.iter().find(does_not_fit) {
             return Err(share);
         }
-        shares.iter().for_each(|it| it.member.memory.take(it.bytes));
+        shares
+            .iter()
+            .for_each(|it| it.member.memory.allocate(it.bytes));
         Ok(())
     }
 
@@ -185,12 +184,14 @@ impl CapacityPlanner {
         evict: impl FnMut(Arc<Object>),
     ) -> Result<(), InsufficientCapacity> {
         let _one_at_a_time = self.0.lock();
-        if shares.iter().any(|it| it.member.memory.free() < it.in_all) {
+        if shares.iter().any(|it| it.member.memory.free() < it.total) {
             match catalog.victims(&wanted(shares), eviction_class) {
                 Ok(victims) => victims.into_iter().for_each(evict),
                 // The space needed later cannot be freed right now, but this step already fits.
                 Err(found) if found.soon && shares.iter().all(Share::is_free) => {}
-                Err(found) => return Err(InsufficientCapacity::too_little(shares, found)),
+                Err(found) => {
+                    return Err(InsufficientCapacity::too_little_evictable(shares, found));
+                }
             }
         }
         if let Some(share) = shares.iter().find(|share| !share.is_free()) {
@@ -202,7 +203,7 @@ impl CapacityPlanner {
         }
         shares
             .iter()
-            .for_each(|share| share.member.memory.take(share.bytes));
+            .for_each(|share| share.member.memory.allocate(share.bytes));
         Ok(())
     }
 }
@@ -218,7 +219,7 @@ fn wanted(shares: &[Share]) -> Wanted {
         Shortfall::new(shares.iter().map(on_member))
     };
     let worth_waiting = |share: &Share| {
-        if share.bytes >= WORTH_WAITING {
+        if share.bytes >= MIN_BYTES_TO_WAIT {
             share.member.memory.being_freed()
         } else {
             0
@@ -227,8 +228,8 @@ fn wanted(shares: &[Share]) -> Wanted {
     Wanted {
         level: shares.first().map_or(0, |it| it.member.class.level()),
         now: shortfall(|share| share.bytes, worth_waiting),
-        in_all: shortfall(|share| share.in_all, |_| 0),
-        at_best: shortfall(|share| share.in_all, |share| share.member.memory.retired()),
+        in_all: shortfall(|share| share.total, |_| 0),
+        at_best: shortfall(|share| share.total, |share| share.member.memory.retired()),
     }
 }
 
@@ -297,11 +298,12 @@ mod tests {
         /// Stores a value with a full copy on each of the first `width` members.
         fn store(&self, name: &str, size: u64, width: usize) -> Arc<Object> {
             let accounting = Arc::new(Accounting(self.members.clone()));
-            let object = fixture::kept(name, size, (1, width - 1), None, accounting);
+            let object =
+                fixture::object_with_reclaimer(name, size, (1, width - 1), None, accounting);
             object.each_holder(|index, member| {
                 self.members[member.0 as usize]
                     .memory
-                    .take(object.footprint(index));
+                    .allocate(object.footprint(index));
             });
             self.catalog.insert(object.clone());
             object
@@ -348,7 +350,7 @@ mod tests {
         let pool = Pool::new();
         drop(pool.store("other", 60 * K, 2));
         let before = pool.free();
-        pool.members[2].memory.take(60 * K);
+        pool.members[2].memory.allocate(60 * K);
         let insufficient = pool.take(&[60 * K; 3]).unwrap_err();
         assert_eq!(insufficient.outlook, Outlook::None);
         assert_eq!(insufficient.member.id, MemberId(2));
@@ -385,7 +387,7 @@ mod tests {
         assert_eq!(pool.members[0].memory.retired(), 0);
         assert_eq!(pool.members[0].memory.being_freed(), 0);
 
-        pool.members[0].memory.give_back(40 * K);
+        pool.members[0].memory.release(40 * K);
         let read = pool.store("read", 40 * K, 1);
         pool.remove(&read);
         assert!(
@@ -420,7 +422,7 @@ mod tests {
         let step = |bytes, in_all| Share {
             member: pool.members[0].clone(),
             bytes,
-            in_all,
+            total: in_all,
         };
         let insufficient = pool.reserve_shares(vec![step(10 * K, 70 * K)]).unwrap_err();
         assert_eq!(insufficient.outlook, Outlook::Uncertain);
@@ -445,10 +447,10 @@ mod tests {
         assert_eq!(pool.members[0].memory.retired(), bytes);
         assert_eq!(pool.members[1].memory.retired(), bytes);
         // One chunk moves, and the other is freed before the object is dropped.
-        pool.members[2].memory.take(bytes);
+        pool.members[2].memory.allocate(bytes);
         assert_eq!(object.move_to(0, MemberId(2)), Some(MemberId(0)));
-        pool.members[0].memory.give_back(bytes);
-        object.was_freed(1, MemberId(1));
+        pool.members[0].memory.release(bytes);
+        object.mark_freed(1, MemberId(1));
         let retired =
             || -> Vec<u64> { pool.members.iter().map(|it| it.memory.retired()).collect() };
         assert_eq!(retired(), [0, 0, bytes]);

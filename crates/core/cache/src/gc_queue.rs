@@ -21,8 +21,7 @@ use crate::metadata::{
 };
 
 /// The maximum number of queued chunks per member.
-// RENAME MOST_CHUNKS MAX_CHUNKS
-const MOST_CHUNKS: usize = 1 << 16;
+const MAX_CHUNKS: usize = 1 << 16;
 
 /// A unit of deferred work.
 #[derive(Debug)]
@@ -75,21 +74,20 @@ impl GcQueue {
 
     /// Records that a task for `chunk` on `member` has finished.
     pub(crate) fn done(&self, chunk: ChunkId, member: MemberId) {
-        let taken = &mut self.waiting().taken;
+        let taken = &mut self.waiting().in_progress;
         if let Some(count @ 2..) = taken.remove(&(member, chunk)) {
             taken.insert((member, chunk), count - 1);
         }
     }
 
     /// Returns whether a task to free or delete `chunk` on `member` is queued or in progress.
-    // RENAME has is_pending
-    pub(crate) fn has(&self, chunk: ChunkId, member: MemberId) -> bool {
+    pub(crate) fn is_pending(&self, chunk: ChunkId, member: MemberId) -> bool {
         let waiting = self.waiting();
         waiting
             .chunks
             .get(&member)
             .is_some_and(|it| it.contains_key(&chunk))
-            || waiting.taken.contains_key(&(member, chunk))
+            || waiting.in_progress.contains_key(&(member, chunk))
     }
 
     #[cfg(test)]
@@ -114,8 +112,7 @@ struct WaitingTasks {
     /// The queued chunks by member. No inner map is empty.
     chunks: BTreeMap<MemberId, BTreeMap<ChunkId, ChunkRelease>>,
     /// The number of tasks in progress for each chunk.
-    // RENAME taken in_progress
-    taken: BTreeMap<(MemberId, ChunkId), usize>,
+    in_progress: BTreeMap<(MemberId, ChunkId), usize>,
     /// The member that was served last, for round-robin order.
     last: Option<MemberId>,
     overrun: BTreeSet<MemberId>,
@@ -145,7 +142,7 @@ impl WaitingTasks {
         let chunks = self.chunks.entry(member).or_default();
         let waiting = chunks.entry(chunk).or_insert(how);
         *waiting = how.max(*waiting);
-        if chunks.len() > MOST_CHUNKS {
+        if chunks.len() > MAX_CHUNKS {
             self.push(GcTask::Reconcile(member));
         }
     }
@@ -177,7 +174,7 @@ impl WaitingTasks {
         if chunks.is_empty() {
             self.chunks.remove(&member);
         }
-        *self.taken.entry((member, chunk)).or_default() += 1;
+        *self.in_progress.entry((member, chunk)).or_default() += 1;
         Some(match how {
             ChunkRelease::Free => GcTask::Free(chunk, member),
             ChunkRelease::Delete => GcTask::Delete(chunk, member),
@@ -207,9 +204,9 @@ impl ChunkReclaimer for GcQueue {
     }
 
     fn abandon(&self, chunk: ChunkId, member: MemberId, bytes: u64) {
-        self.tombstones.orphan(chunk, member);
+        self.tombstones.add_orphan(chunk, member);
         self.members.with_memory(member, |memory| {
-            memory.give_back(bytes);
+            memory.release(bytes);
             memory.count_chunk(false);
         });
         self.push(GcTask::Free(chunk, member));
@@ -267,7 +264,7 @@ mod tests {
     fn overflow_reconciles_only_that_member() {
         let mut tasks = WaitingTasks::default();
         tasks.push(GcTask::Free(chunk(0), OTHER));
-        for sequence in 0..=MOST_CHUNKS as u64 {
+        for sequence in 0..=MAX_CHUNKS as u64 {
             tasks.push(GcTask::Free(chunk(sequence), ONE));
         }
         tasks.push(GcTask::Free(chunk(0), ONE));

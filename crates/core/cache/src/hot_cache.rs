@@ -59,24 +59,22 @@ impl HotCache {
     }
 
     /// Returns whether values of this length are cached.
-    // RENAME takes accepts
-    pub(crate) fn takes(&self, length: u64) -> bool {
+    pub(crate) fn accepts(&self, length: u64) -> bool {
         (1..=self.max_size).contains(&length)
     }
 
     /// Inserts the value that `write` stored.
     ///
     /// `value` should not be a slice of a larger buffer, which it would keep alive.
-    // RENAME keep insert
-    pub(crate) fn keep(&self, write: WriteId, value: Bytes) {
-        if self.takes(value.len() as u64) {
+    pub(crate) fn insert(&self, write: WriteId, value: Bytes) {
+        if self.accepts(value.len() as u64) {
             self.values.insert(write, value);
         }
     }
 
     /// Returns the value of `length` bytes that `write` stored, if it is cached.
     pub(crate) fn get(&self, write: WriteId, length: u64) -> Option<Bytes> {
-        if !self.takes(length) {
+        if !self.accepts(length) {
             return None;
         }
         let value = self.values.get(&write);
@@ -88,8 +86,7 @@ impl HotCache {
     }
 
     /// Removes the value that `write` stored.
-    // RENAME drop_value remove
-    pub(crate) fn drop_value(&self, write: WriteId) {
+    pub(crate) fn remove(&self, write: WriteId) {
         self.values.remove(&write);
     }
 
@@ -120,10 +117,10 @@ mod tests {
     #[test]
     fn value_is_found_by_write_until_removed() {
         let hot_cache = hot_cache(16, 4096);
-        hot_cache.keep(write(1), Bytes::from_static(b"value"));
+        hot_cache.insert(write(1), Bytes::from_static(b"value"));
         assert_eq!(hot_cache.get(write(1), 5).as_deref(), Some(&b"value"[..]));
         assert_eq!(hot_cache.get(write(2), 5), None);
-        hot_cache.drop_value(write(1));
+        hot_cache.remove(write(1));
         assert_eq!(hot_cache.get(write(1), 5), None);
         assert_eq!(hot_cache.counts(), (1, 2));
         assert_eq!(hot_cache.bytes(), 0);
@@ -133,7 +130,7 @@ mod tests {
     fn empty_and_large_values_are_ignored() {
         let hot_cache = hot_cache(4, 4096);
         for value in [&b"12345"[..], b""] {
-            hot_cache.keep(write(1), Bytes::copy_from_slice(value));
+            hot_cache.insert(write(1), Bytes::copy_from_slice(value));
             assert_eq!(hot_cache.get(write(1), value.len() as u64), None);
         }
         assert_eq!((hot_cache.bytes(), hot_cache.counts()), (0, (0, 0)));
@@ -143,7 +140,7 @@ mod tests {
     fn size_stays_within_capacity() {
         let (hot_cache, capacity) = (hot_cache(1000, 100_000), 100_000);
         for sequence in 0..1000 {
-            hot_cache.keep(write(sequence), vec![0; 1000].into());
+            hot_cache.insert(write(sequence), vec![0; 1000].into());
             assert!(hot_cache.bytes() <= capacity);
         }
         let kept = (0..1000).filter(|&it| hot_cache.get(write(it), 1000).is_some());
@@ -153,7 +150,7 @@ mod tests {
     #[test]
     fn zero_size_disables_the_cache() {
         for hot_cache in [hot_cache(0, 4096), hot_cache(16, 0)] {
-            hot_cache.keep(write(1), Bytes::from_static(b"value"));
+            hot_cache.insert(write(1), Bytes::from_static(b"value"));
             assert_eq!(hot_cache.get(write(1), 5), None);
         }
     }

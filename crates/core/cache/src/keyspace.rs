@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use self::{
     connection_resources::ConnectionResources,
-    cursor::{cursor_of, place},
+    cursor::{cursor_of, position_of},
 };
 pub use self::{smart_client::Location, watch::KeyWatch};
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     keys::{
         database::Database,
         internal_key::{FlushScope, InternalKey},
-        namespace::KeySpace,
+        namespace::Namespace,
         tenant::PerTenant,
     },
     metadata::{catalog::ObjectRef, key_changes::KeyChanges},
@@ -39,18 +39,15 @@ pub type SetOutcome = CommitOutcome<ObjectRef, Infallible>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyHistory {
     /// It has the same value and expiry.
-    // RENAME Untouched Unchanged
-    Untouched,
+    Unchanged,
     /// It has the same value, but its expiry may have changed.
-    // RENAME Dated ExpiryChanged
-    Dated,
+    ExpiryChanged,
     /// It has no value. It may have lost the one it had, but has not been written since.
     Absent,
     /// It may have been written.
     Changed,
     /// It was written, and the expiry of the new value was changed afterwards.
-    // RENAME ChangedAndDated ValueAndExpiryChanged
-    ChangedAndDated,
+    ValueAndExpiryChanged,
 }
 
 /// The way in which a script is scheduled relative to other scripts of its tenant.
@@ -88,10 +85,9 @@ pub struct ValueInfo {
 pub struct Keyspace {
     cache: Cache,
     tiers: Arc<Tiers>,
-    keys: KeySpace,
+    keys: Namespace,
     /// The read leases granted to the client's front, if it is connected through one.
-    // RENAME lent front_resources
-    lent: Option<Arc<Mutex<ConnectionResources>>>,
+    front_resources: Option<Arc<Mutex<ConnectionResources>>>,
 }
 
 impl Keyspace {
@@ -100,8 +96,8 @@ impl Keyspace {
         Self {
             cache,
             tiers: Arc::default(),
-            keys: KeySpace::default(),
-            lent: None,
+            keys: Namespace::default(),
+            front_resources: None,
         }
     }
 
@@ -117,9 +113,10 @@ impl Keyspace {
     }
 
     /// Returns the stored form of each key.
-    // RENAME stored encode_keys
-    fn stored(&self, keys: &[(Database, Bytes)]) -> Vec<Bytes> {
-        let stored = |(database, key): &(Database, Bytes)| self.keys.of(*database).kept(key);
+    fn encode_keys(&self, keys: &[(Database, Bytes)]) -> Vec<Bytes> {
+        let stored = |(database, key): &(Database, Bytes)| {
+            self.keys.with_database(*database).encode_owned(key)
+        };
         keys.iter().map(stored).collect()
     }
 
@@ -129,7 +126,7 @@ impl Keyspace {
     ///
     /// [`Closed`] during recovery, and while the leader has no lease.
     pub fn check_open(&self) -> Result<(), Closed> {
-        self.cache.is_open()
+        self.cache.check_open()
     }
 
     /// Makes `upload` commit under the locks of this handle.
@@ -148,8 +145,10 @@ impl Keyspace {
             size: object.size(),
             expires_at: object.expiration().at_ms(),
         };
-        let (metadata, key) = (self.cache.metadata(), self.keys.stored(key));
-        metadata.settled(&key, self.cache.held()).await;
+        let (metadata, key) = (self.cache.metadata(), self.keys.encode(key));
+        metadata
+            .wait_for_atomic_change(&key, self.cache.held_locks())
+            .await;
         let found = metadata.peek(&key).map(info);
         metadata.until_logged(&key).await?;
         Ok(found)
@@ -157,7 +156,7 @@ impl Keyspace {
 
     /// Returns the time since a value was last accessed. Does not count as an access itself.
     pub async fn idle(&self, key: &[u8]) -> Result<Option<Duration>, Error> {
-        let found = self.cache.metadata().peek(&self.keys.stored(key));
+        let found = self.cache.metadata().peek(&self.keys.encode(key));
         Ok(found.map(|ObjectRef(object)| object.reference_bit().idle()))
     }
 
@@ -167,9 +166,9 @@ impl Keyspace {
     ///
     /// Cancelling this call is safe.
     pub async fn find(&self, key: &[u8]) -> Result<Option<ObjectRef>, Error> {
-        let (metadata, held) = (self.cache.metadata(), self.cache.held());
-        let key = self.keys.stored(key);
-        metadata.settled(&key, held).await;
+        let (metadata, held) = (self.cache.metadata(), self.cache.held_locks());
+        let key = self.keys.encode(key);
+        metadata.wait_for_atomic_change(&key, held).await;
         self.tiers
             .resolve(&self.cache, &key, metadata.find(&key))
             .await
@@ -177,8 +176,8 @@ impl Keyspace {
 
     /// Looks up the values of `keys` atomically, in the same order.
     pub async fn find_all(&self, keys: &[Bytes]) -> Result<Vec<Option<ObjectRef>>, Error> {
-        let keys: Vec<Bytes> = keys.iter().map(|key| self.keys.kept(key)).collect();
-        let (metadata, held) = (self.cache.metadata(), self.cache.held());
+        let keys: Vec<Bytes> = keys.iter().map(|key| self.keys.encode_owned(key)).collect();
+        let (metadata, held) = (self.cache.metadata(), self.cache.held_locks());
         let mut values = metadata.find_all(&keys, held).await;
         self.tiers
             .resolve_all(&self.cache, &keys, &mut values)
@@ -188,10 +187,9 @@ impl Keyspace {
 
     /// Locks `keys`, which may be in different databases, and returns a handle that holds the
     /// locks. No other client can change the keys until that handle and its clones are dropped.
-    // RENAME hold_all lock_all
-    pub async fn hold_all(&self, keys: &[(Database, Bytes)]) -> Self {
+    pub async fn lock_all(&self, keys: &[(Database, Bytes)]) -> Self {
         Self {
-            cache: self.cache.hold(&self.stored(keys)).await,
+            cache: self.cache.lock(&self.encode_keys(keys)).await,
             ..self.clone()
         }
     }
@@ -199,7 +197,7 @@ impl Keyspace {
     /// Locks `keys` for a transaction or a script. Other clients see none of its changes until the
     /// returned handle and its clones are dropped.
     pub async fn isolate(&self, keys: &[(Database, Bytes)], turn: ScriptTurn) -> Self {
-        let mut stored = self.stored(keys);
+        let mut stored = self.encode_keys(keys);
         if turn == ScriptTurn::Exclusive {
             stored.push(InternalKey::ScriptLock(self.keys.prefix.clone()).encode());
         }
@@ -211,19 +209,18 @@ impl Keyspace {
 
     /// Adds `keys` to the locks of a handle that [`Self::isolate`] returned, and of its clones.
     pub async fn isolate_more(&self, keys: &[(Database, Bytes)]) {
-        let (locks, stored) = (&self.cache.metadata().key_locks, self.stored(keys));
-        locks.extend(&stored, self.cache.held()).await;
+        let (locks, stored) = (&self.cache.metadata().key_locks, self.encode_keys(keys));
+        locks.extend(&stored, self.cache.held_locks()).await;
     }
 
     /// Starts to watch `key` for changes.
     pub async fn watch(&self, key: &[u8]) -> KeyWatch {
-        KeyWatch::new(&self.cache, &self.keys.stored(key))
+        KeyWatch::new(&self.cache, &self.keys.encode(key))
     }
 
     /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
-    // RENAME at_hand cached_bytes
-    pub fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
-        self.cache.at_hand(found, range)
+    pub fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+        self.cache.cached_bytes(found, range)
     }
 
     /// Returns whether a value of `size` bytes is small, so that many can be buffered in full.
@@ -234,9 +231,9 @@ impl Keyspace {
     /// Returns a handle for a client whose front reads large values from the nodes itself. See
     /// [`Self::reference`].
     pub fn through_front(&self) -> Self {
-        let owned = ConnectionResources::nothing(self.cache.clone());
+        let owned = ConnectionResources::new(self.cache.clone());
         Self {
-            lent: Some(Arc::new(Mutex::new(owned))),
+            front_resources: Some(Arc::new(Mutex::new(owned))),
             ..self.clone()
         }
     }
@@ -257,7 +254,7 @@ impl Keyspace {
         value: Bytes,
         options: WriteOptions,
     ) -> Result<SetOutcome, Error> {
-        let key = self.keys.stored(key);
+        let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
         self.cache.put(&key, value, &options).await
     }
@@ -273,7 +270,7 @@ impl Keyspace {
         blind: bool,
         source: impl Source,
     ) -> Result<Upload<Cache>, Error> {
-        let key = self.keys.stored(key);
+        let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
         match source.sent().cloned() {
             Some(sent) => {
@@ -291,7 +288,7 @@ impl Keyspace {
         found: &ObjectRef,
         key: &[u8],
     ) -> Result<Option<Upload<Cache>>, Error> {
-        let key = self.keys.stored(key);
+        let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
         Ok(duplicate_value(&self.cache, found, &key).await)
     }
@@ -305,20 +302,20 @@ impl Keyspace {
         offset: u64,
         bytes: &Bytes,
     ) -> Result<bool, Error> {
-        check_writable(&self.cache, &self.keys.stored(key))?;
+        check_writable(&self.cache, &self.keys.encode(key))?;
         Box::pin(self.cache.write_piece(value, offset, bytes)).await
     }
 
     /// Checks that `key` can be changed now, so that a multi-key operation can fail up front.
     pub async fn admit(&self, key: &[u8]) -> Result<(), Error> {
-        let key = self.keys.stored(key);
+        let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
         self.cache.metadata().admit_change(&key).await
     }
 
     /// Deletes `key`. Returns whether it existed.
     pub async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        let key = self.keys.stored(key);
+        let key = self.keys.encode(key);
         self.tiers.fills.revoke(&key);
         self.cache.delete(&key).await
     }
@@ -326,20 +323,22 @@ impl Keyspace {
     /// Sets when `key` expires, in Unix milliseconds, or makes it persistent. A time in the past
     /// deletes it. Returns whether it existed.
     pub async fn set_expiry(&self, key: &[u8], at: Option<u64>) -> Result<bool, Error> {
-        self.cache.set_expiry(&self.keys.stored(key), at).await
+        self.cache.set_expiry(&self.keys.encode(key), at).await
     }
 
     /// Returns the version of the last commit, or `None` while the cache is closed.
-    // RENAME committed last_commit
-    pub fn committed(&self) -> Option<Version> {
-        self.cache.is_open().ok().map(|()| self.cache.last_commit())
+    pub fn last_commit(&self) -> Option<Version> {
+        self.cache
+            .check_open()
+            .ok()
+            .map(|()| self.cache.last_commit())
     }
 
     /// Returns how `key` has changed since the commit `since` of a previous leader.
     pub async fn history(&self, key: &[u8], since: Version) -> KeyHistory {
-        let (metadata, held) = (self.cache.metadata(), self.cache.held());
-        let key = self.keys.stored(key);
-        metadata.settled(&key, held).await;
+        let (metadata, held) = (self.cache.metadata(), self.cache.held_locks());
+        let key = self.keys.encode(key);
+        metadata.wait_for_atomic_change(&key, held).await;
         let found = metadata.catalog.peek(&key);
         let Some(object) = found.filter(|it| !metadata.catalog.is_flushed(it)) else {
             let is_certain = metadata.catalog.removals().none_after(since);
@@ -352,33 +351,29 @@ impl Keyspace {
         let has_new_expiry = object.expiration().entry().sequence > 0;
         match (object.version() > since, has_new_expiry) {
             (true, false) => KeyHistory::Changed,
-            (true, true) => KeyHistory::ChangedAndDated,
-            (false, false) => KeyHistory::Untouched,
-            (false, true) => KeyHistory::Dated,
+            (true, true) => KeyHistory::ValueAndExpiryChanged,
+            (false, false) => KeyHistory::Unchanged,
+            (false, true) => KeyHistory::ExpiryChanged,
         }
     }
 
     /// Returns whether `found` is the value that a front uploaded under `reference`.
-    // RENAME is_sent matches_reference
-    pub fn is_sent(&self, found: &ObjectRef, reference: &[u8]) -> bool {
+    pub fn matches_reference(&self, found: &ObjectRef, reference: &[u8]) -> bool {
         WriteReference::parse(reference).map(|it| it.write) == Some(found.0.write())
     }
 
     /// Returns an empty set of resources for a new connection.
-    // RENAME no_resources new_resources
-    pub fn no_resources(&self) -> ConnectionResources {
-        ConnectionResources::nothing(self.cache.clone())
+    pub fn new_resources(&self) -> ConnectionResources {
+        ConnectionResources::new(self.cache.clone())
     }
 
     /// Returns the tenant and database of this handle.
-    // RENAME keys namespace
-    pub fn keys(&self) -> &KeySpace {
+    pub fn namespace(&self) -> &Namespace {
         &self.keys
     }
 
     /// Returns a handle to another tenant or database, which holds the same locks.
-    // RENAME within with_namespace
-    pub fn within(&self, keys: KeySpace) -> Self {
+    pub fn with_namespace(&self, keys: Namespace) -> Self {
         Self {
             keys,
             ..self.clone()
@@ -398,7 +393,7 @@ impl Keyspace {
     /// Returns the number of unexpired keys in the selected database.
     pub async fn len(&self) -> Result<u64, Error> {
         let metadata = self.cache.metadata();
-        Ok(metadata.catalog.live(&self.keys, metadata.now_ms()))
+        Ok(metadata.catalog.count_live(&self.keys, metadata.now_ms()))
     }
 
     /// Returns about `count` keys from `cursor`, and the next cursor, which is 0 at the end.
@@ -406,7 +401,7 @@ impl Keyspace {
     /// A full scan from 0 returns every key that existed throughout at least once.
     pub async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
         let epoch = self.cache.settings().epoch.get();
-        let from = place(cursor, epoch);
+        let from = position_of(cursor, epoch);
         let (keys, next) = self.cache.metadata().scan(&self.keys, from, count);
         Ok((keys, cursor_of(next, epoch)))
     }
@@ -435,7 +430,7 @@ impl Keyspace {
 
     /// Returns a handle to the keys of `database`, with the same tenant and locks.
     pub fn select(&self, database: Database) -> Self {
-        self.within(self.keys.of(database))
+        self.with_namespace(self.keys.with_database(database))
     }
 
     /// Locks `keys` in the selected database. No other client can change them until the returned
@@ -446,6 +441,6 @@ impl Keyspace {
     pub async fn hold(&self, keys: &[Bytes]) -> Self {
         let in_database = |key: &Bytes| (self.database(), key.clone());
         let keys: Vec<_> = keys.iter().map(in_database).collect();
-        self.hold_all(&keys).await
+        self.lock_all(&keys).await
     }
 }

@@ -42,7 +42,7 @@ pub use crate::{
     cache::{Cache, Closed, Settings},
     keys::{
         database::Database,
-        namespace::KeySpace,
+        namespace::Namespace,
         tenant,
         tenant::{PerTenant, Prefix},
     },
@@ -50,7 +50,7 @@ pub use crate::{
         ClearScope, KeyHistory, KeyWatch, Keyspace, Location, ScriptTurn, SetOutcome, ValueInfo,
         connection_resources::ConnectionResources,
     },
-    maintenance::consolidation::Policy,
+    maintenance::consolidation::ScaleDownPolicy,
     metadata::{
         TenantUsage,
         catalog::{KeyCount, ObjectRef, Tally},

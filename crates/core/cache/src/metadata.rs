@@ -44,15 +44,14 @@ use crate::{
     keys::{
         database::Database,
         internal_key::InternalKey,
-        namespace::KeySpace,
+        namespace::Namespace,
         tenant::{PerTenant, Prefix},
     },
     policies::Policies,
 };
 
 /// The number of slots scanned per acquisition of the ring lock, which blocks all changes.
-// RENAME SCANNED_AT_ONCE SCAN_BATCH
-const SCANNED_AT_ONCE: usize = 1_000;
+const SCAN_BATCH: usize = 1_000;
 
 /// The object metadata of one leader term.
 pub(crate) struct Metadata {
@@ -136,7 +135,7 @@ impl Metadata {
 
     /// Returns whether an object has neither expired nor been flushed.
     pub(crate) fn is_live(&self, object: &Object) -> bool {
-        !object.expiration().is_over(self.now_ms()) && !self.catalog.is_flushed(object)
+        !object.expiration().is_expired(self.now_ms()) && !self.catalog.is_flushed(object)
     }
 
     /// Replaces the set of tenants and their quotas.
@@ -174,8 +173,7 @@ impl Metadata {
 
     /// Returns whether older versions of `key` may still be on the nodes. Recovery would find one
     /// of them if the current value were dropped.
-    // RENAME may_cover may_hide_older_versions
-    pub(crate) fn may_cover(&self, key: &[u8]) -> bool {
+    pub(crate) fn may_hide_older_versions(&self, key: &[u8]) -> bool {
         self.key_locks.is_locked(key) || self.tombstones.has(key)
     }
 
@@ -193,10 +191,9 @@ impl Metadata {
 
     /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.
     /// Does not wait if `key` is among the caller's own `held` locks.
-    // RENAME settled wait_for_atomic_change
-    pub(crate) async fn settled(&self, key: &[u8], held: &HeldKeys) {
+    pub(crate) async fn wait_for_atomic_change(&self, key: &[u8], held: &HeldKeys) {
         let locks = &self.key_locks;
-        if locks.quiet().is_none() && !held.contains(key) && locks.is_locked(key) {
+        if locks.generation().is_none() && !held.contains(key) && locks.is_locked(key) {
             drop(locks.lock(key).await);
         }
     }
@@ -238,12 +235,12 @@ impl Metadata {
     pub(crate) async fn find_all(&self, keys: &[Bytes], held: &HeldKeys) -> Vec<Option<ObjectRef>> {
         let find = || keys.iter().map(|key| self.find(key)).collect();
         // Read without locks first. The result is consistent if no multi-key change overlapped it.
-        let quiet = self.key_locks.quiet();
+        let quiet = self.key_locks.generation();
         let found = find();
-        if quiet.is_some() && self.key_locks.quiet() == quiet {
+        if quiet.is_some() && self.key_locks.generation() == quiet {
             return found;
         }
-        let _held = self.key_locks.hold(keys, held).await;
+        let _held = self.key_locks.lock_all(keys, held).await;
         find()
     }
 
@@ -253,7 +250,7 @@ impl Metadata {
     /// A full iteration returns every key that existed throughout it at least once.
     pub(crate) fn scan(
         &self,
-        namespace: &KeySpace,
+        namespace: &Namespace,
         cursor: u64,
         count: usize,
     ) -> (Vec<Bytes>, u64) {
@@ -263,12 +260,12 @@ impl Metadata {
         // Bound the work: if most slots are empty, return few keys rather than take long.
         let mut left = count.saturating_mul(10);
         while keys.len() < count && left > 0 {
-            let batch = (count - keys.len()).min(left).min(SCANNED_AT_ONCE);
+            let batch = (count - keys.len()).min(left).min(SCAN_BATCH);
             let (objects, next) = self.catalog.walk(&namespace.prefix, from, batch);
             let live = objects
                 .iter()
-                .filter(|it| !it.expiration().is_over(now_ms) && !self.catalog.is_flushed(it))
-                .filter_map(|object| namespace.key(object.key()));
+                .filter(|it| !it.expiration().is_expired(now_ms) && !self.catalog.is_flushed(it))
+                .filter_map(|object| namespace.decode(object.key()));
             keys.extend(live.map(Bytes::copy_from_slice));
             let Some(next) = next else {
                 return (keys, 0);
@@ -279,8 +276,8 @@ impl Metadata {
     }
 
     /// Returns a random live key. The distribution is not uniform.
-    pub(crate) fn random_key(&self, namespace: &KeySpace) -> Option<Bytes> {
-        if self.catalog.live(namespace, self.now_ms()) == 0 {
+    pub(crate) fn random_key(&self, namespace: &Namespace) -> Option<Bytes> {
+        if self.catalog.count_live(namespace, self.now_ms()) == 0 {
             return None;
         }
         let slots = self.catalog.slots() as u64;
@@ -289,9 +286,9 @@ impl Metadata {
             .or_else(|| self.next_key(namespace, 0))
     }
 
-    fn next_key(&self, namespace: &KeySpace, mut cursor: u64) -> Option<Bytes> {
+    fn next_key(&self, namespace: &Namespace, mut cursor: u64) -> Option<Bytes> {
         loop {
-            let (keys, next) = self.scan(namespace, cursor, SCANNED_AT_ONCE);
+            let (keys, next) = self.scan(namespace, cursor, SCAN_BATCH);
             if let Some(key) = keys.into_iter().next() {
                 return Some(key);
             }

@@ -27,12 +27,10 @@ pub(crate) struct Metrics {
     losses: Counter,
     writes_aborted: Counter,
     gauges: Gauges,
-    // RENAME served requests
-    served: requests::RequestMetrics,
+    requests: requests::RequestMetrics,
     recovery: recovery::RecoveryMetrics,
-    // RENAME upkeep maintenance
-    upkeep: upkeep::UpkeepMetrics,
-    pub(crate) tiers: tiers::TierFigures,
+    maintenance: upkeep::MaintenanceMetrics,
+    pub(crate) tiers: tiers::TieringMetrics,
 }
 
 /// Gauges that are updated when metrics are scraped.
@@ -62,18 +60,18 @@ impl Metrics {
             losses: Counter::default(),
             writes_aborted: Counter::default(),
             gauges: Gauges::default(),
-            served: requests::RequestMetrics::default(),
+            requests: requests::RequestMetrics::default(),
             recovery: recovery::RecoveryMetrics::default(),
-            upkeep: upkeep::UpkeepMetrics::default(),
-            tiers: tiers::TierFigures::new(tier_requests),
+            maintenance: upkeep::MaintenanceMetrics::default(),
+            tiers: tiers::TieringMetrics::new(tier_requests),
         }
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        self.served.register(registry);
+        self.requests.register(registry);
         self.recovery.register(registry);
         self.tiers.register(registry);
-        self.upkeep.register(registry);
+        self.maintenance.register(registry);
         register_metrics! { registry, self;
             incidents: "read_incidents", "Faults that reads recovered from, by reason";
             removals: "objects_removed", "Objects removed, by reason";
@@ -125,9 +123,8 @@ impl Metrics {
     }
 
     /// Returns the metrics of reads and writes.
-    // RENAME served requests
-    pub(crate) fn served(&self) -> &requests::RequestMetrics {
-        &self.served
+    pub(crate) fn requests(&self) -> &requests::RequestMetrics {
+        &self.requests
     }
 
     /// Returns the metrics of this leader's recovery.
@@ -136,9 +133,8 @@ impl Metrics {
     }
 
     /// Returns the metrics of background maintenance.
-    // RENAME upkeep maintenance
-    pub(crate) fn upkeep(&self) -> &upkeep::UpkeepMetrics {
-        &self.upkeep
+    pub(crate) fn maintenance(&self) -> &upkeep::MaintenanceMetrics {
+        &self.maintenance
     }
 
     pub(crate) fn gauges(&self) -> &Gauges {

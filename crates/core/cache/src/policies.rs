@@ -139,7 +139,7 @@ impl Policies {
             !policy.is_counted() || Prefix::new(policy.prefix.as_bytes()).is_some(),
             "quota, warm and until require a prefix of at most {} printable ASCII characters, \
              without * ? [ ] ^ \\ , = \" '",
-            Prefix::LONGEST
+            Prefix::MAX_LEN
         );
         self.new_origin(policy).map(drop)
     }
@@ -190,8 +190,7 @@ impl Policies {
     }
 
     /// Returns whether the policy for a stored key overrides the node class, code or unit size.
-    // RENAME places overrides_placement
-    pub(crate) fn places(&self, key: &[u8]) -> bool {
+    pub(crate) fn overrides_placement(&self, key: &[u8]) -> bool {
         self.of(key, |it| {
             Some(it.class > Some(NodeClass::Memory) || it.code.is_some() || it.unit_min.is_some())
         })

@@ -19,7 +19,7 @@ use infinicache_membership::{
     read_quorum,
     recovered_state::ChunkInventories,
 };
-use infinicache_pool::{HELD_UP, Member, Observed, StepDown};
+use infinicache_pool::{Member, Observed, PAUSE_THRESHOLD, StepDown};
 use infinicache_wire::{
     InstanceId, MemberId, MembershipView, inventory::InventoryEntry, view::voters,
 };
@@ -28,7 +28,7 @@ use tracing::{error, info, warn};
 
 pub(crate) use self::losses::Losses;
 use crate::{
-    cache::{Cache, page},
+    cache::{Cache, fetch_inventory_page},
     metrics::Recovered,
 };
 
@@ -37,17 +37,14 @@ use crate::{
 const ATTEMPTS: usize = 3;
 
 /// The interval at which wakes are retried for nodes that have not connected.
-// RENAME REPEAT WAKE_RETRY
-const REPEAT: Duration = Duration::from_millis(500);
+const WAKE_RETRY: Duration = Duration::from_millis(500);
 
 /// How long to wait for the platform to list all pods after it has listed the nodes. Without the
 /// pod list, all nodes are woken.
-// RENAME PODS_LOOK PODS_TIMEOUT
-const PODS_LOOK: Duration = Duration::from_secs(2);
+const PODS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to wait for the platform's node list if one was inherited from the previous leader.
-// RENAME SERVICES_LOOK SERVICES_TIMEOUT
-const SERVICES_LOOK: Duration = Duration::from_secs(1);
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval between warnings while waiting for nodes.
 const WARN_EVERY: Duration = Duration::from_secs(15);
@@ -80,21 +77,21 @@ pub(crate) async fn run(
 ) -> Option<Losses> {
     let started = clock::now();
     if let Some(timeout) = discovery_timeout {
-        look(&cache, timeout).await;
+        discover_nodes(&cache, timeout).await;
     }
     // If the witness records that the pool had no members, no node needs to be woken.
     let record = cache.nodes().leader_record();
     let is_empty = match record {
-        Some(record) => record.says_that_there_is_nothing().await,
+        Some(record) => record.confirms_empty_pool().await,
         None => false,
     };
     let (recovered, losses) = if is_empty {
         Default::default()
     } else {
-        find(&cache, keys_before).await
+        recover(&cache, keys_before).await
     };
     if let Some(record) = record
-        && let Err(reason) = record.enter().await
+        && let Err(reason) = record.acquire().await
     {
         return step_down(&cache, reason).await;
     }
@@ -127,27 +124,29 @@ pub(crate) async fn run(
 }
 
 /// Recovers the objects from the nodes, retrying until an attempt is conclusive.
-// RENAME find recover
-async fn find(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
+async fn recover(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
     let mut attempts = 0;
     loop {
         cache.nodes().wakes().wake_all();
-        let Some(view) = listen(cache).await else {
+        let Some(view) = await_view(cache).await else {
             // An earlier attempt may already have adopted the previous leader's members.
             cache.nodes().membership().reset_view();
-            return (Recovered::default(), give_up(cache, keys_before).await);
+            return (
+                Recovered::default(),
+                empty_start_losses(cache, keys_before).await,
+            );
         };
         attempts += 1;
-        match restore(cache, &view, attempts < ATTEMPTS, keys_before).await {
+        match recover_from_view(cache, &view, attempts < ATTEMPTS, keys_before).await {
             Ok(recovered) => return recovered,
-            Err(Unsettled::TurnedAway) => {
+            Err(RetryReason::PromisesInDoubt) => {
                 warn!("members disconnected or changed leader during recovery; querying again");
                 cache.nodes().prepare_phase().restart();
             }
-            Err(Unsettled::MembersNeeded) => {
+            Err(RetryReason::MembersNeeded) => {
                 info!("some values need members that have not responded yet; waiting");
             }
-            Err(Unsettled::ToldMore) => {
+            Err(RetryReason::ViewChanged) => {
                 info!("membership changed during recovery; querying again");
             }
         }
@@ -155,8 +154,7 @@ async fn find(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
 }
 
 /// Returns the losses caused by starting with an empty catalog.
-// RENAME give_up empty_start_losses
-async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
+async fn empty_start_losses(cache: &Cache, keys_before: Option<u64>) -> Losses {
     let nodes = cache.nodes();
     let had_members = cache.metrics().recovery().is_without_quorum()
         || nodes.leader_record().is_some_and(|it| it.names_members())
@@ -175,18 +173,17 @@ async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
         inventories.add(member, pages);
     }
     let now_ms = nodes.clock().unix_ms();
-    off_workers(move || Losses::of_empty_start(inventories.decide(now_ms), keys_before, now_ms))
+    run_blocking(move || Losses::of_empty_start(inventories.decide(now_ms), keys_before, now_ms))
         .await
 }
 
 /// Waits for the platform to list the nodes and their pods, then restarts the prepare phase. On
 /// timeout, recovery continues with the nodes that are already known.
-// RENAME look discover_nodes
-async fn look(cache: &Cache, limit: Duration) {
+async fn discover_nodes(cache: &Cache, limit: Duration) {
     let nodes = cache.nodes();
     let services = nodes.platform().until_observed(Observed::Services);
     let timeout = if nodes.platform().is_inherited() {
-        SERVICES_LOOK
+        SERVICES_TIMEOUT
     } else {
         limit
     };
@@ -198,7 +195,7 @@ async fn look(cache: &Cache, limit: Duration) {
         );
     } else {
         let pods = nodes.platform().until_observed(Observed::Pods);
-        let all_pods = time::timeout(PODS_LOOK, pods).await.is_ok();
+        let all_pods = time::timeout(PODS_TIMEOUT, pods).await.is_ok();
         let nodes = nodes.list().listed();
         info!(nodes, all_pods, "nodes discovered");
     }
@@ -207,8 +204,7 @@ async fn look(cache: &Cache, limit: Duration) {
 }
 
 /// Runs the prepare phase. Returns the latest view, or `None` if the cache must start empty.
-// RENAME listen await_view
-async fn listen(cache: &Cache) -> Option<MembershipView> {
+async fn await_view(cache: &Cache) -> Option<MembershipView> {
     let nodes = cache.nodes();
     let mut changes = nodes.membership().changes();
     let (mut logged, mut warned) = ((0, 0), clock::now());
@@ -218,7 +214,7 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
         let is_inherited = nodes.platform().is_inherited();
         if !is_inherited && std::mem::take(&mut needs_list) {
             // The list may include more nodes, which have not had time to respond.
-            look(cache, SERVICES_LOOK).await;
+            discover_nodes(cache, SERVICES_TIMEOUT).await;
         }
         let (status, progress, view) = {
             let mut prepare = nodes.prepare_phase().current();
@@ -229,7 +225,7 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
                 // recover.
                 if is_inherited {
                     needs_list = true;
-                    status = PrepareStatus::Wait(clock::now() + REPEAT);
+                    status = PrepareStatus::Wait(clock::now() + WAKE_RETRY);
                 } else {
                     prepare.close();
                 }
@@ -272,12 +268,12 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
             PrepareStatus::Wait(until) => {
                 // Wake up regularly to retry failed wakes.
                 let (now, began) = (clock::now(), clock::boottime());
-                let until = until.min(now + REPEAT);
+                let until = until.min(now + WAKE_RETRY);
                 let _ = time::timeout_at(until.into(), changes.changed()).await;
                 let waited = clock::boottime() - began;
                 // While this process was paused, members may have followed another leader, and
                 // deadlines may have passed without anyone waiting for replies.
-                if waited > until - now + HELD_UP && !fail_point("own_pauses") {
+                if waited > until - now + PAUSE_THRESHOLD && !fail_point("own_pauses") {
                     warn!("this proxy was paused during recovery; querying the nodes again");
                     nodes.prepare_phase().restart();
                 }
@@ -296,16 +292,13 @@ async fn step_down<T>(cache: &Cache, why: StepDown) -> T {
 
 /// The reason why a recovery attempt must be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Unsettled RetryReason
-enum Unsettled {
+enum RetryReason {
     /// Members may have followed another leader.
-    // RENAME TurnedAway PromisesInDoubt
-    TurnedAway,
+    PromisesInDoubt,
     /// Some value may have too few chunks, and some members have not responded yet.
     MembersNeeded,
     /// The prepare phase no longer accepts the view that the attempt used.
-    // RENAME ToldMore ViewChanged
-    ToldMore,
+    ViewChanged,
 }
 
 /// Reads the inventories of the members of `view`, commits this leader's first view, and adds the
@@ -315,13 +308,12 @@ enum Unsettled {
 ///
 /// Fails if fewer than a read quorum return an inventory, or if `require_all` is set and any
 /// connected member does not. See [`RetryReason`] for the other cases.
-// RENAME restore recover_from_view
-async fn restore(
+async fn recover_from_view(
     cache: &Cache,
     view: &MembershipView,
     require_all: bool,
     keys_before: Option<u64>,
-) -> Result<(Recovered, Losses), Unsettled> {
+) -> Result<(Recovered, Losses), RetryReason> {
     stall_point("take_inventories").await;
     let nodes = cache.nodes();
     let epoch = cache.settings().epoch.get();
@@ -347,7 +339,7 @@ async fn restore(
         .filter(|(member, reply)| reply.is_some() && !is_learner(member));
     let is_enough = votes.count() >= read_quorum(voters.len(), view.parity);
     if !is_enough || (require_all && count < replies.len()) {
-        return Err(Unsettled::TurnedAway);
+        return Err(RetryReason::PromisesInDoubt);
     }
 
     let mut inventories = ChunkInventories::default();
@@ -365,7 +357,7 @@ async fn restore(
         view.members.len().saturating_sub(responders.len()),
         view.parity,
     );
-    let (state, losses) = off_workers(move || {
+    let (state, losses) = run_blocking(move || {
         let state = inventories.decide(now_ms);
         let losses = Losses::of_recovery(&state, absent, parity, keys_before, now_ms);
         (state, losses)
@@ -386,27 +378,27 @@ async fn restore(
     let is_removed = |it: &Arc<Member>| !view.contains(it.instance) && it.report().used_bytes > 0;
     let may_be_incomplete = lost > 0 || nodes.members().all().iter().any(is_removed);
     if may_be_incomplete && may_find_more() {
-        return Err(Unsettled::MembersNeeded);
+        return Err(RetryReason::MembersNeeded);
     }
     // Everything so far was read-only. The previous leader may serve until its lease expires, so
     // nothing may change before then.
     if !until_leases_end(cache, view).await {
-        return Err(Unsettled::ToldMore);
+        return Err(RetryReason::ViewChanged);
     }
     stall_point("succeed").await;
 
-    nodes.membership().succeed(view, &responders);
+    nodes.membership().inherit_view(view, &responders);
     let committed = time::timeout(VIEW_DEADLINE, first_view_committed(cache));
     if !fail_point("first_view_committed") && committed.await.is_err() {
         // Nothing may be served or freed before the view is committed. Otherwise a later leader
         // could use the old view, and accept chunks that this recovery ignored.
         warn!("timed out committing this leader's first view");
-        return Err(Unsettled::TurnedAway);
+        return Err(RetryReason::PromisesInDoubt);
     }
     if !nodes.prepare_phase().close(epoch) && !fail_point("evidence_of_one_epoch") {
         // The epoch was raised above that of another leader, which may have changed the data since
         // the inventories were read.
-        return Err(Unsettled::TurnedAway);
+        return Err(RetryReason::PromisesInDoubt);
     }
     // The newest removal is known only if every member reports one and no value was lost, because a
     // lost value is indistinguishable from a deleted one.
@@ -418,7 +410,7 @@ async fn restore(
     cache.metadata().catalog.removals().begin(epoch, removed);
     cache.holders().delete_superseded(&state.superseded);
     let (adopting, recovered) = (cache.clone(), state.recovered);
-    let degraded = off_workers(move || adopting.holders().adopt(recovered)).await;
+    let degraded = run_blocking(move || adopting.holders().adopt(recovered)).await;
     // If a member was lost during recovery, its chunks were not in the catalog yet when the loss
     // was handled, so handle it again.
     let present: BTreeSet<MemberId> = nodes
@@ -448,8 +440,7 @@ async fn restore(
 
 /// Runs `work` on a blocking thread. It can take seconds for millions of objects. On a runtime
 /// worker it could delay pings, and the cache would open without a lease.
-// RENAME off_workers run_blocking
-async fn off_workers<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match task::spawn_blocking(work)
         .await
         .map_err(JoinError::try_into_panic)
@@ -483,8 +474,8 @@ async fn first_view_committed(cache: &Cache) {
     let nodes = cache.nodes();
     let witnessed = async {
         if let Some(record) = nodes.leader_record() {
-            match record.enter().await {
-                Ok(()) => record.keep().await,
+            match record.acquire().await {
+                Ok(()) => record.maintain().await,
                 Err(why) => nodes.termination().end(why),
             }
         }
@@ -504,7 +495,7 @@ async fn inventory(member: &Member) -> Option<Vec<Vec<InventoryEntry>>> {
         let mut pages = Vec::new();
         let mut after = None;
         loop {
-            let page = page(member.id, &link, after).await?;
+            let page = fetch_inventory_page(member.id, &link, after).await?;
             let Some(last) = page.last() else {
                 return Some(pages);
             };
@@ -531,10 +522,10 @@ fn open(cache: &Cache) {
     nodes.membership().isolate();
     let prepare = nodes.prepare_phase().end();
     let responders: BTreeSet<InstanceId> = prepare.iter().flat_map(Prepare::instances).collect();
-    nodes.membership().announce();
+    nodes.membership().notify_waiters();
     // Instances outside the previous view join empty, after reconciliation has freed their chunks.
     for member in nodes.members().all() {
-        if responders.contains(&member.instance) && !nodes.membership().counts(&member) {
+        if responders.contains(&member.instance) && !nodes.membership().is_in_view(&member) {
             nodes.membership().returned(&member);
         }
     }
@@ -571,7 +562,7 @@ mod tests {
         let write = WriteId { epoch, sequence };
         let mut page = Page::default();
         assert!(page.push(ChunkId { write, index }, 1, Expiry::default(), &[7, 1]));
-        pool.holds(page.into_bytes());
+        pool.set_inventory(page.into_bytes());
 
         prepare(&cache, 1, SOON);
         let nodes = cache.nodes().clone();
@@ -581,7 +572,7 @@ mod tests {
         let running = run(cache, None, None);
         let why = tokio::select! {
             _ = running => panic!("the cache must not open"),
-            why = nodes.termination().over() => why,
+            why = nodes.termination().wait() => why,
         };
         assert_eq!(why, StepDown::NewerLabels(7));
         assert_eq!(pool.freed(), 0);

@@ -83,7 +83,7 @@ impl Drop for Claim<'_> {
         state.claims -= 1;
         let queued = state.done(self.1, QueueKind::Draining);
         drop(state);
-        self.0.tell(queued);
+        self.0.wake_worker(queued);
     }
 }
 
@@ -106,22 +106,19 @@ struct QueueEntry {
 #[derive(Default)]
 struct Failures {
     count: u32,
-    // RENAME rest retry
-    rest: Option<Rest>,
+    retry: Option<RetryDelay>,
 }
 
 /// A backoff period, which ends early if the object loses another chunk.
-// RENAME Rest RetryDelay
-struct Rest {
+struct RetryDelay {
     until: Instant,
     chunks_left: usize,
 }
 
 impl QueueEntry {
     /// Returns whether the object is still backing off in a queue.
-    // RENAME rests is_backing_off
-    fn rests(&mut self, kind: QueueKind, chunks_left: usize) -> bool {
-        let rest = &mut self.failed[kind as usize].rest;
+    fn is_backing_off(&mut self, kind: QueueKind, chunks_left: usize) -> bool {
+        let rest = &mut self.failed[kind as usize].retry;
         rest.take_if(|rest| chunks_left < rest.chunks_left);
         rest.is_some()
     }
@@ -147,12 +144,12 @@ impl QueueState {
         self.arrivals += 1;
         let margin = object.chunks_left().saturating_sub(object.code().data());
         let place = (margin, !object.reference_bit().is_set(), self.arrivals);
-        let missing = lacks(object);
+        let missing = missing_bytes(object);
         let entry = self.entries.entry(address(object)).or_default();
         self.bytes = self.bytes - entry.bytes + missing;
         entry.bytes = missing;
         entry.margin = margin;
-        if entry.rests(kind, object.chunks_left()) {
+        if entry.is_backing_off(kind, object.chunks_left()) {
             return None;
         }
         if entry.taken.is_some() {
@@ -174,12 +171,12 @@ impl QueueState {
         let entry = self.entries.get_mut(&address(object))?;
         entry.taken = None;
         entry.failed[kind as usize] = Failures::default();
-        let has_retry = entry.failed.iter().any(|failed| failed.rest.is_some());
+        let has_retry = entry.failed.iter().any(|failed| failed.retry.is_some());
         match entry.again.take() {
             _ if object.is_dead() => self.remove(address(object)),
             Some(kind) => return self.add(object, kind),
             None if has_retry => {
-                let missing = lacks(object);
+                let missing = missing_bytes(object);
                 self.bytes = self.bytes - entry.bytes + missing;
                 entry.bytes = missing;
             }
@@ -196,22 +193,21 @@ impl QueueState {
         let failed = &mut entry.failed[kind as usize];
         let until = Instant::now() + kind.backoff().wait(failed.count);
         failed.count = failed.count.saturating_add(1);
-        failed.rest = Some(Rest { until, chunks_left });
+        failed.retry = Some(RetryDelay { until, chunks_left });
         let again = entry.again.take();
         (until, again.and_then(|kind| self.add(object, kind)))
     }
 
     /// Requeues an object whose backoff ended at `until`, unless that backoff was superseded.
     /// Returns the queue it is now in, if any.
-    // RENAME rested end_backoff
-    fn rested(
+    fn end_backoff(
         &mut self,
         object: &Arc<Object>,
         kind: QueueKind,
         until: Instant,
     ) -> Option<QueueKind> {
         let entry = self.entries.get_mut(&address(object))?;
-        let rest = &mut entry.failed[kind as usize].rest;
+        let rest = &mut entry.failed[kind as usize].retry;
         rest.take_if(|rest| rest.until == until)?;
         self.add(object, kind)
     }
@@ -224,7 +220,7 @@ impl RepairQueue {
             return;
         }
         let queued = self.state().add(object, kind);
-        self.tell(queued);
+        self.wake_worker(queued);
     }
 
     /// Returns the number of objects that await repair or evacuation.
@@ -237,7 +233,7 @@ impl RepairQueue {
     /// degraded, queued or already claimed.
     pub(crate) fn claim<'a>(&'a self, object: &'a Arc<Object>) -> Option<Claim<'a>> {
         let mut state = self.state();
-        if object.lacks_chunks() || state.entries.contains_key(&address(object)) {
+        if object.is_degraded() || state.entries.contains_key(&address(object)) {
             return None;
         }
         let entry = QueueEntry {
@@ -260,8 +256,7 @@ impl RepairQueue {
     }
 
     /// Returns how many more chunks the most degraded object can lose.
-    // RENAME least_margin min_margin
-    pub(crate) fn least_margin(&self) -> Option<usize> {
+    pub(crate) fn min_margin(&self) -> Option<usize> {
         let state = self.state();
         state.entries.values().map(|entry| entry.margin).min()
     }
@@ -300,7 +295,7 @@ impl RepairQueue {
             drop(state);
             // `Notify` stores only one permit, so pass the wakeup on to the next worker.
             if more {
-                self.tell(Some(kind));
+                self.wake_worker(Some(kind));
             }
             return Some(object);
         }
@@ -310,29 +305,28 @@ impl RepairQueue {
     /// Records that an object was processed or no longer exists.
     fn done(&self, object: &Arc<Object>, kind: QueueKind) {
         let queued = self.state().done(object, kind);
-        self.tell(queued);
+        self.wake_worker(queued);
     }
 
     /// Records that processing an object failed, and schedules a retry.
     fn failed(self: &Arc<Self>, object: &Arc<Object>, kind: QueueKind, error: &Error) {
         let (until, queued) = self.state().failed(object, kind);
         debug!(write = %object.write(), %error, ?kind, "repair or evacuation failed; will retry");
-        self.tell(queued);
+        self.wake_worker(queued);
         let (queue, object) = (self.clone(), Arc::downgrade(object));
         task::spawn(async move {
             time::sleep_until(until).await;
             match object.upgrade().filter(|object| !object.is_dead()) {
                 Some(object) => {
-                    let queued = queue.state().rested(&object, kind, until);
-                    queue.tell(queued);
+                    let queued = queue.state().end_backoff(&object, kind, until);
+                    queue.wake_worker(queued);
                 }
                 None => queue.state().remove(object.as_ptr().addr()),
             }
         });
     }
 
-    // RENAME tell wake_worker
-    fn tell(&self, queued: Option<QueueKind>) {
+    fn wake_worker(&self, queued: Option<QueueKind>) {
         match queued {
             Some(QueueKind::Draining) => self.draining.notify_one(),
             Some(QueueKind::Degraded) => self.degraded.notify_one(),
@@ -346,8 +340,7 @@ impl RepairQueue {
 }
 
 /// Returns the total size of an object's missing chunks.
-// RENAME lacks missing_bytes
-fn lacks(object: &Arc<Object>) -> u64 {
+fn missing_bytes(object: &Arc<Object>) -> u64 {
     let geometry = ObjectRef(object.clone()).geometry();
     let members = object.members().into_iter().enumerate();
     let degraded = members.filter(|(_, member)| member.is_none());
@@ -444,7 +437,7 @@ mod tests {
         queue.add(&two, kind);
         let unit = ObjectRef(one.clone()).geometry().chunk_len(0);
         assert_eq!(queue.bytes(), 3 * unit);
-        assert_eq!(queue.least_margin(), Some(0));
+        assert_eq!(queue.min_margin(), Some(0));
         let taken = queue.take(kind).unwrap();
         assert!(Arc::ptr_eq(&taken, &two));
         queue.done(&taken, kind);
@@ -452,7 +445,7 @@ mod tests {
         one.retire();
         assert!(queue.take(kind).is_none());
         assert_eq!((queue.len(), queue.bytes()), (0, 0));
-        assert_eq!(queue.least_margin(), None);
+        assert_eq!(queue.min_margin(), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -62,9 +62,9 @@ impl Cache {
     /// Returns the report for operators, without the parts that only the protocols know.
     pub fn report(&self) -> CacheReport {
         let queue = self.repair_queue();
-        let (hits, misses) = self.metrics().served().reads();
+        let (hits, misses) = self.metrics().requests().reads();
         let (parity, degraded) = (self.settings().code.parity(), queue.len());
-        let margin = queue.least_margin().map_or(parity, |it| it.min(parity));
+        let margin = queue.min_margin().map_or(parity, |it| it.min(parity));
         let nodes = self.nodes().availability().status();
         let awake = || {
             nodes
@@ -95,7 +95,7 @@ impl Cache {
             last_eviction_seconds: last_eviction.map(|it| it.as_secs()),
             nodes,
             repair_backlog_bytes: queue.bytes(),
-            repaired_chunks: self.metrics().upkeep().repaired_chunks(),
+            repaired_chunks: self.metrics().maintenance().repaired_chunks(),
             lost_objects: self.metrics().removals("lost"),
             ..CacheReport::default()
         }
@@ -103,9 +103,9 @@ impl Cache {
 
     /// Returns why the cache cannot serve clients, or `None` if it can.
     pub fn closed_reason(&self) -> Option<ClosedReason> {
-        match self.is_open() {
+        match self.check_open() {
             Err(Closed::Loading) => Some(ClosedReason::Loading),
-            Err(Closed::OutOfTouch) => Some(ClosedReason::OutOfTouch),
+            Err(Closed::NoLease) => Some(ClosedReason::OutOfTouch),
             // Sleeping nodes are usable. This means that all nodes are failing.
             Ok(()) if self.nodes().availability().usable().is_empty() => Some(ClosedReason::NoNode),
             Ok(()) => None,
@@ -120,14 +120,14 @@ impl Cache {
         let count = |state| states.iter().filter(|it| **it == state).count() as u64;
         let members = nodes.members().all();
         let in_memory = members.iter().filter(|member| member.class.is_memory());
-        let (hits, misses) = metrics.served().reads();
-        let (bytes_in, bytes_out) = metrics.served().value_bytes();
+        let (hits, misses) = metrics.requests().reads();
+        let (bytes_in, bytes_out) = metrics.requests().value_bytes();
         Usage {
             bytes_in,
             bytes_out,
             hits,
             misses,
-            writes: metrics.served().writes(),
+            writes: metrics.requests().writes(),
             lost: metrics.removals("lost"),
             expired: metrics.removals("expired"),
             evicted: metrics.removals("evicted"),
@@ -191,12 +191,12 @@ impl Cache {
 
     /// Counts reads that a protocol has served.
     pub fn record_reads(&self, hits: u64, misses: u64) {
-        self.metrics().served().add_reads(hits, misses);
+        self.metrics().requests().add_reads(hits, misses);
     }
 
     /// Counts bytes relayed between a smart client and a node.
     pub fn record_relayed(&self, bytes: u64) {
-        self.metrics().served().relayed(bytes);
+        self.metrics().requests().relayed(bytes);
     }
 
     /// Adds the cache's metrics to `registry`.
@@ -209,7 +209,7 @@ impl Cache {
         let (metrics, metadata, queue) = (self.metrics(), self.metadata(), self.repair_queue());
         let (gauges, tiers) = (metrics.gauges(), &metrics.tiers);
         let all = metadata.catalog.tally(&Prefix::default());
-        gauges.is_leader.set(self.is_open().is_ok().into());
+        gauges.is_leader.set(self.check_open().is_ok().into());
         gauges.objects.set(all.keys() as i64);
         gauges.object_bytes.set(all.bytes);
         gauges.degraded.set(queue.len() as i64);
@@ -224,8 +224,8 @@ impl Cache {
         let is_full = metadata.log.as_ref().is_some_and(|it| it.is_full());
         tiers.store_full.set(is_full.into());
         metrics
-            .upkeep()
-            .to_repair(queue.bytes(), repair_bytes_per_second);
+            .maintenance()
+            .set_repair_backlog(queue.bytes(), repair_bytes_per_second);
     }
 }
 

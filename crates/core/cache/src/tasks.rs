@@ -12,7 +12,7 @@ pub use self::{set::BackgroundTasks, tiers::TierShutdown};
 use crate::{
     cache::Cache,
     maintenance,
-    maintenance::{background, consolidation::Policy, rate_limiter::RateLimiter},
+    maintenance::{background, consolidation::ScaleDownPolicy, rate_limiter::RateLimiter},
     recovery,
     tier_options::TierOptions,
     tiers::load,
@@ -37,7 +37,7 @@ pub struct MaintenanceSettings {
     /// The rate of scrubbing. 0 disables it.
     pub scrub_bytes_per_second: u64,
     /// The policy for draining nodes that the pool no longer needs.
-    pub scale_down: Policy,
+    pub scale_down: ScaleDownPolicy,
 }
 
 impl Cache {
@@ -51,7 +51,7 @@ impl Cache {
     pub fn spawn_housekeeping(&self, tasks: &mut BackgroundTasks) {
         let queue = self.repair_queue().clone();
         tasks.spawn(background::run_gc_tasks(self.clone(), queue));
-        tasks.spawn(background::follow_nodes(self.clone()));
+        tasks.spawn(background::handle_pool_events(self.clone()));
         tasks.spawn(background::expire_idle(self.clone()));
         tasks.spawn(background::finish_flushes(self.clone()));
         tasks.spawn(maintenance::parts::run(self.clone()));
@@ -92,7 +92,7 @@ impl Cache {
             };
             let record = async {
                 if let Some(record) = cache.nodes().leader_record() {
-                    record.keep().await;
+                    record.maintain().await;
                 }
             };
             tokio::join!(log, losses, record);

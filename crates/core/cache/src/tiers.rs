@@ -39,8 +39,7 @@ use self::{fill::Fills, read::ExternalReader, restore::Restores};
 use crate::{cache::Cache, metadata::catalog::ObjectRef};
 
 /// The number of keys that `resolve_all` resolves concurrently.
-// RENAME AT_ONCE RESOLVE_BATCH
-const AT_ONCE: usize = 16;
+const RESOLVE_BATCH: usize = 16;
 
 /// The restores and fills in progress, which client requests start and wait for.
 #[derive(Default)]
@@ -78,7 +77,10 @@ impl Tiers {
         keys: &[Bytes],
         values: &mut [Option<ObjectRef>],
     ) -> Result<(), Error> {
-        for (keys, values) in keys.chunks(AT_ONCE).zip(values.chunks_mut(AT_ONCE)) {
+        for (keys, values) in keys
+            .chunks(RESOLVE_BATCH)
+            .zip(values.chunks_mut(RESOLVE_BATCH))
+        {
             let mut resolving = Vec::with_capacity(keys.len());
             for (key, value) in keys.iter().zip(values) {
                 resolving.push(async {

@@ -205,8 +205,8 @@ impl Admission {
                 .actions
                 .act(member.node, LifecycleAction::Lost(member.id)),
         }
-        node.tell();
-        self.observer.see_member(member);
+        node.notify();
+        self.observer.sync_member(member);
     }
 
     /// Adds a new member to the view once it replies to a ping. The reply proves that it has
@@ -248,12 +248,14 @@ impl Admission {
                 Err(error) => return warn!(node, %error, "node sent an invalid promise"),
             };
             admission.clock.not_before(promise.told_ms);
-            let is_late = admission.prepare.heard(&node, &member, promise, epoch);
+            let is_late = admission
+                .prepare
+                .record_promise(&node, &member, promise, epoch);
             if is_late {
                 // The prepare phase has ended, so reconcile it like any returning member.
                 admission.membership.returned(&member);
             } else {
-                admission.membership.announce();
+                admission.membership.notify_waiters();
             }
         });
     }
@@ -285,7 +287,7 @@ impl Admission {
                 .act(member.node, LifecycleAction::Lost(member.id)),
             None => {}
         }
-        node.tell();
+        node.notify();
     }
 
     /// Handles a member's goodbye message.

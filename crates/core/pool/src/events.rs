@@ -31,8 +31,7 @@ pub enum PoolEvent {
 #[derive(Debug, Default)]
 pub struct PoolEvents {
     waiting: Mutex<WaitingEvents>,
-    // RENAME told notify
-    told: Notify,
+    notify: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -43,8 +42,7 @@ struct WaitingEvents {
 
 impl PoolEvents {
     /// Queues an event, unless the same one is already queued for this member.
-    // RENAME tell push
-    pub(crate) fn tell(&self, event: PoolEvent, member: &Arc<Member>) {
+    pub(crate) fn push(&self, event: PoolEvent, member: &Arc<Member>) {
         {
             let mut waiting = self.waiting();
             if !waiting.known.insert((member.id, event)) {
@@ -52,7 +50,7 @@ impl PoolEvents {
             }
             waiting.order.push_back((event, member.clone()));
         }
-        self.told.notify_one();
+        self.notify.notify_one();
     }
 
     /// Waits for the oldest event and removes it. Only one task may call this.
@@ -61,7 +59,7 @@ impl PoolEvents {
             if let Some(event) = self.take() {
                 return event;
             }
-            self.told.notified().await;
+            self.notify.notified().await;
         }
     }
 
@@ -86,13 +84,13 @@ mod tests {
         let events = PoolEvents::default();
         let [one, other] = [1, 2].map(|id| Arc::new(Member::of(MemberId(id))));
         for _ in 0..1000 {
-            events.tell(PoolEvent::Suspected, &one);
-            events.tell(PoolEvent::Lost, &one);
-            events.tell(PoolEvent::Lost, &other);
+            events.push(PoolEvent::Suspected, &one);
+            events.push(PoolEvent::Lost, &one);
+            events.push(PoolEvent::Lost, &other);
         }
         let taken = || events.take().map(|(event, member)| (event, member.id.0));
         assert_eq!(taken(), Some((PoolEvent::Suspected, 1)));
-        events.tell(PoolEvent::Suspected, &one);
+        events.push(PoolEvent::Suspected, &one);
         assert_eq!(taken(), Some((PoolEvent::Lost, 1)));
         assert_eq!(taken(), Some((PoolEvent::Lost, 2)));
         assert_eq!(taken(), Some((PoolEvent::Suspected, 1)));
@@ -105,7 +103,7 @@ mod tests {
         let member = Arc::new(Member::of(MemberId(1)));
         let mut next = std::pin::pin!(events.next());
         assert!(futures_util::poll!(&mut next).is_pending());
-        events.tell(PoolEvent::Returned, &member);
+        events.push(PoolEvent::Returned, &member);
         assert_eq!(next.await.0, PoolEvent::Returned);
     }
 }

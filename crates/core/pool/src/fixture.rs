@@ -50,22 +50,18 @@ pub(crate) fn secret() -> Secret {
 
 /// Switches and counters of the scripted node.
 #[derive(Debug, Default)]
-// RENAME Whims NodeScript
-pub(crate) struct Whims {
+pub(crate) struct NodeScript {
     /// Makes it accept wakes without connecting.
-    // RENAME stays_away never_connects
-    pub(crate) stays_away: AtomicBool,
+    pub(crate) never_connects: AtomicBool,
     /// Makes it read requests without replying.
     pub(crate) is_silent: AtomicBool,
     pub(crate) wakes: AtomicUsize,
     /// The number of its connections that were rejected.
     pub(crate) refusals: AtomicUsize,
     /// The number of instances that preceded the current one.
-    // RENAME before restarts
-    pub(crate) before: AtomicU64,
+    pub(crate) restarts: AtomicU64,
     /// Makes it announce the end of its session.
-    // RENAME tires end_session
-    pub(crate) tires: Notify,
+    pub(crate) end_session: Notify,
     /// Makes it support only future protocol versions.
     pub(crate) is_newer: AtomicBool,
     /// The inventory that it reports.
@@ -73,7 +69,7 @@ pub(crate) struct Whims {
     pub(crate) freed: AtomicUsize,
 }
 
-impl Whims {
+impl NodeScript {
     pub(crate) fn wakes(&self) -> usize {
         self.wakes.load(Relaxed)
     }
@@ -107,12 +103,12 @@ impl Whims {
 
     /// Returns the ID of the current instance.
     pub(crate) fn instance(&self) -> InstanceId {
-        InstanceId(self.before.load(Relaxed) + 1)
+        InstanceId(self.restarts.load(Relaxed) + 1)
     }
 
     /// Returns the name of the current instance's pod.
     pub(crate) fn pod(&self) -> String {
-        match self.before.load(Relaxed) {
+        match self.restarts.load(Relaxed) {
             0 => "n-pod".into(),
             before => format!("n-pod-{before}"),
         }
@@ -125,23 +121,22 @@ pub struct Pool {
     pub nodes: Nodes,
     /// The node's wake URL.
     pub(crate) url: Uri,
-    pub(crate) script: Arc<Whims>,
+    pub(crate) script: Arc<NodeScript>,
 }
 
 impl Pool {
     /// Starts a pool with one configured node.
     pub async fn new(timing: LifecycleTimings) -> Self {
-        Self::found(timing, true).await
+        Self::start(timing, true).await
     }
 
     /// Starts a pool whose one node is either `configured` or has yet to be discovered.
-    // RENAME found start
-    pub(crate) async fn found(timing: LifecycleTimings, configured: bool) -> Self {
+    pub(crate) async fn start(timing: LifecycleTimings, configured: bool) -> Self {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = (Ipv4Addr::LOCALHOST, 0).into();
         let node_listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
         let (node_listener, platform) = (node_listener.await.unwrap(), bind().await);
-        let script = Arc::new(Whims::default());
+        let script = Arc::new(NodeScript::default());
         let settings = Settings {
             timing,
             secret: secret(),
@@ -165,7 +160,7 @@ impl Pool {
         let addresses = if configured { vec![address] } else { vec![] };
         let nodes = Nodes::new(settings, addresses);
         tokio::spawn(accept_nodes(node_listener, nodes.admission().clone()));
-        tokio::spawn(nodes.clone().live());
+        tokio::spawn(nodes.clone().run());
         tokio::spawn(run_node(platform, script.clone()));
         Self { nodes, url, script }
     }
@@ -184,8 +179,7 @@ impl Pool {
     }
 
     /// Sets the inventory that the node reports.
-    // RENAME holds set_inventory
-    pub fn holds(&self, inventory: Bytes) {
+    pub fn set_inventory(&self, inventory: Bytes) {
         *self.script.inventory.lock().unwrap() = inventory;
     }
 
@@ -195,22 +189,20 @@ impl Pool {
     }
 
     /// Makes the node stop replying to requests.
-    // RENAME fall_silent stop_replying
-    pub fn fall_silent(&self) {
+    pub fn stop_replying(&self) {
         self.script.is_silent.store(true, Relaxed);
     }
 
     /// Simulates the exit of a member's process. The next wake starts a new instance.
-    // RENAME end kill
-    pub fn end(&self, member: &Member) {
-        self.script.before.fetch_add(1, Relaxed);
+    pub fn kill(&self, member: &Member) {
+        self.script.restarts.fetch_add(1, Relaxed);
         member.link().unwrap().mux().close();
     }
 
     /// Wakes the node, ends its session and returns its member.
     pub(crate) async fn resting(&self) -> Arc<Member> {
         let member = self.awake().await;
-        self.script.tires.notify_one();
+        self.script.end_session.notify_one();
         self.until("the session ends", |pool| pool.view().resting)
             .await;
         member
@@ -220,8 +212,7 @@ impl Pool {
         self.nodes.availability().status().remove(0)
     }
 
-    // RENAME counted metric
-    pub(crate) fn counted(&self, name: &str) -> u64 {
+    pub(crate) fn metric(&self, name: &str) -> u64 {
         let mut registry = Registry::with_prefix("infinicache_proxy");
         self.nodes.register_metrics(&mut registry);
         let text = infinicache_daemon::exposition::text(&registry);
@@ -250,7 +241,7 @@ impl Pool {
 }
 
 /// Serves wake requests, one per connection, and connects back to the proxy.
-pub(crate) async fn run_node(platform: TcpListener, script: Arc<Whims>) {
+pub(crate) async fn run_node(platform: TcpListener, script: Arc<NodeScript>) {
     let mut last = None;
     loop {
         let (mut stream, _) = platform.accept().await.unwrap();
@@ -258,7 +249,7 @@ pub(crate) async fn run_node(platform: TcpListener, script: Arc<Whims>) {
         script.wakes.fetch_add(1, Relaxed);
         let woken = Some((wake.session.clone(), script.instance()));
         let linked = woken == last;
-        let stays_away = script.stays_away.load(Relaxed);
+        let stays_away = script.never_connects.load(Relaxed);
         if !stays_away {
             last = woken;
         }
@@ -298,7 +289,7 @@ pub(crate) async fn read_wake(stream: &mut TcpStream) -> Wake {
     }
 }
 
-pub(crate) async fn dial(wake: Wake, script: Arc<Whims>) {
+pub(crate) async fn dial(wake: Wake, script: Arc<NodeScript>) {
     let mut stream = TcpStream::connect(&wake.proxy).await.unwrap();
     let hello = Hello {
         protocols: script.protocols(),
@@ -327,7 +318,7 @@ pub(crate) async fn dial(wake: Wake, script: Arc<Whims>) {
     Welcome::from_frame(&welcome).unwrap();
     loop {
         tokio::select! {
-            () = script.tires.notified() => {
+            () = script.end_session.notified() => {
                 send(&mut stream, ByeReason::SessionOver.to_frame()).await;
             }
             frame = next(&mut stream, &mut decoder) => {

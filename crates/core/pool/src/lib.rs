@@ -56,7 +56,7 @@ pub use crate::{
     member::{Member, memory::planned_bytes},
     members::Members,
     membership::Membership,
-    node::{availability::Usable, lifecycle::LifecycleTimings, ticks::HELD_UP},
+    node::{availability::Usable, lifecycle::LifecycleTimings, ticks::PAUSE_THRESHOLD},
     nodes::Nodes,
     platform::observed_state::Observed,
     routes::ROUTE_LIFETIME,

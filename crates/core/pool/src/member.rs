@@ -108,8 +108,7 @@ impl Member {
     }
 
     /// Updates its host and zone from Kubernetes. Empty fields keep their current values.
-    // RENAME locate update_site
-    pub(crate) fn locate(&self, seen: &Site) {
+    pub(crate) fn update_site(&self, seen: &Site) {
         let Site { host, zone } = &mut *lock(&self.site);
         for (known, seen) in [(host, &seen.host), (zone, &seen.zone)] {
             if !seen.is_empty() {
@@ -144,15 +143,14 @@ impl Member {
         let mut link = lock(&self.link);
         let ended = link.current().is_some_and(|link| link.mux().is_closed());
         if ended {
-            link.cut();
+            link.close();
         }
         ended
     }
 
     /// Closes the link.
-    // RENAME cut disconnect
-    pub(crate) fn cut(&self) {
-        lock(&self.link).cut();
+    pub(crate) fn disconnect(&self) {
+        lock(&self.link).close();
     }
 
     /// Returns whether it is about to exit, or has been replaced.

@@ -20,12 +20,10 @@ use super::member::Member;
 use crate::{member::memory::MemberMemory, node::list::NodeEntryState};
 
 /// How often to check whether a member has reconnected.
-// RENAME REDIALLING RECONNECT_POLL_INTERVAL
-const REDIALLING: Duration = Duration::from_millis(50);
+const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The timeout for a concurrent round of requests, after which members are retried individually.
-// RENAME AT_ONCE FAN_OUT_TIMEOUT
-const AT_ONCE: Duration = Duration::from_millis(250);
+const FAN_OUT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The instances that have joined and are not lost. IDs are never reused.
 #[derive(Debug)]
@@ -97,7 +95,7 @@ impl Members {
         let id = state.lifecycle.current()?.id;
         let member = self.get(id)?;
         if let (Some(link), Some(it)) = (member.link(), state.lifecycle.current_if(id)) {
-            it.heard_of(link.mux().heard());
+            it.record_activity(link.mux().heard());
         }
         Some(member)
     }
@@ -115,7 +113,7 @@ impl Members {
                     reply => return Some(reply),
                 }
             }
-            time::sleep(REDIALLING).await;
+            time::sleep(RECONNECT_POLL_INTERVAL).await;
         }
     }
 
@@ -124,8 +122,7 @@ impl Members {
     /// sent and the result is empty.
     ///
     /// Callers that need the missing replies retry with [`ask`](Self::ask).
-    // RENAME ask_at_once ask_concurrently
-    pub async fn ask_at_once(
+    pub async fn ask_concurrently(
         &self,
         asked: impl Iterator<Item = (MemberId, Request)>,
     ) -> Vec<Option<Reply>> {
@@ -135,7 +132,7 @@ impl Members {
         let Some(asked) = asked else {
             return Vec::new();
         };
-        let replies = infinicache_engine::ask_at_once(asked, clock::now() + AT_ONCE).await;
+        let replies = infinicache_engine::ask_at_once(asked, clock::now() + FAN_OUT_TIMEOUT).await;
         let known = |reply| match reply {
             Reply::Unreachable | Reply::Late => None,
             reply => Some(reply),

@@ -35,8 +35,7 @@ use crate::{leadership::lease::AnswerLease, node::list::NodeList};
 const REMOVAL_MARGIN: Duration = Duration::from_secs(3);
 
 /// How often a waiting request checks the lease.
-// RENAME LOOK LEASE_POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(5);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The membership view, which lists the members whose chunks are valid.
 #[derive(Debug)]
@@ -83,8 +82,7 @@ impl Membership {
     }
 
     /// Returns whether the view must no longer change, because this leader is fenced.
-    // RENAME keeps_its_view is_frozen
-    fn keeps_its_view(&self) -> bool {
+    fn is_frozen(&self) -> bool {
         self.lease.is_fenced() && !fail_point("fenced_keeps_its_view")
     }
 
@@ -97,13 +95,12 @@ impl Membership {
     pub async fn until_may_answer(&self) {
         while !self.lease.may_answer() {
             // Ping replies renew the lease without a notification, so poll as well.
-            let _ = time::timeout(LOOK, self.changes().changed()).await;
+            let _ = time::timeout(LEASE_POLL_INTERVAL, self.changes().changed()).await;
         }
     }
 
     /// Returns whether a member is in the committed view, so that its chunks are valid.
-    // RENAME counts is_in_view
-    pub fn counts(&self, member: &Member) -> bool {
+    pub fn is_in_view(&self, member: &Member) -> bool {
         self.state().view.contains(member.instance) || fail_point("holders_in_force")
     }
 
@@ -129,8 +126,7 @@ impl Membership {
     }
 
     /// Wakes all tasks that wait on [`changes`](Self::changes).
-    // RENAME announce notify_waiters
-    pub fn announce(&self) {
+    pub fn notify_waiters(&self) {
         self.changed.send_replace(());
     }
 
@@ -144,8 +140,7 @@ impl Membership {
 
     /// Inherits the previous leader's view. The members in `replied` are kept unless they have been
     /// lost since, and all others are treated as lost.
-    // RENAME succeed inherit_view
-    pub fn succeed(self: &Arc<Self>, last: &Document, replied: &[Arc<Member>]) {
+    pub fn inherit_view(self: &Arc<Self>, last: &Document, replied: &[Arc<Member>]) {
         {
             let mut state = self.state();
             // Check under the lock: a member that is lost after this is removed by `remove_lost`.
@@ -156,7 +151,7 @@ impl Membership {
             let is_present = |instance| present.iter().any(|it| it.instance == instance);
             state.inherit(last, is_present);
             for member in present {
-                state.enter(member, &self.nodes.name(member.node));
+                state.add(member, &self.nodes.name(member.node));
             }
         }
         self.advance();
@@ -166,7 +161,7 @@ impl Membership {
     pub fn reset_view(&self) {
         self.state().reset();
         // Wake the tasks that wait for a commit, which will now never happen.
-        self.announce();
+        self.notify_waiters();
     }
 
     /// Proposes adding an empty member to the view.
@@ -176,7 +171,7 @@ impl Membership {
             let mut state = self.state();
             // If it was lost since it replied, nothing would ever remove it from the view again.
             if self.members.get(member.id).is_some() {
-                state.enter_alone(member, &name);
+                state.add_replacing(member, &name);
             }
         }
         self.advance();
@@ -195,8 +190,7 @@ impl Membership {
     }
 
     /// Removes unresponsive `members` from the view. Returns whether that was committed in time.
-    // RENAME remove_silent remove_unresponsive
-    pub async fn remove_silent(self: &Arc<Self>, members: &[MemberId]) -> bool {
+    pub async fn remove_unresponsive(self: &Arc<Self>, members: &[MemberId]) -> bool {
         let may_be_member = |member: &MemberId| self.may_be_member(*member);
         let members: Vec<_> = members.iter().copied().filter(may_be_member).collect();
         if members.is_empty() {
@@ -208,12 +202,12 @@ impl Membership {
         // Draining members will exit soon. If too many are draining to remove them, wait for that.
         let stays = |id: &MemberId| self.members.get(*id).is_some_and(|it| !it.is_draining());
         let staying: Vec<_> = present.iter().copied().filter(stays).collect();
-        if self.keeps_its_view() {
+        if self.is_frozen() {
             warn!("cannot remove unresponsive members: fenced by a newer leader");
             return false;
         }
         let class = |id| self.members.get(id).map(|it| it.class).unwrap_or_default();
-        let removed = self.state().remove_silent(&present, &staying, class);
+        let removed = self.state().remove_unresponsive(&present, &staying, class);
         let removed = match removed {
             Ok(removed) => removed,
             Err(TooManyRemoved(too_many)) => {
@@ -242,7 +236,7 @@ impl Membership {
             return true;
         }
         // Until the removal is committed, a new leader could still trust these members' chunks.
-        let removed = self.until_gone(&members);
+        let removed = self.until_removed(&members);
         time::timeout(self.removal_deadline, removed).await.is_ok()
     }
 
@@ -263,8 +257,7 @@ impl Membership {
     }
 
     /// Waits until none of `members` is in the view or may enter it.
-    // RENAME until_gone until_removed
-    pub async fn until_gone(&self, members: &[MemberId]) {
+    pub async fn until_removed(&self, members: &[MemberId]) {
         let mut changes = self.changes();
         while members.iter().any(|member| self.may_be_member(*member)) {
             if changes.changed().await.is_err() {
@@ -284,17 +277,16 @@ impl Membership {
     }
 
     /// Records a member's reply to a ping sent at `sent`, and renews the lease.
-    // RENAME answered record_ping_reply
-    pub(crate) fn answered(&self, member: &Arc<Member>, sent: Instant) {
+    pub(crate) fn record_ping_reply(&self, member: &Arc<Member>, sent: Instant) {
         let returns = {
             let mut state = self.state();
-            let returns = state.answered(member, sent);
+            let returns = state.record_ping_reply(member, sent);
             self.lease.renew(state.lease());
             returns
         };
         if returns {
             info!(member = %member.id, "removed member is responding again");
-            self.events.tell(PoolEvent::Returned, member);
+            self.events.push(PoolEvent::Returned, member);
         }
     }
 
@@ -302,13 +294,13 @@ impl Membership {
     /// another reason.
     pub fn returned(&self, member: &Arc<Member>) {
         if self.state().readmission.reconnected(member.id) {
-            self.events.tell(PoolEvent::Returned, member);
+            self.events.push(PoolEvent::Returned, member);
         }
     }
 
     /// Sends the proposed view to the connected members that have not stored it yet.
     pub(crate) fn propagate(self: &Arc<Self>) {
-        if self.keeps_its_view() {
+        if self.is_frozen() {
             return;
         }
         let mut state = self.state();
@@ -324,22 +316,21 @@ impl Membership {
             let Some(link) = member.and_then(|member| member.link()) else {
                 continue;
             };
-            if state.begin_to_ask(instance, number) {
+            if state.begin_store(instance, number) {
                 let (membership, document) = (self.clone(), document.clone());
                 task::spawn(async move {
                     stall_point("store_view").await;
                     let reply = link.call(Request::StoreView(document)).await;
-                    membership.asked(instance, number, &reply);
+                    membership.handle_store_reply(instance, number, &reply);
                 });
             }
         }
     }
 
     /// Handles a member's reply to a request to store a view.
-    // RENAME asked handle_store_reply
-    fn asked(self: &Arc<Self>, instance: InstanceId, number: u64, reply: &Reply) {
+    fn handle_store_reply(self: &Arc<Self>, instance: InstanceId, number: u64, reply: &Reply) {
         let is_stored = matches!(reply, Reply::Done { .. });
-        self.state().asked(instance, number, is_stored);
+        self.state().finish_store(instance, number, is_stored);
         if is_stored {
             self.advance();
         } else {
@@ -350,7 +341,7 @@ impl Membership {
 
     /// Commits the proposed view if it has a quorum, and proposes the next one if needed.
     fn advance(self: &Arc<Self>) {
-        if self.keeps_its_view() {
+        if self.is_frozen() {
             return;
         }
         let settled = {
@@ -359,7 +350,7 @@ impl Membership {
                 let waits_for_witness = state.view.unconfirmed().is_some();
                 drop(state);
                 if waits_for_witness {
-                    self.announce();
+                    self.notify_waiters();
                 }
                 return self.propagate();
             }
@@ -386,8 +377,8 @@ impl Membership {
                 link.call(Request::StoreView(document)).await
             });
         }
-        self.announce();
-        self.nodes.tell_all();
+        self.notify_waiters();
+        self.nodes.notify_all();
         self.propagate();
     }
 
@@ -442,8 +433,7 @@ impl WitnessedMembership {
     }
 
     /// Records that `electorate` is about to be written to the witness.
-    // RENAME expect before_write
-    pub(crate) fn expect(&self, electorate: Electorate) {
+    pub(crate) fn before_write(&self, electorate: Electorate) {
         // A write may succeed even if its reply is lost. So joins are blocked before "no members"
         // is written, but allowed only after "members" is confirmed.
         if electorate == Electorate::Nobody {
@@ -452,8 +442,7 @@ impl WitnessedMembership {
     }
 
     /// Records that the witness has stored `wanted`, and commits any change that waited for it.
-    // RENAME says after_write
-    pub(crate) fn says(&self, wanted: WantedElectorate) {
+    pub(crate) fn after_write(&self, wanted: WantedElectorate) {
         self.0.state().witnessed(wanted);
         self.0.advance();
     }

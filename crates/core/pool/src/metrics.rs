@@ -98,8 +98,7 @@ impl Metrics {
     }
 
     /// Records the duration of a wake request, whether it succeeded or failed.
-    // RENAME wake_answered record_wake_duration
-    pub(crate) fn wake_answered(&self, elapsed: Duration) {
+    pub(crate) fn record_wake_duration(&self, elapsed: Duration) {
         self.wake_duration.observe(elapsed.as_secs_f64());
     }
 

@@ -20,7 +20,7 @@ use crate::{
         actions::Actions, availability::Availability, list::NodeList, shortage::Shortage,
         ticks::Ticker,
     },
-    parts::Records,
+    parts::SharedState,
     platform::{observe::PlatformObserver, observed_state::ObservedPlatform},
     routes::Routes,
     settings::{NodeAddress, Settings},
@@ -33,7 +33,7 @@ pub struct Nodes(Arc<PoolParts>);
 
 #[derive(Debug)]
 struct PoolParts {
-    shared: Records,
+    shared: SharedState,
     actions: Arc<Actions>,
     observer: Arc<PlatformObserver>,
     admission: Arc<Admission>,
@@ -47,7 +47,7 @@ struct PoolParts {
 impl Nodes {
     /// Creates a pool of the nodes at `addresses`, which are assumed to be asleep.
     pub fn new(settings: Settings, addresses: Vec<NodeAddress>) -> Self {
-        let shared = Records::new(settings, addresses, Arc::default(), Arc::default());
+        let shared = SharedState::new(settings, addresses, Arc::default(), Arc::default());
         let actions = shared.actions();
         let observer = shared.observer(&actions);
         let termination = Arc::<Termination>::default();
@@ -66,8 +66,7 @@ impl Nodes {
     }
 
     /// Runs the pool's periodic work until the leader must step down.
-    // RENAME live run
-    pub async fn live(self) {
+    pub async fn run(self) {
         self.0.ticker.run().await;
     }
 

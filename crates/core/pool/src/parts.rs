@@ -32,8 +32,7 @@ use crate::{
 
 /// The shared state of nodes and members, from which the other components are built.
 #[derive(Clone, Debug)]
-// RENAME Records SharedState
-pub(crate) struct Records {
+pub(crate) struct SharedState {
     pub(crate) settings: Settings,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
@@ -47,7 +46,7 @@ pub(crate) struct Records {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl Records {
+impl SharedState {
     /// Creates the state of a pool whose nodes are assumed to be asleep.
     pub(crate) fn new(
         settings: Settings,
@@ -62,7 +61,7 @@ impl Records {
             nodes.add(address);
         }
         let shortage = Arc::<Shortage>::default();
-        shortage.admit(nodes.classes());
+        shortage.set_pool_size(nodes.classes());
         let (members, events) = (Arc::new(Members::new()), Arc::<PoolEvents>::default());
         let lease = Arc::new(AnswerLease::new(settings.lease, settings.witness.is_some()));
         let membership = Membership::new(&settings, &lease, &nodes, &members, &events, &metrics);
@@ -126,7 +125,7 @@ impl Records {
 
     fn pings(&self, wakes: &Arc<Wakes>) -> Arc<Pings> {
         Arc::new(Pings {
-            timeout: Pings::no_timeouts_yet(),
+            timeout: Pings::initial_timeout(),
             clock: self.settings.clock.clone(),
             lease: self.lease.clone(),
             nodes: self.nodes.clone(),
@@ -140,7 +139,7 @@ impl Records {
 
     fn departures(&self) -> Arc<Departures> {
         Arc::new(Departures {
-            silence: 2 * self.settings.timing.lost_after,
+            suspicion_window: 2 * self.settings.timing.lost_after,
             nodes: self.nodes.clone(),
             members: self.members.clone(),
             membership: self.membership.clone(),

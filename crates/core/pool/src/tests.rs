@@ -26,7 +26,7 @@ async fn concurrent_callers_share_one_wake() {
     assert!(members.iter().all(|member| member.id == members[0].id));
     assert_eq!(pool.script.wakes(), 1);
     assert_eq!(
-        pool.counted("infinicache_proxy_wakes_total{result=\"woken\"}"),
+        pool.metric("infinicache_proxy_wakes_total{result=\"woken\"}"),
         1
     );
 }
@@ -38,16 +38,16 @@ async fn node_that_never_connects_is_reported() {
         ..TIMING
     };
     let pool = Pool::new(short_deadline).await;
-    pool.script.stays_away.store(true, Relaxed);
+    pool.script.never_connects.store(true, Relaxed);
     assert!(pool.ensure(Duration::from_millis(100)).await.is_none());
     pool.until("the wake counts as failed", |pool| {
         pool.view().wake_failure == Some(WakeFailure::NeverDialled)
     })
     .await;
     let failures = "infinicache_proxy_wake_failures_total{reason=\"never_dialled\"}";
-    assert!(pool.counted(failures) >= 1);
+    assert!(pool.metric(failures) >= 1);
 
-    pool.script.stays_away.store(false, Relaxed);
+    pool.script.never_connects.store(false, Relaxed);
     pool.until("the backoff elapses", |pool| {
         !pool.nodes.availability().usable().is_empty()
     })
@@ -65,17 +65,14 @@ async fn incompatible_node_is_rejected_and_counted() {
         pool.script.refusals.load(Relaxed) == 1
     })
     .await;
-    assert_eq!(
-        pool.counted("infinicache_proxy_nodes_incompatible_total"),
-        1
-    );
+    assert_eq!(pool.metric("infinicache_proxy_nodes_incompatible_total"), 1);
     assert!(pool.nodes.members().all().is_empty());
 }
 
 #[tokio::test]
 async fn new_member_joins_the_view_only_after_replying() {
     let pool = Pool::new(TIMING).await;
-    pool.fall_silent();
+    pool.stop_replying();
     assert!(pool.ensure(Duration::from_millis(10)).await.is_none());
     pool.until("the node connects", |pool| {
         !pool.nodes.members().all().is_empty()
@@ -116,7 +113,7 @@ async fn rejoining_instance_loses_its_old_member_id() {
 async fn removing_an_unknown_member_succeeds() {
     let pool = Pool::new(TIMING).await;
     let nobody = MemberId(pool.awake().await.id.0 + 1);
-    assert!(pool.nodes.membership().remove_silent(&[nobody]).await);
+    assert!(pool.nodes.membership().remove_unresponsive(&[nobody]).await);
 }
 
 #[tokio::test]
@@ -146,7 +143,7 @@ async fn unresponsive_member_is_woken_and_keeps_its_id() {
     let pool = Pool::new(TIMING).await;
     let member = pool.awake().await;
     let before = pool.nodes.availability().link(member.id).unwrap();
-    pool.fall_silent();
+    pool.stop_replying();
     pool.until("the member counts as slow", |pool| {
         pool.view().slow && pool.nodes.availability().usable()[0].member.is_none()
     })
@@ -157,15 +154,15 @@ async fn unresponsive_member_is_woken_and_keeps_its_id() {
     );
     pool.until("the node is woken", |pool| pool.script.wakes() == 2)
         .await;
-    assert!(pool.counted("infinicache_proxy_preflights_total{result=\"sent\"}") >= 1);
-    assert!(pool.counted("infinicache_proxy_preflights_total{result=\"late\"}") >= 1);
-    assert!(pool.counted("infinicache_proxy_preflights_total{result=\"rewoken\"}") >= 1);
+    assert!(pool.metric("infinicache_proxy_preflights_total{result=\"sent\"}") >= 1);
+    assert!(pool.metric("infinicache_proxy_preflights_total{result=\"late\"}") >= 1);
+    assert!(pool.metric("infinicache_proxy_preflights_total{result=\"rewoken\"}") >= 1);
 
     pool.script.is_silent.store(false, Relaxed);
     assert_eq!(pool.awake().await.id, member.id);
     pool.until("the old link is closed", |_| before.mux().is_closed())
         .await;
-    assert_eq!(pool.counted("infinicache_proxy_nodes_lost_total"), 0);
+    assert_eq!(pool.metric("infinicache_proxy_nodes_lost_total"), 0);
 }
 
 #[tokio::test]
@@ -182,7 +179,7 @@ async fn successful_preflight_causes_no_wake() {
     assert_eq!(pool.script.wakes(), 1);
     let answered = "infinicache_proxy_preflights_total{result=\"answered\"}";
     pool.until("the preflight is counted", |pool| {
-        pool.counted(answered) == 1
+        pool.metric(answered) == 1
     })
     .await;
 }
@@ -202,12 +199,12 @@ async fn resting_member_is_resumed_over_its_link() {
     pool.until("the node is woken", |pool| pool.script.wakes() == 2)
         .await;
     let resumed = "infinicache_proxy_wakes_total{result=\"resumed\"}";
-    pool.until("the wake is counted", |pool| pool.counted(resumed) == 1)
+    pool.until("the wake is counted", |pool| pool.metric(resumed) == 1)
         .await;
     assert!(!pool.view().resting);
     assert!(!link.mux().is_closed(), "the session is unchanged");
     let goodbyes = "infinicache_proxy_node_byes_total{reason=\"session_over\"}";
-    assert_eq!(pool.counted(goodbyes), 1);
+    assert_eq!(pool.metric(goodbyes), 1);
 }
 
 #[tokio::test]
@@ -215,7 +212,7 @@ async fn replacement_instance_gets_its_own_session() {
     let pool = Pool::new(TIMING).await;
     let first = pool.resting().await;
     // Knative has started another instance, which the next wake reaches.
-    pool.script.before.store(1, Relaxed);
+    pool.script.restarts.store(1, Relaxed);
     pool.nodes
         .availability()
         .link(first.id)
@@ -232,7 +229,7 @@ async fn replacement_instance_gets_its_own_session() {
     assert_ne!(second.instance, first.instance);
     assert_eq!(pool.script.wakes(), 3);
     let joined = "infinicache_proxy_nodes_joined_total";
-    assert_eq!(pool.counted(joined), 2, "each instance joined once");
+    assert_eq!(pool.metric(joined), 2, "each instance joined once");
 }
 
 #[tokio::test]

@@ -247,7 +247,7 @@ impl ResponseLines {
                 let rest = self.read.split_off(end + 1);
                 return Ok(std::mem::replace(&mut self.read, rest));
             }
-            if !self.more().await? {
+            if !self.read_more().await? {
                 return Ok(std::mem::take(&mut self.read));
             }
         }
@@ -255,12 +255,11 @@ impl ResponseLines {
 
     /// Returns the rest of the body, up to the first error or the size limit.
     async fn rest(&mut self) -> Vec<u8> {
-        while let Ok(true) = self.more().await {}
+        while let Ok(true) = self.read_more().await {}
         std::mem::take(&mut self.read)
     }
 
-    // RENAME more read_more
-    async fn more(&mut self) -> Result<bool, WakeError> {
+    async fn read_more(&mut self) -> Result<bool, WakeError> {
         let Some(frame) = self.body.frame().await else {
             return Ok(false);
         };

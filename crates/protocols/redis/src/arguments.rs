@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn the_longest_key_fits_a_label() {
         // With the mark of its database, and what a tenant does not see of it.
-        let longest = [0; MAX_KEY + 2 + Prefix::LONGEST];
+        let longest = [0; MAX_KEY + 2 + Prefix::MAX_LEN];
         assert!(label::length(&longest) <= MAX_LABEL);
     }
 }

@@ -132,7 +132,7 @@ async fn route<R: Input, W: Output>(
         return flow;
     }
     session.presence.track_reads(spec, &command.args);
-    let is_seen = session.presence.hub.monitors.are_some();
+    let is_seen = session.presence.hub.monitors.is_active();
     let mut seen = is_seen.then(|| command.args.clone());
     // Its own commands come after it.
     if matches!(spec.verb, Verb::Eval(_))

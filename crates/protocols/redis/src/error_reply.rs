@@ -69,7 +69,7 @@ impl From<Closed> for ErrorReply {
     fn from(closed: Closed) -> Self {
         match closed {
             Closed::Loading => Self::LOADING,
-            Closed::OutOfTouch => Self::OUT_OF_TOUCH,
+            Closed::NoLease => Self::OUT_OF_TOUCH,
         }
     }
 }

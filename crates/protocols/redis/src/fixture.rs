@@ -199,13 +199,16 @@ async fn lead(
     }
     let mut tasks = BackgroundTasks::default();
     cache.spawn_housekeeping(&mut tasks);
-    tasks.spawn(nodes.clone().live());
+    tasks.spawn(nodes.clone().run());
     tasks.spawn(accept_nodes(listener, nodes.admission().clone()));
     cache.spawn_recovery(&mut tasks, None, u64::MAX, None);
 
     nodes.wakes().wake_all();
     let is_member = || nodes.members().of_instance(node.instance()).is_some();
-    eventually("the cache opens", || is_member() && cache.is_open().is_ok()).await;
+    eventually("the cache opens", || {
+        is_member() && cache.check_open().is_ok()
+    })
+    .await;
     (nodes, cache, tasks)
 }
 
@@ -233,7 +236,7 @@ fn cache_settings(sizes: Sizes, epoch: Epoch) -> Settings {
         min_nodes: None,
         scale_up_wait: Duration::ZERO,
         place_deadline: Duration::from_secs(60),
-        small_value: sizes.small_value,
+        small_value_bytes: sizes.small_value,
         hot_cache_bytes: sizes.hot_cache,
         proxies: watch::channel(Vec::new()).1,
         policies: Arc::default(),

@@ -51,7 +51,7 @@ pub(crate) fn attach_front<R: Input, W: Output>(
     session.connection.limits().allows_references = true;
     session.client.peer = excerpt(&args[1], LONGEST);
     let peer = session.client.peer.clone();
-    session.presence.client.about().peer = peer;
+    session.presence.client.attributes().peer = peer;
     Ok(BytesFrame::SimpleString(
         session.state.run_id.clone().into(),
     ))

@@ -64,17 +64,16 @@ impl Hub {
     }
 
     /// Wakes every connection.
-    // RENAME call_all wake_connections
-    pub(crate) fn call_all(&self) {
+    pub(crate) fn wake_connections(&self) {
         for client in self.clients.all() {
-            client.inbox.call();
+            client.inbox.wake();
         }
     }
 
     /// Makes every session check itself against the current users, settings and scripts.
     pub(crate) fn announce_change(&self) {
         self.changes.fetch_add(1, Release);
-        self.call_all();
+        self.wake_connections();
     }
 
     /// Returns how many changes have been announced.
@@ -84,8 +83,7 @@ impl Hub {
 
     /// Returns whether monitors, a pause or keyspace notifications need to see each command, which
     /// rules out the fast path.
-    // RENAME minds_commands intercepts_commands
-    pub(crate) fn minds_commands(&self) -> bool {
-        self.monitors.are_some() || self.pause.is_on() || self.key_events.are_wanted()
+    pub(crate) fn intercepts_commands(&self) -> bool {
+        self.monitors.is_active() || self.pause.is_on() || self.key_events.is_enabled()
     }
 }

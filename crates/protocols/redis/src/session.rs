@@ -38,7 +38,7 @@ use crate::{
     },
     commands::transaction::state::Transaction,
     forwarded::{link::FrontLink, peer::Proof},
-    notify::monitors::SeenCommand,
+    notify::monitors::MonitoredCommand,
     stats::record::{CommandRecord, CommandResult},
 };
 
@@ -146,9 +146,11 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         };
         let (hub, keyspace) = (state.hub.clone(), state.keyspace.clone());
         let addresses = (client.peer.clone(), client.local.clone());
-        let entry = hub.clients.enter(client.id, addresses, client.since, end);
-        entry.about().user = client.account.name().clone();
-        let owned = keyspace.no_resources();
+        let entry = hub
+            .clients
+            .register(client.id, addresses, client.since, end);
+        entry.attributes().user = client.account.name().clone();
+        let owned = keyspace.new_resources();
         Self {
             state,
             keyspace,
@@ -199,7 +201,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         Ok(match self.wait().await? {
             (Some(command), _) => {
                 self.begun = clock::now();
-                self.presence.client.note_active(self.begun);
+                self.presence.client.record_activity(self.begun);
                 self.take_messages();
                 Next::Command(command, true)
             }
@@ -221,11 +223,11 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             };
             let called = async {
                 match backlog {
-                    Some(backlog) if inbox.has_some() && !backlog.is_through() => {
-                        select(pin!(backlog.moved()), pin!(inbox.called())).await;
+                    Some(backlog) if inbox.has_messages() && !backlog.is_through() => {
+                        select(pin!(backlog.moved()), pin!(inbox.woken())).await;
                     }
-                    _ if inbox.has_some() => {}
-                    _ => inbox.called().await,
+                    _ if inbox.has_messages() => {}
+                    _ => inbox.woken().await,
                 }
             };
             // Pinned first: each future that holds them would copy them, for each command.
@@ -240,7 +242,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
                 // It waits for what others do.
                 Err(Error::Idle(_)) if self.presence.listens() => {}
                 // It may have a write open, and send its units over other connections.
-                Err(Error::Idle(_)) if !self.owned.is_nothing() => {}
+                Err(Error::Idle(_)) if !self.owned.is_empty() => {}
                 next => break next?,
             }
         };
@@ -260,7 +262,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             && self.transaction.watched() == 0
             && !self.presence.expects_pushes()
             && self.presence.replies == ReplyMode::On
-            && self.owned.is_nothing()
+            && self.owned.is_empty()
             && self.keyspace.database() == infinicache_cache::Database::default()
     }
 
@@ -271,7 +273,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
     /// Others see what the client has told of itself, and what it has begun.
     pub(crate) fn introduce(&self) {
-        let mut about = self.presence.client.about();
+        let mut about = self.presence.client.attributes();
         about.name.clone_from(&self.client.name);
         about.library.clone_from(&self.client.library);
         let version = &self.client.library_version;
@@ -285,7 +287,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
     /// Monitors are shown a command that was run.
     pub(crate) fn show(&self, args: &[Bytes]) {
-        self.presence.show(&SeenCommand {
+        self.presence.show(&MonitoredCommand {
             database: self.keyspace.database(),
             from: &self.client.peer,
             args,

@@ -25,7 +25,7 @@ use self::{
         KeyUse, MODIFY, OVERWRITE, READ, SET_OPTIONS, TAKE, UPDATE,
     },
     spec::{
-        EvalForm, Increment, KeyPlaces, MSetForm, Overwrite, PubSubVerb, SetForm, Spec, Topic,
+        EvalForm, Increment, KeyPositions, MSetForm, Overwrite, PubSubVerb, SetForm, Spec, Topic,
         TransactionVerb::*, ValueVerb::*, Verb, Verb::*,
     },
 };
@@ -70,24 +70,24 @@ const EVAL_RO: &[&str] = &[
 const PUBLISH: &[&str] = &["pubsub", "loading", "stale", "fast"];
 const SUBSCRIBE: &[&str] = &["pubsub", "noscript", "loading", "stale"];
 
-const NONE: KeyPlaces = KeyPlaces(0, 0, 0);
-const ONE: KeyPlaces = KeyPlaces(1, 1, 1);
-const TWO: KeyPlaces = KeyPlaces(1, 2, 1);
-const ALL: KeyPlaces = KeyPlaces(1, -1, 1);
-const PAIRS: KeyPlaces = KeyPlaces(1, -1, 2);
+const NONE: KeyPositions = KeyPositions(0, 0, 0);
+const ONE: KeyPositions = KeyPositions(1, 1, 1);
+const TWO: KeyPositions = KeyPositions(1, 2, 1);
+const ALL: KeyPositions = KeyPositions(1, -1, 1);
+const PAIRS: KeyPositions = KeyPositions(1, -1, 2);
 /// The keys that follow `numkeys`, which is the second argument.
-const COUNTED: KeyPlaces = KeyPlaces(3, 0, 1);
-const AFTER_SUBCOMMAND: KeyPlaces = KeyPlaces(2, 2, 1);
+const COUNTED: KeyPositions = KeyPositions(3, 0, 1);
+const AFTER_SUBCOMMAND: KeyPositions = KeyPositions(2, 2, 1);
 
 /// The keys column of a row: the positions of the keys, and how they are accessed.
 #[derive(Clone, Copy)]
-struct Keys(KeyPlaces, KeyUse);
+struct Keys(KeyPositions, KeyUse);
 
 const NO_KEYS: Keys = Keys(NONE, KeyUse::Unchecked);
 const ANY_KEY: Keys = Keys(NONE, KeyUse::AnyKey);
 
 /// Returns the keys column of a command that accesses all its keys in the same way.
-const fn keys(places: KeyPlaces, mode: KeyMode) -> Keys {
+const fn keys(places: KeyPositions, mode: KeyMode) -> Keys {
     Keys(places, KeyUse::Fixed(mode, mode))
 }
 
@@ -253,7 +253,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("bitpos", -3, READONLY, keys(ONE, READ), BITMAP, "bitmap", "2.8.7", Values(BitPos),
         "key bit [start [end [BYTE | BIT]]]",
         "Find the first set or clear bit"),
-    row("bitop", -4, WRITE_DENYOOM, Keys(KeyPlaces(2, -1, 1), KeyUse::Fixed(OVERWRITE, READ)), BITMAP, "bitmap", "2.6.0", Values(BitOp),
+    row("bitop", -4, WRITE_DENYOOM, Keys(KeyPositions(2, -1, 1), KeyUse::Fixed(OVERWRITE, READ)), BITMAP, "bitmap", "2.6.0", Values(BitOp),
         "AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]",
         "Combine values bitwise"),
     row("bitfield", -2, WRITE_DENYOOM, Keys(ONE, BITFIELD_OPERATIONS), BITMAP, "bitmap", "3.2.0", Values(BitField),
@@ -262,7 +262,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("bitfield_ro", -2, READONLY_FAST, keys(ONE, READ), BITMAP, "bitmap", "6.0.0", Values(BitFieldReadOnly),
         "key [GET encoding offset ...]",
         "Read integer bit fields"),
-    row("msetex", -4, &["write", "denyoom", "movablekeys"], keys(KeyPlaces(2, 0, 2), OVERWRITE), STRING, "string", "8.4.0", Values(MSet(MSetForm::Options)),
+    row("msetex", -4, &["write", "denyoom", "movablekeys"], keys(KeyPositions(2, 0, 2), OVERWRITE), STRING, "string", "8.4.0", Values(MSet(MSetForm::Options)),
         "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         "Set several values with one TTL"),
     row("digest", 2, READONLY_FAST, keys(ONE, READ), STRING, "string", "8.4.0", Values(Digest),
@@ -382,7 +382,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("sunsubscribe", -1, SUBSCRIBE, Keys(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::ShardChannel)),
         "[shardchannel [shardchannel ...]]",
         "Unsubscribe from shard channels"),
-    row("pubsub", -2, &[], NO_KEYS, 0, "pubsub", "2.8.0", PubSub(PubSubVerb::Ask),
+    row("pubsub", -2, &[], NO_KEYS, 0, "pubsub", "2.8.0", PubSub(PubSubVerb::Introspect),
         "CHANNELS [pattern] | NUMPAT | NUMSUB [channel ...] | SHARDCHANNELS [pattern] | SHARDNUMSUB [shardchannel ...] | HELP",
         "Inspect channels and subscriptions"),
     row("monitor", 1, &["admin", "noscript", "loading", "stale"], NO_KEYS, ADMIN | DANGEROUS, "server", "1.0.0", Monitor,
@@ -505,8 +505,7 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// Returns the 1-based position of a command in [`COMMANDS`].
-// RENAME place position
-pub(crate) fn place(spec: &'static Spec) -> usize {
+pub(crate) fn position(spec: &'static Spec) -> usize {
     let bytes = std::ptr::from_ref(spec).addr() - COMMANDS.as_ptr().addr();
     bytes / size_of::<Spec>() + 1
 }
@@ -521,7 +520,7 @@ mod tests {
             assert_eq!(spec.name, spec.name.to_ascii_lowercase());
             let first = COMMANDS.iter().position(|each| each.name == spec.name);
             assert_eq!(first, Some(index), "{}", spec.name);
-            assert_eq!(place(spec), index + 1);
+            assert_eq!(position(spec), index + 1);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use infinicache_cache::{MaintenanceSettings, Policies, Policy};
+use infinicache_cache::{MaintenanceSettings, Policies, ScaleDownPolicy};
 use infinicache_connection::Timeouts;
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
@@ -17,33 +17,26 @@ use infinicache_wire::{RunId, Secret, control::ProxyStatus};
 use crate::config::{Config, Predecessor};
 
 /// The time allowed for placing a write, in addition to the wake deadline.
-// RENAME PLACING PLACEMENT_MARGIN
-const PLACING: Duration = Duration::from_secs(3);
+const PLACEMENT_MARGIN: Duration = Duration::from_secs(3);
 
 /// How long a new leader with configured nodes waits for discovery to report the others.
-// RENAME FIRST_LOOK DISCOVERY_TIMEOUT
-const FIRST_LOOK: Duration = Duration::from_secs(10);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long replaced members may take to connect to a new leader at the previous one's address.
-// RENAME STRAGGLING STRAGGLER_GRACE
-const STRAGGLING: Duration = Duration::from_secs(1);
+const STRAGGLER_GRACE: Duration = Duration::from_secs(1);
 
 /// How long replaced members may take to connect if they find the leader through DNS. Resolvers
 /// cache a missing name for several seconds, and attempts may be five seconds apart.
-// RENAME STRAGGLING_BY_NAME STRAGGLER_GRACE_WITH_DNS
-const STRAGGLING_BY_NAME: Duration = Duration::from_secs(12);
+const STRAGGLER_GRACE_WITH_DNS: Duration = Duration::from_secs(12);
 
 /// How long a replica that takes over waits for members that no value depends on.
-// RENAME FIRST_DEADLINE FAILOVER_RECOVERY_DEADLINE
-const FIRST_DEADLINE: Duration = Duration::from_secs(3);
+const FAILOVER_RECOVERY_DEADLINE: Duration = Duration::from_secs(3);
 
 /// How long clients may take to finish while a leader hands over to a peer.
-// RENAME HANDING_OVER HANDOVER_DRAIN_TIMEOUT
-const HANDING_OVER: Duration = Duration::from_secs(5);
+const HANDOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long emptying a surplus node may take.
-// RENAME EMPTYING SCALE_DOWN_DRAIN_TIMEOUT
-const EMPTYING: Duration = Duration::from_secs(300);
+const SCALE_DOWN_DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the epoch for a new leader. It exceeds all previous ones unless the clock is behind.
 pub(super) fn epoch(clock: &PoolClock) -> anyhow::Result<Epoch> {
@@ -55,8 +48,7 @@ pub(super) fn epoch(clock: &PoolClock) -> anyhow::Result<Epoch> {
 }
 
 /// Returns a random ID that distinguishes this leader from all others.
-// RENAME run random_run_id
-fn run() -> anyhow::Result<RunId> {
+fn random_run_id() -> anyhow::Result<RunId> {
     let mut bits = [0; 16];
     random::fill(&mut bits).context("cannot generate random numbers")?;
     Ok(RunId(u128::from_le_bytes(bits)))
@@ -77,7 +69,7 @@ pub(super) fn pool(
         secret: secret.clone(),
         advertise,
         epoch: epoch(&clock)?,
-        run: run()?,
+        run: random_run_id()?,
         parity: code.parity(),
         lease: config.lease,
         lifetimes: config.sessions.lifetimes()?,
@@ -126,8 +118,8 @@ pub(super) fn cache(
         presumed_capacity: config.node_memory.0,
         min_nodes: config.min_nodes,
         scale_up_wait: config.scale_up_wait,
-        place_deadline: config.wake_deadline + PLACING,
-        small_value: config.small_value_max.0,
+        place_deadline: config.wake_deadline + PLACEMENT_MARGIN,
+        small_value_bytes: config.small_value_max.0,
         hot_cache_bytes: config.small_values_bytes.0,
     })
 }
@@ -137,14 +129,14 @@ pub(super) fn cache(
 pub(super) fn prepare_timeouts(config: &Config, has_peers: bool) -> Option<PrepareTimeouts> {
     let (lease, straggler_grace) = match config.predecessor {
         Predecessor::None => return None,
-        Predecessor::Dead => (None, STRAGGLING),
-        Predecessor::Unknown => (Some(config.lease), STRAGGLING_BY_NAME),
+        Predecessor::Dead => (None, STRAGGLER_GRACE),
+        Predecessor::Unknown => (Some(config.lease), STRAGGLER_GRACE_WITH_DNS),
     };
     Some(PrepareTimeouts {
         lease: lease.filter(|_| !fail_point("lease_waited_out")),
         straggler_grace: config.straggler_deadline.unwrap_or(straggler_grace),
         deadline: if has_peers {
-            config.recovery_deadline.min(FIRST_DEADLINE)
+            config.recovery_deadline.min(FAILOVER_RECOVERY_DEADLINE)
         } else {
             config.recovery_deadline
         },
@@ -157,11 +149,14 @@ pub(super) fn prepare_timeouts(config: &Config, has_peers: bool) -> Option<Prepa
 }
 
 /// Returns how long recovery waits for the first list of nodes, or `None` without discovery.
-// RENAME first_look discovery_timeout
-pub(super) fn first_look(config: &Config) -> Option<Duration> {
+pub(super) fn discovery_timeout(config: &Config) -> Option<Duration> {
     // Without any known node there is nothing to query, so wait indefinitely.
     let known = !config.nodes.is_empty();
-    let timeout = if known { FIRST_LOOK } else { Duration::MAX };
+    let timeout = if known {
+        DISCOVERY_TIMEOUT
+    } else {
+        Duration::MAX
+    };
     config.discovery.is_on().then_some(timeout)
 }
 
@@ -174,10 +169,10 @@ pub(super) fn maintenance(config: &Config) -> MaintenanceSettings {
         evacuation_bytes_per_second: config.evacuation_bytes_per_second.0,
         rebalance_bytes_per_second: config.rebalance_bytes_per_second.0,
         scrub_bytes_per_second: config.scrub_bytes_per_second.0,
-        scale_down: Policy {
+        scale_down: ScaleDownPolicy {
             low_percent: config.consolidate_below.into(),
-            calm: config.consolidate_after,
-            drain_timeout: EMPTYING,
+            delay: config.consolidate_after,
+            drain_timeout: SCALE_DOWN_DRAIN_TIMEOUT,
         },
     }
 }
@@ -199,7 +194,7 @@ pub(super) fn server(config: &Config, max_connections: usize, has_peers: bool) -
         timeouts: timeouts(config),
         has_peers,
         drain_timeout: if has_peers {
-            HANDING_OVER
+            HANDOVER_DRAIN_TIMEOUT
         } else {
             defaults.drain_timeout
         },

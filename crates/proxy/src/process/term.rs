@@ -13,8 +13,7 @@ use tokio::time;
 
 /// The minimum time that a term continues after a node has followed a newer leader. It keeps a
 /// partitioned replica that retries constantly from causing constant failovers.
-// RENAME FENCED FENCED_GRACE
-const FENCED: Duration = Duration::from_secs(10);
+const FENCED_GRACE: Duration = Duration::from_secs(10);
 
 /// The resources that a replica provides to the proxy for one term.
 #[derive(Debug)]
@@ -58,7 +57,7 @@ pub struct TermStatus {
 impl Term {
     /// Publishes the current status to the replica.
     pub(super) fn report(&self, nodes: &Nodes, cache: &Cache) {
-        let status = (cache.epoch(), cache.is_open().is_ok());
+        let status = (cache.epoch(), cache.check_open().is_ok());
         // A pre-vote is a wake: it would start a new pod for each node that is about to stop.
         let members = nodes
             .membership()
@@ -87,8 +86,8 @@ impl Term {
 /// could never change its view again. The next term gets a higher epoch than both.
 pub(super) async fn end_when_fenced(nodes: Nodes) {
     while !nodes.lease().is_fenced() {
-        time::sleep(FENCED).await;
+        time::sleep(FENCED_GRACE).await;
     }
-    time::sleep(FENCED).await;
+    time::sleep(FENCED_GRACE).await;
     nodes.termination().end(StepDown::OtherLeader);
 }

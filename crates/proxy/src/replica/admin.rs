@@ -37,7 +37,7 @@ pub(crate) struct AdminPages {
 
 pub(crate) fn routes(admin: AdminPages) -> Router {
     Router::new()
-        .route("/", get(show))
+        .route("/", get(status_page))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
@@ -46,7 +46,7 @@ pub(crate) fn routes(admin: AdminPages) -> Router {
 }
 
 async fn ready(State(admin): State<AdminPages>) -> Response {
-    match admin.readiness.obstacle() {
+    match admin.readiness.unready_reason() {
         None => "ready\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
@@ -65,8 +65,7 @@ async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
 }
 
 /// Serves the status page.
-// RENAME show status_page
-async fn show(State(admin): State<AdminPages>, request: Request) -> Response {
+async fn status_page(State(admin): State<AdminPages>, request: Request) -> Response {
     match admin.term.borrow() {
         Some(routes) => routes.oneshot(request).await.into_response(),
         None => status::follower_page(admin.leader.borrow().as_ref().map(LeaderClient::address)),

@@ -19,22 +19,18 @@ use super::{
 use crate::{NodeAddress, PoolSummary, PreVote, Term, TermStatus, lead, pre_vote};
 
 /// How long members may take to reply to a pre-vote.
-// RENAME ASKING PRE_VOTE_TIMEOUT
-const ASKING: Duration = Duration::from_millis(500);
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long there must be no leader before a replica proceeds with too few replies to its pre-vote.
-// RENAME HOPELESS NO_QUORUM_WAIT
-const HOPELESS: Duration = Duration::from_secs(5);
+const NO_QUORUM_WAIT: Duration = Duration::from_secs(5);
 
 /// How long there must be no leader before a replica overrules a minority. Leases expire within one
 /// ping interval of each other, and a member that rejects a wake is retried only after a backoff.
-// RENAME LAST_LEASES MINORITY_WAIT
-const LAST_LEASES: Duration = Duration::from_secs(1);
+const MINORITY_WAIT: Duration = Duration::from_secs(1);
 
 /// How long peers let a candidate recover, in addition to the time that there has been no leader.
 /// Candidates that kept displacing each other would never reach `--node-dead-after`.
-// RENAME CANDIDACY CANDIDACY_TIMEOUT
-const CANDIDACY: Duration = Duration::from_secs(60);
+const CANDIDACY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A replica's record of the last leader, which may have been itself.
 #[derive(Debug, Default)]
@@ -52,12 +48,11 @@ pub(crate) struct Candidacy<'a> {
 impl Candidacy<'_> {
     /// Runs a pre-vote among the last leader's `members`, and returns whether this replica may
     /// become a candidate. There has been no leader since `vacant`.
-    // RENAME may_stand passes_pre_vote
-    pub(crate) async fn may_stand(&self, members: &[NodeAddress], vacant: Instant) -> bool {
+    pub(crate) async fn passes_pre_vote(&self, members: &[NodeAddress], vacant: Instant) -> bool {
         if members.is_empty() || fail_point("pre_vote") {
             return true;
         }
-        let vote = pre_vote(members, &self.replica.secret, ASKING).await;
+        let vote = pre_vote(members, &self.replica.secret, PRE_VOTE_TIMEOUT).await;
         allows(vote, clock::now() - vacant)
     }
 
@@ -89,7 +84,8 @@ impl Candidacy<'_> {
         let stop = replica.stop.clone().cancelled_owned();
         let work = async move { lead(config, ports, term, Box::pin(stop)).await };
         let mut running = pin!(isolated("term", Box::pin(work)));
-        let turn_ends = clock::now() + CANDIDACY + replica.metrics.vacancy().unwrap_or_default();
+        let turn_ends =
+            clock::now() + CANDIDACY_TIMEOUT + replica.metrics.vacancy().unwrap_or_default();
         let mut has_led = false;
         loop {
             term_status.mark_unchanged();
@@ -101,7 +97,7 @@ impl Candidacy<'_> {
                 last.pool.clone_from(&now.pool);
             }
             let is_candidate = !has_led && clock::now() < turn_ends;
-            self.tell(&now, is_candidate, redis, tls_port);
+            self.publish(&now, is_candidate, redis, tls_port);
             own.mark_unchanged();
             proxies.send_replace(self.proxies());
             // A draining leader ends its own term, once its clients have their replies.
@@ -125,8 +121,7 @@ impl Candidacy<'_> {
     }
 
     /// Publishes the term's status to peers, the front and the admin port.
-    // RENAME tell publish
-    fn tell(
+    fn publish(
         &self,
         term: &TermStatus,
         is_candidate: bool,
@@ -163,7 +158,7 @@ impl Candidacy<'_> {
             own.role = role;
             is_new
         });
-        replica.know(term.leads.then(|| KnownLeader {
+        replica.set_leader(term.leads.then(|| KnownLeader {
             epoch: term.epoch,
             redis: reachable(redis),
             tls_port,
@@ -197,7 +192,7 @@ impl Candidacy<'_> {
 
     /// Returns the epoch of a replica that takes precedence over this term, if any.
     fn successor(&self, term: &TermStatus) -> Option<u64> {
-        let peers = self.replica.peers.heard();
+        let peers = self.replica.peers.connected();
         let takes_precedence = |status: &Status| match &status.role {
             Role::Leader(leader) if !term.leads || leader.epoch > term.epoch => Some(leader.epoch),
             Role::Candidate { epoch } if !term.leads && *epoch > term.epoch => Some(*epoch),
@@ -205,7 +200,7 @@ impl Candidacy<'_> {
         };
         // A peer that has been unresponsive for this long may have exited.
         let silent_since = clock::now().checked_sub(self.replica.options.failover_after);
-        let peers = peers.iter().filter(|it| Some(it.heard) > silent_since);
+        let peers = peers.iter().filter(|it| Some(it.last_seen) > silent_since);
         peers
             .into_iter()
             .find_map(|peer| takes_precedence(&peer.status))
@@ -215,9 +210,9 @@ impl Candidacy<'_> {
 /// Returns whether `vote` lets a replica become a candidate after `vacancy` without a leader.
 fn allows(vote: PreVote, vacancy: Duration) -> bool {
     if vote.is_won() {
-        vote.is_unopposed() || vacancy >= LAST_LEASES
+        vote.is_unopposed() || vacancy >= MINORITY_WAIT
     } else {
-        vote.is_unopposed() && vacancy >= HOPELESS
+        vote.is_unopposed() && vacancy >= NO_QUORUM_WAIT
     }
 }
 
@@ -246,8 +241,8 @@ mod tests {
                 .find(|vacancy| allows(vote, *vacancy))
         };
         assert_eq!(after(9, 0), Some(Duration::ZERO));
-        assert_eq!(after(9, 3), Some(LAST_LEASES));
-        assert_eq!(after(3, 0), Some(HOPELESS));
+        assert_eq!(after(9, 3), Some(MINORITY_WAIT));
+        assert_eq!(after(3, 0), Some(NO_QUORUM_WAIT));
         assert_eq!(after(3, 9), None);
     }
 }

@@ -18,20 +18,17 @@ const STEP: Duration = Duration::from_millis(250);
 const SPREAD: Duration = Duration::from_millis(100);
 
 /// How often the state of peers is checked.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The backoff after failed attempts.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), LONGEST_PAUSE);
-// RENAME LONGEST_PAUSE MAX_BACKOFF
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), MAX_BACKOFF);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A peer's latest status, and when it was received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) status: Status,
-    // RENAME heard last_seen
-    pub(crate) heard: Instant,
+    pub(crate) last_seen: Instant,
 }
 
 /// A replica's next action.
@@ -40,8 +37,7 @@ pub(crate) enum Next {
     /// Follow this leader.
     Follow(RunId),
     /// Try to become the leader.
-    // RENAME Stand Campaign
-    Stand,
+    Campaign,
     /// There is no leader, but it is not this replica's turn. Check again at this time.
     Wait(Instant),
 }
@@ -52,8 +48,7 @@ pub(crate) struct Election {
     /// How long a leader may be unresponsive.
     failover_after: Duration,
     began: Instant,
-    // RENAME looked last_polled
-    looked: Instant,
+    last_polled: Instant,
     /// The time since which there has been no leader.
     vacant: Option<Instant>,
     /// The earliest time of the next attempt.
@@ -66,7 +61,7 @@ impl Election {
         Self {
             failover_after,
             began: now,
-            looked: now,
+            last_polled: now,
             vacant: None,
             not_before: now,
             failures: 0,
@@ -83,14 +78,14 @@ impl Election {
         random: u32,
         now: Instant,
     ) -> Next {
-        let paused = now.saturating_duration_since(self.looked);
-        self.looked = now;
+        let paused = now.saturating_duration_since(self.last_polled);
+        self.last_polled = now;
         if paused > self.failover_after / 2 {
             // This process was paused, so the peers' status is stale. Give them time to resend it.
             self.vacant = None;
             self.not_before = now + self.failover_after;
         }
-        let alive = |peer: &&Peer| now < peer.heard + self.failover_after;
+        let alive = |peer: &&Peer| now < peer.last_seen + self.failover_after;
         if let Some(leader) = leader(peers.iter().filter(alive)) {
             (self.vacant, self.failures) = (None, 0);
             return Next::Follow(leader);
@@ -100,7 +95,7 @@ impl Election {
         let is_contested = peers().any(|it| matches!(it.role, Role::Candidate { .. }));
         let is_new = !all_tried && now < self.began + self.failover_after;
         if own.is_draining || is_contested || is_new {
-            return Next::Wait(now + LOOK);
+            return Next::Wait(now + POLL_INTERVAL);
         }
         let rank = |status: &Status| (status.started_ms, status.id.0);
         let before = peers().filter(|it| !it.is_draining && rank(it) < rank(own));
@@ -112,9 +107,9 @@ impl Election {
         };
         let due = (vacant + STEP * place + spread).max(self.not_before);
         if now >= due {
-            Next::Stand
+            Next::Campaign
         } else {
-            Next::Wait(due.min(now + LOOK))
+            Next::Wait(due.min(now + POLL_INTERVAL))
         }
     }
 
@@ -122,8 +117,8 @@ impl Election {
     /// time without a leader: a frozen leader's lease expires soon, but a partition may last.
     pub(crate) fn denied(&mut self, now: Instant) {
         let vacancy = now - self.vacant.unwrap_or(now);
-        self.not_before = now + (vacancy / 8).clamp(LOOK, LONGEST_PAUSE);
-        self.looked = now;
+        self.not_before = now + (vacancy / 8).clamp(POLL_INTERVAL, MAX_BACKOFF);
+        self.last_polled = now;
     }
 
     /// Records that an attempt has ended, and backs off.
@@ -131,7 +126,7 @@ impl Election {
         self.not_before = now + BACKOFF.jittered(self.failures, random);
         self.failures = self.failures.saturating_add(1);
         // Time spent as a candidate must not be mistaken for a pause of this process.
-        self.looked = now;
+        self.last_polled = now;
     }
 }
 
@@ -200,9 +195,9 @@ mod tests {
             let began = self.now;
             while self.now < began + 10 * AFTER {
                 match self.next(peers) {
-                    Next::Stand => return Some(self.now - began),
+                    Next::Campaign => return Some(self.now - began),
                     Next::Wait(until) => self.now = until,
-                    Next::Follow(_) => self.now += LOOK,
+                    Next::Follow(_) => self.now += POLL_INTERVAL,
                 }
             }
             None
@@ -211,7 +206,7 @@ mod tests {
         fn peer(&self, id: u128, role: Role) -> Peer {
             Peer {
                 status: status(id, role),
-                heard: self.now,
+                last_seen: self.now,
             }
         }
     }
@@ -249,7 +244,7 @@ mod tests {
         let mut replica = Replica::new(2);
         let mut first = replica.peer(1, Role::Follower);
         first.status.is_draining = true;
-        assert_eq!(replica.next(&[first]), Next::Stand);
+        assert_eq!(replica.next(&[first]), Next::Campaign);
         replica.own.is_draining = true;
         assert_eq!(replica.stands_after(&[]), None);
     }
@@ -259,7 +254,7 @@ mod tests {
         let mut replica = Replica::new(1);
         let (own, now) = (replica.own.clone(), replica.now);
         let next = replica.election.next(&own, &[], false, 0, now);
-        assert_eq!(next, Next::Wait(now + LOOK));
+        assert_eq!(next, Next::Wait(now + POLL_INTERVAL));
         replica.now += AFTER;
     }
 

@@ -15,22 +15,20 @@ use tracing::debug;
 use super::status::Status;
 
 /// The maximum interval between status lines.
-// RENAME EVERY STATUS_INTERVAL
-pub(crate) const EVERY: Duration = Duration::from_millis(200);
+pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The maximum length of a nonce in bytes, including a line ending.
 const MAX_NONCE: usize = 65;
 
 /// The maximum number of concurrent connections. Any process on the network can connect.
-// RENAME MOST MAX_CONNECTIONS
-const MOST: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// How long a peer may take to send its nonce, and to receive each line.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends the status to every peer that connects. Never returns.
 pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secret: Secret) {
-    let slots = Arc::new(Semaphore::new(MOST));
+    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let slot = slots
             .clone()
@@ -40,7 +38,7 @@ pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secr
         let (stream, peer) = infinicache_socket::accept(&listener).await;
         let (own, secret) = (own.clone(), secret.clone());
         task::spawn(async move {
-            if let Err(error) = tell(stream, own, &secret).await {
+            if let Err(error) = stream_status(stream, own, &secret).await {
                 debug!(%peer, %error, "peer disconnected");
             }
             drop(slot);
@@ -48,8 +46,7 @@ pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secr
     }
 }
 
-// RENAME tell stream_status
-async fn tell(
+async fn stream_status(
     mut stream: Stream,
     mut own: watch::Receiver<Status>,
     secret: &Secret,
@@ -60,7 +57,7 @@ async fn tell(
         own.mark_unchanged();
         let line = own.borrow().to_line(secret, &nonce, sequence);
         time::timeout(TIMEOUT, stream.write_all(line.as_bytes())).await??;
-        if let Ok(Err(watch::Closed)) = time::timeout(EVERY, own.changed()).await {
+        if let Ok(Err(watch::Closed)) = time::timeout(STATUS_INTERVAL, own.changed()).await {
             break;
         }
     }

@@ -92,8 +92,7 @@ impl Metrics {
     }
 
     /// Records that the leader with this epoch is known. A change of epoch counts as a failover.
-    // RENAME found leader_found
-    pub(crate) fn found(&self, epoch: u64) {
+    pub(crate) fn leader_found(&self, epoch: u64) {
         let mut leader = self.leader();
         let vacant = leader.lost.take().map(|since| clock::now() - since);
         let is_other = leader.epoch.is_some_and(|before| before != epoch);
@@ -108,8 +107,7 @@ impl Metrics {
     }
 
     /// Records that no leader is known.
-    // RENAME lost leader_lost
-    pub(crate) fn lost(&self) {
+    pub(crate) fn leader_lost(&self) {
         self.leader().lost.get_or_insert_with(clock::now);
     }
 
@@ -154,12 +152,12 @@ mod tests {
     #[test]
     fn only_a_change_of_leader_counts_as_failover() {
         let metrics = Metrics::new(Arc::default());
-        metrics.lost();
+        metrics.leader_lost();
         assert!(!metrics.has_served());
-        metrics.found(1);
-        metrics.lost();
+        metrics.leader_found(1);
+        metrics.leader_lost();
         // The same leader was only briefly unreachable.
-        metrics.found(1);
+        metrics.leader_found(1);
         assert!(metrics.has_served());
         let count = |expected: u64| {
             let line = format!("infinicache_replica_failover_seconds_count {expected}\n");
@@ -168,8 +166,8 @@ mod tests {
             text
         };
         count(0);
-        metrics.lost();
-        metrics.found(2);
+        metrics.leader_lost();
+        metrics.leader_found(2);
         let text = count(1);
         assert_eq!(metrics.counts().failovers, 1);
         assert!(text.contains("infinicache_replica_leader_epoch 2\n"));

@@ -13,8 +13,7 @@ use infinicache_platform::{
 use crate::{Config, Predecessor};
 
 /// The maximum lease for a proxy with peers, which must wait for it to expire if the leader dies.
-// RENAME LEASE MAX_LEASE
-const LEASE: Duration = Duration::from_secs(2);
+const MAX_LEASE: Duration = Duration::from_secs(2);
 
 /// The default of `--rebalance-idle` when all proxies are behind one address.
 const REBALANCE_IDLE: Duration = Duration::from_secs(5);
@@ -96,7 +95,7 @@ impl ReplicaOptions {
     pub(crate) fn term(&self) -> Config {
         let config = self.proxy.clone();
         Config {
-            lease: config.lease.min(LEASE),
+            lease: config.lease.min(MAX_LEASE),
             predecessor: Predecessor::Unknown,
             ..config
         }

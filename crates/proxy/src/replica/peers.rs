@@ -21,27 +21,24 @@ use tracing::{debug, info};
 
 use super::{
     election::Peer,
-    listener::EVERY,
+    listener::STATUS_INTERVAL,
     status::{MAX_LINE, Status},
 };
 
 /// How often peer names are resolved.
-// RENAME LOOK_UP RESOLVE_INTERVAL
-const LOOK_UP: Duration = Duration::from_secs(2);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for resolving a name, and for connecting.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a peer may send nothing before the replica reconnects.
-// RENAME SILENCE READ_TIMEOUT
-const SILENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The backoff between attempts to reach a peer.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// The maximum number of addresses per name. A name with more is not a set of replicas.
-// RENAME MOST MAX_PEERS
-const MOST: usize = 64;
+const MAX_PEERS: usize = 64;
 
 /// The latest status of the other replicas. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -86,19 +83,18 @@ impl Peers {
             let mut are_all_known = true;
             for name in &self.0.names {
                 match time::timeout(TIMEOUT, infinicache_socket::resolve(name)).await {
-                    Ok(Ok(addresses)) => found.extend(addresses.into_iter().take(MOST)),
+                    Ok(Ok(addresses)) => found.extend(addresses.into_iter().take(MAX_PEERS)),
                     // A temporary DNS failure must not make a replica think that it is alone.
                     _ => are_all_known = false,
                 }
             }
-            self.follow(&found, are_all_known);
-            time::sleep(LOOK_UP).await;
+            self.update_addresses(&found, are_all_known);
+            time::sleep(RESOLVE_INTERVAL).await;
         }
     }
 
     /// Connects to new addresses in `found`. If the list is complete, drops all other addresses.
-    // RENAME follow update_addresses
-    fn follow(&self, found: &BTreeSet<SocketAddr>, is_complete: bool) {
+    fn update_addresses(&self, found: &BTreeSet<SocketAddr>, is_complete: bool) {
         let mut known = self.known();
         if is_complete {
             known.retain(|address, _| found.contains(address));
@@ -120,8 +116,7 @@ impl Peers {
     }
 
     /// Returns the connected peers, excluding this replica.
-    // RENAME heard connected
-    pub(crate) fn heard(&self) -> Vec<Peer> {
+    pub(crate) fn connected(&self) -> Vec<Peer> {
         let known = self.known();
         let peers = known.values().filter_map(|it| it.peer.clone());
         peers.filter(|it| it.status.id != self.0.own).collect()
@@ -157,9 +152,9 @@ impl Peers {
     async fn listen(self, address: SocketAddr) {
         let mut failures = 0;
         loop {
-            let ended = self.hear(address, &mut failures).await;
+            let ended = self.receive_status(address, &mut failures).await;
             debug!(%address, ?ended, "connection to peer failed");
-            self.note(address, None);
+            self.record_status(address, None);
             let random = random::u32().unwrap_or(u32::MAX);
             time::sleep(BACKOFF.jittered(failures, random)).await;
             failures = failures.saturating_add(1);
@@ -167,8 +162,7 @@ impl Peers {
     }
 
     /// Records the status received from `address`, or `None` if the connection failed.
-    // RENAME note record_status
-    fn note(&self, address: SocketAddr, status: Option<Status>) {
+    fn record_status(&self, address: SocketAddr, status: Option<Status>) {
         let is_new = {
             let mut known = self.known();
             let Some(known) = known.get_mut(&address) else {
@@ -178,7 +172,10 @@ impl Peers {
             let before = known.peer.take().map(|it| it.status);
             let is_new = before != status;
             let heard = clock::now();
-            known.peer = status.map(|status| Peer { status, heard });
+            known.peer = status.map(|status| Peer {
+                status,
+                last_seen: heard,
+            });
             is_new
         };
         if is_new {
@@ -187,8 +184,7 @@ impl Peers {
     }
 
     /// Connects to a peer and receives its status until the connection fails.
-    // RENAME hear receive_status
-    async fn hear(&self, address: SocketAddr, failures: &mut u32) -> io::Result<()> {
+    async fn receive_status(&self, address: SocketAddr, failures: &mut u32) -> io::Result<()> {
         let connecting = infinicache_socket::connect_to(address, Keepalive::INTERNAL, &|_| Ok(()));
         let mut stream = time::timeout(TIMEOUT, connecting).await??;
         let nonce = format!("{:016x}", random::u64().map_err(io::Error::other)?);
@@ -199,7 +195,11 @@ impl Peers {
         for sequence in 0.. {
             line.clear();
             let mut rest = (&mut lines).take(MAX_LINE as u64);
-            let read = time::timeout(SILENCE.max(2 * EVERY), rest.read_line(&mut line)).await??;
+            let read = time::timeout(
+                READ_TIMEOUT.max(2 * STATUS_INTERVAL),
+                rest.read_line(&mut line),
+            )
+            .await??;
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -209,7 +209,7 @@ impl Peers {
                 info!(%address, id = %status.id, "connected to peer");
             }
             *failures = 0;
-            self.note(address, Some(status));
+            self.record_status(address, Some(status));
         }
         Ok(())
     }

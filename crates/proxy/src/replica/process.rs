@@ -41,8 +41,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 const CUT_OFF_AFTER: Duration = Duration::from_secs(6);
 
 /// How often a replica updates the counters in its status.
-// RENAME COUNTS_EVERY COUNTS_INTERVAL
-const COUNTS_EVERY: Duration = Duration::from_secs(1);
+const COUNTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs a proxy, alone or with its peers, until `shutdown` completes.
 ///
@@ -98,7 +97,7 @@ pub async fn beside_peers(
         replica.secret.clone(),
     ));
     let _peers = in_background(replica.peers.clone().run());
-    let _pages = in_background(show(&replica, admin_port, certificate.clone()));
+    let _pages = in_background(serve_admin(&replica, admin_port, certificate.clone()));
     let _counts = in_background(publish_counts(&replica));
     let idle = replica.options.rebalance_idle();
     let _rebalancing = idle.map(|idle| in_background(rebalance::run(&replica, idle)));
@@ -123,7 +122,7 @@ pub async fn beside_peers(
         drained.cancel();
         ended
     };
-    tokio::join!(ending, take_turns(&replica, &drained)).0?;
+    tokio::join!(ending, follow_or_lead(&replica, &drained)).0?;
     info!("stopped");
     Ok(())
 }
@@ -134,8 +133,7 @@ fn in_background(work: impl Future<Output = ()> + Send + 'static) -> AbortOnDrop
 }
 
 /// Returns a task that serves the admin port until it is dropped.
-// RENAME show serve_admin
-fn show(
+fn serve_admin(
     replica: &Replica,
     port: Arc<Listener>,
     certificate: Option<Certificate>,
@@ -161,9 +159,12 @@ fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
     let (readiness, shedder) = (replica.readiness(), replica.shedder.clone());
     async move {
         loop {
-            time::sleep(COUNTS_EVERY).await;
+            time::sleep(COUNTS_INTERVAL).await;
             let counts = metrics.counts();
-            let clients = readiness.obstacle().is_none().then(|| shedder.clients());
+            let clients = readiness
+                .unready_reason()
+                .is_none()
+                .then(|| shedder.clients());
             own.send_if_modified(|own| {
                 let is_new = (own.counts, own.clients) != (counts, clients);
                 (own.counts, own.clients) = (counts, clients);
@@ -200,8 +201,7 @@ fn front_options(replica: &Replica) -> FrontOptions {
 /// Follows the leader, and tries to take over when there is none. A draining replica keeps
 /// following until its front is `drained`, because commands in progress there may need the next
 /// leader.
-// RENAME take_turns follow_or_lead
-async fn take_turns(replica: &Replica, drained: &CancellationToken) {
+async fn follow_or_lead(replica: &Replica, drained: &CancellationToken) {
     let mut election = Election::new(replica.options.failover_after, clock::now());
     let mut changes = replica.peers.changes();
     let mut last = LastLeader::default();
@@ -209,7 +209,7 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
     let (mut vacant, mut denied) = (None, None);
     while !drained.is_cancelled() {
         changes.mark_unchanged();
-        let (own, peers) = (replica.own.borrow(), replica.peers.heard());
+        let (own, peers) = (replica.own.borrow(), replica.peers.connected());
         let random = random::u32().unwrap_or(u32::MAX);
         let are_tried = replica.peers.are_tried();
         let wait_until = match election.next(&own, &peers, are_tried, random, clock::now()) {
@@ -223,25 +223,25 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
                     };
                     replica.metrics.leader_keys.set(leader.keys.unwrap_or(0));
                     let address = replica.peers.address(id);
-                    replica.know(address.map(|at| KnownLeader {
+                    replica.set_leader(address.map(|at| KnownLeader {
                         epoch: leader.epoch,
                         redis: (at.ip(), leader.redis_port).into(),
                         tls_port: leader.tls_port,
                     }));
                 }
-                clock::now() + listener::EVERY
+                clock::now() + listener::STATUS_INTERVAL
             }
             Next::Wait(until) => {
-                replica.know(None);
+                replica.set_leader(None);
                 until
             }
-            Next::Stand => {
-                replica.know(None);
+            Next::Campaign => {
+                replica.set_leader(None);
                 let vacant = *vacant.get_or_insert_with(clock::now);
                 let candidacy = Candidacy { replica };
-                if candidacy.may_stand(&last.members, vacant).await {
+                if candidacy.passes_pre_vote(&last.members, vacant).await {
                     denied = None;
-                    stand(candidacy, &mut last).await;
+                    campaign(candidacy, &mut last).await;
                     election.failed(random, clock::now());
                 } else {
                     let now = clock::now();
@@ -262,8 +262,7 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
 }
 
 /// Runs one attempt to lead and the resulting term, then returns to the follower role.
-// RENAME stand campaign
-async fn stand(candidacy: Candidacy<'_>, last: &mut LastLeader) {
+async fn campaign(candidacy: Candidacy<'_>, last: &mut LastLeader) {
     let replica = candidacy.replica;
     replica.metrics.elections.inc();
     match candidacy.run(last).await {
@@ -273,5 +272,5 @@ async fn stand(candidacy: Candidacy<'_>, last: &mut LastLeader) {
     replica.own.send_modify(|own| own.role = Role::Follower);
     replica.term_pages.send_replace(None);
     replica.accepts.send_replace(true);
-    replica.know(None);
+    replica.set_leader(None);
 }

@@ -26,8 +26,7 @@ pub(crate) struct Readiness {
 impl Readiness {
     /// Returns why the replica is not ready, or `None` if it is. It stays ready during a failover
     /// as long as its clients see only a delay.
-    // RENAME obstacle unready_reason
-    pub(crate) fn obstacle(&self) -> Option<&'static str> {
+    pub(crate) fn unready_reason(&self) -> Option<&'static str> {
         let is_refusing = |vacancy| vacancy >= self.failover_wait;
         if self.is_cut_off.load(Relaxed) {
             Some("this proxy cannot reach the leader")
@@ -58,14 +57,14 @@ mod tests {
             has_reached_store: Arc::new(AtomicBool::new(true)),
             failover_wait: Duration::from_secs(10),
         };
-        assert!(readiness.obstacle().is_some());
-        metrics.found(1);
-        metrics.lost();
+        assert!(readiness.unready_reason().is_some());
+        metrics.leader_found(1);
+        metrics.leader_lost();
         time::advance(Duration::from_secs(9)).await;
-        assert_eq!(readiness.obstacle(), None);
+        assert_eq!(readiness.unready_reason(), None);
         time::advance(Duration::from_secs(1)).await;
-        assert!(readiness.obstacle().is_some());
-        metrics.found(2);
-        assert_eq!(readiness.obstacle(), None);
+        assert!(readiness.unready_reason().is_some());
+        metrics.leader_found(2);
+        assert_eq!(readiness.unready_reason(), None);
     }
 }

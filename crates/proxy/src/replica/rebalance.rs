@@ -25,12 +25,10 @@ const ROUND: Duration = Duration::from_secs(1);
 const PER_ROUND: usize = 20;
 
 /// How much earlier a lost peer's clients may arrive than this replica detects the loss.
-// RENAME NOTICING DETECTION_DELAY
-const NOTICING: Duration = Duration::from_secs(3);
+const DETECTION_DELAY: Duration = Duration::from_secs(3);
 
 /// How long a load balancer may take to send connections to a peer that has become ready.
-// RENAME SETTLING LOAD_BALANCER_DELAY
-const SETTLING: Duration = Duration::from_secs(5);
+const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(5);
 
 /// How long rebalancing continues once the load balancer uses the new peer.
 const DURATION: Duration = Duration::from_secs(300);
@@ -57,14 +55,14 @@ impl Rebalancer {
         let ready: BTreeSet<_> = ready.map(|(id, _)| id.0).collect();
         self.accepted.take_if(|it| now > *it.end() + DURATION);
         if !self.present.is_subset(&present) {
-            let since = now.checked_sub(NOTICING).unwrap_or(now);
+            let since = now.checked_sub(DETECTION_DELAY).unwrap_or(now);
             self.short_since.get_or_insert(since);
         }
         if !ready.is_subset(&self.ready)
             && let Some(since) = self.short_since.take()
         {
             let since = self.accepted.take().map_or(since, |it| *it.start());
-            self.accepted = Some(since..=now + SETTLING);
+            self.accepted = Some(since..=now + LOAD_BALANCER_DELAY);
         }
         (self.present, self.ready) = (present, ready);
     }
@@ -91,7 +89,7 @@ pub(crate) fn run(replica: &Replica, idle: Duration) -> impl Future<Output = ()>
         let (mut next_round, mut was_shedding) = (clock::now(), false);
         loop {
             changes.mark_unchanged();
-            let statuses = peers.statuses().into_iter().map(|it| it.status);
+            let statuses = peers.connected().into_iter().map(|it| it.status);
             let staying = statuses.filter(|it| !it.is_draining);
             let clients: Vec<_> = staying.map(|it| (it.id, it.clients)).collect();
             let now = clock::now();
@@ -141,7 +139,7 @@ mod tests {
             None,
             "the peer just became ready"
         );
-        let accepted = at(60) - NOTICING..=at(80) + SETTLING;
+        let accepted = at(60) - DETECTION_DELAY..=at(80) + LOAD_BALANCER_DELAY;
         let closes = |count| Some((count, accepted.clone()));
         assert_eq!(step(90, 100, &[(new, Some(0))]), closes(PER_ROUND));
         assert_eq!(step(91, 60, &[(new, Some(40))]), closes(10));

@@ -38,8 +38,7 @@ const CONNECTIONS: usize = 16;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The maximum backoff between attempts to reach the leader.
-// RENAME LONGEST_PAUSE MAX_BACKOFF
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The state of a replica.
 pub(crate) struct Replica {
@@ -147,8 +146,7 @@ impl Replica {
     }
 
     /// Sets the leader that the front forwards to. With `None`, commands wait for a leader.
-    // RENAME know set_leader
-    pub(crate) fn know(&self, leader: Option<KnownLeader>) {
+    pub(crate) fn set_leader(&self, leader: Option<KnownLeader>) {
         let address = leader.map(|it| it.redis.to_string());
         let known = self.leader.borrow();
         if known.as_ref().map(LeaderClient::address) == address.as_deref() {
@@ -158,25 +156,24 @@ impl Replica {
             self.leader_tls_port.send_replace(leader.tls_port);
         }
         self.leader
-            .send_replace(address.map(|address| self.proxy(&address)));
+            .send_replace(address.map(|address| self.leader_client(&address)));
         let Some(leader) = leader else {
-            return self.metrics.lost();
+            return self.metrics.leader_lost();
         };
         info!(epoch = leader.epoch, address = %leader.redis, "leader changed");
         self.is_cut_off.store(false, Relaxed);
-        self.metrics.found(leader.epoch);
+        self.metrics.leader_found(leader.epoch);
     }
 
     /// Creates a client for the leader at `address`.
-    // RENAME proxy leader_client
-    fn proxy(&self, address: &str) -> LeaderClient {
+    fn leader_client(&self, address: &str) -> LeaderClient {
         let options = ProxyOptions {
             login: None,
             connections: CONNECTIONS,
             links: 2,
             is_direct: true,
             deadline: DEADLINE,
-            max_backoff: LONGEST_PAUSE,
+            max_backoff: MAX_BACKOFF,
             secret: Some(self.secret.clone()),
         };
         let address = address

@@ -39,21 +39,25 @@ impl ChunkHolders {
     ///
     /// A new leader can recover the chunk as soon as it is complete. So the key stays locked
     /// throughout, and a member that does not reply is removed from the view.
-    // RENAME enter install_rebuilt
-    pub(crate) async fn enter(&self, object: &Arc<Object>, index: usize, member: &Member) -> bool {
+    pub(crate) async fn install_rebuilt(
+        &self,
+        object: &Arc<Object>,
+        index: usize,
+        member: &Member,
+    ) -> bool {
         stall_point("complete_rebuilt").await;
         let _lock = self.metadata.key_locks.lock(object.key()).await;
         let is_dead = object.is_dead() && !fail_point("repair_if_current");
         // A pending `Free` from an earlier attempt has the same chunk ID, and would free this one.
-        let has_pending_free = self.reclaimer.has(object.chunk(index), member.id);
-        if is_dead || has_pending_free || !self.membership.counts(member) {
+        let has_pending_free = self.reclaimer.is_pending(object.chunk(index), member.id);
+        if is_dead || has_pending_free || !self.membership.is_in_view(member) {
             return false;
         }
         match self.complete_rebuilt(object, index, member).await {
             Some(true) => {}
             Some(false) => return false,
             None => {
-                self.membership.remove_silent(&[member.id]).await;
+                self.membership.remove_unresponsive(&[member.id]).await;
                 return false;
             }
         }
@@ -73,7 +77,7 @@ impl ChunkHolders {
             self.deletes
                 .add_tombstone(object.key(), write, data, holder);
         }
-        self.follow_draining(object, member);
+        self.evacuate_if_draining(object, member);
         true
     }
 
@@ -132,14 +136,12 @@ impl ChunkHolders {
     }
 
     /// Returns whether `object` has less parity than the pool's code, because nodes were missing.
-    // RENAME lacks_parity has_reduced_parity
-    pub(crate) fn lacks_parity(&self, object: &Object) -> bool {
+    pub(crate) fn has_reduced_parity(&self, object: &Object) -> bool {
         object.code().parity() < self.deletes.parity
     }
 
     /// Removes `object` if too few of its chunks are left, or parks it if it has a backup.
-    // RENAME give_up_lost drop_if_lost
-    pub(super) fn give_up_lost(&self, object: &Arc<Object>) {
+    pub(super) fn drop_if_lost(&self, object: &Arc<Object>) {
         if object.chunks_left() >= object.code().data() {
             return;
         }
@@ -155,8 +157,7 @@ impl ChunkHolders {
 
     /// Drops or parks a value of which a part was evicted or lost. Does nothing while its key is
     /// locked; the periodic check of the parts tries again.
-    // RENAME give_up_incomplete drop_incomplete
-    pub(crate) fn give_up_incomplete(&self, head: &Arc<Object>) {
+    pub(crate) fn drop_incomplete(&self, head: &Arc<Object>) {
         if head.residence.is_backed_up() {
             self.deletes.park(head);
         } else {
@@ -166,8 +167,7 @@ impl ChunkHolders {
 
     /// Queues `object` for evacuation if `member`, which has just received a chunk of it, is
     /// draining. The scan at the start of the drain may have missed that chunk.
-    // RENAME follow_draining evacuate_if_draining
-    pub(super) fn follow_draining(&self, object: &Arc<Object>, member: &Member) {
+    pub(super) fn evacuate_if_draining(&self, object: &Arc<Object>, member: &Member) {
         if member.must_evacuate() {
             self.reclaimer.push(GcTask::Evacuate(object.clone()));
         }
@@ -175,8 +175,7 @@ impl ChunkHolders {
 
     /// Returns whether an object with a chunk on `member` would be unreadable without it and the
     /// `unresponsive` members.
-    // RENAME needs is_essential
-    pub(crate) fn needs(&self, member: MemberId, unresponsive: &BTreeSet<MemberId>) -> bool {
+    pub(crate) fn is_essential(&self, member: MemberId, unresponsive: &BTreeSet<MemberId>) -> bool {
         let is_left = |holder: MemberId| holder != member && !unresponsive.contains(&holder);
         let mut is_needed = false;
         self.metadata.catalog.for_each(|object| {
@@ -206,7 +205,7 @@ impl ChunkHolders {
         if object.chunks_left() >= object.code().data() {
             self.reclaimer.repair(object);
         } else {
-            self.give_up_lost(&object);
+            self.drop_if_lost(&object);
         }
     }
 }
@@ -221,7 +220,7 @@ mod tests {
         let node = OneNode::new().await;
         let (object, queue) = (node.object(100), node.cache.reclaimer());
         let member = node.pool.nodes.members().get(node.member).unwrap();
-        let installs = || node.cache.holders().enter(&object, 0, &member);
+        let installs = || node.cache.holders().install_rebuilt(&object, 0, &member);
         object.lose(member.id);
         queue.push(GcTask::Free(object.chunk(0), member.id));
         assert!(!installs().await);

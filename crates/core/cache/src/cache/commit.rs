@@ -57,8 +57,7 @@ pub(super) struct CommitRecord {
     pub(super) version: Version,
     expiry: inventory::Expiry,
     /// The object that this write rewrites, keeping its version.
-    // RENAME same rewrites
-    same: Option<Arc<Object>>,
+    rewrites: Option<Arc<Object>>,
     /// The parts of the value, if the write is its head.
     parts: Option<Parts>,
 }
@@ -69,14 +68,13 @@ impl CommitRecord {
             geometry: Geometry::new(before.size(), code),
             version: before.version(),
             expiry: before.expiration().entry(),
-            same: Some(before),
+            rewrites: Some(before),
             parts: None,
         }
     }
 
     /// Returns the cover that this value provides once it is complete on `members`.
-    // RENAME on cover_on
-    pub(super) fn on<'a>(&self, members: &'a [Arc<Member>]) -> Cover<'a> {
+    pub(super) fn cover_on<'a>(&self, members: &'a [Arc<Member>]) -> Cover<'a> {
         Cover {
             version: self.version,
             code: self.geometry.code(),
@@ -103,8 +101,7 @@ pub(super) struct Commits {
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) epoch: Epoch,
     /// The counter of the last version that was assigned.
-    // RENAME last last_counter
-    pub(super) last: AtomicU64,
+    pub(super) last_counter: AtomicU64,
 }
 
 impl Commits {
@@ -130,18 +127,18 @@ impl Commits {
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         let write = self.writes.open().get(write).ok_or(Error::NoWrite)?;
         if let Err(too_long) = self.writes.check_length(size) {
-            self.writes.give_up(write.id);
+            self.writes.abort(write.id);
             return Err(too_long);
         }
         if write.size.is_some_and(|declared| declared != size) {
-            self.writes.give_up(write.id);
+            self.writes.abort(write.id);
             return Err(Error::Refused(
                 "committed size differs from the declared size".into(),
             ));
         }
         write.touch();
         if write.state().evicted_own && !options.is_blind() {
-            self.writes.give_up(write.id);
+            self.writes.abort(write.id);
             let text = "the write depends on the previous value, which was evicted to make space";
             return Err(Error::OutOfMemory(text.into()));
         }
@@ -158,9 +155,9 @@ impl Commits {
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
         let version_matches = options.replaces.is_none() || options.replaces == version;
         if !options.condition_holds(current.is_some()) || !version_matches {
-            self.writes.give_up(write.id);
+            self.writes.abort(write.id);
             // An earlier attempt may have completed enough chunks to be recoverable.
-            self.close_aborted(&write).await?;
+            self.until_aborted_is_deleted(&write).await?;
             // A newer leader may have another value, for which the condition holds.
             self.quorum.confirm_lease().await?;
             return Ok(CommitOutcome::ConditionFailed { current });
@@ -181,15 +178,15 @@ impl Commits {
         // Chunks that an earlier attempt completed keep that attempt's version, which may be below
         // the current value's. Only a first attempt is certain to cover it.
         let is_first_attempt = !write.state().finishing || fail_point("cover_of_one_version");
-        let cover = (may_cover && is_first_attempt).then_some(commit_record.on(&members));
+        let cover = (may_cover && is_first_attempt).then_some(commit_record.cover_on(&members));
         // Recovery only trusts members of the view, so chunks on other members do not count.
         let mut incomplete: Vec<u8> = (0u8..)
             .zip(&members)
-            .filter(|(_, member)| !self.membership.counts(member))
+            .filter(|(_, member)| !self.membership.is_in_view(member))
             .map(|(index, _)| index)
             .collect();
         if incomplete.is_empty() {
-            self.begin_to_finish(&write)?;
+            self.mark_finishing(&write)?;
             let finish = |chunk: ChunkId| Request::Finish {
                 chunk,
                 units: commit_record.geometry.chunk_units(usize::from(chunk.index)),
@@ -207,7 +204,7 @@ impl Commits {
         let replaced = self.install(write.id, &commit_record, &members)?;
         self.supersede_earlier(&write.key, replaced.as_ref(), cover, options.previous)
             .await?;
-        let previous = replaced.filter(|it| terms.previous && self.metadata.is_live(it));
+        let previous = replaced.filter(|it| options.previous && self.metadata.is_live(it));
         Ok(CommitOutcome::Stored {
             version: commit_record.version,
             previous: previous.map(ObjectRef),
@@ -220,8 +217,7 @@ impl Commits {
     ///
     /// [`Error::NoWrite`] if it was aborted while waiting for the key lock. Its chunks have been
     /// freed, and must not be completed.
-    // RENAME begin_to_finish mark_finishing
-    fn begin_to_finish(&self, write: &OpenWrite) -> Result<(), Error> {
+    fn mark_finishing(&self, write: &OpenWrite) -> Result<(), Error> {
         let mut state = write.state();
         // An abort closes the write and then reads `finishing`. Checking under the state lock
         // ensures that either the abort sees the flag or this sees the abort.
@@ -252,7 +248,7 @@ impl Commits {
                 sequence: 0,
                 at_ms: at_ms.unwrap_or(0),
             },
-            same: None,
+            rewrites: None,
             parts: None,
         }
     }
@@ -268,7 +264,7 @@ impl Commits {
     fn next_counter(&self) -> u64 {
         let now = self.metadata.now_ms().saturating_mul(1000);
         let next = |last: u64| Some(now.max(last + 1));
-        let last = self.last.fetch_update(Relaxed, Relaxed, next);
+        let last = self.last_counter.fetch_update(Relaxed, Relaxed, next);
         last.ok()
             .and_then(next)
             .expect("the update never returns None")
@@ -297,23 +293,23 @@ impl Commits {
         .with_parts(commit_record.parts.clone());
         self.metadata.heads.insert(&object);
         object.residence.set_class(write.class);
-        self.writes.return_unused(&write, &object);
-        let replaced = match &commit_record.same {
+        self.writes.settle_reservation(&write, &object);
+        let replaced = match &commit_record.rewrites {
             None => self.metadata.catalog.insert(object.clone()),
             Some(before) if self.swap(before, &object) => None,
             Some(_) => return Err(Error::NoWrite),
         };
-        if commit_record.same.is_none() && !Database::is_internal(object.key()) {
-            self.writes.metrics.served().record_write();
+        if commit_record.rewrites.is_none() && !Database::is_internal(object.key()) {
+            self.writes.metrics.requests().record_write();
         }
         let (key, code) = (object.key().escape_ascii(), object.code());
         trace!(event = "value_stored", %key, write = %object.write(), %code, members = ?object.members(), "value stored");
-        if self.holders.lacks_parity(&object) {
+        if self.holders.has_reduced_parity(&object) {
             self.reclaimer.repair(object.clone());
         }
         // A member may have been lost, or started to drain, since it replied.
         for member in members {
-            self.holders.follow_draining(&object, member);
+            self.holders.evacuate_if_draining(&object, member);
             // While it is in the view, the scan that follows its removal will find this object.
             if !self.members.contains(member.id) && !self.membership.may_be_member(member.id) {
                 self.holders.lose_holder(object.clone(), member.id);
@@ -350,18 +346,18 @@ impl Commits {
         match replaced {
             Some(replaced) => {
                 let disposal = if keep_readable {
-                    ChunkDisposal::Dead
+                    ChunkDisposal::KeepForReaders
                 } else {
                     ChunkDisposal::of(replaced)
                 };
                 if cover.is_some_and(|cover| self.deletes.delete_covered(replaced, cover, disposal))
                 {
-                    self.deletes.until_earlier_done(key).await?;
+                    self.deletes.until_earlier_cleared(key).await?;
                 } else {
                     Box::pin(self.deletes.delete(replaced, "replaced", disposal)).await?;
                 }
             }
-            None => self.deletes.until_done(key).await?,
+            None => self.deletes.until_cleared(key).await?,
         }
         // A newer leader that recovered before the chunks were complete does not have this write.
         self.quorum.confirm_lease().await
@@ -393,7 +389,7 @@ impl Commits {
             quorum: FinishQuorum::new(members.len()),
             gone: Vec::new(),
         };
-        self.quorum.call_at_once(request, &mut finish).await;
+        self.quorum.call_fast(request, &mut finish).await;
         let spare = write.code.parity();
         self.quorum.call(spare, request, &mut finish).await;
         // If the write was aborted meanwhile, its `Free` may have been lost with a link while this
@@ -411,9 +407,9 @@ impl Commits {
         if incomplete.is_empty() {
             return Ok(incomplete);
         }
-        let gone = self.membership.until_gone(&finish.gone);
+        let gone = self.membership.until_removed(&finish.gone);
         let are_gone = time::timeout(CALL_TIMEOUT, gone).await.is_ok();
-        if are_gone && self.quorum.remove_silent(&finish).await {
+        if are_gone && self.quorum.remove_unresponsive(&finish).await {
             Ok(incomplete)
         } else {
             Err(Error::TimedOut("members did not complete the write".into()))
@@ -421,11 +417,10 @@ impl Commits {
     }
 
     /// Waits until an aborted write can no longer be recovered.
-    // RENAME close_aborted until_aborted_is_deleted
-    async fn close_aborted(&self, write: &OpenWrite) -> Result<(), Error> {
+    async fn until_aborted_is_deleted(&self, write: &OpenWrite) -> Result<(), Error> {
         let was_finishing = write.state().finishing;
         if was_finishing {
-            self.deletes.until_done(&write.key).await?;
+            self.deletes.until_cleared(&write.key).await?;
         }
         Ok(())
     }
@@ -440,7 +435,7 @@ struct Finish<'a> {
 }
 
 impl Quorum for Finish<'_> {
-    fn answered(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
+    fn record_reply(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
         let is_complete = matches!(reply, Some(Reply::Done { .. }));
         self.quorum.record_reply(index, is_complete);
         self.gone.extend(reply.is_none().then_some(member));

@@ -38,27 +38,25 @@ const LINGER: Duration = Duration::from_millis(25);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChunkDisposal {
     /// The chunks become unrecoverable, but stay readable until the last reader drops the object.
-    // RENAME Dead KeepForReaders
-    Dead,
+    KeepForReaders,
     /// The chunks are freed immediately, because only the caller references the object.
-    // RENAME Freed FreeNow
-    Freed,
+    FreeNow,
 }
 
 impl ChunkDisposal {
     /// Returns the disposal for an object that the caller no longer needs.
     pub(super) fn of(object: &Arc<Object>) -> Self {
         if Arc::strong_count(object) == 1 {
-            Self::Freed
+            Self::FreeNow
         } else {
-            Self::Dead
+            Self::KeepForReaders
         }
     }
 
     fn request(self, chunk: ChunkId, removed: u64) -> Request {
         match self {
-            Self::Dead => Request::Delete { chunk, removed },
-            Self::Freed => Request::Free { chunk, removed },
+            Self::KeepForReaders => Request::Delete { chunk, removed },
+            Self::FreeNow => Request::Free { chunk, removed },
         }
     }
 }
@@ -101,11 +99,11 @@ impl Deletes {
         let removed = self.metadata.catalog.removals().own();
         let request = |index| disposal.request(object.chunk(usize::from(index)), removed);
         let was_freed = |index, member| {
-            if disposal == ChunkDisposal::Freed {
-                object.was_freed(usize::from(index), member);
+            if disposal == ChunkDisposal::FreeNow {
+                object.mark_freed(usize::from(index), member);
             }
         };
-        if !self.delete_at_once(object, request, was_freed).await {
+        if !self.try_delete_fast(object, request, was_freed).await {
             // The tombstone comes first, so that it remains if this call fails or is cancelled.
             let quorum = self.add_tombstone_of(object);
             if fail_point("delete_quorum") {
@@ -116,23 +114,22 @@ impl Deletes {
                 self.chunk_freed(object.chunk(usize::from(index)), member);
                 was_freed(index, member);
             };
-            let call = Change {
+            let call = ChunkUpdate {
                 quorum,
                 acknowledged,
             };
             let spare = object.code().parity();
             self.call_until_reached(call, spare, request).await?;
         }
-        self.until_earlier_done(object.key()).await
+        self.until_earlier_cleared(object.key()).await
     }
 
     /// Waits until the values of `key` before the one just deleted cannot be recovered.
-    // RENAME until_earlier_done until_earlier_cleared
-    pub(super) async fn until_earlier_done(&self, key: &[u8]) -> Result<(), Error> {
+    pub(super) async fn until_earlier_cleared(&self, key: &[u8]) -> Result<(), Error> {
         if fail_point("earlier_tombstones") {
             return Ok(());
         }
-        self.until_done(key).await
+        self.until_cleared(key).await
     }
 
     /// Deletes `object` without waiting, if its replacement covers it. Returns whether it does.
@@ -178,8 +175,8 @@ impl Deletes {
         for index in holders.into_iter().map(|(index, _)| usize::from(index)) {
             let member = &members[index];
             member.piggyback(disposal.request(object.chunk(index), removed), latest);
-            if disposal == ChunkDisposal::Freed {
-                object.was_freed(index, member.id);
+            if disposal == ChunkDisposal::FreeNow {
+                object.mark_freed(index, member.id);
             }
         }
         true
@@ -187,8 +184,7 @@ impl Deletes {
 
     /// Tries to delete a replicated value in one round trip. Returns whether all members
     /// acknowledged, which is the common case and needs no tombstone.
-    // RENAME delete_at_once try_delete_fast
-    async fn delete_at_once(
+    async fn try_delete_fast(
         &self,
         object: &Object,
         request: impl Fn(u8) -> Request,
@@ -202,11 +198,11 @@ impl Deletes {
             deletes: self,
             object,
         };
-        let mut call = Change {
+        let mut call = ChunkUpdate {
             quorum,
             acknowledged: was_freed,
         };
-        self.quorum.call_at_once(request, &mut call).await;
+        self.quorum.call_fast(request, &mut call).await;
         unacknowledged.disarm();
         call.outstanding().is_empty() && !self.metadata.tombstones.has_orphans(object.write())
     }
@@ -282,7 +278,7 @@ impl Deletes {
     fn mark_deleted(&self, object: &Object, reason: &'static str) {
         trace!(event = "value_removed", key = %object.key().escape_ascii(), write = %object.write(), reason, "value removed");
         object.retire();
-        self.hot_cache.drop_value(object.write());
+        self.hot_cache.remove(object.write());
         self.metrics.removed(reason);
     }
 
@@ -305,7 +301,7 @@ impl Deletes {
             .tombstones
             .begin(key, write, data, holders, now);
         if let Some(key_tombstones) = self.metadata.tombstones.of(key) {
-            self.collect(&key_tombstones);
+            self.collect_tombstones(&key_tombstones);
         }
         quorum
     }
@@ -316,8 +312,7 @@ impl Deletes {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if the outcome is unknown.
-    // RENAME change update_chunks
-    pub(super) async fn change(
+    pub(super) async fn update_chunks(
         &self,
         object: &Object,
         request: impl Fn(u8) -> Request,
@@ -326,12 +321,12 @@ impl Deletes {
             self.metadata
                 .tombstones
                 .quorum(object.write(), object.code().data(), object.held_by());
-        let mut call = Change {
+        let mut call = ChunkUpdate {
             quorum,
             acknowledged: |_, _| (),
         };
         if call.quorum.needs_all() {
-            self.quorum.call_at_once(&request, &mut call).await;
+            self.quorum.call_fast(&request, &mut call).await;
         }
         let spare = object.code().parity();
         self.call_until_reached(call, spare, request).await
@@ -339,12 +334,12 @@ impl Deletes {
 
     async fn call_until_reached(
         &self,
-        mut call: Change<impl Fn(u8, MemberId)>,
+        mut call: ChunkUpdate<impl Fn(u8, MemberId)>,
         spare: usize,
         request: impl Fn(u8) -> Request,
     ) -> Result<(), Error> {
         self.quorum.call(spare, request, &mut call).await;
-        if call.is_reached(&self.membership) || self.quorum.remove_silent(&call).await {
+        if call.is_reached(&self.membership) || self.quorum.remove_unresponsive(&call).await {
             Ok(())
         } else {
             Err(UNKNOWN_OUTCOME)
@@ -356,8 +351,7 @@ impl Deletes {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if the outcome is unknown.
-    // RENAME until_done until_cleared
-    pub(crate) async fn until_done(&self, key: &[u8]) -> Result<(), Error> {
+    pub(crate) async fn until_cleared(&self, key: &[u8]) -> Result<(), Error> {
         if !fail_point("withdrawal_durable") {
             self.metadata.until_logged(key).await?;
         }
@@ -370,10 +364,10 @@ impl Deletes {
             // Register before checking, so that no acknowledgement is missed in between.
             let mut acknowledged = std::pin::pin!(key_tombstones.acknowledgements().notified());
             acknowledged.as_mut().enable();
-            if self.collect(&key_tombstones) {
+            if self.collect_tombstones(&key_tombstones) {
                 return Ok(());
             }
-            let end = timeout.deadline(key_tombstones.left().len(), self.parity);
+            let end = timeout.deadline(key_tombstones.pending_members().len(), self.parity);
             tokio::select! {
                 biased;
                 () = acknowledged => {}
@@ -389,18 +383,20 @@ impl Deletes {
     }
 
     /// Like [`Self::until_cleared`], for every key that currently has tombstones.
-    // RENAME until_all_done until_all_cleared
-    pub(super) async fn until_all_done(&self) -> Result<(), Error> {
+    pub(super) async fn until_all_cleared(&self) -> Result<(), Error> {
         for key in self.metadata.tombstones.keys() {
-            self.until_done(&key).await?;
+            self.until_cleared(&key).await?;
         }
         Ok(())
     }
 
     /// Removes the members that have not acknowledged the deletes of a key from the view.
     async fn remove_unacknowledged(&self, key_tombstones: &KeyTombstones) -> Result<(), Error> {
-        let removed = self.membership.remove_silent(&key_tombstones.left()).await;
-        if self.collect(key_tombstones) || removed {
+        let removed = self
+            .membership
+            .remove_unresponsive(&key_tombstones.pending_members())
+            .await;
+        if self.collect_tombstones(key_tombstones) || removed {
             Ok(())
         } else {
             Err(UNKNOWN_OUTCOME)
@@ -411,8 +407,7 @@ impl Deletes {
     ///
     /// A member that had no link at the first attempt may respond by now, and then keeps nothing
     /// that a new leader could recover.
-    // RENAME give_up_overdue retry_overdue
-    pub(crate) fn give_up_overdue(&self, now: Instant) {
+    pub(crate) fn retry_overdue(&self, now: Instant) {
         for key_tombstones in self.metadata.tombstones.overdue(now, CALL_TIMEOUT) {
             for (chunk, member) in key_tombstones.chunks_left() {
                 self.reclaimer.push(GcTask::Delete(chunk, member));
@@ -431,8 +426,7 @@ impl Deletes {
     }
 
     /// Drops the tombstones of a key that are no longer needed. Returns whether none is left.
-    // RENAME collect collect_tombstones
-    fn collect(&self, key_tombstones: &KeyTombstones) -> bool {
+    fn collect_tombstones(&self, key_tombstones: &KeyTombstones) -> bool {
         let may_be_member = |member| self.membership.may_be_member(member);
         self.metadata
             .tombstones
@@ -441,14 +435,13 @@ impl Deletes {
 }
 
 /// The state of a call that changes chunks until their old state cannot be recovered.
-// RENAME Change ChunkUpdate
-struct Change<A> {
+struct ChunkUpdate<A> {
     quorum: DeleteQuorum<MemberId>,
     acknowledged: A,
 }
 
-impl<A: Fn(u8, MemberId)> Quorum for Change<A> {
-    fn answered(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
+impl<A: Fn(u8, MemberId)> Quorum for ChunkUpdate<A> {
+    fn record_reply(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
         // A member that does not know the chunk does not hold it.
         let is_acknowledged = matches!(reply, Some(Reply::Done { .. } | Reply::NotFound));
         if is_acknowledged {
@@ -499,7 +492,7 @@ mod tests {
         let retired = node
             .cache
             .deletes()
-            .delete(&object, "replaced", ChunkDisposal::Freed);
+            .delete(&object, "replaced", ChunkDisposal::FreeNow);
         retired.await.unwrap();
         assert_eq!(node.cache.metadata().tombstones.len(), 0);
         assert_eq!(object.members(), [None, None]);
@@ -509,17 +502,17 @@ mod tests {
     async fn cancelled_delete_leaves_a_tombstone() {
         let node = OneNode::new().await;
         let object = node.object(100);
-        node.pool.fall_silent();
+        node.pool.stop_replying();
         {
             let retiring = node
                 .cache
                 .deletes()
-                .delete(&object, "replaced", ChunkDisposal::Freed);
+                .delete(&object, "replaced", ChunkDisposal::FreeNow);
             let retiring = std::pin::pin!(retiring);
             assert!(futures_util::poll!(retiring).is_pending());
         }
         let key_tombstones = node.cache.metadata().tombstones.of(b"key").unwrap();
-        assert_eq!(key_tombstones.left(), [node.member]);
+        assert_eq!(key_tombstones.pending_members(), [node.member]);
     }
 
     #[tokio::test]
@@ -540,7 +533,7 @@ mod tests {
         let covers = |cover| {
             node.cache
                 .deletes()
-                .delete_covered(&object, cover, ChunkDisposal::Freed)
+                .delete_covered(&object, cover, ChunkDisposal::FreeNow)
         };
         assert!(!covers(Cover {
             version: of_epoch(0),

@@ -7,7 +7,7 @@ use tracing::debug;
 
 use super::Cache;
 use crate::{
-    capacity::open_writes::{OpenWrite, RoomFor},
+    capacity::open_writes::{OpenWrite, ReserveMode},
     metadata::catalog::ObjectRef,
 };
 
@@ -39,7 +39,7 @@ pub(crate) async fn duplicate_value(
     let members = placement.accept(Memory, &holders, code)?;
     let (id, key) = (writes.open().next_id(), Bytes::copy_from_slice(key));
     let write = OpenWrite::new(id, key, code, Some(size), false, members.clone());
-    if placement.is_roomier_elsewhere(&members, write.share(size)) {
+    if placement.has_more_space_elsewhere(&members, write.share(size)) {
         return None;
     }
     duplicate_write(cache, object.write(), write).await
@@ -52,7 +52,7 @@ pub(super) async fn duplicate_write(
     write: OpenWrite,
 ) -> Option<Upload<Cache>> {
     let (size, code) = (write.size?, write.code);
-    let write = write.with_room_for(RoomFor::Whole);
+    let write = write.with_reserve_mode(ReserveMode::Whole);
     let opened = cache.writes().open_write(write).await.ok()?;
     // Dropping the upload before its commit aborts the write.
     let upload = take_over(cache.clone(), opened.write, size, code, opened.members);

@@ -11,7 +11,7 @@ use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::{clock, fail_point, task};
 use tracing::debug;
 
-use super::{BATCH, Cache};
+use super::{BATCH_SIZE, Cache};
 use crate::{
     keys::{
         database::Database,
@@ -28,8 +28,7 @@ use crate::{
 const FEW_KEYS: u64 = 16;
 
 /// The maximum number of asynchronous flushes in progress. Every read is checked against each.
-// RENAME MOST_FLUSHES MAX_FLUSHES
-const MOST_FLUSHES: usize = 16;
+const MAX_FLUSHES: usize = 16;
 
 /// How long a flush waits for a key lock. Two transactions that flush could otherwise deadlock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,7 +72,7 @@ impl Cache {
         let catalog = &metadata.catalog;
         let _flushing = catalog.key_changes().flushing(prefix.clone());
         let is_worthwhile = catalog.tally(prefix).only(database).keys() > FEW_KEYS
-            && catalog.flushes().len() < MOST_FLUSHES
+            && catalog.flushes().len() < MAX_FLUSHES
             // A synchronous flush refuses before it changes a key that it cannot log.
             && !metadata.log.as_ref().is_some_and(|log| log.is_stalled());
         let flush = || Flush {
@@ -122,7 +121,7 @@ impl Cache {
                 return Ok(());
             }
             // Some may have been evicted instead, which does not wait for the nodes.
-            self.deletes().until_all_done().await?;
+            self.deletes().until_all_cleared().await?;
             self.confirm_flush().await?;
         }
         for flush in flushes {
@@ -171,7 +170,7 @@ impl Cache {
     ) -> Result<(), Error> {
         let mut from = Some(0);
         while let Some(slot) = from {
-            let (objects, next) = self.metadata().catalog.walk(prefix, slot, BATCH);
+            let (objects, next) = self.metadata().catalog.walk(prefix, slot, BATCH_SIZE);
             let matching = objects.into_iter().filter(|object| should_delete(object));
             let keys = matching
                 .map(|it| Bytes::copy_from_slice(it.key()))
@@ -197,7 +196,7 @@ impl Cache {
                 "a key is still locked: the flush is incomplete".into(),
             ))?;
             metadata.admit_change(key).await?;
-            deletes.until_done(key).await?;
+            deletes.until_cleared(key).await?;
             if let Some(object) = metadata.catalog.peek(key).filter(|it| should_delete(it))
                 && metadata.catalog.remove(&object, Change::Flushed)
             {
@@ -205,7 +204,7 @@ impl Cache {
             }
         }
         for key in &keys {
-            deletes.until_done(key).await?;
+            deletes.until_cleared(key).await?;
         }
         Ok(())
     }

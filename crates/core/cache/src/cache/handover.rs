@@ -31,7 +31,7 @@ impl Cache {
     pub(crate) fn last_commit(&self) -> Version {
         Version {
             epoch: self.settings().epoch.get(),
-            counter: self.shared.commits.last.load(Relaxed),
+            counter: self.shared.commits.last_counter.load(Relaxed),
         }
     }
 

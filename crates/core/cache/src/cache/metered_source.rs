@@ -16,7 +16,7 @@ pub(super) struct MeteredSource<S> {
 impl<S: Source> Source for MeteredSource<S> {
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
         let piece = self.source.read(length).await?;
-        self.metrics.served().taken_in(piece.len() as u64);
+        self.metrics.requests().add_bytes_in(piece.len() as u64);
         Ok(piece)
     }
 }

@@ -35,8 +35,7 @@ pub(crate) async fn migrate(
 /// # Errors
 ///
 /// Like [`migrate`], and [`Error::OutOfMemory`] if there is no free space for a second copy.
-// RENAME reencode_in_free_room reencode_in_free_space
-pub(crate) async fn reencode_in_free_room(
+pub(crate) async fn reencode_in_free_space(
     cache: &Cache,
     object: &Arc<Object>,
 ) -> Result<bool, Error> {
@@ -82,7 +81,7 @@ pub(crate) async fn commit_in_place(
     stall_point("commit_restored").await;
     let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
     // Lock across all commit attempts. After a delete between two, the first could be recovered.
-    let held = cache.hold(&[Bytes::copy_from_slice(object.key())]).await;
+    let held = cache.lock(&[Bytes::copy_from_slice(object.key())]).await;
     let options = WriteOptions {
         replaces,
         ..WriteOptions::default()

@@ -36,8 +36,8 @@ impl ObjectReader {
         };
         if let Some(pieces) = &pieces {
             self.metrics
-                .served()
-                .given_out(pieces.iter().map(|piece| piece.len() as u64).sum());
+                .requests()
+                .add_bytes_out(pieces.iter().map(|piece| piece.len() as u64).sum());
         }
         Ok(pieces)
     }
@@ -57,7 +57,7 @@ impl Cache {
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
         let Ok(reader) = ValueReader::new(self, &found.0, range) else {
-            self.shared.holders.give_up_incomplete(&found.0);
+            self.shared.holders.drop_incomplete(&found.0);
             return Ok(None);
         };
         let mut reader = reader.eager();
@@ -65,7 +65,7 @@ impl Cache {
         let (have, need) = match reader.next().await {
             Ok(first) => {
                 if let Some(pieces) = &first {
-                    self.keep_hot(&found.0, pieces);
+                    self.insert_hot(&found.0, pieces);
                 }
                 return Ok(Some(ObjectReader {
                     reader,
@@ -90,9 +90,9 @@ impl Cache {
         }
         if !found.0.residence.is_backed_up() {
             warn!(object = ?found.0, have, need, "read failed: the value is lost");
-            self.shared.metrics.served().read_lost();
+            self.shared.metrics.requests().read_lost();
         }
-        self.shared.holders.give_up_lost(&found.0);
+        self.shared.holders.drop_if_lost(&found.0);
         Ok(None)
     }
 }

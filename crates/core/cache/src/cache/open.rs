@@ -19,7 +19,7 @@ use crate::{
     capacity::{
         InsufficientCapacity, Outlook, Share,
         growth::Growth,
-        open_writes::{OpenWrite, OpenWriteState, OpenWrites, RoomFor},
+        open_writes::{OpenWrite, OpenWriteState, OpenWrites, ReserveMode},
     },
     gc_queue::{GcQueue, GcTask},
     metadata::catalog::Object,
@@ -74,7 +74,7 @@ impl Writes {
         key: Bytes,
         size: Option<u64>,
         blind: bool,
-        room_for: RoomFor,
+        room_for: ReserveMode,
         proposal: &[MemberId],
     ) -> Result<Opened, Error> {
         self.check_length(size.unwrap_or(0))?;
@@ -91,7 +91,7 @@ impl Writes {
         // A write that one class cannot take overflows to the next.
         for class in classes {
             let opening = async {
-                let (code, members) = match self.in_place(&key, size, class) {
+                let (code, members) = match self.current_placement(&key, size, class) {
                     Some(placed) => placed,
                     None => Box::pin(self.place(&key, size, class, proposal)).await?,
                 };
@@ -101,7 +101,7 @@ impl Writes {
                     let mut state = write.state();
                     (state.admission, state.waiting_since) = (Some(admission), waiting_since);
                 }
-                self.open_write(write.with_room_for(room_for)).await
+                self.open_write(write.with_reserve_mode(room_for)).await
             };
             match opening.await {
                 Ok(opened) => return Ok(opened),
@@ -112,8 +112,7 @@ impl Writes {
     }
 
     /// Returns the code and members of the current value of `key`, if a new value can reuse them.
-    // RENAME in_place current_placement
-    fn in_place(
+    fn current_placement(
         &self,
         key: &[u8],
         size: Option<u64>,
@@ -135,7 +134,7 @@ impl Writes {
         size > infinicache_erasure::UNIT_MAX as u64
             && self
                 .open
-                .announced(class)
+                .declared_bytes(class)
                 .is_some_and(|others| others.saturating_add(size) > half)
     }
 
@@ -193,19 +192,19 @@ impl Writes {
 
     /// Registers a write whose members are chosen, and makes its initial reservation.
     pub(super) async fn open_write(&self, write: OpenWrite) -> Result<Opened, Error> {
-        let (id, code, first) = (write.id, write.code, write.first());
+        let (id, code, first) = (write.id, write.code, write.initial_bytes());
         let ids = write.state().members.iter().map(|it| it.id).collect();
         let write = Arc::new(write);
         self.open.insert(write.clone());
         let reserved = if write.is_optional {
-            self.take_all_unused(&write)
+            self.reserve_all_free(&write)
         } else {
             self.ensure_capacity(id, first).await
         };
         let reserved = match reserved {
             Ok(reserved) => reserved,
             Err(error) => {
-                self.give_up(id);
+                self.abort(id);
                 return Err(error);
             }
         };
@@ -245,10 +244,10 @@ impl Writes {
             .iter()
             .all(|it| total <= it.memory.planned());
         let since = clock::now();
-        while can_fit && ahead > 0 && self.take_unused(id, ahead)? == 0 {
+        while can_fit && ahead > 0 && self.reserve_free(id, ahead)? == 0 {
             let (needed, full) = {
                 let state = write.state();
-                let needed = write.share(ahead).saturating_sub(state.taken);
+                let needed = write.share(ahead).saturating_sub(state.reserved);
                 (
                     needed,
                     state
@@ -260,7 +259,7 @@ impl Writes {
             };
             let Some(full) = full else { break };
             if !pressure
-                .wait_for_room(&full, needed, since, !write.promotes)
+                .wait_for_space(&full, needed, since, !write.promotes)
                 .await
             {
                 if write.promotes {
@@ -304,12 +303,12 @@ impl Writes {
             .reservations
             .count_for_quotas(&write, incoming, ahead)?
         {
-            let insufficient = InsufficientCapacity::in_quota(&state.members[0], ahead, outlook);
+            let insufficient = InsufficientCapacity::over_quota(&state.members[0], ahead, outlook);
             return Ok(Err(insufficient));
         }
         // An empty value has arrived in full from the start.
         let has_arrived = ahead > 0 || write.size == Some(0);
-        let taken = state.taken;
+        let taken = state.reserved;
         let share = if has_arrived {
             write.share(ahead).max(taken)
         } else {
@@ -319,18 +318,18 @@ impl Writes {
             let of_member = |member: &Arc<Member>| Share {
                 member: member.clone(),
                 bytes: share - taken,
-                in_all: total.max(share) - taken,
+                total: total.max(share) - taken,
             };
             let shares: Vec<Share> = state.members.iter().map(of_member).collect();
-            if let Some(outcome) = self.take_while_growing(&write, &mut state, &shares) {
-                let outcome = outcome.inspect(|()| write.has_taken(&mut state, share));
+            if let Some(outcome) = self.reserve_while_growing(&write, &mut state, &shares) {
+                let outcome = outcome.inspect(|()| write.set_reserved(&mut state, share));
                 return Ok(outcome.map(|()| ahead));
             }
             if write.size != Some(ahead)
                 && let Some(full) = shares.iter().find(|it| !it.is_free())
                 && self.is_crowded(&write)
             {
-                return Ok(Err(InsufficientCapacity::in_quota(
+                return Ok(Err(InsufficientCapacity::over_quota(
                     &full.member,
                     full.bytes,
                     Outlook::Uncertain,
@@ -339,15 +338,14 @@ impl Writes {
             if let Err(insufficient) = self.reserve_capacity(&shares, &write, &mut state) {
                 return Ok(Err(insufficient));
             }
-            write.has_taken(&mut state, share);
+            write.set_reserved(&mut state, share);
         }
         Ok(Ok(ahead))
     }
 
     /// Reserves free space for the first `bytes` of a write. Returns `bytes`, or 0 if there is not
     /// enough.
-    // RENAME take_unused reserve_free
-    pub(crate) fn take_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+    pub(crate) fn reserve_free(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         let write = self.open.get(write).ok_or(Error::NoWrite)?;
         write.touch();
         let mut state = write.state();
@@ -361,19 +359,19 @@ impl Writes {
         {
             return Ok(0);
         }
-        let share = write.share(bytes).max(state.taken);
-        let needed = share - state.taken;
+        let share = write.share(bytes).max(state.reserved);
+        let needed = share - state.reserved;
         if !self.reservations.reserve_unused(&state.members, needed) {
             return Ok(0);
         }
-        write.has_taken(&mut state, share);
+        write.set_reserved(&mut state, share);
         Ok(bytes)
     }
 
     /// Returns whether other open writes have reserved over half of the class. If so, `write` may
     /// not evict until all of it has arrived, so that stalled clients cannot empty the cache.
     fn is_crowded(&self, write: &OpenWrite) -> bool {
-        self.open.taken_beside(write) > self.placement.planned_bytes(write.class) / 2
+        self.open.reserved_by_others(write) > self.placement.planned_bytes(write.class) / 2
     }
 
     fn stripe_bytes(&self, code: Code) -> u64 {
@@ -386,7 +384,7 @@ impl Writes {
         let mut pauses = retry_pauses();
         // Other chunks of the write are placed concurrently, possibly on the same node.
         for _ in 0..write.code.width() + pauses.len() {
-            let substitute = self.place_beside(&write, index).await?;
+            let substitute = self.place_substitute(&write, index).await?;
             stall_point("substitute").await;
             if write.is_on(index, substitute.id) {
                 // It may have failed because it is exiting, which the pool learns a moment later.
@@ -407,14 +405,13 @@ impl Writes {
     }
 
     /// Chooses a member on a node that currently has no other chunk of `write`.
-    // RENAME place_beside place_substitute
-    async fn place_beside(&self, write: &OpenWrite, index: u8) -> Result<Arc<Member>, Error> {
+    async fn place_substitute(&self, write: &OpenWrite, index: u8) -> Result<Arc<Member>, Error> {
         let (others, failed) = {
             let state = write.state();
             let own = state.members.get(usize::from(index));
             let replaced = state.replaced.iter().map(|(_, member)| member);
             let failed: Vec<usize> = own.into_iter().chain(replaced).map(|it| it.node).collect();
-            (state.nodes_beside(index), failed)
+            (state.nodes_except(index), failed)
         };
         let parity = write.code.parity();
         let excluded = [&others[..], &failed].concat();
@@ -453,20 +450,20 @@ impl Writes {
                 "no replacement node is available".into(),
             ));
         }
-        let shares_node = state.nodes_beside(index).contains(&substitute.node);
+        let shares_node = state.nodes_except(index).contains(&substitute.node);
         if shares_node && !fail_point("one_chunk_a_node") {
             return Ok(Ok(None));
         }
-        let taken = state.taken;
+        let taken = state.reserved;
         let share = Share {
             member: substitute.clone(),
             bytes: taken,
-            in_all: taken.max(write.share(write.size.unwrap_or(0))),
+            total: taken.max(write.share(write.size.unwrap_or(0))),
         };
         if let Err(insufficient) = self.reserve_capacity(&[share], write, &mut state) {
             return Ok(Err(insufficient));
         }
-        member.memory.give_back(taken);
+        member.memory.release(taken);
         state.substitute(index, substitute.clone());
         Ok(Ok(Some(Placed {
             member: substitute.id,
@@ -475,8 +472,7 @@ impl Writes {
     }
 
     /// Aborts a write and frees its chunks, unless the next leader may adopt them.
-    // RENAME give_up abort
-    pub(super) fn give_up(&self, write: WriteId) {
+    pub(super) fn abort(&self, write: WriteId) {
         let Some(write) = self.open.close(write) else {
             return;
         };
@@ -501,15 +497,14 @@ impl Writes {
     }
 
     /// Adjusts the reservation of a committed write to the exact size of its object.
-    // RENAME return_unused settle_reservation
-    pub(super) fn return_unused(&self, write: &OpenWrite, object: &Object) {
+    pub(super) fn settle_reservation(&self, write: &OpenWrite, object: &Object) {
         let mut state = write.state();
-        let taken = std::mem::take(&mut state.taken);
+        let taken = std::mem::take(&mut state.reserved);
         for (index, member) in state.members.iter().enumerate() {
             let footprint = object.footprint(index);
             if footprint != taken {
-                member.memory.take(footprint);
-                member.memory.give_back(taken);
+                member.memory.allocate(footprint);
+                member.memory.release(taken);
             }
             member.memory.count_chunk(true);
         }
@@ -527,9 +522,9 @@ impl Writes {
             self.deletes
                 .add_tombstone(&write.key, write.id, data, holders);
         }
-        let taken = std::mem::take(&mut state.taken);
+        let taken = std::mem::take(&mut state.reserved);
         for (index, member) in state.members.iter().enumerate() {
-            member.memory.give_back(taken);
+            member.memory.release(taken);
             let chunk = ChunkId {
                 write: write.id,
                 index: index as u8,
@@ -547,18 +542,20 @@ impl Writes {
             };
             // The old member may have completed the chunk without its reply arriving.
             if state.finishing && self.deletes.membership.may_be_member(member.id) {
-                self.deletes.metadata.tombstones.orphan(chunk, member.id);
+                self.deletes
+                    .metadata
+                    .tombstones
+                    .add_orphan(chunk, member.id);
             }
             self.reclaimer.push(GcTask::Free(chunk, member.id));
         }
     }
 
     /// Aborts the writes that have been idle for too long.
-    // RENAME give_up_idle abort_idle
-    pub(crate) fn give_up_idle(&self) {
+    pub(crate) fn abort_idle(&self) {
         for write in self.open.idle(clock::now()) {
             debug!(%write, "aborting idle write");
-            self.give_up(write);
+            self.abort(write);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     keys::internal_key::PartId,
     metadata::{
         catalog::ObjectRef,
-        parts::{LEAST_COST, Part, Parts},
+        parts::{MIN_PIECE_COST, Part, Parts},
     },
 };
 
@@ -40,11 +40,11 @@ impl Cache {
         let end = offset.saturating_add(length);
         // A rewrite costs little more than the piece if the value is small, or at least doubles. A
         // single change of an old value would have to be merged later anyway.
-        let is_cheap = self.is_small(size) || size <= length.max(LEAST_COST) || end > 2 * size;
+        let is_cheap = self.is_small(size) || size <= length.max(MIN_PIECE_COST) || end > 2 * size;
         let is_old = object.parts().is_none() && self.metadata().age(object) >= Self::MERGE_AFTER;
         // Leave a value over its quota to the rewrite, which refuses it with the usual error.
         let mut quotas = self.metadata().quotas.of(object.key());
-        let is_too_large = quotas.any(|quota| quota.most.is_some_and(|most| end > most));
+        let is_too_large = quotas.any(|quota| quota.max_bytes.is_some_and(|most| end > most));
         if is_cheap || is_old || is_too_large || object.residence.is_parked() {
             return Ok(false);
         }
@@ -78,14 +78,14 @@ impl Cache {
     ///
     /// Fails if the parts cannot be read or the result cannot be stored. The value is unchanged.
     pub(crate) async fn merge_parts(&self, key: &Bytes) -> Result<Option<ObjectRef>, Error> {
-        let held = self.hold(slice::from_ref(key)).await;
+        let held = self.lock(slice::from_ref(key)).await;
         let found = self.metadata().peek(key);
         let Some(ObjectRef(head)) = found.as_ref().filter(|it| it.0.parts().is_some()) else {
             return Ok(found);
         };
         let Ok(reader) = ValueReader::new(self, head, 0..head.size()) else {
             drop(held);
-            self.holders().give_up_incomplete(head);
+            self.holders().drop_incomplete(head);
             return Ok(self
                 .metadata()
                 .peek(key)

@@ -40,8 +40,7 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One in this many overwrites gets a fresh placement, so that a frequently written key also
 /// reaches new nodes, hosts and zones.
-// RENAME PLACED_ANEW FRESH_PLACEMENT_EVERY
-const PLACED_ANEW: u64 = 61;
+const FRESH_PLACEMENT_EVERY: u64 = 61;
 
 /// The settings for placement.
 #[derive(Clone, Copy, Debug)]
@@ -163,7 +162,7 @@ impl Placement {
             || self
                 .overwrites
                 .fetch_add(1, Relaxed)
-                .is_multiple_of(PLACED_ANEW)
+                .is_multiple_of(FRESH_PLACEMENT_EVERY)
         {
             return None;
         }
@@ -226,7 +225,7 @@ impl Placement {
             let member = self.nodes.members().get(*id)?;
             let is_usable =
                 member.class == class && !member.must_evacuate() && member.link().is_some();
-            (is_usable && self.nodes.membership().counts(&member)).then_some(member)
+            (is_usable && self.nodes.membership().is_in_view(&member)).then_some(member)
         };
         proposal.iter().map(usable).collect()
     }
@@ -329,17 +328,15 @@ impl Placement {
     }
 
     /// Returns whether one of `members` has less than `bytes` free, while enough nodes have that.
-    // RENAME is_roomier_elsewhere has_more_space_elsewhere
-    pub(super) fn is_roomier_elsewhere(&self, members: &[Arc<Member>], bytes: u64) -> bool {
+    pub(super) fn has_more_space_elsewhere(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         if members.iter().all(|member| member.memory.free() >= bytes) {
             return false;
         }
-        self.has_room(members[0].class, members.len(), bytes)
+        self.has_free_space(members[0].class, members.len(), bytes)
     }
 
     /// Returns whether at least `nodes` nodes of `class` have `bytes` free.
-    // RENAME has_room has_free_space
-    pub(crate) fn has_room(&self, class: NodeClass, nodes: usize, bytes: u64) -> bool {
+    pub(crate) fn has_free_space(&self, class: NodeClass, nodes: usize, bytes: u64) -> bool {
         let usable = self.nodes.availability().usable_in(class);
         let fitting = usable.iter().filter(|it| self.candidate(it).free >= bytes);
         fitting.count() >= nodes
@@ -347,8 +344,7 @@ impl Placement {
 
     /// Returns the code and members of the current placement group, or starts a group with the code
     /// `copies`. `max_size` is the maximum size of a small value.
-    // RENAME of_group place_in_group
-    pub(super) async fn of_group(
+    pub(super) async fn place_in_group(
         &self,
         copies: Code,
         max_size: u64,
@@ -357,7 +353,7 @@ impl Placement {
         let is_usable = |member: &Member| {
             !member.must_evacuate()
                 && member.link().is_some()
-                && self.nodes.membership().counts(member)
+                && self.nodes.membership().is_in_view(member)
         };
         if let Some(current) = self.groups.current(clock::now(), is_usable, has_space) {
             return Ok(current);

@@ -23,8 +23,7 @@ pub(super) const UNKNOWN_OUTCOME: Error = Error::TimedOut(Cow::Borrowed(
 pub(super) trait Quorum {
     /// Records a member's reply about chunk `index`, or `None` if the member no longer exists.
     /// Returns whether that settles the request to this member.
-    // RENAME answered record_reply
-    fn answered(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool;
+    fn record_reply(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool;
 
     /// Returns the chunk indexes and members that have not replied.
     fn outstanding(&self) -> Vec<(u8, MemberId)>;
@@ -45,8 +44,7 @@ impl QuorumCaller {
     /// Sends the request to all members concurrently, and waits only as long as healthy ones take.
     ///
     /// Use [`Self::call`] for the members that are still outstanding afterwards.
-    // RENAME call_at_once call_fast
-    pub(super) async fn call_at_once(
+    pub(super) async fn call_fast(
         &self,
         request: impl Fn(u8) -> Request,
         quorum: &mut impl Quorum,
@@ -55,10 +53,10 @@ impl QuorumCaller {
         let asked = holders
             .iter()
             .map(|&(index, member)| (member, request(index)));
-        let replies = self.members.ask_at_once(asked).await;
+        let replies = self.members.ask_concurrently(asked).await;
         for ((index, member), reply) in holders.into_iter().zip(replies) {
             if let Some(reply) = reply {
-                quorum.answered(index, member, Some(&reply));
+                quorum.record_reply(index, member, Some(&reply));
             }
         }
     }
@@ -90,7 +88,7 @@ impl QuorumCaller {
             tokio::select! {
                 biased;
                 Some((index, member, reply)) = asking.next() => {
-                    if quorum.answered(index, member, reply.as_ref()) {
+                    if quorum.record_reply(index, member, reply.as_ref()) {
                         timeout.record_reply(clock::now());
                     }
                 }
@@ -105,8 +103,7 @@ impl QuorumCaller {
     }
 
     /// Removes the outstanding members from the view. Returns whether the quorum is then reached.
-    // RENAME remove_silent remove_unresponsive
-    pub(super) async fn remove_silent(&self, quorum: &impl Quorum) -> bool {
+    pub(super) async fn remove_unresponsive(&self, quorum: &impl Quorum) -> bool {
         let silent = quorum.outstanding().into_iter();
         let silent: Vec<MemberId> = silent.map(|(_, member)| member).collect();
         if silent.is_empty() {
@@ -117,7 +114,7 @@ impl QuorumCaller {
         silent
             .iter()
             .for_each(|member| self.latencies.was_late(*member, now));
-        self.membership.remove_silent(&silent).await || quorum.is_reached(&self.membership)
+        self.membership.remove_unresponsive(&silent).await || quorum.is_reached(&self.membership)
     }
 
     /// Confirms that this proxy still leads, so that any newer leader will see a finished change.

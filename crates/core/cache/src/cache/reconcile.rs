@@ -57,7 +57,7 @@ impl Reconciler {
         let mut after = None;
         let mut freed = 0;
         loop {
-            let entries = page(member.id, &link, after).await?;
+            let entries = fetch_inventory_page(member.id, &link, after).await?;
             let Some(last) = entries.last() else {
                 return Some(freed);
             };
@@ -123,8 +123,7 @@ impl Reconciler {
 }
 
 /// Fetches a page of a member's inventory. Returns `None` if there is no valid reply.
-// RENAME page fetch_inventory_page
-pub(crate) async fn page(
+pub(crate) async fn fetch_inventory_page(
     member: infinicache_wire::MemberId,
     link: &MuxLink,
     after: Option<infinicache_wire::ChunkId>,

@@ -38,22 +38,23 @@ impl ChunkHolders {
                 continue;
             }
             let parts = internal.parts_of(&recovered);
-            let object = Object::found(recovered, self.reclaimer.clone()).with_parts(parts);
+            let object =
+                Object::from_recovered(recovered, self.reclaimer.clone()).with_parts(parts);
             self.metadata.heads.insert(&object);
             holders.clear();
             object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
             for (index, member) in &holders {
                 object.residence.set_class(member.class);
-                member.memory.take(object.footprint(*index));
+                member.memory.allocate(object.footprint(*index));
                 member.memory.count_chunk(true);
             }
             self.metadata.catalog.insert(object.clone());
             // A member may have started to drain before its chunks were known.
             for (_, member) in &holders {
-                self.follow_draining(&object, member);
+                self.evacuate_if_draining(&object, member);
             }
-            degraded += usize::from(object.lacks_chunks());
-            if object.lacks_chunks() || self.lacks_parity(&object) {
+            degraded += usize::from(object.is_degraded());
+            if object.is_degraded() || self.has_reduced_parity(&object) {
                 self.reclaimer.repair(object);
             }
         }
@@ -80,7 +81,7 @@ impl ChunkHolders {
 
     /// Queues a recovered chunk that no object needs to be freed.
     pub(crate) fn free_orphan(&self, chunk: ChunkId, member: MemberId) {
-        self.metadata.tombstones.orphan(chunk, member);
+        self.metadata.tombstones.add_orphan(chunk, member);
         self.reclaimer.push(GcTask::Free(chunk, member));
     }
 }

@@ -46,8 +46,7 @@ const FIRST_CAPACITY_PAUSE: Duration = Duration::from_millis(5);
 ///
 /// If their backup cannot be awaited they are evicted last, because other values can be parked. The
 /// limit matters while the store is down, when all backups are overdue.
-// RENAME SPARED MAX_SPARED
-const SPARED: usize = 256;
+const MAX_SPARED: usize = 256;
 
 /// The number and total size of the coldest values to back up when a write waits for a backup, so
 /// that the next writes need not wait.
@@ -126,14 +125,14 @@ impl Reservations {
         let eviction_class =
             |object: &Arc<Object>| match self.eviction_class(object, Some(key), blind) {
                 EvictionClass::Now
-                    if spared.get() < SPARED
+                    if spared.get() < MAX_SPARED
                         && self.metadata.backup_lag(object).is_some()
                         && !self.can_await_backup(object) =>
                 {
                     spared.update(|it| it + 1);
                     EvictionClass::Last
                 }
-                class => unless_roomy(class, object, &full),
+                class => defer_unless_full(class, object, &full),
             };
         let catalog = &self.metadata.catalog;
         let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
@@ -175,7 +174,7 @@ impl Reservations {
             .filter(|_| !write.migrates && !Database::is_internal(&write.key))
         {
             let size = write.size.unwrap_or(bytes);
-            if quota.most.is_some_and(|most| size > most) {
+            if quota.max_bytes.is_some_and(|most| size > most) {
                 return Err(Error::OutOfMemory(format!(
                     "a value of {size} bytes exceeds {quota}"
                 )));
@@ -202,7 +201,7 @@ impl Reservations {
             let replaced = replaced.map_or(0, |object| object.size());
             let stored = catalog.tally(&quota.prefix).bytes;
             let stored = stored.saturating_sub(replaced);
-            if stored.saturating_add(quota.incoming()) <= quota.most.unwrap_or(u64::MAX) {
+            if stored.saturating_add(quota.incoming()) <= quota.max_bytes.unwrap_or(u64::MAX) {
                 return Ok(());
             }
             self.evict_next(&quota.prefix, Some(&write.key))?;
@@ -228,7 +227,7 @@ impl Reservations {
 
     fn is_exceeded(&self, quota: &Quota) -> bool {
         let bytes = self.metadata.catalog.tally(&quota.prefix).bytes;
-        quota.most.is_some_and(|most| bytes > most)
+        quota.max_bytes.is_some_and(|most| bytes > most)
     }
 
     /// Evicts the least recently used value with `prefix`, except that of the key `spared`.
@@ -288,7 +287,7 @@ impl Reservations {
         let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
             ..=MAX_KEY_LEN_ON_DISK => {
-                unless_roomy(self.eviction_class(object, None, false), object, &full)
+                defer_unless_full(self.eviction_class(object, None, false), object, &full)
             }
             _ => EvictionClass::Never,
         };
@@ -344,13 +343,17 @@ impl Reservations {
         if is_own && !blind || object.residence.is_parked() {
             return EvictionClass::Never;
         }
-        if self.metadata.may_cover(object.key()) && !fail_point("tombstones_stay_covered") {
+        if self.metadata.may_hide_older_versions(object.key())
+            && !fail_point("tombstones_stay_covered")
+        {
             return EvictionClass::Later;
         }
         // Evicting a part evicts its value, which must be the coldest and must not be changing.
         if let Some(InternalKey::Part(owner, _)) = InternalKey::decode(object.key()) {
             let last_use = self.metadata.heads.stamp(&owner).unwrap_or(0);
-            if object.reference_bit().raise(last_use) || self.metadata.may_cover(&owner) {
+            if object.reference_bit().raise(last_use)
+                || self.metadata.may_hide_older_versions(&owner)
+            {
                 return EvictionClass::Later;
             }
         }
@@ -374,8 +377,7 @@ impl Reservations {
     /// # Errors
     ///
     /// [`Error::OutOfMemory`] if there is no space. Nothing is reserved in that case.
-    // RENAME reserve_beside reserve_for_object
-    pub(crate) async fn reserve_beside(
+    pub(crate) async fn reserve_for_object(
         &self,
         object: &Object,
         shares: &[Share],
@@ -405,7 +407,7 @@ impl Reservations {
             match insufficient.outlook {
                 Outlook::Growing => {
                     let (member, bytes) = (&insufficient.member, insufficient.needed);
-                    Box::pin(self.growth.wait_for_room(member, bytes)).await;
+                    Box::pin(self.growth.wait_for_space(member, bytes)).await;
                     began = clock::now();
                     deadline = began + CAPACITY_DEADLINE;
                 }
@@ -423,15 +425,15 @@ impl Reservations {
                         Err(again) if !again.is_being_freed_on(member) => continue,
                         Err(_) => {}
                     }
-                    let _claim = member.memory.claim(insufficient.lacking());
+                    let _claim = member.memory.claim(insufficient.missing_bytes());
                     if time::timeout_at(deadline.into(), freed).await.is_err() {
                         member.memory.count_as_pinned();
                     }
                 }
-                _ if self.metadata.read_leases.relieve() => {}
+                _ if self.metadata.read_leases.revoke_deleted() => {}
                 Outlook::Uncertain if !is_late => {
                     // Cancelling migrations does not help a write that only exceeds a quota.
-                    if insufficient.lacking() > 0 {
+                    if insufficient.missing_bytes() > 0 {
                         self.pressures
                             .of(insufficient.member.class)
                             .blocked
@@ -450,8 +452,7 @@ impl Reservations {
 }
 
 /// Demotes `class` from `Now` to `IfNeeded`, unless `object` is on one of the `full` members.
-// RENAME unless_roomy defer_unless_full
-fn unless_roomy(class: EvictionClass, object: &Object, full: &[MemberId]) -> EvictionClass {
+fn defer_unless_full(class: EvictionClass, object: &Object, full: &[MemberId]) -> EvictionClass {
     let mut is_crowded = false;
     object.each_holder(|_, member| is_crowded |= full.contains(&member));
     match class {

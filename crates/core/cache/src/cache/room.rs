@@ -13,8 +13,7 @@ impl Writes {
     ///
     /// It reserves nothing unless the rest of the value fits too. So one of several concurrent
     /// writes can always finish, and its chunks can then move to make space for the others.
-    // RENAME take_while_growing reserve_while_growing
-    pub(super) fn take_while_growing(
+    pub(super) fn reserve_while_growing(
         &self,
         write: &OpenWrite,
         state: &mut OpenWriteState,
@@ -28,7 +27,7 @@ impl Writes {
         let taken = self.reservations.reserve_leaving(shares, headroom);
         Some(taken.map_err(|share| {
             self.growth.start_waiting(&mut state.waiting_since);
-            InsufficientCapacity::on(share, share.in_all, Outlook::Growing)
+            InsufficientCapacity::on(share, share.total, Outlook::Growing)
         }))
     }
 
@@ -37,10 +36,9 @@ impl Writes {
     /// # Errors
     ///
     /// [`Error::OutOfMemory`] if there is not enough.
-    // RENAME take_all_unused reserve_all_free
-    pub(super) fn take_all_unused(&self, write: &OpenWrite) -> Result<u64, Error> {
+    pub(super) fn reserve_all_free(&self, write: &OpenWrite) -> Result<u64, Error> {
         let size = write.size.ok_or(Error::NoWrite)?;
-        if self.take_unused(write.id, size)? < size {
+        if self.reserve_free(write.id, size)? < size {
             return Err(Error::OutOfMemory("no free space for a second copy".into()));
         }
         Ok(size)

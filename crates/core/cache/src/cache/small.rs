@@ -16,14 +16,14 @@ use tracing::Instrument;
 
 use super::{Cache, commit};
 use crate::{
-    capacity::open_writes::{OpenWrite, RoomFor},
+    capacity::open_writes::{OpenWrite, ReserveMode},
     metadata::catalog::{Object, ObjectRef},
 };
 
 impl Cache {
     /// Returns whether a value of `size` bytes can be stored in one round trip.
     pub(crate) fn is_small(&self, size: u64) -> bool {
-        (1..=self.shared.settings.small_value).contains(&size)
+        (1..=self.shared.settings.small_value_bytes).contains(&size)
     }
 
     /// Stores a value that is already in memory: in one round trip if it is small, otherwise by an
@@ -101,7 +101,7 @@ impl Cache {
             Some(placed) => Ok(placed),
             None => {
                 placement
-                    .of_group(copies, self.shared.settings.small_value)
+                    .place_in_group(copies, self.shared.settings.small_value_bytes)
                     .await
             }
         };
@@ -121,7 +121,7 @@ impl Cache {
         let writes = &self.shared.writes;
         let id = writes.open().next_id();
         let write = OpenWrite::new(id, key.clone(), code, Some(size), false, members.clone());
-        let write = write.with_room_for(RoomFor::Whole);
+        let write = write.with_reserve_mode(ReserveMode::Whole);
         let opened = writes.open_write(write).await?;
         let attempt = AbortGuard(self, opened.write);
         let write = self
@@ -132,7 +132,7 @@ impl Cache {
             .ok_or(Error::NoWrite)?;
         // `Store` completes the chunk, so from here on an abort must leave a tombstone.
         write.state().finishing = true;
-        self.shared.metrics.served().taken_in(size);
+        self.shared.metrics.requests().add_bytes_in(size);
         let unit = labelled_unit.unit();
         let store = |chunk: ChunkId| Request::Store {
             chunk,
@@ -150,13 +150,13 @@ impl Cache {
             .commits
             .install(opened.write, &commit_record, &members)?;
         drop(attempt);
-        self.shared.hot_cache.keep(opened.write, unit);
+        self.shared.hot_cache.insert(opened.write, unit);
         self.shared
             .commits
             .supersede_earlier(
                 &key,
                 replaced.as_ref(),
-                Some(commit_record.on(&members)),
+                Some(commit_record.cover_on(&members)),
                 false,
             )
             .await?;
@@ -167,14 +167,13 @@ impl Cache {
     }
 
     /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
-    // RENAME at_hand cached_bytes
-    pub(crate) fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+    pub(crate) fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         let ObjectRef(object) = found;
         let mut value = self.shared.hot_cache.get(object.write(), object.size())?;
         self.shared
             .metrics
-            .served()
-            .given_out(range.end - range.start);
+            .requests()
+            .add_bytes_out(range.end - range.start);
         assert!(
             range.end <= value.len() as u64,
             "range {range:?} is outside {object:?}"
@@ -186,16 +185,15 @@ impl Cache {
     }
 
     /// Inserts a small value that was read from its members into the hot cache.
-    // RENAME keep_hot insert_hot
-    pub(super) fn keep_hot(&self, object: &Object, pieces: &[Bytes]) {
+    pub(super) fn insert_hot(&self, object: &Object, pieces: &[Bytes]) {
         let is_whole = pieces.len() == 1 && pieces[0].len() as u64 == object.size();
-        if is_whole && object.parts().is_none() && self.shared.hot_cache.takes(object.size()) {
+        if is_whole && object.parts().is_none() && self.shared.hot_cache.accepts(object.size()) {
             // Copied, because the piece pins a larger buffer that counts toward the budget.
             let copy = Bytes::copy_from_slice(&pieces[0]);
-            self.shared.hot_cache.keep(object.write(), copy);
+            self.shared.hot_cache.insert(object.write(), copy);
             // A concurrent delete may have cleared the hot cache just before this insert.
             if object.is_dead() {
-                self.shared.hot_cache.drop_value(object.write());
+                self.shared.hot_cache.remove(object.write());
             }
         }
     }

@@ -151,7 +151,7 @@ impl PartsReader {
                 let cursor =
                     cursor.get_or_insert_with(|| Cursor::new(&self.cache, object, start..end));
                 let read = cursor.read(start, length).await;
-                read.inspect_err(|_| self.cache.holders().give_up_lost(&cursor.part))?
+                read.inspect_err(|_| self.cache.holders().drop_if_lost(&cursor.part))?
             }
         };
         range.start += bytes.len() as u64;

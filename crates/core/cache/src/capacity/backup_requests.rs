@@ -25,8 +25,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_millis(50);
 
 /// The maximum number of queued requests.
-// RENAME MOST MAX_QUEUED
-const MOST: usize = 1_024;
+const MAX_QUEUED: usize = 1_024;
 
 /// Returns whether `object` is only on nodes, although its policy backs it up sooner or later.
 pub(crate) fn awaits_backup(metadata: &Metadata, object: &Object) -> bool {
@@ -35,7 +34,7 @@ pub(crate) fn awaits_backup(metadata: &Metadata, object: &Object) -> bool {
         && !object.residence.is_parked()
         && !object.residence.is_backed_up()
         && metadata.policies.backup_after(object.key()) != Duration::MAX
-        && !object.expiration().is_over(metadata.now_ms())
+        && !object.expiration().is_expired(metadata.now_ms())
 }
 
 /// The exclusive right to back up an object, until dropped. It does not keep the object alive.
@@ -98,7 +97,7 @@ impl BackupRequests {
     /// Queues the backup of `object`, unless one is in progress or the queue is full.
     pub(crate) fn request(&self, object: &Arc<Object>) {
         let mut state = self.state();
-        if state.queue.len() < MOST {
+        if state.queue.len() < MAX_QUEUED {
             state.queue.extend(BackupClaim::new(object));
             self.requested.notify_one();
         }

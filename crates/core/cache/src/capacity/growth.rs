@@ -204,7 +204,7 @@ impl Growth {
     pub(crate) fn start_waiting(&self, since: &mut Option<Instant>) {
         if since.is_none() {
             *since = Some(clock::now());
-            self.metrics.upkeep().write_waited();
+            self.metrics.maintenance().write_waited();
         }
     }
 
@@ -239,8 +239,7 @@ impl Growth {
     }
 
     /// Requests `bytes` on `member` from the rebalancer, and waits briefly.
-    // RENAME wait_for_room wait_for_space
-    pub(crate) async fn wait_for_room(&self, member: &Arc<Member>, bytes: u64) {
+    pub(crate) async fn wait_for_space(&self, member: &Arc<Member>, bytes: u64) {
         {
             let blocked = &mut self.state().blocked;
             if blocked.as_ref().is_none_or(|other| other.bytes < bytes) {
@@ -278,10 +277,9 @@ impl Growth {
     }
 
     /// Records that chunks were moved or values re-encoded.
-    // RENAME made_room record_progress
-    pub(crate) fn made_room(&self) {
+    pub(crate) fn record_progress(&self) {
         self.state().last_progress = Some(clock::now());
-        self.update(Sizing::made_room);
+        self.update(Sizing::record_progress);
         if self.has_backlog() {
             self.wake_reencoder.notify_one();
         }

@@ -30,8 +30,7 @@ pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
 
 /// The amount of a value to reserve space for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME RoomFor ReserveMode
-pub(crate) enum RoomFor {
+pub(crate) enum ReserveMode {
     /// All of it, because all of it is already available.
     Whole,
     /// The bytes that have arrived.
@@ -58,11 +57,9 @@ pub(crate) struct OpenWrite {
     pub(crate) size: Option<u64>,
     /// True if the commit will not depend on the previous value, which may thus be evicted.
     pub(crate) blind: bool,
-    // RENAME room_for reserve_mode
-    pub(crate) room_for: RoomFor,
+    pub(crate) reserve_mode: ReserveMode,
     /// Bytes reserved on all members together, readable without the state lock.
-    // RENAME taken_in_all reserved_total
-    taken_in_all: AtomicU64,
+    reserved_total: AtomicU64,
     state: Mutex<OpenWriteState>,
 }
 
@@ -73,8 +70,7 @@ pub(crate) struct OpenWriteState {
     /// Members that failed, which may hold parts of a chunk.
     pub(crate) replaced: Vec<(u8, Arc<Member>)>,
     /// Bytes reserved on each of `members`.
-    // RENAME taken reserved
-    pub(crate) taken: u64,
+    pub(crate) reserved: u64,
     /// The bytes that count toward each quota.
     pub(crate) incoming: Vec<Incoming>,
     /// True if the key's previous value was evicted to make space for this one.
@@ -94,8 +90,7 @@ pub(crate) struct OpenWriteState {
 
 impl OpenWriteState {
     /// Returns the nodes of all chunks except `index`.
-    // RENAME nodes_beside nodes_except
-    pub(crate) fn nodes_beside(&self, index: u8) -> Vec<usize> {
+    pub(crate) fn nodes_except(&self, index: u8) -> Vec<usize> {
         let others = (0u8..).zip(&self.members);
         let others = others.filter(|(other, _)| *other != index);
         others.map(|(_, member)| member.node).collect()
@@ -124,7 +119,7 @@ impl OpenWrite {
         let state = OpenWriteState {
             members,
             replaced: Vec::new(),
-            taken: 0,
+            reserved: 0,
             incoming: Vec::new(),
             evicted_own: false,
             finishing: false,
@@ -144,16 +139,18 @@ impl OpenWrite {
             is_optional: false,
             size,
             blind,
-            room_for: RoomFor::Arrived,
-            taken_in_all: AtomicU64::new(0),
+            reserve_mode: ReserveMode::Arrived,
+            reserved_total: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
 
     /// Sets how much of the value to reserve space for.
-    // RENAME with_room_for with_reserve_mode
-    pub(crate) fn with_room_for(self, room_for: RoomFor) -> Self {
-        Self { room_for, ..self }
+    pub(crate) fn with_reserve_mode(self, room_for: ReserveMode) -> Self {
+        Self {
+            reserve_mode: room_for,
+            ..self
+        }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, OpenWriteState> {
@@ -161,10 +158,9 @@ impl OpenWrite {
     }
 
     /// Records that `share` bytes are now reserved on each member.
-    // RENAME has_taken set_reserved
-    pub(crate) fn has_taken(&self, state: &mut OpenWriteState, share: u64) {
-        state.taken = share;
-        self.taken_in_all
+    pub(crate) fn set_reserved(&self, state: &mut OpenWriteState, share: u64) {
+        state.reserved = share;
+        self.reserved_total
             .store(share * state.members.len() as u64, Relaxed);
     }
 
@@ -182,19 +178,18 @@ impl OpenWrite {
     }
 
     /// Returns the bytes of the value to reserve space for when the write is opened.
-    // RENAME first initial_bytes
-    pub(crate) fn first(&self) -> u64 {
+    pub(crate) fn initial_bytes(&self) -> u64 {
         let size = self.size.unwrap_or(u64::MAX);
-        match self.room_for {
-            RoomFor::Whole => size,
-            RoomFor::Arrived => 0,
-            RoomFor::Ahead(step) => size.min(step),
+        match self.reserve_mode {
+            ReserveMode::Whole => size,
+            ReserveMode::Arrived => 0,
+            ReserveMode::Ahead(step) => size.min(step),
         }
     }
 
     /// Returns the bytes of the value to reserve space for when the first `bytes` are needed.
     pub(crate) fn ahead(&self, bytes: u64) -> u64 {
-        let RoomFor::Ahead(step) = self.room_for else {
+        let ReserveMode::Ahead(step) = self.reserve_mode else {
             return bytes;
         };
         let ahead = bytes.div_ceil(step).saturating_mul(step);
@@ -272,7 +267,7 @@ impl OpenWrites {
         {
             let mut assigned = write.state();
             assigned.replaced = std::mem::take(&mut state.replaced);
-            write.has_taken(&mut assigned, std::mem::take(&mut state.taken));
+            write.set_reserved(&mut assigned, std::mem::take(&mut state.reserved));
         }
         let write = Arc::new(write);
         self.insert(write.clone());
@@ -299,19 +294,17 @@ impl OpenWrites {
     }
 
     /// Returns the bytes that the other writes of the same class have reserved.
-    // RENAME taken_beside reserved_by_others
-    pub(crate) fn taken_beside(&self, write: &OpenWrite) -> u64 {
+    pub(crate) fn reserved_by_others(&self, write: &OpenWrite) -> u64 {
         let others = self
             .open
             .iter()
             .filter(|it| it.id != write.id && it.class == write.class);
-        others.map(|write| write.taken_in_all.load(Relaxed)).sum()
+        others.map(|write| write.reserved_total.load(Relaxed)).sum()
     }
 
     /// Returns the space that the writes of `class` will use, including parity, or `None` if none
     /// has declared its size.
-    // RENAME announced declared_bytes
-    pub(crate) fn announced(&self, class: NodeClass) -> Option<u64> {
+    pub(crate) fn declared_bytes(&self, class: NodeClass) -> Option<u64> {
         let writes = self.open.iter().filter(|it| it.class == class);
         let bytes =
             writes.filter_map(|it| Some(it.share(it.size?).saturating_mul(it.code.width() as u64)));

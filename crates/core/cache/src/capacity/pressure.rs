@@ -16,12 +16,10 @@ use tokio::{sync::Notify, time};
 use tracing::warn;
 
 /// How long writes stop waiting after one has timed out.
-// RENAME DISTRUST STALLED_PAUSE
-const DISTRUST: Duration = Duration::from_secs(30);
+const STALLED_PAUSE: Duration = Duration::from_secs(30);
 
 /// How often a waiting write checks again.
-// RENAME LOOK POLL
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 /// The backpressure state of each class.
 #[derive(Debug, Default)]
@@ -40,8 +38,7 @@ pub(crate) struct Pressure {
 #[derive(Debug, Default)]
 struct PressureState {
     wait_limit: Duration,
-    // RENAME distrusted_until paused_until
-    distrusted_until: Option<Instant>,
+    paused_until: Option<Instant>,
     wanted: u64,
 }
 
@@ -65,8 +62,7 @@ impl Pressure {
 
     /// Waits briefly for `bytes` on `member`, for a write that started waiting at `since`. Returns
     /// `false` if it may not wait. If a write that `evicts` times out, later ones stop waiting too.
-    // RENAME wait_for_room wait_for_space
-    pub(crate) async fn wait_for_room(
+    pub(crate) async fn wait_for_space(
         &self,
         member: &Member,
         bytes: u64,
@@ -76,7 +72,7 @@ impl Pressure {
         let waits = self.state().admit(bytes, since, clock::now(), evicts);
         if waits {
             self.waiting.notify_one();
-            let _ = time::timeout(LOOK, member.memory.freed()).await;
+            let _ = time::timeout(POLL, member.memory.freed()).await;
         }
         waits
     }
@@ -88,13 +84,13 @@ impl Pressure {
 
 impl PressureState {
     fn admit(&mut self, bytes: u64, since: Instant, now: Instant, evicts: bool) -> bool {
-        if self.wait_limit.is_zero() || self.distrusted_until > Some(now) {
+        if self.wait_limit.is_zero() || self.paused_until > Some(now) {
             return false;
         }
         if now - since >= self.wait_limit {
             if evicts {
                 warn!("demotion to the next class of nodes cannot keep up; evicting values");
-                self.distrusted_until = Some(now + DISTRUST);
+                self.paused_until = Some(now + STALLED_PAUSE);
             }
             return false;
         }

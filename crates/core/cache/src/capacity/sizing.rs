@@ -222,8 +222,7 @@ impl Sizing {
     }
 
     /// Records that chunks have moved or shrunk, so there may be free space again.
-    // RENAME made_room record_progress
-    pub(crate) fn made_room(&mut self) {
+    pub(crate) fn record_progress(&mut self) {
         self.exhausted = None;
     }
 }

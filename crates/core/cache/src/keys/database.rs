@@ -42,8 +42,7 @@ impl Database {
     }
 
     /// Returns the stored form of a key in this database.
-    // RENAME stored encode
-    pub(crate) fn stored(self, key: &[u8]) -> Cow<'_, [u8]> {
+    pub(crate) fn encode(self, key: &[u8]) -> Cow<'_, [u8]> {
         if self.0 == 0 && key.first() != Some(&MARK) {
             return key.into();
         }
@@ -51,17 +50,15 @@ impl Database {
     }
 
     /// Returns the stored form of a key as `Bytes`, without copying if it is unchanged.
-    // RENAME kept encode_owned
-    pub(crate) fn kept(self, key: &Bytes) -> Bytes {
-        match self.stored(key) {
+    pub(crate) fn encode_owned(self, key: &Bytes) -> Bytes {
+        match self.encode(key) {
             Cow::Borrowed(_) => key.clone(),
             Cow::Owned(stored) => stored.into(),
         }
     }
 
     /// Returns the prefix of this database's internal keys.
-    // RENAME internal internal_prefix
-    pub(crate) fn internal(self) -> [u8; 2] {
+    pub(crate) fn internal_prefix(self) -> [u8; 2] {
         [MARK, self.0 | INTERNAL]
     }
 
@@ -102,7 +99,7 @@ mod tests {
             let stored = [&first, &second].map(|(number, key)| {
                 let database = Database(number % Database::COUNT as u8);
                 let key = Bytes::copy_from_slice(key);
-                let stored = database.kept(&key);
+                let stored = database.encode_owned(&key);
                 assert_eq!((Database::of(&stored), Database::key(&stored)), (database, &key[..]));
                 ((database, key), stored)
             });
@@ -113,7 +110,7 @@ mod tests {
 
     #[test]
     fn keys_in_database_0_are_stored_unchanged() {
-        assert_eq!(*Database::default().stored(b"key"), *b"key");
-        assert_eq!(*Database(3).stored(b"key"), *b"\0\x03key");
+        assert_eq!(*Database::default().encode(b"key"), *b"key");
+        assert_eq!(*Database(3).encode(b"key"), *b"\0\x03key");
     }
 }

@@ -55,7 +55,7 @@ impl FlushScope {
     pub(crate) fn contains(&self, stored: &[u8]) -> bool {
         !Database::is_internal(stored)
             && self.database.is_none_or(|it| it == Database::of(stored))
-            && self.prefix.own(Database::key(stored)).is_some()
+            && self.prefix.strip(Database::key(stored)).is_some()
     }
 }
 
@@ -66,7 +66,7 @@ impl InternalKey {
             Self::Part(owner, _) => (Database::of(owner), Database::key(owner)),
             _ => (Database::default(), &[][..]),
         };
-        let mut stored = [&database.internal(), key, &[END_OF_KEY]].concat();
+        let mut stored = [&database.internal_prefix(), key, &[END_OF_KEY]].concat();
         match self {
             Self::Part(_, part) => {
                 stored.put_u64_le(part.id);
@@ -96,7 +96,7 @@ impl InternalKey {
         match body.split_last()? {
             (b'P', body) => {
                 let (key, numbers) = body.split_last_chunk::<24>()?;
-                let owner = Database::of(stored).stored(key.strip_suffix(&[END_OF_KEY])?);
+                let owner = Database::of(stored).encode(key.strip_suffix(&[END_OF_KEY])?);
                 let mut numbers = &numbers[..];
                 let part = PartId {
                     id: numbers.get_u64_le(),
@@ -130,7 +130,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::keys::namespace::KeySpace;
+    use crate::keys::namespace::Namespace;
 
     proptest! {
         #[test]
@@ -142,7 +142,7 @@ mod tests {
         ) {
             let database = Database::new(number).unwrap();
             let prefix = Prefix::new(prefix.as_bytes()).unwrap();
-            let owner = database.kept(&key.into());
+            let owner = database.encode_owned(&key.into());
             prop_assert_eq!(InternalKey::decode(&owner), None);
             let scope = FlushScope { prefix: prefix.clone(), database: (!all).then_some(database) };
             for internal in [
@@ -152,7 +152,7 @@ mod tests {
             ] {
                 let stored = internal.encode();
                 prop_assert_eq!(InternalKey::decode(&stored), Some(internal));
-                prop_assert_eq!(KeySpace::default().of(database).key(&stored), None);
+                prop_assert_eq!(Namespace::default().with_database(database).decode(&stored), None);
                 prop_assert!(!scope.contains(&stored));
                 for end in 0..stored.len() {
                     InternalKey::decode(&stored[..end]);

@@ -17,28 +17,25 @@ use super::{database::Database, tenant::Prefix};
 
 /// The set of keys that a client can access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME KeySpace Namespace
-pub struct KeySpace {
+pub struct Namespace {
     /// The selected database.
     pub database: Database,
     /// The tenant's prefix. Empty if the client does not belong to a tenant.
     pub prefix: Prefix,
 }
 
-impl KeySpace {
+impl Namespace {
     /// Returns the namespace with the same prefix in another database.
-    // RENAME of with_database
-    pub fn of(&self, database: Database) -> Self {
+    pub fn with_database(&self, database: Database) -> Self {
         let prefix = self.prefix.clone();
         Self { database, prefix }
     }
 
     /// Returns the stored form of a key.
-    // RENAME stored encode
-    pub fn stored<'a>(&self, key: &'a [u8]) -> Cow<'a, [u8]> {
-        match self.prefix.full(key) {
-            Cow::Borrowed(key) => self.database.stored(key),
-            Cow::Owned(full) => match self.database.stored(&full) {
+    pub fn encode<'a>(&self, key: &'a [u8]) -> Cow<'a, [u8]> {
+        match self.prefix.encode(key) {
+            Cow::Borrowed(key) => self.database.encode(key),
+            Cow::Owned(full) => match self.database.encode(&full) {
                 Cow::Borrowed(_) => full.into(),
                 Cow::Owned(stored) => stored.into(),
             },
@@ -46,17 +43,15 @@ impl KeySpace {
     }
 
     /// Returns the stored form of a key as `Bytes`, without copying if it is unchanged.
-    // RENAME kept encode_owned
-    pub fn kept(&self, key: &Bytes) -> Bytes {
-        self.database.kept(&self.prefix.kept(key))
+    pub fn encode_owned(&self, key: &Bytes) -> Bytes {
+        self.database.encode_owned(&self.prefix.encode_owned(key))
     }
 
     /// Returns a stored key as the client sees it, or `None` if it is outside this namespace.
-    // RENAME key decode
-    pub fn key<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
+    pub fn decode<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
         let is_here = Database::of(stored) == self.database && !Database::is_internal(stored);
         let full = is_here.then(|| Database::key(stored))?;
-        self.prefix.own(full)
+        self.prefix.strip(full)
     }
 }
 
@@ -72,14 +67,14 @@ mod tests {
             key: Vec<u8>,
             places in prop::array::uniform2((0u64..16, 0usize..3)),
         ) {
-            let [here, there] = places.map(|(number, tenant)| KeySpace {
+            let [here, there] = places.map(|(number, tenant)| Namespace {
                 database: Database::new(number).unwrap(),
                 prefix: Prefix::new([b"acme:", b"beta:", &b"acme2"[..]][tenant]).unwrap(),
             });
-            let stored = here.kept(&Bytes::copy_from_slice(&key));
-            prop_assert_eq!(&*here.stored(&key), &stored[..]);
-            prop_assert_eq!(here.key(&stored), Some(&key[..]));
-            prop_assert_eq!(there.key(&stored).is_some(), here == there);
+            let stored = here.encode_owned(&Bytes::copy_from_slice(&key));
+            prop_assert_eq!(&*here.encode(&key), &stored[..]);
+            prop_assert_eq!(here.decode(&stored), Some(&key[..]));
+            prop_assert_eq!(there.decode(&stored).is_some(), here == there);
         }
     }
 }

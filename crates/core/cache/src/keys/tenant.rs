@@ -22,14 +22,13 @@ pub struct Prefix(Bytes);
 
 impl Prefix {
     /// The maximum length in bytes.
-    // RENAME LONGEST MAX_LEN
-    pub const LONGEST: usize = 128;
+    pub const MAX_LEN: usize = 128;
 
     /// Creates a prefix. Returns `None` if `text` is too long, is not printable ASCII without
     /// spaces, or contains characters that are special in glob patterns or configuration lines.
     pub fn new(text: &[u8]) -> Option<Self> {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !br#"*?[]\^,="'"#.contains(byte);
-        let is_prefix = text.len() <= Self::LONGEST && text.iter().all(is_plain);
+        let is_prefix = text.len() <= Self::MAX_LEN && text.iter().all(is_plain);
         is_prefix.then(|| Self(Bytes::copy_from_slice(text)))
     }
 
@@ -49,8 +48,7 @@ impl Prefix {
     }
 
     /// Returns `name` with the prefix prepended.
-    // RENAME full encode
-    pub fn full<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
+    pub fn encode<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
         if self.is_empty() {
             return name.into();
         }
@@ -58,17 +56,15 @@ impl Prefix {
     }
 
     /// Returns `name` with the prefix prepended as `Bytes`, without copying if the prefix is empty.
-    // RENAME kept encode_owned
-    pub fn kept(&self, name: &Bytes) -> Bytes {
-        match self.full(name) {
+    pub fn encode_owned(&self, name: &Bytes) -> Bytes {
+        match self.encode(name) {
             Cow::Borrowed(_) => name.clone(),
             Cow::Owned(full) => full.into(),
         }
     }
 
     /// Returns `full` without the prefix, or `None` if it does not start with the prefix.
-    // RENAME own strip
-    pub fn own<'a>(&self, full: &'a [u8]) -> Option<&'a [u8]> {
+    pub fn strip<'a>(&self, full: &'a [u8]) -> Option<&'a [u8]> {
         full.strip_prefix(&self.0[..])
     }
 
@@ -123,20 +119,18 @@ impl<T> PerTenant<T> {
     }
 
     /// Returns the entry of the tenant that owns a prefixed name.
-    // RENAME whose owner_of
-    pub fn whose(&self, full: &[u8]) -> Option<(&Prefix, &T)> {
+    pub fn owner_of(&self, full: &[u8]) -> Option<(&Prefix, &T)> {
         // Tenant prefixes do not overlap, so no other prefix sorts between a name and its own.
         let last = self
             .0
             .range::<[u8], _>((Unbounded, Included(full)))
             .next_back();
-        last.filter(|(prefix, _)| prefix.own(full).is_some())
+        last.filter(|(prefix, _)| prefix.strip(full).is_some())
     }
 
     /// Returns all entries whose prefix matches a name, longest first. Unlike tenant prefixes,
     /// policy prefixes can be nested.
-    // RENAME all_of matching
-    pub(crate) fn all_of(&self, mut full: &[u8]) -> impl Iterator<Item = (&Prefix, &T)> {
+    pub(crate) fn matching(&self, mut full: &[u8]) -> impl Iterator<Item = (&Prefix, &T)> {
         std::iter::from_fn(move || {
             while !full.is_empty() {
                 let last = self
@@ -159,10 +153,9 @@ impl<T> PerTenant<T> {
     }
 
     /// Calls `change` on every entry whose prefix matches a name.
-    // RENAME change_all_of update_matching
-    pub(crate) fn change_all_of(&mut self, mut full: &[u8], mut change: impl FnMut(&mut T)) {
+    pub(crate) fn update_matching(&mut self, mut full: &[u8], mut change: impl FnMut(&mut T)) {
         loop {
-            let Some(length) = self.all_of(full).next().map(|it| it.0.len()) else {
+            let Some(length) = self.matching(full).next().map(|it| it.0.len()) else {
                 return;
             };
             self.0
@@ -199,10 +192,10 @@ mod tests {
             assert_eq!(Prefix::new(text.as_bytes()), None, "{text:?}");
         }
         let (name, full) = (Bytes::from("key"), Bytes::from("acme:key"));
-        assert_eq!(prefix("acme:").kept(&name), full);
-        assert_eq!(prefix("acme:").own(&full), Some(&name[..]));
-        assert_eq!(prefix("acme2:").own(&full), None);
-        assert_eq!(prefix("").own(&full), Some(&full[..]));
+        assert_eq!(prefix("acme:").encode_owned(&name), full);
+        assert_eq!(prefix("acme:").strip(&full), Some(&name[..]));
+        assert_eq!(prefix("acme2:").strip(&full), None);
+        assert_eq!(prefix("").strip(&full), Some(&full[..]));
     }
 
     proptest! {
@@ -219,8 +212,8 @@ mod tests {
             }
             let expected = disjoint.iter().find(|it| name.starts_with(it.as_str())).cloned();
             let tenants: PerTenant<()> = disjoint.into_iter().map(|it| (it, ())).collect();
-            prop_assert_eq!(tenants.all_of(name.as_bytes()).count(), expected.iter().count());
-            let owner = tenants.whose(name.as_bytes()).map(|(prefix, ())| prefix.clone());
+            prop_assert_eq!(tenants.matching(name.as_bytes()).count(), expected.iter().count());
+            let owner = tenants.owner_of(name.as_bytes()).map(|(prefix, ())| prefix.clone());
             prop_assert_eq!(owner, expected);
         }
     }
@@ -233,7 +226,7 @@ mod tests {
             .map(|it| (Prefix::new(it.as_bytes()).unwrap(), 0))
             .collect();
         for name in ["abc", "abz", "", "c"] {
-            all.change_all_of(name.as_bytes(), |count| *count += 1);
+            all.update_matching(name.as_bytes(), |count| *count += 1);
         }
         assert!(all.iter().map(|it| *it.1).eq([2, 0, 2, 0, 1, 0, 0]));
     }

@@ -12,8 +12,7 @@ use infinicache_wire::WriteId;
 use crate::cache::Cache;
 
 /// The minimum number of entries that triggers pruning.
-// RENAME LEAST MIN_PRUNE_AT
-const LEAST: usize = 64;
+const MIN_PRUNE_AT: usize = 64;
 
 /// The open writes and read leases of one connection. Dropping this releases them.
 pub struct ConnectionResources {
@@ -21,34 +20,30 @@ pub struct ConnectionResources {
     writes: HashSet<WriteId>,
     leases: HashSet<u64>,
     /// The number of entries that triggers the next pruning.
-    // RENAME most prune_at
-    most: usize,
+    prune_at: usize,
 }
 
 impl ConnectionResources {
     /// Returns an empty set.
-    // RENAME nothing new
-    pub(crate) fn nothing(cache: Cache) -> Self {
+    pub(crate) fn new(cache: Cache) -> Self {
         Self {
             cache,
             writes: HashSet::default(),
             leases: HashSet::default(),
-            most: LEAST,
+            prune_at: MIN_PRUNE_AT,
         }
     }
 
     /// Adds a write that the connection has opened.
-    // RENAME opened add_write
-    pub(crate) fn opened(&mut self, write: WriteId) {
+    pub(crate) fn add_write(&mut self, write: WriteId) {
         self.writes.insert(write);
-        self.sift_if_many();
+        self.prune_if_needed();
     }
 
     /// Adds a read lease that the connection was granted.
-    // RENAME granted add_lease
-    pub(crate) fn granted(&mut self, lease: u64) {
+    pub(crate) fn add_lease(&mut self, lease: u64) {
         self.leases.insert(lease);
-        self.sift_if_many();
+        self.prune_if_needed();
     }
 
     /// Releases one lease on the value of `write`, for a client that does not know the lease's ID.
@@ -65,29 +60,26 @@ impl ConnectionResources {
     }
 
     /// Returns whether all writes and leases of the connection have ended.
-    // RENAME is_nothing is_empty
-    pub fn is_nothing(&mut self) -> bool {
-        self.sift();
+    pub fn is_empty(&mut self) -> bool {
+        self.prune();
         self.writes.is_empty() && self.leases.is_empty()
     }
 
     /// Prunes whenever the number of entries has doubled, which takes amortized constant time.
-    // RENAME sift_if_many prune_if_needed
-    fn sift_if_many(&mut self) {
-        if self.writes.len() + self.leases.len() >= self.most {
-            self.sift();
-            self.most = LEAST.max(2 * (self.writes.len() + self.leases.len()));
+    fn prune_if_needed(&mut self) {
+        if self.writes.len() + self.leases.len() >= self.prune_at {
+            self.prune();
+            self.prune_at = MIN_PRUNE_AT.max(2 * (self.writes.len() + self.leases.len()));
         }
     }
 
-    // RENAME sift prune
-    fn sift(&mut self) {
+    fn prune(&mut self) {
         let (writes, leases) = (
             self.cache.writes().open(),
             &self.cache.metadata().read_leases,
         );
         self.writes.retain(|write| writes.get(*write).is_some());
-        self.leases.retain(|lease| leases.is_out(*lease));
+        self.leases.retain(|lease| leases.is_active(*lease));
     }
 }
 
@@ -124,12 +116,12 @@ mod tests {
         let one = OneNode::new().await;
         let object = one.object(1_000);
         let (mut ours, mut others) = (
-            ConnectionResources::nothing(one.cache.clone()),
-            ConnectionResources::nothing(one.cache.clone()),
+            ConnectionResources::new(one.cache.clone()),
+            ConnectionResources::new(one.cache.clone()),
         );
         let (our_write, other_write) = (open(&one.cache).await, open(&one.cache).await);
-        ours.opened(our_write);
-        others.opened(other_write);
+        ours.add_write(our_write);
+        others.add_write(other_write);
         let grant = || {
             one.cache
                 .metadata()
@@ -137,8 +129,8 @@ mod tests {
                 .grant(&ObjectRef(object.clone()), Instant::now())
         };
         let (our_lease, other_lease) = (grant().unwrap(), grant().unwrap());
-        ours.granted(our_lease);
-        others.granted(other_lease);
+        ours.add_lease(our_lease);
+        others.add_lease(other_lease);
         let used = || {
             one.pool
                 .nodes
@@ -154,8 +146,8 @@ mod tests {
         drop(ours);
         assert!(one.cache.writes().open().get(our_write).is_none());
         assert!(one.cache.writes().open().get(other_write).is_some());
-        assert!(!one.cache.metadata().read_leases.is_out(our_lease));
-        assert!(one.cache.metadata().read_leases.is_out(other_lease));
+        assert!(!one.cache.metadata().read_leases.is_active(our_lease));
+        assert!(one.cache.metadata().read_leases.is_active(other_lease));
         assert_eq!(used(), both / 2);
         drop(others);
         assert_eq!(used(), 0);
@@ -168,8 +160,8 @@ mod tests {
         let found = ObjectRef(one.object(1_000));
         let leases = &one.cache.metadata().read_leases;
         let [oldest, own, newest] = [(); 3].map(|()| leases.grant(&found, Instant::now()).unwrap());
-        let mut connection = ConnectionResources::nothing(one.cache.clone());
-        connection.granted(own);
+        let mut connection = ConnectionResources::new(one.cache.clone());
+        connection.add_lease(own);
         let write = found.0.write();
         for left in [&[oldest, newest][..], &[newest], &[], &[]] {
             connection.release_one_of(write);
@@ -180,17 +172,17 @@ mod tests {
     #[tokio::test]
     async fn finished_writes_are_pruned() {
         let one = OneNode::new().await;
-        let mut owned = ConnectionResources::nothing(one.cache.clone());
+        let mut owned = ConnectionResources::new(one.cache.clone());
         let kept = open(&one.cache).await;
-        owned.opened(kept);
-        for _ in 0..10 * LEAST {
+        owned.add_write(kept);
+        for _ in 0..10 * MIN_PRUNE_AT {
             let write = open(&one.cache).await;
-            owned.opened(write);
+            owned.add_write(write);
             one.cache.abort(write);
-            assert!(owned.writes.len() <= LEAST, "{}", owned.writes.len());
+            assert!(owned.writes.len() <= MIN_PRUNE_AT, "{}", owned.writes.len());
         }
-        assert!(!owned.is_nothing());
+        assert!(!owned.is_empty());
         one.cache.abort(kept);
-        assert!(owned.is_nothing());
+        assert!(owned.is_empty());
     }
 }

@@ -11,9 +11,8 @@
 ///   |    epoch    |    position    |    0 at the beginning and the end
 ///   +-------------+----------------+
 /// ```
-// RENAME place position_of
-pub(super) fn place(cursor: u64, epoch: u64) -> u64 {
-    let position = cursor & PLACE;
+pub(super) fn position_of(cursor: u64, epoch: u64) -> u64 {
+    let position = cursor & POSITION_MASK;
     if cursor_of(position, epoch) == cursor {
         position
     } else {
@@ -28,13 +27,12 @@ pub(super) fn cursor_of(position: u64, epoch: u64) -> u64 {
     if position == 0 {
         0
     } else {
-        epoch << 32 | position & PLACE
+        epoch << 32 | position & POSITION_MASK
     }
 }
 
 /// The bits of a cursor that hold the position.
-// RENAME PLACE POSITION_MASK
-const PLACE: u64 = 0xffff_ffff;
+const POSITION_MASK: u64 = 0xffff_ffff;
 
 #[cfg(test)]
 mod tests {
@@ -45,9 +43,12 @@ mod tests {
         let [one, other] = [5 << 16 | 1, 6 << 16 | 1];
         for at in [0, 1, 1_000_000] {
             let cursor = cursor_of(at, one);
-            assert_eq!((place(cursor, one), place(cursor, other)), (at, 0));
+            assert_eq!(
+                (position_of(cursor, one), position_of(cursor, other)),
+                (at, 0)
+            );
             assert!(cursor < 1 << 53);
         }
-        assert_eq!(place(7, one), 0);
+        assert_eq!(position_of(7, one), 0);
     }
 }

@@ -13,11 +13,12 @@ use infinicache_wire::{
 };
 
 use super::{Keyspace, connection_resources::ConnectionResources};
-use crate::{capacity::open_writes::RoomFor, metadata::catalog::ObjectRef, tiers::check_writable};
+use crate::{
+    capacity::open_writes::ReserveMode, metadata::catalog::ObjectRef, tiers::check_writable,
+};
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
-// RENAME ROOM RESERVE_MODE
-const ROOM: RoomFor = RoomFor::Ahead(16 << 20);
+const RESERVE_MODE: ReserveMode = ReserveMode::Ahead(16 << 20);
 
 /// The location of a value's chunks.
 pub struct Location {
@@ -52,13 +53,15 @@ impl Keyspace {
         proposal: &[MemberId],
         direct: bool,
     ) -> Result<Opened, Error> {
-        let (cache, key) = (&self.cache, self.keys.stored(key));
+        let (cache, key) = (&self.cache, self.keys.encode(key));
         check_writable(cache, &key)?;
         // Copied, or a long-lived key would keep its whole read buffer alive.
         let key = Bytes::copy_from_slice(&key);
-        let opening = cache.writes().open_on(key, size, blind, ROOM, proposal);
+        let opening = cache
+            .writes()
+            .open_on(key, size, blind, RESERVE_MODE, proposal);
         let mut opened = opening.await?;
-        owned.opened(opened.write);
+        owned.add_write(opened.write);
         opened.reference = cache.write_reference(opened.write);
         if direct {
             let (routes, members) = (cache.nodes().routes(), opened.members.iter().copied());
@@ -105,7 +108,7 @@ impl Keyspace {
 
     /// Locates a value without restoring it, taking a lease or counting an access.
     pub async fn peek_location(&self, key: &[u8]) -> Result<Option<Location>, Error> {
-        let (metadata, key) = (self.cache.metadata(), self.keys.stored(key));
+        let (metadata, key) = (self.cache.metadata(), self.keys.encode(key));
         let found = metadata.peek(&key);
         metadata.until_logged(&key).await?;
         Ok(found.map(|found| self.location(&found, None, false)))
@@ -118,7 +121,7 @@ impl Keyspace {
         key: &[u8],
         direct: bool,
     ) -> Result<Option<Location>, Error> {
-        let (cache, tiers, key) = (&self.cache, &self.tiers, &*self.keys.stored(key));
+        let (cache, tiers, key) = (&self.cache, &self.tiers, &*self.keys.encode(key));
         let mut found = tiers
             .resolve(cache, key, cache.metadata().find(key))
             .await?;
@@ -129,7 +132,7 @@ impl Keyspace {
             Some(found) => tiers.restores.on_nodes(cache, found).await?,
             None => None,
         };
-        cache.metrics().served().read(found.is_some());
+        cache.metrics().requests().read(found.is_some());
         let Some(found) = found else {
             return Ok(None);
         };
@@ -138,7 +141,7 @@ impl Keyspace {
             ..=1 => None,
             _ => cache.metadata().read_leases.grant(&found, clock::now()),
         };
-        lease.into_iter().for_each(|lease| owned.granted(lease));
+        lease.into_iter().for_each(|lease| owned.add_lease(lease));
         Ok(Some(self.location(&found, lease, direct)))
     }
 
@@ -150,12 +153,12 @@ impl Keyspace {
     /// Returns a reference by which the client's front can read `range` from the nodes, or `None`
     /// if the value has to be read here.
     pub fn reference(&self, found: &ObjectRef, range: Range<u64>) -> Option<ValueReference> {
-        let (cache, mut owned) = (&self.cache, self.lent.as_ref()?.lock());
+        let (cache, mut owned) = (&self.cache, self.front_resources.as_ref()?.lock());
         let is_one_object = found.0.parts().is_none();
         let has_enough = is_one_object && found.0.chunks_left() >= found.geometry().code().data();
         let lease =
             has_enough.then(|| cache.metadata().read_leases.grant(found, clock::now()))??;
-        owned.granted(lease);
+        owned.add_lease(lease);
         Some(ValueReference {
             offset: range.start,
             length: range.end - range.start,

@@ -26,7 +26,7 @@ impl KeyWatch {
     pub(super) fn new(cache: &Cache, key: &[u8]) -> Self {
         let metadata = cache.metadata();
         let watched = metadata.catalog.watch(key, metadata.now_ms());
-        let committed = cache.is_open().ok().map(|()| cache.last_commit());
+        let committed = cache.check_open().ok().map(|()| cache.last_commit());
         let start = committed.map(|committed| match metadata.peek(key) {
             Some(ObjectRef(object)) => {
                 WatchStart::Value(object.version(), object.expiration().entry())
@@ -57,8 +57,7 @@ impl KeyWatch {
     }
 
     /// Returns whether the key was unchanged from a previous leader's `stamp` until this watch.
-    // RENAME continues is_unchanged_since
-    pub fn continues(&self, stamp: &str) -> bool {
+    pub fn is_unchanged_since(&self, stamp: &str) -> bool {
         let removals = self.cache.metadata().catalog.removals();
         match self.start {
             // It may have had a value in between, even under this leader before the session moved.

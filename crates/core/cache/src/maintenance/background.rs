@@ -54,7 +54,7 @@ pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
         let removed = cache.metadata().catalog.removals().own();
         let mut send = |request, chunk, member| {
             *in_flight.entry(member).or_default() += 1;
-            freeing.push(let_go(&cache, request, chunk, member).map(move |()| (chunk, member)));
+            freeing.push(free_chunk(&cache, request, chunk, member).map(move |()| (chunk, member)));
         };
         match task {
             GcTask::Repair(object) => repair_queue.add(&object, QueueKind::Degraded),
@@ -79,8 +79,7 @@ fn reconcile(cache: &Cache, member: MemberId) {
 }
 
 /// Asks a member to free a chunk. A disconnected member is reconciled when it reconnects.
-// RENAME let_go free_chunk
-async fn let_go(cache: &Cache, request: Request, chunk: ChunkId, member: MemberId) {
+async fn free_chunk(cache: &Cache, request: Request, chunk: ChunkId, member: MemberId) {
     stall_point("let_go").await;
     let Some(link) = cache.link(member) else {
         return;
@@ -92,10 +91,9 @@ async fn let_go(cache: &Cache, request: Request, chunk: ChunkId, member: MemberI
 
 /// Drops the chunks of a lost member once the view without it is committed. From then on, no future
 /// leader will accept its chunks either.
-// RENAME lose handle_lost_member
-async fn lose(cache: Cache, member: MemberId) {
+async fn handle_lost_member(cache: Cache, member: MemberId) {
     let lost = [member];
-    let mut gone = pin!(cache.nodes().membership().until_gone(&lost));
+    let mut gone = pin!(cache.nodes().membership().until_removed(&lost));
     while !fail_point("loss_committed") && time::timeout(LOSS_DEADLINE, &mut gone).await.is_err() {
         warn!(%member, "still waiting to commit the view without a lost member");
     }
@@ -107,31 +105,31 @@ async fn lose(cache: Cache, member: MemberId) {
 
 /// Declares an unresponsive member lost, unless some value would become unreadable without it.
 async fn resolve_suspicion(cache: Cache, member: Arc<Member>) {
-    let mut unresponsive = cache.nodes().suspicion().silent();
+    let mut unresponsive = cache.nodes().suspicion().unresponsive();
     // A new leader would also ignore members that were removed and have not rejoined yet.
     let members = cache.nodes().members().all().into_iter();
-    let removed = members.filter(|it| !cache.nodes().membership().counts(it));
+    let removed = members.filter(|it| !cache.nodes().membership().is_in_view(it));
     unresponsive.extend(removed.map(|it| it.id));
     let (looking, id) = (cache.clone(), member.id);
-    let needed = task::spawn_blocking(move || looking.holders().needs(id, &unresponsive)).await;
+    let needed =
+        task::spawn_blocking(move || looking.holders().is_essential(id, &unresponsive)).await;
     match needed {
         Ok(true) if !fail_point("silence_is_no_loss") => {
             info!(member = %id, "unresponsive member holds required chunks; waiting for it");
         }
-        Ok(_) => cache.nodes().suspicion().give_up_silent(&member),
+        Ok(_) => cache.nodes().suspicion().declare_lost(&member),
         Err(_) => {}
     }
 }
 
 /// Handles pool events. Never returns.
-// RENAME follow_nodes handle_pool_events
-pub(crate) async fn follow_nodes(cache: Cache) {
+pub(crate) async fn handle_pool_events(cache: Cache) {
     loop {
         let (event, member) = cache.nodes().events().next().await;
         let cache = cache.clone();
         match event {
             PoolEvent::Lost => {
-                task::spawn(lose(cache, member.id));
+                task::spawn(handle_lost_member(cache, member.id));
             }
             PoolEvent::Suspected => {
                 task::spawn(resolve_suspicion(cache, member));
@@ -152,7 +150,7 @@ pub(crate) async fn finish_flushes(cache: Cache) {
     let mut failures = 0;
     loop {
         time::sleep(FLUSH_PAUSE.wait(failures)).await;
-        if cache.metadata().catalog.flushes().is_empty() || cache.is_open().is_err() {
+        if cache.metadata().catalog.flushes().is_empty() || cache.check_open().is_err() {
             continue;
         }
         stall_point("finish_flushes").await;
@@ -175,14 +173,14 @@ pub(crate) async fn expire_idle(cache: Cache) {
     loop {
         ticks.tick().await;
         // Quotas are set before recovery has filled the catalog.
-        let evict = || cache.is_open().is_ok() && cache.writes().reservations.evict_over_quota();
+        let evict = || cache.check_open().is_ok() && cache.writes().reservations.evict_over_quota();
         while cache.expire() || evict() {
             tokio::task::yield_now().await;
         }
         if clock::now() - idle_at >= IDLE_TICK {
             idle_at = clock::now();
-            cache.writes().give_up_idle();
-            cache.deletes().give_up_overdue(idle_at);
+            cache.writes().abort_idle();
+            cache.deletes().retry_overdue(idle_at);
             cache.metadata().read_leases.sweep(idle_at);
         }
     }

@@ -14,21 +14,18 @@ use infinicache_wire::MemberId;
 
 /// The conditions under which the pool scales down.
 #[derive(Clone, Copy, Debug)]
-// RENAME Policy ScaleDownPolicy
-pub struct Policy {
+pub struct ScaleDownPolicy {
     /// The maximum usage of the remaining nodes, in percent. 0 disables scale-down.
     pub low_percent: u64,
     /// How long usage must stay that low before a node is released.
-    // RENAME calm delay
-    pub calm: Duration,
+    pub delay: Duration,
     /// How long emptying a surplus node may take.
     pub drain_timeout: Duration,
 }
 
 /// The usage of a node that is awake and usable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Awake NodeUsage
-pub(crate) struct Awake {
+pub(crate) struct NodeUsage {
     pub(crate) member: MemberId,
     /// Bytes placed on the node.
     pub(crate) used: u64,
@@ -61,8 +58,8 @@ impl Consolidation {
     pub(crate) fn observe(
         &mut self,
         now: Instant,
-        policy: &Policy,
-        awake: &[Awake],
+        policy: &ScaleDownPolicy,
+        awake: &[NodeUsage],
         floor: usize,
     ) -> Decision {
         if let Some((member, since)) = self.releasing {
@@ -70,9 +67,9 @@ impl Consolidation {
             match surplus {
                 Some(it) if it.used == 0 => self.releasing = None,
                 // The member has left, or a write needs it again.
-                None => self.rest(),
+                None => self.reset(),
                 Some(_) if now >= since + policy.drain_timeout => {
-                    self.rest();
+                    self.reset();
                     return Decision::Keep(member);
                 }
                 Some(_) => return Decision::Nothing,
@@ -80,7 +77,7 @@ impl Consolidation {
         }
         // An empty node goes to sleep by itself.
         let staying = awake.iter().filter(|it| !it.surplus && it.used > 0);
-        let staying: Vec<&Awake> = staying.collect();
+        let staying: Vec<&NodeUsage> = staying.collect();
         let has_grown = staying.len() > std::mem::replace(&mut self.in_use, staying.len());
         let Some(least) = staying.iter().min_by_key(|it| (it.used, it.member)) else {
             self.low_since = None;
@@ -96,7 +93,7 @@ impl Consolidation {
         // The delay also runs at the floor, so nodes are released as soon as the code narrows.
         let since = self.low_since.filter(|_| !has_grown).unwrap_or(now);
         self.low_since = Some(since);
-        if now < since + policy.calm || staying.len() <= floor {
+        if now < since + policy.delay || staying.len() <= floor {
             return Decision::Nothing;
         }
         self.releasing = Some((least.member, now));
@@ -104,14 +101,12 @@ impl Consolidation {
     }
 
     /// Returns whether scale-down is disabled, or there are too few nodes to release one.
-    // RENAME is_needless can_skip
-    pub(crate) fn is_needless(policy: &Policy, awake: &[Awake]) -> bool {
+    pub(crate) fn can_skip(policy: &ScaleDownPolicy, awake: &[NodeUsage]) -> bool {
         policy.low_percent == 0 || awake.len() < 2
     }
 
     /// Abandons the current release and restarts the delay.
-    // RENAME rest reset
-    fn rest(&mut self) {
+    fn reset(&mut self) {
         self.releasing = None;
         self.low_since = None;
     }
@@ -121,9 +116,9 @@ impl Consolidation {
 mod tests {
     use super::*;
 
-    const POLICY: Policy = Policy {
+    const POLICY: ScaleDownPolicy = ScaleDownPolicy {
         low_percent: 50,
-        calm: Duration::from_secs(60),
+        delay: Duration::from_secs(60),
         drain_timeout: Duration::from_secs(300),
     };
 
@@ -132,8 +127,8 @@ mod tests {
     }
 
     /// Returns nodes with a capacity of 1000 bytes and the given usage.
-    fn nodes(used: &[u64]) -> Vec<Awake> {
-        let node = |(number, &used)| Awake {
+    fn nodes(used: &[u64]) -> Vec<NodeUsage> {
+        let node = |(number, &used)| NodeUsage {
             member: MemberId(number),
             used,
             capacity: 1000,
@@ -143,12 +138,14 @@ mod tests {
     }
 
     /// Observes the same nodes before and after the scale-down delay.
-    // RENAME calm observe_after_delay
-    fn calm(nodes: &[Awake], floor: usize) -> (Consolidation, Instant, Decision) {
+    fn observe_after_delay(
+        nodes: &[NodeUsage],
+        floor: usize,
+    ) -> (Consolidation, Instant, Decision) {
         let (mut pool, start) = (Consolidation::default(), Instant::now());
         let first = pool.observe(start, &POLICY, nodes, floor);
         assert_eq!(first, Decision::Nothing);
-        let now = start + POLICY.calm;
+        let now = start + POLICY.delay;
         let decision = pool.observe(now, &POLICY, nodes, floor);
         (pool, now, decision)
     }
@@ -158,16 +155,16 @@ mod tests {
         let nodes = nodes(&[400, 300, 350]);
         let (mut pool, start) = (Consolidation::default(), Instant::now());
         assert_eq!(pool.observe(start, &POLICY, &nodes, 2), Decision::Nothing);
-        let early = start + POLICY.calm - seconds(1);
+        let early = start + POLICY.delay - seconds(1);
         assert_eq!(pool.observe(early, &POLICY, &nodes, 2), Decision::Nothing);
-        let (_, _, decision) = calm(&nodes[..2], 1);
+        let (_, _, decision) = observe_after_delay(&nodes[..2], 1);
         assert_eq!(
             decision,
             Decision::Nothing,
             "700 bytes exceed 50% of the remaining node"
         );
         let lighter = self::nodes(&[200, 150, 350]);
-        let (_, _, decision) = calm(&lighter, 2);
+        let (_, _, decision) = observe_after_delay(&lighter, 2);
         assert_eq!(decision, Decision::Release(MemberId(1)));
     }
 
@@ -188,16 +185,16 @@ mod tests {
 
     #[test]
     fn keeps_enough_nodes_for_the_widest_object() {
-        let (_, _, decision) = calm(&nodes(&[1, 1, 1]), 3);
+        let (_, _, decision) = observe_after_delay(&nodes(&[1, 1, 1]), 3);
         assert_eq!(decision, Decision::Nothing);
-        let (_, _, decision) = calm(&nodes(&[1, 1, 1, 1]), 3);
+        let (_, _, decision) = observe_after_delay(&nodes(&[1, 1, 1, 1]), 3);
         assert_eq!(decision, Decision::Release(MemberId(0)));
     }
 
     #[test]
     fn one_node_is_released_at_a_time() {
         let mut nodes = nodes(&[100, 50, 100, 100]);
-        let (mut pool, now, decision) = calm(&nodes, 1);
+        let (mut pool, now, decision) = observe_after_delay(&nodes, 1);
         assert_eq!(decision, Decision::Release(MemberId(1)));
         nodes[1].surplus = true;
         let later = now + seconds(100);
@@ -210,7 +207,7 @@ mod tests {
     #[test]
     fn nodes_are_released_as_soon_as_the_floor_drops() {
         let nodes = nodes(&[100, 50, 100, 0]);
-        let (mut pool, now, decision) = calm(&nodes, 3);
+        let (mut pool, now, decision) = observe_after_delay(&nodes, 3);
         assert_eq!(decision, Decision::Nothing);
         let decision = pool.observe(now, &POLICY, &nodes, 2);
         assert_eq!(decision, Decision::Release(MemberId(1)));
@@ -218,7 +215,7 @@ mod tests {
 
     #[test]
     fn newly_used_node_restarts_the_delay() {
-        let (mut pool, now, _) = calm(&nodes(&[100, 100, 100]), 3);
+        let (mut pool, now, _) = observe_after_delay(&nodes(&[100, 100, 100]), 3);
         let grown = nodes(&[100, 100, 100, 1]);
         assert_eq!(pool.observe(now, &POLICY, &grown, 3), Decision::Nothing);
     }
@@ -226,7 +223,7 @@ mod tests {
     #[test]
     fn surplus_node_is_kept_after_drain_timeout() {
         let mut nodes = nodes(&[100, 50, 100]);
-        let (mut pool, now, decision) = calm(&nodes, 1);
+        let (mut pool, now, decision) = observe_after_delay(&nodes, 1);
         assert_eq!(decision, Decision::Release(MemberId(1)));
         nodes[1].surplus = true;
         let late = now + POLICY.drain_timeout;
@@ -240,11 +237,11 @@ mod tests {
     #[test]
     fn surplus_node_reclaimed_by_a_write_is_in_use() {
         let mut nodes = nodes(&[100, 50, 100]);
-        let (mut pool, now, _) = calm(&nodes, 1);
+        let (mut pool, now, _) = observe_after_delay(&nodes, 1);
         nodes[1].used = 500;
         let decision = pool.observe(now, &POLICY, &nodes, 1);
         assert_eq!(decision, Decision::Nothing);
-        let due = now + POLICY.calm;
+        let due = now + POLICY.delay;
         let decision = pool.observe(due, &POLICY, &nodes, 1);
         assert_eq!(decision, Decision::Release(MemberId(0)));
     }
@@ -254,7 +251,7 @@ mod tests {
         // After a release the others are at most half full, far below the wake threshold.
         for used in (0..1000).step_by(50) {
             let nodes = nodes(&[used; 5]);
-            if let (_, _, Decision::Release(_)) = calm(&nodes, 1) {
+            if let (_, _, Decision::Release(_)) = observe_after_delay(&nodes, 1) {
                 assert!(used * 5 <= 4 * 1000 / 2, "{used}");
             }
         }
@@ -262,11 +259,11 @@ mod tests {
 
     #[test]
     fn zero_percent_disables_scale_down() {
-        let never = Policy {
+        let never = ScaleDownPolicy {
             low_percent: 0,
             ..POLICY
         };
-        assert!(Consolidation::is_needless(&never, &nodes(&[1, 1])));
-        assert!(!Consolidation::is_needless(&POLICY, &nodes(&[1, 1])));
+        assert!(Consolidation::can_skip(&never, &nodes(&[1, 1])));
+        assert!(!Consolidation::can_skip(&POLICY, &nodes(&[1, 1])));
     }
 }

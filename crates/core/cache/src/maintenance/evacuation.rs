@@ -19,7 +19,7 @@ use infinicache_wire::{Reply, Request, copy::Target};
 use tokio::time;
 use tracing::{Instrument, debug, info_span};
 
-use super::repair::{holders, reencode, restore, settle, taken_nodes};
+use super::repair::{holders, rebuild_chunks, reencode, register_or_free, taken_nodes};
 use crate::{
     cache::Cache,
     capacity::Share,
@@ -31,12 +31,10 @@ use crate::{
 const COPY_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The maximum timeout of a copy, which is about how long a draining node keeps running.
-// RENAME LONGEST_COPY MAX_COPY_TIME
-const LONGEST_COPY: Duration = Duration::from_secs(20);
+const MAX_COPY_TIME: Duration = Duration::from_secs(20);
 
 /// The rate in bytes per second below which a copy is not worth waiting for.
-// RENAME SLOWEST MIN_COPY_RATE
-const SLOWEST: u64 = 8 << 20;
+const MIN_COPY_RATE: u64 = 8 << 20;
 
 /// Extra time for the reply to arrive.
 const MARGIN: Duration = Duration::from_secs(1);
@@ -49,7 +47,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
         let started = clock::now();
         let span = info_span!("evacuation", write = %object.write(), size = object.size());
         let evacuated = evacuate(&cache, &object).instrument(span).await;
-        if object.lacks_chunks() {
+        if object.is_degraded() {
             queue.add(&object, QueueKind::Degraded);
         }
         let bytes = match evacuated {
@@ -58,7 +56,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
                 bytes
             }
             Err(error) => {
-                cache.metrics().upkeep().evacuation_failed();
+                cache.metrics().maintenance().evacuation_failed();
                 worker.failed(&object, &error);
                 continue;
             }
@@ -91,7 +89,7 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
             break;
         };
         let bytes = ObjectRef(object.clone()).geometry().chunk_len(index);
-        cache.metrics().upkeep().evacuated(route, bytes);
+        cache.metrics().maintenance().evacuated(route, bytes);
         moved += bytes;
     }
     Ok(moved)
@@ -112,15 +110,18 @@ pub(super) async fn move_chunk(
 ) -> Result<Option<&'static str>, Error> {
     let reply = copy(cache, object, index, source, &target).await;
     if object.is_dead() {
-        settle(cache, object, index, &target, false).await;
+        register_or_free(cache, object, index, &target, false).await;
         return Ok(None);
     }
     let (route, registered) = match reply {
-        Reply::Done { .. } => ("direct", settle(cache, object, index, &target, true).await),
+        Reply::Done { .. } => (
+            "direct",
+            register_or_free(cache, object, index, &target, true).await,
+        ),
         reply => {
             let (from, to) = (source.id, target.id);
             debug!(%from, %to, ?reply, "direct chunk copy failed; rebuilding through the proxy");
-            let restored = restore(cache, object, vec![(index, target)]).await?;
+            let restored = rebuild_chunks(cache, object, vec![(index, target)]).await?;
             ("relayed", !restored.is_empty())
         }
     };
@@ -179,7 +180,7 @@ async fn reserve_capacity(
     cache
         .writes()
         .reservations
-        .reserve_beside(object, &[share])
+        .reserve_for_object(object, &[share])
         .await
 }
 
@@ -196,8 +197,8 @@ async fn copy(
     };
     let found = ObjectRef(object.clone());
     let geometry = found.geometry();
-    let at_slowest = Duration::from_millis(geometry.chunk_len(index) * 1000 / SLOWEST);
-    let deadline = (COPY_DEADLINE + at_slowest).min(LONGEST_COPY);
+    let at_slowest = Duration::from_millis(geometry.chunk_len(index) * 1000 / MIN_COPY_RATE);
+    let deadline = (COPY_DEADLINE + at_slowest).min(MAX_COPY_TIME);
     let request = Request::Copy {
         chunk: object.chunk(index),
         units: geometry.chunk_units(index),

@@ -51,7 +51,7 @@ async fn collect(cache: &Cache) {
             }
             for key in batch {
                 // This only paces the deletes. Tombstones keep track of those that time out.
-                let _ = deletes.until_done(key).await;
+                let _ = deletes.until_cleared(key).await;
             }
         }
     }
@@ -78,7 +78,7 @@ async fn check(cache: &Cache) {
 fn check_parts(cache: &Cache, head: &Arc<Object>) {
     let mut keys = head.parts().into_iter().flat_map(|parts| parts.keys());
     if keys.any(|key| cache.metadata().catalog.peek(&key).is_none()) {
-        cache.holders().give_up_incomplete(head);
+        cache.holders().drop_incomplete(head);
     }
 }
 

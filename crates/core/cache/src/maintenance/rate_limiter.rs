@@ -11,12 +11,10 @@ use tokio::time::{self, Instant};
 use crate::metrics::Metrics;
 
 /// Background work always gets at least the rate divided by this number.
-// RENAME OWN_PART RESERVED_DIVISOR
-const OWN_PART: u64 = 4;
+const RESERVED_DIVISOR: u64 = 4;
 
 /// Limits the client traffic that is carried over as debt to this long at the full rate.
-// RENAME LONGEST_DEBT MAX_DEBT
-const LONGEST_DEBT: Duration = Duration::from_secs(1);
+const MAX_DEBT: Duration = Duration::from_secs(1);
 
 /// The interval at which client traffic is sampled.
 const TICK: Duration = Duration::from_millis(50);
@@ -46,7 +44,7 @@ impl RateLimiter {
             credit: 0,
             debt: 0,
             at: Instant::now(),
-            served: self.metrics.served().bytes(),
+            served: self.metrics.requests().bytes(),
         }
     }
 }
@@ -76,13 +74,13 @@ impl Throttle<'_> {
     }
 
     fn collect(&mut self) {
-        let (now, served) = (Instant::now(), self.limiter.metrics.served().bytes());
+        let (now, served) = (Instant::now(), self.limiter.metrics.requests().bytes());
         let (elapsed, moved) = (now - self.at, served - self.served);
-        let all = of(self.limiter.bytes_per_second, elapsed);
+        let all = bytes_in(self.limiter.bytes_per_second, elapsed);
         let (earned, debt) = earned(all, self.debt.saturating_add(moved));
         let own = (earned / self.limiter.workers.max(1)).max(1);
         self.credit = self.credit.saturating_add(own);
-        self.debt = debt.min(of(self.limiter.bytes_per_second, LONGEST_DEBT));
+        self.debt = debt.min(bytes_in(self.limiter.bytes_per_second, MAX_DEBT));
         (self.at, self.served) = (now, served);
     }
 }
@@ -90,13 +88,12 @@ impl Throttle<'_> {
 /// Returns how many of `all` bytes remain for background work after clients transferred `served`
 /// bytes, and how many client bytes are carried over as debt.
 fn earned(all: u64, served: u64) -> (u64, u64) {
-    let left = all.saturating_sub(served).max(all / OWN_PART);
+    let left = all.saturating_sub(served).max(all / RESERVED_DIVISOR);
     (left, served.saturating_sub(all - left))
 }
 
 /// Returns the number of bytes transferred in `time` at the given rate.
-// RENAME of bytes_in
-fn of(bytes_per_second: u64, time: Duration) -> u64 {
+fn bytes_in(bytes_per_second: u64, time: Duration) -> u64 {
     let bytes = u128::from(bytes_per_second) * time.as_micros() / 1_000_000;
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
@@ -138,7 +135,7 @@ mod tests {
         let working = limiter.begin().throttle(16_000);
         let serving = async {
             for _ in 0..20 {
-                metrics.served().given_out(1_600);
+                metrics.requests().add_bytes_out(1_600);
                 time::sleep(Duration::from_millis(100)).await;
             }
         };

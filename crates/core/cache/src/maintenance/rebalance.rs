@@ -29,8 +29,7 @@ const PARALLEL: usize = 4;
 const IDLE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// The minimum pause after such a round.
-// RENAME REST MIN_PAUSE
-const REST: Duration = Duration::from_millis(20);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Differences in free memory below a node's capacity divided by this number are ignored: 10%
 /// normally, and 0.5% while a write is blocked on space.
@@ -46,7 +45,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<R
         let blocked = growth.next_blocked(pause).await;
         let needed = blocked.as_ref().and_then(|it| growth.needed_by(it));
         let mut has_moved = false;
-        if let Some(limiter) = limiter.as_ref().filter(|_| cache.is_open().is_ok()) {
+        if let Some(limiter) = limiter.as_ref().filter(|_| cache.check_open().is_ok()) {
             for class in cache.writes().placement.classes() {
                 let needed = needed.filter(|_| class.is_memory()).unwrap_or(0);
                 let throttle = limiter.begin();
@@ -54,7 +53,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<R
                     .move_batch(&cache, &queue, &mut scan)
                     .await;
                 if bytes > 0 && class.is_memory() {
-                    growth.made_room();
+                    growth.record_progress();
                 }
                 throttle.throttle(bytes).await;
                 has_moved |= bytes > 0;
@@ -68,7 +67,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<R
             growth.cannot_rebalance();
         }
         idle_rounds = Some(idle_rounds.map_or(0, |rounds: u32| rounds.saturating_add(1)));
-        time::sleep(REST).await;
+        time::sleep(MIN_PAUSE).await;
     }
 }
 
@@ -184,7 +183,7 @@ impl Balance {
         moved
             .inspect_err(|error| debug!(?object, %error, "cannot rebalance a chunk"))
             .ok()??;
-        cache.metrics().upkeep().rebalanced(it.bytes);
+        cache.metrics().maintenance().rebalanced(it.bytes);
         Some(it.bytes)
     }
 }

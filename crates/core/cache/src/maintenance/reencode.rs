@@ -12,9 +12,9 @@ use infinicache_wire::{NodeClass, footprint};
 use tokio::time;
 use tracing::debug;
 
-use super::{consolidation::Policy, rate_limiter::RateLimiter, scan::Scan};
+use super::{consolidation::ScaleDownPolicy, rate_limiter::RateLimiter, scan::Scan};
 use crate::{
-    cache::{Cache, migration::reencode_in_free_room},
+    cache::{Cache, migration::reencode_in_free_space},
     capacity::sizing::{chunk_fits, within},
     metadata::catalog::Object,
 };
@@ -33,12 +33,12 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), SURVEY_EVERY);
 const NARROW_PERCENT: u64 = 50;
 
 /// Re-encodes values. If `limiter` is `None`, only new values get the new code. Never returns.
-pub(crate) async fn run(cache: Cache, policy: Policy, limiter: Option<RateLimiter>) {
+pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy, limiter: Option<RateLimiter>) {
     let growth = &cache.writes().growth;
-    let period = policy.calm.clamp(Duration::from_secs(1), SURVEY_EVERY);
+    let period = policy.delay.clamp(Duration::from_secs(1), SURVEY_EVERY);
     let (mut scan, mut failures, mut surveyed) = (Scan::default(), 0, None);
     loop {
-        if cache.is_open().is_err() {
+        if cache.check_open().is_err() {
             time::sleep(RETRY.wait(0)).await;
             continue;
         }
@@ -66,7 +66,7 @@ pub(crate) async fn run(cache: Cache, policy: Policy, limiter: Option<RateLimite
             .await;
         if bytes > 0 {
             throttle.throttle(bytes).await;
-            growth.made_room();
+            growth.record_progress();
         }
         growth.set_reencoding(false);
         failures = if bytes > 0 { 0 } else { failures + 1 };
@@ -79,11 +79,11 @@ pub(crate) async fn run(cache: Cache, policy: Policy, limiter: Option<RateLimite
 /// Rewrites one value, and returns its size.
 async fn rewrite(cache: &Cache, object: Weak<Object>) -> Option<u64> {
     let object = object.upgrade()?;
-    let rewritten = reencode_in_free_room(cache, &object).await;
+    let rewritten = reencode_in_free_space(cache, &object).await;
     let rewritten =
         rewritten.inspect_err(|error| debug!(?object, %error, "cannot re-encode a value"));
     rewritten.ok()?.then(|| {
-        cache.metrics().upkeep().reencoded();
+        cache.metrics().maintenance().reencoded();
         object.size()
     })
 }
@@ -135,7 +135,7 @@ struct Survey {
     fits: usize,
 }
 
-async fn apply_survey(cache: &Cache, policy: &Policy, is_first: bool) {
+async fn apply_survey(cache: &Cache, policy: &ScaleDownPolicy, is_first: bool) {
     let (all, percent) = (cache.clone(), policy.low_percent.min(NARROW_PERCENT));
     // This visits every object, so it must not run on a thread that serves clients.
     let Ok(survey) = task::spawn_blocking(move || survey(&all, percent)).await else {
@@ -148,7 +148,7 @@ async fn apply_survey(cache: &Cache, policy: &Policy, is_first: bool) {
             sizing.resume(survey.widest);
         }
         if percent > 0 {
-            sizing.content_fits(clock::now(), survey.fits, policy.calm);
+            sizing.content_fits(clock::now(), survey.fits, policy.delay);
         }
     });
 }

@@ -39,7 +39,7 @@ pub(crate) async fn run(
         let object = worker.next().await;
         let (started, work) = (clock::now(), limiter.begin());
         let urgent = object.chunks_left() <= object.code().data();
-        let is_too_wide = object.lacks_chunks() && is_too_wide(&cache, &object, reencode_after);
+        let is_too_wide = object.is_degraded() && is_too_wide(&cache, &object, reencode_after);
         let span = info_span!("repair", write = %object.write(), size = object.size());
         let repaired = if is_too_wide || gains_parity(&cache, &object) {
             reencode(&cache, &object).instrument(span).await
@@ -56,7 +56,7 @@ pub(crate) async fn run(
                 }
             }
             Err(error) => {
-                cache.metrics().upkeep().repair_failed();
+                cache.metrics().maintenance().repair_failed();
                 worker.failed(&object, &error);
                 continue;
             }
@@ -89,13 +89,13 @@ fn gains_parity(cache: &Cache, object: &Object) -> bool {
             .placement
             .code_for(object.key(), class, Some(object.stored_size()))
     };
-    cache.holders().lacks_parity(object)
+    cache.holders().has_reduced_parity(object)
         && code().is_ok_and(|code| code.parity() > object.code().parity())
 }
 
 /// Fails if an object has reduced parity, which keeps it queued until there are enough nodes.
 fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
-    if cache.holders().lacks_parity(object) {
+    if cache.holders().has_reduced_parity(object) {
         return Err(Error::Unreachable("too few nodes for full parity".into()));
     }
     Ok(())
@@ -113,14 +113,14 @@ pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usiz
         class = NodeClass::Memory;
         let new_code = placement.code_for(object.key(), class, Some(size))?;
         let may_stay = object.reference_bit().is_set()
-            || placement.has_room(class, new_code.width(), size / new_code.data() as u64 + 1);
+            || placement.has_free_space(class, new_code.width(), size / new_code.data() as u64 + 1);
         if !may_stay && (cache.deletes().park(object) || cache.deletes().discard(object, "evicted"))
         {
             return Ok(0);
         }
     }
     if migrate(cache, object, class).await? {
-        cache.metrics().upkeep().reencoded();
+        cache.metrics().maintenance().reencoded();
         info!(%code, size, "object re-encoded for the available nodes");
     } else if !object.is_dead() {
         return Err(Error::Unreachable(
@@ -184,14 +184,14 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     cache
         .writes()
         .reservations
-        .reserve_beside(object, &shares)
+        .reserve_for_object(object, &shares)
         .await?;
-    let registered = restore(cache, object, targets).await?;
+    let registered = rebuild_chunks(cache, object, targets).await?;
     let geometry = ObjectRef(object.clone()).geometry();
     for index in &registered {
         cache
             .metrics()
-            .upkeep()
+            .maintenance()
             .repaired(geometry.chunk_len(*index));
     }
     if registered.len() < missing.len() {
@@ -210,8 +210,7 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
 /// # Errors
 ///
 /// Fails if the other chunks cannot be read. Unused reservations are always released.
-// RENAME restore rebuild_chunks
-pub(crate) async fn restore(
+pub(crate) async fn rebuild_chunks(
     cache: &Cache,
     object: &Arc<Object>,
     targets: Vec<(usize, Arc<Member>)>,
@@ -226,7 +225,7 @@ pub(crate) async fn restore(
     };
     let mut registered = Vec::new();
     for (index, target) in targets {
-        if settle(cache, object, index, &target, !failed.contains(&index)).await {
+        if register_or_free(cache, object, index, &target, !failed.contains(&index)).await {
             registered.push(index);
         }
     }
@@ -236,8 +235,7 @@ pub(crate) async fn restore(
 
 /// Registers a chunk that was sent to `target`, or frees it if it is incomplete or no longer
 /// needed. Returns whether it was registered.
-// RENAME settle register_or_free
-pub(crate) async fn settle(
+pub(crate) async fn register_or_free(
     cache: &Cache,
     object: &Arc<Object>,
     index: usize,
@@ -245,7 +243,7 @@ pub(crate) async fn settle(
     is_complete: bool,
 ) -> bool {
     target.memory.count_chunk(true);
-    let registered = is_complete && cache.holders().enter(object, index, target).await;
+    let registered = is_complete && cache.holders().install_rebuilt(object, index, target).await;
     if !registered {
         let bytes = object.footprint(index);
         let chunk = object.chunk(index);

@@ -13,18 +13,17 @@ use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::info;
 
-use super::consolidation::{Awake, Consolidation, Decision, Policy};
+use super::consolidation::{Consolidation, Decision, NodeUsage, ScaleDownPolicy};
 use crate::cache::Cache;
 
 /// The interval between checks.
 const TICK: Duration = Duration::from_secs(1);
 
 /// How long the width of the widest object is cached.
-// RENAME FLOOR_HOLDS FLOOR_TTL
-const FLOOR_HOLDS: Duration = Duration::from_secs(10);
+const FLOOR_TTL: Duration = Duration::from_secs(10);
 
 /// Scales the pool down as `policy` allows. Never returns.
-pub(crate) async fn run(cache: Cache, policy: Policy) {
+pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy) {
     let mut ticks = time::interval(TICK);
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     let mut classes = BTreeMap::<NodeClass, ClassSize>::new();
@@ -39,8 +38,8 @@ pub(crate) async fn run(cache: Cache, policy: Policy) {
         let memory = members.iter().map(|it| it.memory.provisioned()).sum();
         cache
             .metrics()
-            .upkeep()
-            .awake(elapsed, members.len(), all, memory);
+            .maintenance()
+            .add_awake_time(elapsed, members.len(), all, memory);
         last = now;
         for class in viable.into_keys() {
             classes
@@ -60,14 +59,14 @@ struct ClassSize {
 }
 
 impl ClassSize {
-    async fn adjust(&mut self, cache: &Cache, class: NodeClass, policy: &Policy) {
+    async fn adjust(&mut self, cache: &Cache, class: NodeClass, policy: &ScaleDownPolicy) {
         let (now, awake) = (clock::now(), awake(cache, class));
-        if Consolidation::is_needless(policy, &awake) || cache.is_open().is_err() {
+        if Consolidation::can_skip(policy, &awake) || cache.check_open().is_err() {
             return;
         }
         let known = self
             .floor
-            .filter(|(at, _)| now.duration_since(*at) < FLOOR_HOLDS.min(policy.calm));
+            .filter(|(at, _)| now.duration_since(*at) < FLOOR_TTL.min(policy.delay));
         let widest = match known {
             Some((_, widest)) => widest,
             None => {
@@ -85,7 +84,7 @@ impl ClassSize {
             Decision::Nothing => {}
             Decision::Release(member) => {
                 info!(%member, awake = awake.len(), widest, "scaling down; emptying a node");
-                cache.metrics().upkeep().scaled_down();
+                cache.metrics().maintenance().scaled_down();
                 cache.nodes().departures().set_surplus(member, true);
             }
             Decision::Keep(member) => {
@@ -107,11 +106,11 @@ fn widest(cache: &Cache, class: NodeClass) -> usize {
     widest
 }
 
-fn awake(cache: &Cache, class: NodeClass) -> Vec<Awake> {
+fn awake(cache: &Cache, class: NodeClass) -> Vec<NodeUsage> {
     let usable = cache.nodes().availability().usable_in(class).into_iter();
     let members = usable.filter_map(|node| node.member);
     members
-        .map(|member| Awake {
+        .map(|member| NodeUsage {
             member: member.id,
             used: member.memory.used(),
             capacity: member.memory.planned(),

@@ -15,11 +15,14 @@ pub(crate) async fn run(cache: Cache) {
     let (growth, availability) = (&cache.writes().growth, cache.nodes().availability());
     loop {
         time::sleep(TICK).await;
-        if cache.is_open().is_err() {
+        if cache.check_open().is_err() {
             continue;
         }
         let (to_wake, wanted) = growth.update(|it| (it.nodes_to_wake(), it.wanted_nodes()));
-        cache.metrics().upkeep().sized(growth.width(), wanted);
+        cache
+            .metrics()
+            .maintenance()
+            .set_pool_size(growth.width(), wanted);
         if to_wake == 0 {
             continue;
         }

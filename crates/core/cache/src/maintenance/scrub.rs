@@ -29,8 +29,7 @@ const BATCH: usize = 100;
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// The minimum cost of a unit in bytes, so that many small objects do not cause a burst.
-// RENAME LEAST_BYTES MIN_COST
-const LEAST_BYTES: u64 = 4 << 10;
+const MIN_COST: u64 = 4 << 10;
 
 /// The result of checking one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +50,9 @@ pub(crate) async fn run(cache: Cache, bytes_per_second: u64) {
         time::sleep(PAUSE).await;
         let mut from = Some(0);
         while let Some(slot) = from
-            && cache.is_open().is_ok()
+            && cache.check_open().is_ok()
         {
-            let (objects, next) = cache.metadata().catalog.survey(slot, BATCH);
+            let (objects, next) = cache.metadata().catalog.walk_weak(slot, BATCH);
             for object in objects {
                 scrub(&cache, &object, bytes_per_second).await;
             }
@@ -82,19 +81,19 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
             continue;
         };
         for unit in 0..units {
-            let Some((chunk, length)) = wanted(object, index, unit) else {
+            let Some((chunk, length)) = unit_to_check(object, index, unit) else {
                 return;
             };
-            let finding = look(cache, &member, chunk, unit, length).await;
+            let finding = check_unit(cache, &member, chunk, unit, length).await;
             let incident = match finding {
                 Finding::Sound => None,
                 Finding::Missing => Some(Incident::Missing(chunk, member.id)),
                 Finding::Corrupt => Some(Incident::Corrupt(chunk, member.id)),
                 Finding::Unknown => break,
             };
-            let metrics = cache.metrics().upkeep();
+            let metrics = cache.metrics().maintenance();
             metrics.scrubbed(length as u64);
-            let cost = (length as u64).max(LEAST_BYTES) * 1_000_000 / bytes_per_second;
+            let cost = (length as u64).max(MIN_COST) * 1_000_000 / bytes_per_second;
             // If the object was removed in the meantime, its members may have freed the chunk.
             if let Some(incident) = incident
                 && let Some(found) = object.upgrade().map(ObjectRef)
@@ -113,23 +112,27 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
 }
 
 /// Returns a unit's chunk and length, or `None` if the object was removed or used recently.
-// RENAME wanted unit_to_check
-fn wanted(object: &Weak<Object>, index: usize, unit: u32) -> Option<(ChunkId, usize)> {
+fn unit_to_check(object: &Weak<Object>, index: usize, unit: u32) -> Option<(ChunkId, usize)> {
     let is_idle = |object: &Arc<Object>| !object.is_dead() && !object.reference_bit().is_set();
     let object = object.upgrade().filter(is_idle)?;
     let chunk = object.chunk(index);
     Some((chunk, ObjectRef(object).geometry().unit_len(unit, index)))
 }
 
-// RENAME look check_unit
-async fn look(cache: &Cache, member: &Member, chunk: ChunkId, unit: u32, length: usize) -> Finding {
+async fn check_unit(
+    cache: &Cache,
+    member: &Member,
+    chunk: ChunkId,
+    unit: u32,
+    length: usize,
+) -> Finding {
     // Clients have priority: use only spare memory, and do not wake a node.
     let memory = cache.budget().reserve_spare(length);
     let (Some(link), Some(_memory)) = (member.link(), memory) else {
         return Finding::Unknown;
     };
     let want = length as u32;
-    judge(
+    classify_reply(
         chunk,
         unit,
         length,
@@ -137,8 +140,7 @@ async fn look(cache: &Cache, member: &Member, chunk: ChunkId, unit: u32, length:
     )
 }
 
-// RENAME judge classify_reply
-fn judge(chunk: ChunkId, unit: u32, length: usize, reply: Reply) -> Finding {
+fn classify_reply(chunk: ChunkId, unit: u32, length: usize, reply: Reply) -> Finding {
     let is_sound =
         |bytes: &Bytes, expected| bytes.len() == length && checksum(chunk, unit, bytes) == expected;
     match reply {
@@ -191,7 +193,7 @@ mod tests {
     async fn scrub_does_not_keep_the_object_alive() {
         let node = OneNode::new().await;
         let object = node.object(1000);
-        node.pool.fall_silent();
+        node.pool.stop_replying();
         let weak = Arc::downgrade(&object);
         let mut scrubbing = std::pin::pin!(scrub(&node.cache, &weak, 1 << 30));
         assert!(futures_util::poll!(&mut scrubbing).is_pending());
@@ -224,13 +226,13 @@ mod tests {
         let expected = checksum(chunk, 5, &bytes);
         let of = |bytes: &Bytes, unit| {
             let (bytes, checksum) = (bytes.clone(), expected);
-            judge(chunk, unit, 4, Reply::Done { bytes, checksum })
+            classify_reply(chunk, unit, 4, Reply::Done { bytes, checksum })
         };
         assert_eq!(of(&bytes, 5), Finding::Sound);
         assert_eq!(of(&bytes, 6), Finding::Corrupt);
         assert_eq!(of(&Bytes::from_static(b"unix"), 5), Finding::Corrupt);
         assert_eq!(of(&bytes.slice(..3), 5), Finding::Corrupt);
-        let classify = |reply| judge(chunk, 5, 4, reply);
+        let classify = |reply| classify_reply(chunk, 5, 4, reply);
         assert_eq!(classify(Reply::NotFound), Finding::Missing);
         assert_eq!(classify(Reply::Late), Finding::Unknown);
         assert_eq!(classify(Reply::Unreachable), Finding::Unknown);

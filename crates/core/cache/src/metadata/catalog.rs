@@ -51,7 +51,7 @@ use super::{
     removals::Removals,
 };
 use crate::keys::{
-    namespace::KeySpace,
+    namespace::Namespace,
     tenant::{PerTenant, Prefix},
 };
 
@@ -93,7 +93,7 @@ impl Catalog {
         then: impl FnOnce() -> T,
     ) -> Option<(Arc<Flush>, T)> {
         let mut ring = self.ring();
-        let flush = Arc::new(ring.counts(prefix).then(flush)?);
+        let flush = Arc::new(ring.is_tracked(prefix).then(flush)?);
         self.removals.remove(flush.version);
         ring.begin_flush(flush.clone());
         let result = then();
@@ -165,7 +165,7 @@ impl Catalog {
         let object = self.objects.get(key)?.key().0.clone();
         object.reference_bit().set();
         let is_expired =
-            object.expiration().at_ms().is_some() && object.expiration().is_over(now_ms());
+            object.expiration().at_ms().is_some() && object.expiration().is_expired(now_ms());
         (!is_expired && !self.is_flushed(&object)).then_some(object)
     }
 
@@ -200,7 +200,7 @@ impl Catalog {
             }
         };
         if let Some(previous) = &previous {
-            self.ring().take_place(&object, previous);
+            self.ring().replace(&object, previous);
         }
         let change = Change::Stored {
             is_new: previous.as_ref().is_none_or(|it| self.is_flushed(it)),
@@ -226,7 +226,7 @@ impl Catalog {
                 }
                 let mut ring = self.ring();
                 ring.insert(moved);
-                ring.take_place(moved, object);
+                ring.replace(moved, object);
                 entry.replace_entry(());
                 true
             }
@@ -284,7 +284,7 @@ impl Catalog {
         self.ring().set_expiry(object, at_ms);
         let expires = at_ms.is_some();
         self.key_changes
-            .changed(object.key(), Change::Dated { expires });
+            .changed(object.key(), Change::ExpiryChanged { expires });
     }
 
     /// Returns the objects to evict to free the `wanted` space. Empty if no eviction is needed.
@@ -352,11 +352,10 @@ impl Catalog {
     }
 
     /// Returns the number of unexpired keys in a namespace.
-    // RENAME live count_live
-    pub(crate) fn live(&self, keys: &KeySpace, now_ms: u64) -> u64 {
+    pub(crate) fn count_live(&self, keys: &Namespace, now_ms: u64) -> u64 {
         let ring = self.ring();
         let all = ring.tally(&keys.prefix).databases[usize::from(keys.database.number())].keys;
-        all - ring.overdue(keys, now_ms)
+        all - ring.count_expired(keys, now_ms)
     }
 
     /// Returns up to `count` objects starting at slot `from`, and the next slot, or `None` at the
@@ -380,8 +379,11 @@ impl Catalog {
 
     /// Walks all objects like [`Self::walk`], but returns weak references, so that a slow caller
     /// does not keep evicted objects in memory.
-    // RENAME survey walk_weak
-    pub(crate) fn survey(&self, from: usize, count: usize) -> (Vec<Weak<Object>>, Option<usize>) {
+    pub(crate) fn walk_weak(
+        &self,
+        from: usize,
+        count: usize,
+    ) -> (Vec<Weak<Object>>, Option<usize>) {
         let (objects, next) = self.walk(&Prefix::default(), from, count);
         let objects = objects.iter().map(Arc::downgrade).collect();
         (objects, next)
@@ -447,7 +449,7 @@ mod tests {
     fn weak_walk_does_not_keep_evicted_objects_alive() {
         let catalog = Catalog::default();
         catalog.insert(fixture::object("key", 10, (1, 2), None));
-        let (surveyed, end) = catalog.survey(0, 10);
+        let (surveyed, end) = catalog.walk_weak(0, 10);
         assert_eq!((surveyed.len(), end), (1, None));
         assert!(surveyed[0].upgrade().is_some());
         let shortfall = Shortfall::new([(MemberId(0), 1)]);

@@ -45,8 +45,7 @@ pub enum Change {
     /// A command deleted the value.
     Deleted,
     /// A command set or removed the expiry time.
-    // RENAME Dated ExpiryChanged
-    Dated {
+    ExpiryChanged {
         /// True if the value now has an expiry time.
         expires: bool,
     },
@@ -111,8 +110,7 @@ pub async fn on_behalf_of<F: Future>(author: Author, work: F) -> F::Output {
 
 impl KeyChanges {
     /// Registers `listener`. It is notified of all changes while any [`Interest`] exists.
-    // RENAME tell add_listener
-    pub fn tell(&self, listener: Weak<dyn KeyListener>) {
+    pub fn add_listener(&self, listener: Weak<dyn KeyListener>) {
         let mut listeners = self.0.listeners.write();
         listeners.push(listener);
     }
@@ -250,9 +248,9 @@ mod tests {
     }
 
     fn with_listener() -> (KeyChanges, Arc<Recorder>) {
-        let (key_changes, listener) = (KeyChanges::default(), Arc::new(Told::default()));
+        let (key_changes, listener) = (KeyChanges::default(), Arc::new(Recorder::default()));
         let weak = Arc::downgrade(&listener);
-        key_changes.tell(weak);
+        key_changes.add_listener(weak);
         (key_changes, listener)
     }
 

@@ -104,10 +104,9 @@ impl KeyLocks {
     /// Locks the `keys` that are not `held` yet.
     ///
     /// Two callers that already hold locks can wait for each other, so both need a deadline.
-    // RENAME hold lock_all
-    pub(crate) async fn hold(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
+    pub(crate) async fn lock_all(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
         let guards = self.lock_missing(keys, held).await;
-        if guards.is_empty() && held.are_some() {
+        if guards.is_empty() && held.has_any() {
             return held.clone();
         }
         let group = (guards.len() > 1).then(|| Group::new(self));
@@ -142,7 +141,7 @@ impl KeyLocks {
         let mut guards = Vec::with_capacity(keys.len());
         while let Some(key) = keys.get(guards.len()) {
             coop::consume_budget().await;
-            if held.are_some() {
+            if held.has_any() {
                 guards.push(self.lock_while_holding(key).await);
             } else if let Some(guard) = self.try_lock(key) {
                 guards.push(guard);
@@ -190,8 +189,7 @@ impl KeyLocks {
 
     /// Returns a number that changes with every multi-key change, or `None` while one is in
     /// progress. Readers use it like a seqlock.
-    // RENAME quiet generation
-    pub(crate) fn quiet(&self) -> Option<u64> {
+    pub(crate) fn generation(&self) -> Option<u64> {
         let ended = self.0.ended_groups.load(SeqCst);
         (self.0.groups.load(SeqCst) == ended).then_some(ended)
     }
@@ -199,8 +197,7 @@ impl KeyLocks {
 
 impl HeldKeys {
     /// Returns whether the caller is already within a locked section.
-    // RENAME are_some has_any
-    pub(crate) fn are_some(&self) -> bool {
+    pub(crate) fn has_any(&self) -> bool {
         self.0.is_some()
     }
 
@@ -313,21 +310,21 @@ mod tests {
     async fn multi_key_locks_work_in_any_order() {
         let key_locks = KeyLocks::default();
         let keys = |names: [&'static str; 3]| names.map(Bytes::from);
-        let quiet = key_locks.quiet();
+        let quiet = key_locks.generation();
         assert!(quiet.is_some());
         let held = key_locks
-            .hold(&keys(["b", "a", "b"]), &HeldKeys::default())
+            .lock_all(&keys(["b", "a", "b"]), &HeldKeys::default())
             .await;
         assert!(held.contains(b"a") && held.contains(b"b") && !held.contains(b"c"));
         assert!(held.lock(&key_locks, b"a").await.is_none());
-        assert_eq!(key_locks.quiet(), None);
+        assert_eq!(key_locks.generation(), None);
         let other = keys(["c", "b", "a"]);
         let none = HeldKeys::default();
-        let mut other = std::pin::pin!(key_locks.hold(&other, &none));
+        let mut other = std::pin::pin!(key_locks.lock_all(&other, &none));
         assert!(futures_util::poll!(other.as_mut()).is_pending());
         drop(held);
         drop(other.await);
-        assert!(key_locks.quiet().is_some() && key_locks.quiet() != quiet);
+        assert!(key_locks.generation().is_some() && key_locks.generation() != quiet);
         assert!(key_locks.0.keys.is_empty());
     }
 
@@ -335,8 +332,8 @@ mod tests {
     async fn held_set_can_be_extended() {
         let key_locks = KeyLocks::default();
         let keys = ["a", "b"].map(Bytes::from);
-        let some = key_locks.hold(&keys[..1], &HeldKeys::default()).await;
-        let more = key_locks.hold(&keys, &some).await;
+        let some = key_locks.lock_all(&keys[..1], &HeldKeys::default()).await;
+        let more = key_locks.lock_all(&keys, &some).await;
         assert!(more.contains(b"a") && more.contains(b"b") && !some.contains(b"b"));
         drop(some);
         assert!(key_locks.is_locked(b"a"));
@@ -349,8 +346,8 @@ mod tests {
         let (key_locks, none) = (KeyLocks::default(), HeldKeys::default());
         let keys = ["a", "b"].map(Bytes::from);
         let script = key_locks.isolate(&keys[1..], &none).await;
-        assert_eq!(key_locks.quiet(), None);
-        let mut command = pin!(key_locks.hold(&keys, &none));
+        assert_eq!(key_locks.generation(), None);
+        let mut command = pin!(key_locks.lock_all(&keys, &none));
         assert!(futures_util::poll!(command.as_mut()).is_pending());
         {
             let mut extending = pin!(key_locks.extend(&keys[..1], &script));

@@ -25,8 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::keys::internal_key::{InternalKey, PartId};
 
 /// The minimum cost of a piece in bytes, because each one is an object with a label.
-// RENAME LEAST_COST MIN_PIECE_COST
-pub(crate) const LEAST_COST: u64 = 1 << 10;
+pub(crate) const MIN_PIECE_COST: u64 = 1 << 10;
 
 /// A part of a value.
 #[derive(Clone, Copy, Debug)]
@@ -156,7 +155,7 @@ impl Parts {
             count: self.count + 1,
             last: piece.id.id,
             size: self.size.max(piece.id.offset + piece.length),
-            cost: self.cost + gap + piece.length.max(LEAST_COST),
+            cost: self.cost + gap + piece.length.max(MIN_PIECE_COST),
             ..self.clone()
         }
     }

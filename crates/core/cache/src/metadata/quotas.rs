@@ -23,14 +23,12 @@ use crate::keys::{
 };
 
 /// No value fits under a global limit below this, which is roughly the overhead of one value.
-// RENAME LEAST_LIMIT MIN_LIMIT
-const LEAST_LIMIT: u64 = 1 << 10;
+const MIN_LIMIT: u64 = 1 << 10;
 
 /// All quotas. While there are none, a check costs one atomic load.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
-    // RENAME are_some has_any
-    are_some: AtomicBool,
+    has_any: AtomicBool,
     limits: RwLock<QuotaLimits>,
 }
 
@@ -54,8 +52,7 @@ pub(crate) struct Quota {
     /// The prefix that the quota applies to. Empty for the global limit.
     pub(crate) prefix: Prefix,
     /// The limit in value bytes, or `None` if unlimited.
-    // RENAME most max_bytes
-    pub(crate) most: Option<u64>,
+    pub(crate) max_bytes: Option<u64>,
     /// The bytes of writes in progress.
     incoming: Arc<AtomicU64>,
 }
@@ -85,46 +82,46 @@ impl Quotas {
             .map(|(prefix, limit)| {
                 (
                     prefix.clone(),
-                    Quota::after(table.get(prefix), prefix, *limit),
+                    Quota::replacing(table.get(prefix), prefix, *limit),
                 )
             })
             .collect();
         let all = limits.of_tenants.iter().chain(limits.of_policies.iter());
         track(all.map(|(prefix, _)| (prefix.clone(), ())).collect());
-        self.are_some.store(limits.are_some(), Release);
+        self.has_any.store(limits.has_any(), Release);
     }
 
     /// Sets the limit on the total size of all values. With `None`, only node capacity limits it.
     pub(crate) fn limit_all(&self, limit: Option<u64>) {
         let mut limits = self.write();
         let before = limits.of_all.take();
-        limits.of_all = limit.map(|_| Quota::after(before.as_ref(), &Prefix::default(), limit));
-        self.are_some.store(limits.are_some(), Release);
+        limits.of_all = limit.map(|_| Quota::replacing(before.as_ref(), &Prefix::default(), limit));
+        self.has_any.store(limits.has_any(), Release);
     }
 
     /// Returns the limit on the total size of all values, if any.
     pub(crate) fn limit(&self) -> Option<u64> {
-        if !self.are_some.load(Acquire) {
+        if !self.has_any.load(Acquire) {
             return None;
         }
-        self.read().of_all.as_ref()?.most
+        self.read().of_all.as_ref()?.max_bytes
     }
 
     /// Returns whether the global limit is too small for any value.
     pub(crate) fn refuse_all(&self) -> bool {
-        self.limit().is_some_and(|limit| limit < LEAST_LIMIT)
+        self.limit().is_some_and(|limit| limit < MIN_LIMIT)
     }
 
     /// Returns the quotas that apply to a stored key: those of policies, of its tenant, and the
     /// global one. The narrowest comes first, so that it evicts first.
     pub(crate) fn of(&self, stored: &[u8]) -> impl Iterator<Item = Arc<Quota>> + use<> {
         let mut quotas = Vec::new();
-        if self.are_some.load(Acquire) {
+        if self.has_any.load(Acquire) {
             let (limits, key) = (self.read(), Database::key(stored));
             let of_prefixes = limits
                 .of_policies
-                .all_of(key)
-                .chain(limits.of_tenants.whose(key));
+                .matching(key)
+                .chain(limits.of_tenants.owner_of(key));
             quotas.extend(
                 of_prefixes
                     .map(|(_, quota)| quota)
@@ -140,7 +137,7 @@ impl Quotas {
         let limits = self.read();
         let of_prefixes = limits.of_policies.iter().chain(limits.of_tenants.iter());
         let all = of_prefixes.map(|(_, quota)| quota).chain(&limits.of_all);
-        all.filter(|it| it.most.is_some()).cloned().collect()
+        all.filter(|it| it.max_bytes.is_some()).cloned().collect()
     }
 
     /// Returns each tenant's prefix and limit.
@@ -148,7 +145,7 @@ impl Quotas {
         let limits = self.read();
         let quotas = limits.of_tenants.iter();
         quotas
-            .map(|(prefix, quota)| (prefix.clone(), quota.most))
+            .map(|(prefix, quota)| (prefix.clone(), quota.max_bytes))
             .collect()
     }
 
@@ -162,20 +159,18 @@ impl Quotas {
 }
 
 impl QuotaLimits {
-    // RENAME are_some has_any
-    fn are_some(&self) -> bool {
+    fn has_any(&self) -> bool {
         self.of_all.is_some() || !self.of_tenants.is_empty() || !self.of_policies.is_empty()
     }
 }
 
 impl Quota {
     /// Creates a quota that replaces `before`. Writes in progress keep counting toward it.
-    // RENAME after replacing
-    fn after(before: Option<&Arc<Self>>, prefix: &Prefix, limit: Option<u64>) -> Arc<Self> {
+    fn replacing(before: Option<&Arc<Self>>, prefix: &Prefix, limit: Option<u64>) -> Arc<Self> {
         let incoming = before.map(|quota| quota.incoming.clone());
         Arc::new(Self {
             prefix: prefix.clone(),
-            most: limit,
+            max_bytes: limit,
             incoming: incoming.unwrap_or_default(),
         })
     }
@@ -196,7 +191,7 @@ impl Quota {
 
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let limit = self.most.unwrap_or(u64::MAX);
+        let limit = self.max_bytes.unwrap_or(u64::MAX);
         if self.prefix.is_empty() {
             return write!(f, "the cache's limit of {limit} bytes");
         }

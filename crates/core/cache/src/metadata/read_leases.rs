@@ -17,14 +17,12 @@ use crate::metadata::catalog::ObjectRef;
 pub(crate) const READ_LEASE_TIME: Duration = infinicache_pool::ROUTE_LIFETIME;
 
 /// The maximum number of active leases. Further reads proceed without one.
-// RENAME MOST MAX_LEASES
-const MOST: usize = 100_000;
+const MAX_LEASES: usize = 100_000;
 
 /// The active leases, by ID.
 #[derive(Debug, Default)]
 pub(crate) struct ReadLeases {
-    // RENAME out active
-    out: DashMap<u64, ReadLease>,
+    active: DashMap<u64, ReadLease>,
     by_write: DashMap<WriteId, Vec<u64>>,
     last: AtomicU64,
 }
@@ -39,7 +37,7 @@ struct ReadLease {
 impl ReadLeases {
     /// Grants a lease on `found` and returns its ID, or `None` if there are too many leases.
     pub(crate) fn grant(&self, found: &ObjectRef, now: Instant) -> Option<u64> {
-        if self.out.len() >= MOST {
+        if self.active.len() >= MAX_LEASES {
             return None;
         }
         let number = self.last.fetch_add(1, Relaxed) + 1;
@@ -47,7 +45,7 @@ impl ReadLeases {
             found: found.clone(),
             until: now + READ_LEASE_TIME,
         };
-        self.out.insert(number, lease);
+        self.active.insert(number, lease);
         let write = found.0.write();
         self.by_write.entry(write).or_default().push(number);
         Some(number)
@@ -55,7 +53,7 @@ impl ReadLeases {
 
     /// Releases a lease.
     pub(crate) fn release(&self, lease: u64) {
-        let Some((_, ended)) = self.out.remove(&lease) else {
+        let Some((_, ended)) = self.active.remove(&lease) else {
             return;
         };
         let write = ended.found.0.write();
@@ -69,9 +67,8 @@ impl ReadLeases {
     }
 
     /// Returns whether a lease is still active.
-    // RENAME is_out is_active
-    pub(crate) fn is_out(&self, lease: u64) -> bool {
-        self.out.contains_key(&lease)
+    pub(crate) fn is_active(&self, lease: u64) -> bool {
+        self.active.contains_key(&lease)
     }
 
     /// Returns the number of active leases on the object that `write` stored.
@@ -89,24 +86,22 @@ impl ReadLeases {
     pub(crate) fn revoke(&self, write: WriteId) {
         let leases = self.by_write.remove(&write);
         let leases = leases.into_iter().flat_map(|(_, leases)| leases);
-        leases.for_each(|lease| drop(self.out.remove(&lease)));
+        leases.for_each(|lease| drop(self.active.remove(&lease)));
     }
 
     /// Revokes the leases on deleted objects to free memory, and returns whether there were any.
-    // RENAME relieve revoke_deleted
-    pub(crate) fn relieve(&self) -> bool {
-        self.end(|lease| lease.found.0.is_dead())
+    pub(crate) fn revoke_deleted(&self) -> bool {
+        self.release_if(|lease| lease.found.0.is_dead())
     }
 
     /// Releases expired leases.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.end(|lease| lease.until <= now);
+        self.release_if(|lease| lease.until <= now);
     }
 
     /// Releases the leases for which `over` returns `true`, and returns whether there were any.
-    // RENAME end release_if
-    fn end(&self, over: impl Fn(&ReadLease) -> bool) -> bool {
-        let out = self.out.iter();
+    fn release_if(&self, over: impl Fn(&ReadLease) -> bool) -> bool {
+        let out = self.active.iter();
         let over: Vec<u64> = out
             .filter(|lease| over(lease))
             .map(|lease| *lease.key())

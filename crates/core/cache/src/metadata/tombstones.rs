@@ -89,8 +89,7 @@ impl Tombstones {
     }
 
     /// Records a chunk that was dropped from its value but that `member` has not freed yet.
-    // RENAME orphan add_orphan
-    pub(crate) fn orphan(&self, chunk: ChunkId, member: MemberId) {
+    pub(crate) fn add_orphan(&self, chunk: ChunkId, member: MemberId) {
         let mut orphans = self.orphans.entry(chunk.write).or_default();
         orphans.push((chunk.index, member));
     }
@@ -221,8 +220,7 @@ impl KeyTombstones {
     }
 
     /// Returns the members that have not freed their chunks yet.
-    // RENAME left pending_members
-    pub(crate) fn left(&self) -> Vec<MemberId> {
+    pub(crate) fn pending_members(&self) -> Vec<MemberId> {
         let tombstones = self.tombstones();
         let mut left: Vec<MemberId> = tombstones
             .iter()
@@ -269,7 +267,7 @@ mod tests {
         tombstones.begin(b"key", WRITE, 2, holders(), Instant::now());
         tombstones.acknowledged(chunk(0), MemberId(0), all);
         let key_tombstones = tombstones.of(b"key").unwrap();
-        assert_eq!(key_tombstones.left(), [MemberId(1), MemberId(2)]);
+        assert_eq!(key_tombstones.pending_members(), [MemberId(1), MemberId(2)]);
         let left = [(chunk(1), MemberId(1)), (chunk(2), MemberId(2))];
         assert_eq!(key_tombstones.chunks_left(), left);
         tombstones.acknowledged(chunk(1), MemberId(1), all);
@@ -293,11 +291,14 @@ mod tests {
     #[test]
     fn delete_waits_for_orphans() {
         let tombstones = Tombstones::default();
-        tombstones.orphan(chunk(0), MemberId(9));
-        tombstones.orphan(chunk(1), MemberId(9));
+        tombstones.add_orphan(chunk(0), MemberId(9));
+        tombstones.add_orphan(chunk(1), MemberId(9));
         tombstones.acknowledged(chunk(1), MemberId(9), all);
         tombstones.begin(b"key", WRITE, 1, [], Instant::now());
-        assert_eq!(tombstones.of(b"key").unwrap().left(), [MemberId(9)]);
+        assert_eq!(
+            tombstones.of(b"key").unwrap().pending_members(),
+            [MemberId(9)]
+        );
         tombstones.acknowledged(chunk(0), MemberId(9), all);
         assert!(tombstones.of(b"key").is_none());
         assert!(tombstones.orphans.is_empty());

@@ -21,10 +21,8 @@ struct ByDirection {
 #[derive(Debug)]
 pub(crate) struct RequestMetrics {
     bytes: Family<ByDirection, PerThreadCounter>,
-    // RENAME taken_in bytes_in
-    taken_in: PerThreadCounter,
-    // RENAME given_out bytes_out
-    given_out: PerThreadCounter,
+    bytes_in: PerThreadCounter,
+    bytes_out: PerThreadCounter,
     relayed: Counter,
     writes: PerThreadCounter,
     reads: Family<ByResult, Counter>,
@@ -41,8 +39,8 @@ impl Default for RequestMetrics {
         let reads = Family::<ByResult, Counter>::default();
         let read = |result| reads.get_or_create_owned(&ByResult { result });
         Self {
-            taken_in: moved("in"),
-            given_out: moved("out"),
+            bytes_in: moved("in"),
+            bytes_out: moved("out"),
             bytes,
             relayed: Counter::default(),
             writes: PerThreadCounter::default(),
@@ -81,15 +79,13 @@ impl RequestMetrics {
     }
 
     /// Counts value bytes received from a client.
-    // RENAME taken_in add_bytes_in
-    pub(crate) fn taken_in(&self, bytes: u64) {
-        self.taken_in.inc_by(bytes);
+    pub(crate) fn add_bytes_in(&self, bytes: u64) {
+        self.bytes_in.inc_by(bytes);
     }
 
     /// Counts value bytes sent to a client.
-    // RENAME given_out add_bytes_out
-    pub(crate) fn given_out(&self, bytes: u64) {
-        self.given_out.inc_by(bytes);
+    pub(crate) fn add_bytes_out(&self, bytes: u64) {
+        self.bytes_out.inc_by(bytes);
     }
 
     /// Counts bytes relayed in either direction.
@@ -127,11 +123,11 @@ impl RequestMetrics {
 
     /// Returns the value bytes received and sent.
     pub(crate) fn value_bytes(&self) -> (u64, u64) {
-        (self.taken_in.get(), self.given_out.get())
+        (self.bytes_in.get(), self.bytes_out.get())
     }
 
     /// Returns the total bytes transferred for clients, including relayed bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.taken_in.get() + self.given_out.get() + self.relayed.get()
+        self.bytes_in.get() + self.bytes_out.get() + self.relayed.get()
     }
 }

@@ -13,8 +13,7 @@ type Level = Gauge<u64, AtomicU64>;
 
 /// The metrics of backups, parking, migration and origins.
 #[derive(Debug, Default)]
-// RENAME TierFigures TieringMetrics
-pub(crate) struct TierFigures {
+pub(crate) struct TieringMetrics {
     pub(crate) requests: TierMetrics,
     pub(crate) backed_up: Level,
     pub(crate) backed_up_bytes: Level,
@@ -30,7 +29,7 @@ pub(crate) struct TierFigures {
     pub(crate) policies_stale: Level,
 }
 
-impl TierFigures {
+impl TieringMetrics {
     pub(super) fn new(requests: TierMetrics) -> Self {
         Self {
             requests,

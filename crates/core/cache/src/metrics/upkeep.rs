@@ -16,8 +16,7 @@ struct ByRoute {
 
 /// The metrics of repair, evacuation, rebalancing, scrubbing and scaling.
 #[derive(Debug, Default)]
-// RENAME UpkeepMetrics MaintenanceMetrics
-pub(crate) struct UpkeepMetrics {
+pub(crate) struct MaintenanceMetrics {
     repaired: Counter,
     repaired_bytes: Counter,
     repair_failures: Counter,
@@ -40,7 +39,7 @@ pub(crate) struct UpkeepMetrics {
     always_on_seconds: Counter<f64, AtomicU64>,
 }
 
-impl UpkeepMetrics {
+impl MaintenanceMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         register_metrics! { registry, self;
             repaired: "repaired_chunks", "Chunks rebuilt";
@@ -83,8 +82,7 @@ impl UpkeepMetrics {
     }
 
     /// Sets the repair backlog, and its estimated duration at `bytes_per_second`.
-    // RENAME to_repair set_repair_backlog
-    pub(crate) fn to_repair(&self, bytes: u64, bytes_per_second: u64) {
+    pub(crate) fn set_repair_backlog(&self, bytes: u64, bytes_per_second: u64) {
         self.to_repair.set(bytes);
         let eta = bytes as f64 / bytes_per_second.max(1) as f64;
         self.repair_eta.set(eta);
@@ -113,8 +111,7 @@ impl UpkeepMetrics {
         self.write_waits.inc();
     }
 
-    // RENAME sized set_pool_size
-    pub(crate) fn sized(&self, code_width: usize, wanted_nodes: usize) {
+    pub(crate) fn set_pool_size(&self, code_width: usize, wanted_nodes: usize) {
         self.code_width.set(code_width as u64);
         self.wanted_nodes.set(wanted_nodes as u64);
     }
@@ -132,8 +129,7 @@ impl UpkeepMetrics {
     }
 
     /// Records that for `seconds`, `awake` of `all` nodes were awake with `memory` bytes in total.
-    // RENAME awake add_awake_time
-    pub(crate) fn awake(&self, seconds: f64, awake: usize, all: usize, memory: u64) {
+    pub(crate) fn add_awake_time(&self, seconds: f64, awake: usize, all: usize, memory: u64) {
         self.memory_seconds.inc_by(seconds * memory as f64);
         self.node_seconds.inc_by(seconds * awake as f64);
         self.always_on_seconds.inc_by(seconds * all as f64);

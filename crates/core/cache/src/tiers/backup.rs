@@ -48,8 +48,7 @@ pub(crate) struct Backups {
     /// The bytes of the memory budget that backups may use. `unused` has a permit per free byte.
     share: u64,
     unused: Arc<Semaphore>,
-    // RENAME under_way in_progress
-    under_way: TaskTracker,
+    in_progress: TaskTracker,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -67,14 +66,14 @@ impl Backups {
             }),
             share,
             unused: Arc::new(Semaphore::new(share as usize)),
-            under_way: TaskTracker::new(),
+            in_progress: TaskTracker::new(),
             tasks: Mutex::default(),
         }
     }
 
     /// Returns whether no backup is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_empty()
+        self.in_progress.is_empty()
     }
 
     /// Starts the backups that writes are waiting for. Never returns.
@@ -82,7 +81,7 @@ impl Backups {
         let requests = requests(&self.cache);
         loop {
             let claim = requests.next().await;
-            if self.cache.is_open().is_err() || !self.begin(claim).await {
+            if self.cache.check_open().is_err() || !self.begin(claim).await {
                 requests.pause(NO_ROOM_PAUSE);
             }
         }
@@ -115,7 +114,7 @@ impl Backups {
             return true;
         };
         let (cache, pace) = (self.cache.clone(), self.pace.clone());
-        let in_progress = self.under_way.token();
+        let in_progress = self.in_progress.token();
         let work = async move {
             match back_up(&cache, &claim.object, backup, &pace).await {
                 Ok(Some(copy)) => {
@@ -181,7 +180,7 @@ async fn back_up(
     let _lock = metadata.key_locks.lock(key).await;
     // Older versions must be deleted first: once this one is parked, nothing on the nodes would
     // hide them from recovery.
-    cache.deletes().until_done(key).await?;
+    cache.deletes().until_cleared(key).await?;
     metadata.catalog.while_current(&object, || {
         backup.record(key, object.version(), object.expiration().entry());
         let copy = Arc::new(ExternalCopy::Backup(backup));

@@ -30,8 +30,7 @@ const HEADROOM_PERCENT: u64 = 10;
 const BATCH_BYTES: u64 = 4 << 20;
 
 /// The interval between checks while no write is waiting.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The backoff after rounds in which nothing was demoted.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
@@ -59,14 +58,13 @@ impl Demotion {
                 .skip(1)
                 .filter(|it| known.insert(*it))
             {
-                tasks.spawn(task::scoped(self.clone().relieve(class)));
+                tasks.spawn(task::scoped(self.clone().run_class(class)));
             }
             time::sleep(Duration::from_secs(1)).await;
         }
     }
 
-    // RENAME relieve run_class
-    async fn relieve(self, class: NodeClass) {
+    async fn run_class(self, class: NodeClass) {
         let pressure = self.cache.writes().reservations.pressures.of(class);
         let mut failures = 0;
         loop {
@@ -79,12 +77,12 @@ impl Demotion {
             } else {
                 Duration::ZERO
             });
-            let is_due = !lower.is_empty() && self.cache.is_open().is_ok();
+            let is_due = !lower.is_empty() && self.cache.check_open().is_ok();
             match is_due
                 .then(|| self.coldest(class, pressure.take_wanted()))
                 .flatten()
             {
-                None => drop(time::timeout(LOOK, pressure.waiting.notified()).await),
+                None => drop(time::timeout(POLL_INTERVAL, pressure.waiting.notified()).await),
                 Some(cold) => {
                     if self.demote_all(cold, &lower).await {
                         failures = 0;

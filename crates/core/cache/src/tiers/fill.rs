@@ -35,8 +35,7 @@ use crate::{
 /// The maximum number of concurrent fills.
 const PARALLEL: usize = 64;
 /// The maximum number of fill tokens, including those of waiting fills and cached misses.
-// RENAME MOST MAX_TOKENS
-const MOST: usize = 20_000;
+const MAX_TOKENS: usize = 20_000;
 
 /// How long a miss at the origin is cached, provided that half of the tokens are free.
 const NEGATIVE_TTL: Duration = Duration::from_secs(3);
@@ -66,8 +65,7 @@ struct FillToken {
 }
 
 /// A fetched value that is ready to be committed.
-// RENAME Filling FetchedValue
-enum Filling {
+enum FetchedValue {
     AtOrigin(OriginObject),
     OnNodes(Box<Upload<Cache>>),
 }
@@ -96,7 +94,7 @@ impl Fills {
             let token = self.join(cache, key)?;
             // A fill that uses a command's locks must end with that command.
             let _own = cache
-                .held()
+                .held_locks()
                 .contains(key)
                 .then(|| token.revoked.drop_guard_ref());
             let ended = time::timeout(DEADLINE, token.ended.cancelled()).await;
@@ -135,19 +133,22 @@ impl Fills {
             .collect();
         for key in keys {
             self.revoke(&key);
-            cache.held().lock(&cache.metadata().key_locks, &key).await;
+            cache
+                .held_locks()
+                .lock(&cache.metadata().key_locks, &key)
+                .await;
         }
     }
 
     fn join(self: &Arc<Self>, cache: &Cache, key: &[u8]) -> Result<Arc<FillToken>, Error> {
-        let (mut tokens, is_held) = (self.tokens(), cache.held().contains(key));
+        let (mut tokens, is_held) = (self.tokens(), cache.held_locks().contains(key));
         match tokens.get(key).filter(|it| !it.revoked.is_cancelled()) {
             // Another command's fill would wait for the lock that this command holds.
             Some(token) if is_held && !token.is_held && !token.ended.is_cancelled() => {
                 token.revoked.cancel();
             }
             Some(token) => return Ok(token.clone()),
-            None if tokens.len() >= MOST => {
+            None if tokens.len() >= MAX_TOKENS => {
                 return Err(Error::Unreachable(
                     "too many origin fetches are pending".into(),
                 ));
@@ -178,7 +179,7 @@ impl Fills {
     async fn run(self: Arc<Self>, cache: Cache, key: Bytes, token: Arc<FillToken>) {
         if let Err(error) = self.fill(cache, &key, &token).await {
             match token.failure.get_or_init(|| error) {
-                Error::Miss if self.tokens().len() < MOST / 2 => {
+                Error::Miss if self.tokens().len() < MAX_TOKENS / 2 => {
                     token.ended.cancel();
                     let _ = time::timeout(NEGATIVE_TTL, token.revoked.cancelled()).await;
                 }
@@ -204,7 +205,7 @@ impl Fills {
             // Release the permit first: the command that holds the key may need one for its own
             // fill.
             drop(running);
-            Ok::<_, Error>(Some((filling, cache.hold(slice::from_ref(key)).await)))
+            Ok::<_, Error>(Some((filling, cache.lock(slice::from_ref(key)).await)))
         };
         match token
             .revoked
@@ -232,13 +233,13 @@ impl Fills {
     }
 }
 
-async fn fetch(cache: &Cache, key: &[u8]) -> Result<Filling, Error> {
+async fn fetch(cache: &Cache, key: &[u8]) -> Result<FetchedValue, Error> {
     let (origin, name) = cache.metadata().policies.origin(key).ok_or(Error::Miss)?;
     match origin.fetch(name).await {
-        Ok(Fetched::Ranged(object)) => Ok(Filling::AtOrigin(object)),
+        Ok(Fetched::Ranged(object)) => Ok(FetchedValue::AtOrigin(object)),
         Ok(Fetched::Whole(body, size)) => {
             let source = Stream(StreamReader::new(body.map_err(io::Error::other)));
-            Ok(Filling::OnNodes(Box::new(
+            Ok(FetchedValue::OnNodes(Box::new(
                 upload(cache, key, size, source).await?,
             )))
         }
@@ -249,19 +250,19 @@ async fn fetch(cache: &Cache, key: &[u8]) -> Result<Filling, Error> {
 }
 
 /// Commits a fetched value. `cache` must hold the key's lock.
-async fn commit(cache: Cache, key: &[u8], filling: Filling) -> Result<(), Error> {
+async fn commit(cache: Cache, key: &[u8], filling: FetchedValue) -> Result<(), Error> {
     let copy = match filling {
-        Filling::OnNodes(upload) => {
+        FetchedValue::OnNodes(upload) => {
             return upload
                 .through(cache)
                 .commit(&WriteOptions::default())
                 .await
                 .map(drop);
         }
-        Filling::AtOrigin(object) => Arc::new(ExternalCopy::Origin(Box::new(object))),
+        FetchedValue::AtOrigin(object) => Arc::new(ExternalCopy::Origin(Box::new(object))),
     };
     cache.writes().check_length(copy.size())?;
-    cache.deletes().until_done(key).await?;
+    cache.deletes().until_cleared(key).await?;
     let (write, version) = (cache.writes().open().next_id(), cache.next_version());
     let expiration = Expiration::new(cache.metadata().default_expiry(key), 0);
     let parked = Object::parked(

@@ -78,7 +78,7 @@ impl FinalBackup {
         let reason = tokio::select! {
             biased;
             () = self.successor_exists() => return,
-            _ = self.cache.nodes().termination().over() => "this proxy is no longer the leader",
+            _ = self.cache.nodes().termination().wait() => "this proxy is no longer the leader",
             () = time::sleep(self.timeout) => "--final-backup-timeout expired",
             result = self.back_up(drained) => match result {
                 Ok(()) => "",
@@ -153,7 +153,7 @@ impl FinalBackup {
                 if self.backups.is_idle() {
                     return Err(reason);
                 }
-            } else if self.cache.is_open().is_ok() {
+            } else if self.cache.check_open().is_ok() {
                 let beginning = self
                     .backups
                     .begin_all(objects.into_iter().map(|(_, it)| it));
@@ -176,7 +176,7 @@ impl FinalBackup {
             (RETRY_FULL, "the store is full")
         } else if is_failing || !self.log.admits(0) {
             (RETRY_FAILING, "the store is not responding")
-        } else if self.cache.is_open().is_err() {
+        } else if self.cache.check_open().is_err() {
             (RETRY_FAILING, "too few nodes are responding")
         } else {
             (

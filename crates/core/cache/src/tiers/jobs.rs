@@ -17,8 +17,7 @@ use super::policy_file::PolicyFile;
 use crate::{cache::Cache, keys::tenant::Prefix, metadata::catalog::ObjectRef};
 
 /// The interval between checks for a replaced policy file and for jobs that have ended.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The delay before retrying after a failure to delete values or set their TTL.
 const RETRY: Duration = Duration::from_secs(5);
@@ -28,8 +27,7 @@ const LATE_COMMITS: Duration = Duration::from_secs(2);
 
 type Job = (Prefix, KeyPolicy);
 
-// RENAME counted current_jobs
-fn counted(cache: &Cache) -> Vec<Job> {
+fn current_jobs(cache: &Cache) -> Vec<Job> {
     let all = cache
         .metadata()
         .policies
@@ -57,7 +55,7 @@ impl Reloader {
     pub(crate) fn reload(&self) -> anyhow::Result<bool> {
         let cache = self.0.lock();
         let refreshed = cache.metadata().policies.refresh();
-        let quotas = counted(&cache)
+        let quotas = current_jobs(&cache)
             .into_iter()
             .map(|(prefix, it)| (prefix, it.quota.map(|it| it.0)));
         cache.metadata().set_policy_quotas(quotas.collect());
@@ -69,7 +67,7 @@ impl Reloader {
 pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) {
     // Policies without an end time may be much older than this term, and clients may have made
     // their keys persistent. Do not apply their TTL retroactively.
-    let mut dated = counted(&cache);
+    let mut dated = current_jobs(&cache);
     dated.retain(|(_, policy)| policy.until.is_none());
     let mut jobs = Jobs {
         dated: dated.into_iter().map(|(prefix, _)| prefix).collect(),
@@ -79,7 +77,7 @@ pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) 
         tasks: JoinSet::new(),
     };
     loop {
-        time::sleep(LOOK).await;
+        time::sleep(POLL_INTERVAL).await;
         let reloader = reloader.clone();
         let checking = task::spawn_blocking(move || {
             // The periodic reload reports an invalid file.
@@ -89,7 +87,7 @@ pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) 
         let Ok(checked) = checking.await else { return };
         let is_new;
         (file, is_new) = checked;
-        if jobs.cache.is_open().is_ok() {
+        if jobs.cache.check_open().is_ok() {
             jobs.apply().await;
         }
         if is_new {
@@ -111,7 +109,7 @@ struct Jobs {
 impl Jobs {
     async fn apply(&mut self) {
         while self.tasks.try_join_next().is_some() {}
-        let (cache, jobs) = (self.cache.clone(), counted(&self.cache));
+        let (cache, jobs) = (self.cache.clone(), current_jobs(&self.cache));
         let metadata = cache.metadata();
         // Evict before setting TTLs, which counts as a use and would change the eviction order.
         while jobs != self.known && cache.writes().reservations.evict_over_quota() {
@@ -134,7 +132,7 @@ impl Jobs {
             }
             if policy.ttl.is_some() && !self.dated.contains(prefix) {
                 self.dated.push(prefix.clone());
-                let applying = date_earlier_values(cache.clone(), prefix.clone());
+                let applying = backfill_ttl(cache.clone(), prefix.clone());
                 self.tasks.spawn(task::scoped(applying));
             }
         }
@@ -167,20 +165,22 @@ async fn warm(cache: Cache, prefix: Prefix, bytes: u64) {
 }
 
 /// Applies a policy's TTL to the values that were written before the policy was loaded.
-// RENAME date_earlier_values backfill_ttl
-async fn date_earlier_values(cache: Cache, prefix: Prefix) {
+async fn backfill_ttl(cache: Cache, prefix: Prefix) {
     let written_before_ms = cache.metadata().now_ms() + 1;
     for pause in [Duration::ZERO, LATE_COMMITS] {
         time::sleep(pause).await;
-        while let Err(error) = date_all(&cache, &prefix, written_before_ms).await {
+        while let Err(error) = backfill_ttl_once(&cache, &prefix, written_before_ms).await {
             warn!(prefix = prefix.as_str(), %error, "cannot set the time to live of a job's values");
             time::sleep(RETRY).await;
         }
     }
 }
 
-// RENAME date_all backfill_ttl_once
-async fn date_all(cache: &Cache, prefix: &Prefix, written_before_ms: u64) -> Result<(), Error> {
+async fn backfill_ttl_once(
+    cache: &Cache,
+    prefix: &Prefix,
+    written_before_ms: u64,
+) -> Result<(), Error> {
     let metadata = cache.metadata();
     let expiry = |ObjectRef(object): ObjectRef| {
         let (written_ms, expiry) = (object.version().counter / 1000, object.expiration().entry());
@@ -202,7 +202,7 @@ async fn date_all(cache: &Cache, prefix: &Prefix, written_before_ms: u64) -> Res
             expiry(ObjectRef(it)).map(|_| key)
         });
         for key in Vec::from_iter(keys) {
-            let held = cache.hold(std::slice::from_ref(&key)).await;
+            let held = cache.lock(std::slice::from_ref(&key)).await;
             if let Some(at_ms) = metadata.peek(&key).and_then(expiry) {
                 held.set_expiry(&key, Some(at_ms)).await?;
             }

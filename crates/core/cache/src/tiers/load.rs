@@ -42,7 +42,7 @@ pub(crate) async fn run(
     }
     let appending = writer.run(checkpoint_every, || cache.metadata().now_ms());
     info!(event = "store_open", objects, elapsed = ?clock::now() - started, "the backing store is open");
-    nodes.membership().announce();
+    nodes.membership().notify_waiters();
     opened.cancel();
     appending.await;
     StepDown::StoreFenced
@@ -55,14 +55,13 @@ fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
     catalog.removals().remove(index.withdrawn);
     catalog.reserve(index.entries.len().saturating_sub(catalog.len()));
     for (key, entry) in index.entries {
-        enter(cache, &key, entry, Backup::recovered(log, entry.blob));
+        merge_entry(cache, &key, entry, Backup::recovered(log, entry.blob));
     }
 }
 
 /// Merges one log entry into the catalog. The newer version wins: if the nodes and the log differ,
 /// a change was in progress that no client has seen acknowledged.
-// RENAME enter merge_entry
-fn enter(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
+fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
     let catalog = &cache.metadata().catalog;
     let on_nodes = catalog.peek(key).filter(|it| it.version() >= entry.version);
     if let Some(object) = &on_nodes {

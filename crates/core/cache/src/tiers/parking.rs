@@ -25,11 +25,11 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
     loop {
         let end = time::Instant::now() + round(&cache);
-        if cache.is_open().is_ok() {
+        if cache.check_open().is_ok() {
             stall_point("park").await;
             // This visits every object, so it must not run on a thread that serves clients.
             let (all, by) = (cache.clone(), options.clone());
-            let due = task::spawn_blocking(move || look(&all, &by))
+            let due = task::spawn_blocking(move || park_due(&all, &by))
                 .await
                 .unwrap_or_default();
             if let Some(backups) = &backups {
@@ -42,8 +42,7 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
 
 /// Parks the objects that are due, and returns those that need a backup, most overdue first. The
 /// references are weak, so that eviction still frees memory.
-// RENAME look park_due
-fn look(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
+fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     // The nodes of a deleted pool are about to stop.
     let is_pool_deleted = !cache.nodes().platform().empty_for().is_zero();
     let metadata = cache.metadata();

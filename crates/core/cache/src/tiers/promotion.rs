@@ -21,17 +21,14 @@ use crate::{
 };
 
 /// A read causes a promotion only if it is no older than this plus one round.
-// RENAME LATELY RECENT
-const LATELY: Duration = Duration::from_secs(5);
+const RECENT: Duration = Duration::from_secs(5);
 
 /// The number of candidates after which a round stops searching.
-// RENAME MOST BATCH
-const MOST: usize = 1_024;
+const BATCH: usize = 1_024;
 
 /// The pause after a migration, as a multiple of its duration, so that a client that reads every
 /// key does not keep the nodes busy.
-// RENAME REST PAUSE_FACTOR
-const REST: u32 = 3;
+const PAUSE_FACTOR: u32 = 3;
 
 /// Runs a promotion round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache) {
@@ -46,13 +43,13 @@ pub(crate) async fn run(cache: Cache) {
                 .all()
                 .iter()
                 .any(|it| it.code.is_some());
-        if !is_needed || cache.is_open().is_err() {
+        if !is_needed || cache.check_open().is_err() {
             continue;
         }
         // This may visit every object, so it must not run on a thread that serves clients.
         let all = cache.clone();
         let misplaced;
-        (misplaced, from) = task::spawn_blocking(move || look(&all, from, round))
+        (misplaced, from) = task::spawn_blocking(move || find_misplaced(&all, from, round))
             .await
             .unwrap_or_default();
         for object in misplaced {
@@ -63,18 +60,17 @@ pub(crate) async fn run(cache: Cache) {
             {
                 debug!(?object, %class, %error, "cannot migrate an object");
             }
-            time::sleep((clock::now() - began).min(LATELY) * REST).await;
+            time::sleep((clock::now() - began).min(RECENT) * PAUSE_FACTOR).await;
         }
     }
 }
 
 /// Returns the objects to move, starting at slot `from`, and the slot for the next round.
-// RENAME look find_misplaced
-fn look(cache: &Cache, from: usize, round: Duration) -> (Vec<Weak<Object>>, usize) {
+fn find_misplaced(cache: &Cache, from: usize, round: Duration) -> (Vec<Weak<Object>>, usize) {
     let (mut misplaced, mut next) = (Vec::new(), Some(from));
-    while let Some(slot) = next.filter(|_| misplaced.len() < MOST) {
+    while let Some(slot) = next.filter(|_| misplaced.len() < BATCH) {
         let objects;
-        (objects, next) = cache.metadata().catalog.survey(slot, MOST);
+        (objects, next) = cache.metadata().catalog.walk_weak(slot, BATCH);
         let should_move = |it: Arc<Object>| destination(cache, &it, round).is_some();
         misplaced.extend(
             objects
@@ -93,8 +89,8 @@ fn destination(cache: &Cache, object: &Object, round: Duration) -> Option<NodeCl
         object.reference_bit(),
     );
     let (policies, placement) = (&cache.metadata().policies, &cache.writes().placement);
-    let is_hot = object.residence.level() > 0 && used.is_set() && used.idle() <= round + LATELY;
-    if object.residence.is_parked() || !is_hot && !policies.places(key) {
+    let is_hot = object.residence.level() > 0 && used.is_set() && used.idle() <= round + RECENT;
+    if object.residence.is_parked() || !is_hot && !policies.overrides_placement(key) {
         return None;
     }
     let (class, first) = (

@@ -45,8 +45,8 @@ impl TieredReader {
                 reader
                     .cache
                     .metrics()
-                    .served()
-                    .given_out(bytes.len() as u64);
+                    .requests()
+                    .add_bytes_out(bytes.len() as u64);
                 Ok((!bytes.is_empty()).then(|| vec![bytes]))
             }
         }
@@ -106,7 +106,7 @@ impl ExternalReader {
         let Self { cache, object, .. } = self;
         // If this proxy no longer leads, a newer leader may have deleted the copy.
         let is_gone =
-            matches!(error, TierError::Gone | TierError::Corrupt(_)) && cache.is_open().is_ok();
+            matches!(error, TierError::Gone | TierError::Corrupt(_)) && cache.check_open().is_ok();
         if !is_gone
             || !object.residence.is_parked()
             || !cache.metadata().catalog.remove(object, Change::Evicted)

@@ -20,8 +20,7 @@ use crate::{
 /// The maximum number of concurrent restores.
 const PARALLEL: usize = 8;
 /// The maximum number of running and queued restores. Any others are left to a later read.
-// RENAME MOST MAX_PENDING
-const MOST: usize = 1_024;
+const MAX_PENDING: usize = 1_024;
 
 /// How long a client that reads directly from the nodes waits for a restore.
 const DEADLINE: Duration = Duration::from_secs(50);
@@ -32,8 +31,7 @@ type RestoreEnd = Option<Result<(), String>>;
 /// The restores in progress.
 pub(crate) struct Restores {
     pub(super) blocks: Arc<BlockCache>,
-    // RENAME under_way in_progress
-    under_way: Mutex<BTreeMap<WriteId, watch::Sender<RestoreEnd>>>,
+    in_progress: Mutex<BTreeMap<WriteId, watch::Sender<RestoreEnd>>>,
     running: Semaphore,
 }
 
@@ -41,7 +39,7 @@ impl Default for Restores {
     fn default() -> Self {
         Self {
             blocks: Arc::default(),
-            under_way: Mutex::default(),
+            in_progress: Mutex::default(),
             running: Semaphore::new(PARALLEL),
         }
     }
@@ -76,7 +74,7 @@ impl Restores {
             Some(found) => found.0.residence.is_parked(),
             None => metadata.policies.origin(object.key()).is_some(),
         };
-        if is_elsewhere || cache.is_open().is_err() {
+        if is_elsewhere || cache.check_open().is_err() {
             return Err(Error::Unreachable(
                 "the value has not been restored to the nodes yet".into(),
             ));
@@ -91,8 +89,8 @@ impl Restores {
         cache: &Cache,
         parked: &Arc<Object>,
     ) -> Option<watch::Receiver<RestoreEnd>> {
-        let (mut pending, write) = (self.under_way(), parked.write());
-        if !pending.contains_key(&write) && pending.len() < MOST {
+        let (mut pending, write) = (self.lock_in_progress(), parked.write());
+        if !pending.contains_key(&write) && pending.len() < MAX_PENDING {
             pending.insert(write, watch::Sender::default());
             let run = self.clone().run(cache.without_locks(), parked.clone());
             task::spawn(run.instrument(debug_span!("restore", %write, size = parked.size())));
@@ -106,7 +104,7 @@ impl Restores {
         if let Err(error) = &restored {
             info!(object = ?parked, %error, "cannot restore a parked object");
         }
-        if let Some(ended) = self.under_way().remove(&parked.write()) {
+        if let Some(ended) = self.lock_in_progress().remove(&parked.write()) {
             ended.send_replace(Some(match restored {
                 Err(Error::OutOfMemory(why)) => Err(why),
                 _ => Ok(()),
@@ -132,8 +130,7 @@ impl Restores {
         Ok(())
     }
 
-    // RENAME under_way lock_in_progress
-    fn under_way(&self) -> MutexGuard<'_, BTreeMap<WriteId, watch::Sender<RestoreEnd>>> {
-        self.under_way.lock()
+    fn lock_in_progress(&self) -> MutexGuard<'_, BTreeMap<WriteId, watch::Sender<RestoreEnd>>> {
+        self.in_progress.lock()
     }
 }

@@ -18,8 +18,7 @@ const BLOCK: u64 = 4096;
 
 /// Enforces `--store-max-bytes` and `--store-max-objects`.
 pub(super) struct StoreLimits {
-    // RENAME most limits
-    most: StoreUsage,
+    limits: StoreUsage,
     /// The cached list of parked values and its creation time. Building it visits every object.
     parked: Option<(Instant, ParkedValues)>,
 }
@@ -31,7 +30,7 @@ impl StoreLimits {
             bytes: options.store_max_bytes.0,
         };
         Self {
-            most: max,
+            limits: max,
             parked: None,
         }
     }
@@ -39,7 +38,7 @@ impl StoreLimits {
     /// Evicts parked values until a value of `size` bytes fits, and returns whether it does. Evicts
     /// nothing if that would not free enough.
     pub(super) async fn make_room(&mut self, cache: &Cache, log: &Log, size: u64) -> bool {
-        let max = self.most;
+        let max = self.limits;
         let fits_without = |evicted: StoreUsage| {
             let usage = log.usage();
             usage.objects.saturating_sub(evicted.objects) < max.objects

@@ -20,8 +20,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Departures {
     /// A departure counts as unplanned if the member was suspected within this time.
-    // RENAME silence suspicion_window
-    pub(crate) silence: Duration,
+    pub(crate) suspicion_window: Duration,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
     pub(crate) membership: Arc<Membership>,
@@ -39,7 +38,7 @@ impl Departures {
         let (node, chunks) = (self.nodes.name(member.node), member.memory.chunks());
         // A departure is planned if the member is empty and responsive, and has either said goodbye
         // or already left the view.
-        let is_silent = member.was_suspected_within(clock::now(), self.silence);
+        let is_silent = member.was_suspected_within(clock::now(), self.suspicion_window);
         let was_released = member.has_left() || !self.membership.may_be_member(id);
         let is_planned = chunks == 0 && was_released && !is_silent;
         self.metrics.node_gone(is_planned);
@@ -48,17 +47,17 @@ impl Departures {
         } else {
             warn!(%node, member = %id, chunks, "member lost");
         }
-        member.cut();
+        member.disconnect();
         self.latencies.forget(id);
         self.membership.remove_lost(&member);
-        self.events.tell(PoolEvent::Lost, &member);
+        self.events.push(PoolEvent::Lost, &member);
     }
 
     /// Marks a member as draining, and requests the evacuation of its chunks.
     pub(crate) fn evacuate(&self, id: MemberId) {
         if let Some(member) = self.members.get(id) {
             member.drain();
-            self.events.tell(PoolEvent::Draining, &member);
+            self.events.push(PoolEvent::Draining, &member);
         }
     }
 
@@ -69,7 +68,7 @@ impl Departures {
         if let Some(it) = node.state().lifecycle.current_if(member.id) {
             it.start_draining();
         }
-        node.tell();
+        node.notify();
         self.evacuate(member.id);
     }
 
@@ -80,7 +79,7 @@ impl Departures {
         };
         member.set_surplus(surplus);
         if surplus {
-            self.events.tell(PoolEvent::Draining, &member);
+            self.events.push(PoolEvent::Draining, &member);
         }
     }
 
@@ -91,12 +90,12 @@ impl Departures {
         match reason {
             ByeReason::SessionOver => {
                 debug!(node = %node.name, member = %member.id, "session ended");
-                node.state().lifecycle.rests(member.id);
+                node.state().lifecycle.session_ended(member.id);
             }
             // Treat an unknown reason as termination, which is the safe assumption.
             ByeReason::Terminated | ByeReason::Other(_) => {
                 if let Some(it) = node.state().lifecycle.current_if(member.id) {
-                    it.says_bye();
+                    it.record_bye();
                 }
                 member.leave();
                 self.start_draining(member, reason.as_str());

@@ -51,8 +51,7 @@ pub(crate) struct Pings {
 
 impl Pings {
     /// Returns the preflight timeout before any latency has been measured.
-    // RENAME no_timeouts_yet initial_timeout
-    pub(crate) fn no_timeouts_yet() -> Mutex<AdaptiveTimeout> {
+    pub(crate) fn initial_timeout() -> Mutex<AdaptiveTimeout> {
         Mutex::new(AdaptiveTimeout::new(PREFLIGHT_TIMEOUT))
     }
 
@@ -64,7 +63,7 @@ impl Pings {
         let pings = self.clone();
         task::spawn(async move {
             if pings.exchange(&member, &link).await {
-                pings.nodes.at(index).tell();
+                pings.nodes.at(index).notify();
             }
         });
     }
@@ -78,7 +77,7 @@ impl Pings {
                 // The loss of its link already triggers a wake.
                 let node = pings.nodes.at(index);
                 if let Some(it) = node.state().lifecycle.current_if(id) {
-                    it.unanswered(sent);
+                    it.expire_preflight(sent);
                 }
                 return;
             };
@@ -99,7 +98,7 @@ impl Pings {
                 // notified.
                 exchange.await;
             }
-            pings.nodes.at(index).tell();
+            pings.nodes.at(index).notify();
         });
     }
 
@@ -110,8 +109,8 @@ impl Pings {
             let node = self.nodes.at(index);
             let lifecycle = &mut node.state().lifecycle;
             let is_late = lifecycle.current_if(id).is_some_and(|it| {
-                it.heard_of(link.mux().heard());
-                it.unanswered(sent)
+                it.record_activity(link.mux().heard());
+                it.expire_preflight(sent)
             });
             is_late.then(|| lifecycle.doubted(id, clock::now()))
         };
@@ -124,7 +123,7 @@ impl Pings {
         warn!(node = %self.nodes.name(index), member = %id, rewoken, "node did not respond to a preflight ping");
         if let Some(action) = action {
             self.metrics.preflight("rewoken");
-            self.wakes.follow(index, action);
+            self.wakes.perform(index, action);
         }
     }
 
@@ -145,10 +144,10 @@ impl Pings {
         };
         let now = clock::now();
         self.timeout().record(now, now - sent);
-        self.membership.answered(member, lease_start);
+        self.membership.record_ping_reply(member, lease_start);
         let node = self.nodes.at(member.node);
         if let Some(it) = node.state().lifecycle.current_if(member.id) {
-            it.heard_of(now);
+            it.record_activity(now);
         }
         match serde_json::from_slice(&bytes) {
             Ok(report) => member.set_report(report),

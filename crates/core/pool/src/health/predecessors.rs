@@ -32,8 +32,7 @@ pub(crate) struct Predecessors {
 impl Predecessors {
     /// Pings replaced members and releases the empty ones. Call this periodically. Time before
     /// `since` does not count toward their timeouts.
-    // RENAME attend check
-    pub(crate) fn attend(&self, since: Instant) {
+    pub(crate) fn check(&self, since: Instant) {
         // During recovery it is not known yet which chunks they hold.
         if self.prepare.is_recovering() {
             return;

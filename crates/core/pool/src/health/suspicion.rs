@@ -54,22 +54,21 @@ impl Suspicion {
         let was_leaving = member.link().is_none() && (member.is_draining() || !is_listed);
         if was_leaving || self.platform.is_pod_gone(&member) {
             info!(node = %self.nodes.name(member.node), member = %id, "unresponsive member was terminating or its pod is gone");
-            return self.lose_in_silence(&member);
+            return self.lose_if_unresponsive(&member);
         }
-        self.events.tell(PoolEvent::Suspected, &member);
+        self.events.push(PoolEvent::Suspected, &member);
     }
 
     /// Returns the members that have been unresponsive for too long to be relied on.
-    // RENAME silent unresponsive
-    pub fn silent(&self) -> BTreeSet<MemberId> {
+    pub fn unresponsive(&self) -> BTreeSet<MemberId> {
         let now = clock::now();
-        let silent_after = self.timing.silent_after();
+        let silent_after = self.timing.unresponsive_after();
         let is_silent = |member: &Arc<Member>| {
             let node = self.nodes.at(member.node);
             let mut state = node.state();
             let current = self.members.current_of(&mut state);
             if current.is_some_and(|current| current.id == member.id) {
-                let heard = state.lifecycle.current().map(|it| it.heard);
+                let heard = state.lifecycle.current().map(|it| it.last_seen);
                 return heard.is_some_and(|heard| now >= heard + silent_after);
             }
             // A replaced member has no lifecycle, so check its link.
@@ -81,26 +80,24 @@ impl Suspicion {
 
     /// Declares a suspected member lost if this proxy holds the lease and is not fenced. The caller
     /// must have checked that no value depends on the member.
-    // RENAME give_up_silent declare_lost
-    pub fn give_up_silent(&self, member: &Arc<Member>) {
+    pub fn declare_lost(&self, member: &Arc<Member>) {
         // Without a majority this proxy may be the partitioned one, and the member may be healthy.
         if self.lease.may_answer() && !self.lease.is_fenced() {
-            self.lose_in_silence(member);
+            self.lose_if_unresponsive(member);
         } else {
             debug!(member = %member.id, "keeping an unresponsive member: this proxy is fenced or has no lease");
         }
     }
 
     /// Declares a member lost, unless it has responded in the meantime.
-    // RENAME lose_in_silence lose_if_unresponsive
-    fn lose_in_silence(&self, member: &Arc<Member>) {
+    fn lose_if_unresponsive(&self, member: &Arc<Member>) {
         let now = clock::now();
         let node = self.nodes.at(member.node);
         let is_lost = {
             let mut state = node.state();
             match self.members.current_of(&mut state) {
                 Some(current) if current.id == member.id => {
-                    state.lifecycle.lost_in_silence(member.id, now)
+                    state.lifecycle.lose_if_unresponsive(member.id, now)
                 }
                 // A replaced member has no lifecycle, so check its link.
                 _ => member.is_silent_for(self.timing.lost_after, now),
@@ -108,7 +105,7 @@ impl Suspicion {
         };
         if is_lost {
             self.departures.lose(member.id);
-            node.tell();
+            node.notify();
         }
     }
 }

@@ -34,21 +34,17 @@ use crate::{
 };
 
 /// The percentage of a lease that is relied on, to allow for clock drift.
-// RENAME RELIED_PERCENT USABLE_LEASE_PERCENT
-const RELIED_PERCENT: u32 = 90;
+const USABLE_LEASE_PERCENT: u32 = 90;
 
 /// The number of lease periods after which a record that names members expires. Its leader rewrites
 /// it once per period.
-// RENAME UNUSED_LEASES EXPIRY_LEASES
-const UNUSED_LEASES: u32 = 3;
+const EXPIRY_LEASES: u32 = 3;
 
 /// How long to wait for the witness when the leader can proceed without it.
-// RENAME ENTERING WITNESS_TIMEOUT
-const ENTERING: Duration = Duration::from_secs(1);
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a record is read while waiting for it to expire.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The backoff between attempts to reach the witness.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -78,12 +74,11 @@ pub(crate) struct LastRecord {
 
 impl LastRecord {
     /// Returns how long after its last change the record expires.
-    // RENAME unused_after expires_after
-    fn unused_after(&self) -> Duration {
+    fn expires_after(&self) -> Duration {
         let lease = Duration::from_millis(self.record.lease_ms);
         match self.record.electorate {
             Electorate::Nobody => lease,
-            Electorate::Members | Electorate::Minority => UNUSED_LEASES * lease,
+            Electorate::Members | Electorate::Minority => EXPIRY_LEASES * lease,
         }
     }
 }
@@ -150,16 +145,16 @@ impl LeaderRecord {
             since: sent,
         });
         if electorate == Electorate::Nobody {
-            self.lease.witnessed(sent + lease * RELIED_PERCENT / 100);
+            self.lease
+                .witnessed(sent + lease * USABLE_LEASE_PERCENT / 100);
         }
         Ok(true)
     }
 
     /// Reads the record, and returns whether the last leader had no members. If so, there is
     /// nothing to recover from the nodes.
-    // RENAME says_that_there_is_nothing confirms_empty_pool
-    pub async fn says_that_there_is_nothing(&self) -> bool {
-        let reading = time::timeout(ENTERING, self.read()).await;
+    pub async fn confirms_empty_pool(&self) -> bool {
+        let reading = time::timeout(WITNESS_TIMEOUT, self.read()).await;
         if let Err(error) = reading.map_err(io::Error::from).flatten() {
             warn!(%error, "cannot read the witness; querying the nodes instead");
         }
@@ -181,22 +176,20 @@ impl LeaderRecord {
     /// # Errors
     ///
     /// Fails if another proxy leads.
-    // RENAME enter acquire
-    pub async fn enter(&self) -> Result<(), StepDown> {
+    pub async fn acquire(&self) -> Result<(), StepDown> {
         if self.membership.has_members() {
-            self.enter_with_members().await
+            self.acquire_with_members().await
         } else {
-            self.enter_alone().await
+            self.acquire_without_members().await
         }
     }
 
     /// Registers a leader that a majority of the members follows. It can proceed without the
     /// witness, unless the previous leader has continued without these members, which makes their
     /// data stale.
-    // RENAME enter_with_members acquire_with_members
-    async fn enter_with_members(&self) -> Result<(), StepDown> {
-        let (lease, until) = (self.witness.lease(), clock::now() + ENTERING);
-        if self.is_entered() {
+    async fn acquire_with_members(&self) -> Result<(), StepDown> {
+        let (lease, until) = (self.witness.lease(), clock::now() + WITNESS_TIMEOUT);
+        if self.is_acquired() {
             return Ok(());
         }
         let mut failures = 0;
@@ -213,7 +206,7 @@ impl LeaderRecord {
                         return Err(StepDown::OtherLeader);
                     }
                 }
-                Err(_) => pause(&mut failures).await,
+                Err(_) => back_off(&mut failures).await,
             }
         }
         warn!("cannot write to the witness; leading with the members' lease only");
@@ -221,16 +214,15 @@ impl LeaderRecord {
     }
 
     /// Registers a leader without members, once the existing record has expired.
-    // RENAME enter_alone acquire_without_members
-    async fn enter_alone(&self) -> Result<(), StepDown> {
+    async fn acquire_without_members(&self) -> Result<(), StepDown> {
         let mut failures = 0;
         while let Err(error) = self.read().await {
             warn!(%error, "cannot read the witness, which is required to lead without members; retrying");
-            pause(&mut failures).await;
+            back_off(&mut failures).await;
         }
         loop {
             let last = self.last().clone();
-            let expires_at = last.map_or_else(clock::boottime, |it| it.since + it.unused_after());
+            let expires_at = last.map_or_else(clock::boottime, |it| it.since + it.expires_after());
             let left = if fail_point("record_out_of_use") {
                 Duration::ZERO
             } else {
@@ -241,22 +233,21 @@ impl LeaderRecord {
                 let written = self.write(Electorate::Nobody, self.witness.lease()).await;
                 written.map(|is_written| !is_written)
             } else {
-                time::sleep(left.min(LOOK)).await;
+                time::sleep(left.min(POLL_INTERVAL)).await;
                 self.read().await
             };
             match outcome {
                 Ok(false) if left.is_zero() => return Ok(()),
                 Ok(false) => failures = 0,
                 Ok(true) => return Err(StepDown::OtherLeader),
-                Err(_) => pause(&mut failures).await,
+                Err(_) => back_off(&mut failures).await,
             }
         }
     }
 
     /// Rewrites the record periodically and whenever the electorate changes. Returns when this
     /// leader resigns, or steps down because another has written the record.
-    // RENAME keep maintain
-    pub async fn keep(&self) {
+    pub async fn maintain(&self) {
         let (lease, mut failures) = (self.witness.lease(), 0);
         let mut changes = self.membership.changes();
         loop {
@@ -268,15 +259,15 @@ impl LeaderRecord {
             let due = self.due(wanted);
             if due.is_zero() {
                 // If the record will say that there are no members, block joins before writing it.
-                self.membership.expect(wanted.electorate);
-                let was_acquired = self.is_entered();
+                self.membership.before_write(wanted.electorate);
+                let was_acquired = self.is_acquired();
                 match self.write(wanted.electorate, lease).await {
                     Ok(true) => {
                         failures = 0;
-                        self.membership.says(wanted);
+                        self.membership.after_write(wanted);
                     }
-                    Ok(false) if !was_acquired && self.may_enter_late(wanted) => {
-                        pause(&mut failures).await;
+                    Ok(false) if !was_acquired && self.may_acquire_late(wanted) => {
+                        back_off(&mut failures).await;
                     }
                     Ok(false) => {
                         info!("another leader has written to the witness; stepping down");
@@ -286,7 +277,7 @@ impl LeaderRecord {
                         if failures == 0 {
                             warn!(%error, "cannot write to the witness; retrying");
                         }
-                        pause(&mut failures).await;
+                        back_off(&mut failures).await;
                     }
                 }
             } else {
@@ -295,16 +286,14 @@ impl LeaderRecord {
         }
     }
 
-    // RENAME is_entered is_acquired
-    fn is_entered(&self) -> bool {
+    fn is_acquired(&self) -> bool {
         let last = self.last();
         last.as_ref().is_some_and(|it| it.record.run == self.run)
     }
 
     /// Returns whether a leader that took over without the witness may replace the record that it
     /// finds now. It may if that is from an older leader whose members now grant this one's lease.
-    // RENAME may_enter_late may_acquire_late
-    fn may_enter_late(&self, wanted: WantedElectorate) -> bool {
+    fn may_acquire_late(&self, wanted: WantedElectorate) -> bool {
         let is_of_predecessor = |it: &LastRecord| {
             it.record.electorate == Electorate::Members && it.record.epoch < self.epoch.get()
         };
@@ -337,15 +326,14 @@ impl LeaderRecord {
     /// after all other writes have stopped.
     pub(crate) async fn resign(&self) {
         let electorate = self.membership.electorate().electorate;
-        let writing = time::timeout(ENTERING, self.write(electorate, Duration::ZERO)).await;
+        let writing = time::timeout(WITNESS_TIMEOUT, self.write(electorate, Duration::ZERO)).await;
         if let Err(error) = writing.map_err(io::Error::from).flatten() {
             warn!(%error, "cannot record the resignation at the witness");
         }
     }
 }
 
-// RENAME pause back_off
-async fn pause(failures: &mut u32) {
+async fn back_off(failures: &mut u32) {
     let random = random::u32().unwrap_or(u32::MAX);
     time::sleep(BACKOFF.jittered(*failures, random)).await;
     *failures = failures.saturating_add(1);

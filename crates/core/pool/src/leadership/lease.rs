@@ -87,8 +87,7 @@ impl AnswerLease {
     }
 
     /// Returns whether no lease is required, because there are neither members nor a witness.
-    // RENAME needs_none is_not_required
-    pub(crate) fn needs_none(&self) -> bool {
+    pub(crate) fn is_not_required(&self) -> bool {
         [&self.valid_until, &self.witnessed_until]
             .iter()
             .all(|until| until.load(Relaxed) == NO_LEASE_NEEDED)

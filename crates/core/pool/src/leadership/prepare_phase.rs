@@ -82,7 +82,10 @@ impl PreparePhase {
         if let Some(prepare) = self.current().as_mut() {
             prepare.restart(clock::now());
         }
-        self.members.all().iter().for_each(|member| member.cut());
+        self.members
+            .all()
+            .iter()
+            .for_each(|member| member.disconnect());
     }
 
     /// Makes the collected promises final, so that a newer epoch now fences this leader instead of
@@ -113,8 +116,7 @@ impl PreparePhase {
 
     /// Records the promise of a member that was queried in `epoch`. Returns `true` if it is too
     /// late, because the phase has ended.
-    // RENAME heard record_promise
-    pub(crate) fn heard(
+    pub(crate) fn record_promise(
         &self,
         node: &str,
         member: &Member,
@@ -143,7 +145,7 @@ impl PreparePhase {
                 .is_some()
         };
         if is_deciding {
-            self.membership.announce();
+            self.membership.notify_waiters();
         } else if leader > self.epoch.get() {
             self.lease.fence();
         }
@@ -154,7 +156,7 @@ impl PreparePhase {
         if let Some(prepare) = self.current().as_mut() {
             prepare.incompatible(node);
         }
-        self.membership.announce();
+        self.membership.notify_waiters();
     }
 
     /// Raises the epoch above `seen` and restarts the phase. If the phase is closed or over, fences

@@ -47,8 +47,7 @@ pub struct Termination {
 
 impl Termination {
     /// Waits until the leader must step down, and returns the reason.
-    // RENAME over wait
-    pub async fn over(&self) -> StepDown {
+    pub async fn wait(&self) -> StepDown {
         self.ended.cancelled().await;
         self.why.get().copied().unwrap_or(StepDown::NoLease)
     }

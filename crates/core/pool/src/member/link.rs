@@ -32,7 +32,7 @@ impl MemberLink {
 
     /// Closes the current link, and resends its unconfirmed frames on `link`.
     pub(crate) fn replace(&mut self, link: MuxLink) {
-        self.cut();
+        self.close();
         if fail_point("superseded_go_first") {
             self.ahead.clear();
         }
@@ -42,8 +42,7 @@ impl MemberLink {
         self.current = Some(link);
     }
 
-    // RENAME cut close
-    pub(crate) fn cut(&mut self) {
+    pub(crate) fn close(&mut self) {
         if let Some(link) = self.current.take() {
             self.ahead = link.mux().close_with_unconfirmed();
         }

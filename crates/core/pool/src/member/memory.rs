@@ -97,15 +97,13 @@ impl MemberMemory {
     }
 
     /// Records that `bytes` were placed on it.
-    // RENAME take allocate
-    pub fn take(&self, bytes: u64) {
+    pub fn allocate(&self, bytes: u64) {
         self.used.fetch_add(bytes, Relaxed);
     }
 
     /// Records that `bytes` were freed, and wakes waiting writes.
-    // RENAME give_back release
-    pub fn give_back(&self, bytes: u64) {
-        lessen(&self.used, bytes);
+    pub fn release(&self, bytes: u64) {
+        saturating_decrease(&self.used, bytes);
         self.freed.notify_waiters();
     }
 
@@ -121,7 +119,7 @@ impl MemberMemory {
 
     /// Records that retired bytes were freed, and wakes waiting writes.
     pub fn free_retired(&self, bytes: u64) {
-        lessen(&self.used, bytes);
+        saturating_decrease(&self.used, bytes);
         self.unretire(bytes);
         // Notify only after both updates, so that a woken write sees consistent counters.
         self.freed.notify_waiters();
@@ -129,7 +127,7 @@ impl MemberMemory {
 
     /// Records that `bytes` are no longer retired, without freeing them.
     pub fn unretire(&self, bytes: u64) {
-        lessen(&self.retired, bytes);
+        saturating_decrease(&self.retired, bytes);
         // These bytes may or may not be the pinned ones, so only keep `pinned` within `retired`.
         self.pinned.fetch_min(self.retired(), Relaxed);
     }
@@ -174,8 +172,7 @@ impl MemberMemory {
     }
 }
 
-// RENAME lessen saturating_decrease
-fn lessen(counter: &AtomicU64, bytes: u64) {
+fn saturating_decrease(counter: &AtomicU64, bytes: u64) {
     let less = |count: u64| Some(count.saturating_sub(bytes));
     let _ = counter.fetch_update(Relaxed, Relaxed, less);
 }

@@ -31,8 +31,7 @@ pub(super) struct ViewState {
     /// The instance of each member that is in the view or may enter it.
     instances: BTreeMap<MemberId, InstanceId>,
     /// The requests to store a view that are in flight, by instance and view number.
-    // RENAME asking in_flight
-    asking: BTreeSet<(InstanceId, u64)>,
+    in_flight: BTreeSet<(InstanceId, u64)>,
     unsafe_changes: u64,
     epoch: Epoch,
     parity: usize,
@@ -63,7 +62,7 @@ impl ViewState {
             lease: LeaderLease::new(lease),
             names: BTreeMap::new(),
             instances: BTreeMap::new(),
-            asking: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             unsafe_changes: 0,
             epoch,
             parity,
@@ -159,8 +158,7 @@ impl ViewState {
     }
 
     /// Requests that a member be added to the view.
-    // RENAME enter add
-    pub(super) fn enter(&mut self, member: &Member, name: &str) {
+    pub(super) fn add(&mut self, member: &Member, name: &str) {
         self.names.insert(member.instance, name.to_owned());
         self.instances.insert(member.id, member.instance);
         self.lease.record_ping(member.instance, member.since);
@@ -170,11 +168,10 @@ impl ViewState {
 
     /// Requests that a member be added, and forgets any earlier member ID of its instance. The
     /// chunks that it held under that ID are gone.
-    // RENAME enter_alone add_replacing
-    pub(super) fn enter_alone(&mut self, member: &Member, name: &str) {
+    pub(super) fn add_replacing(&mut self, member: &Member, name: &str) {
         self.instances
             .retain(|_, instance| *instance != member.instance);
-        self.enter(member, name);
+        self.add(member, name);
     }
 
     /// Records the end of a reconciliation. The member rejoins the view if it `fits` the metadata.
@@ -186,15 +183,14 @@ impl ViewState {
     ) -> ReadmissionOutcome {
         let outcome = self.readmission.reconciled(member.id, fits);
         if outcome == ReadmissionOutcome::Joins {
-            self.enter_alone(member, name);
+            self.add_replacing(member, name);
         }
         outcome
     }
 
     /// Requests the removal of the unresponsive members in `present`, or only of those in `staying`
     /// if that would be too many. Returns the removed members with their instances.
-    // RENAME remove_silent remove_unresponsive
-    pub(super) fn remove_silent(
+    pub(super) fn remove_unresponsive(
         &mut self,
         present: &[MemberId],
         staying: &[MemberId],
@@ -246,8 +242,7 @@ impl ViewState {
     }
 
     /// Records a reply to a ping sent at `sent`. Returns whether to start reconciling the member.
-    // RENAME answered record_ping_reply
-    pub(super) fn answered(&mut self, member: &Member, sent: Instant) -> bool {
+    pub(super) fn record_ping_reply(&mut self, member: &Member, sent: Instant) -> bool {
         self.lease.record_ping(member.instance, sent);
         let is_known = self.instances.contains_key(&member.id);
         // Wait until its removal is committed: operations that rely on the removal may still be
@@ -276,15 +271,13 @@ impl ViewState {
     }
 
     /// Records a request to store a view. Returns `false` if the same one is already in flight.
-    // RENAME begin_to_ask begin_store
-    pub(super) fn begin_to_ask(&mut self, instance: InstanceId, number: u64) -> bool {
-        self.asking.insert((instance, number))
+    pub(super) fn begin_store(&mut self, instance: InstanceId, number: u64) -> bool {
+        self.in_flight.insert((instance, number))
     }
 
     /// Records the result of a request to store a view.
-    // RENAME asked finish_store
-    pub(super) fn asked(&mut self, instance: InstanceId, number: u64, is_stored: bool) {
-        self.asking.remove(&(instance, number));
+    pub(super) fn finish_store(&mut self, instance: InstanceId, number: u64, is_stored: bool) {
+        self.in_flight.remove(&(instance, number));
         if is_stored {
             self.view.stored(instance, number);
         }

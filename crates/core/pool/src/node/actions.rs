@@ -24,7 +24,7 @@ impl Actions {
             LifecycleAction::Wake
             | LifecycleAction::KeepAwake
             | LifecycleAction::Resume
-            | LifecycleAction::NeverDialled => self.wakes.follow(index, action),
+            | LifecycleAction::NeverDialled => self.wakes.perform(index, action),
             LifecycleAction::Ping(member) => self.pings.ping(index, member),
             LifecycleAction::Preflight(member, sent) => self.pings.preflight(index, member, sent),
             LifecycleAction::Suspect(member) => self.suspicion.suspect(member),

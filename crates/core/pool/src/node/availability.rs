@@ -60,7 +60,7 @@ impl Availability {
     pub fn ready(&self, id: MemberId, now: Instant) -> Option<Arc<Member>> {
         let member = self.members.get(id).filter(|it| !it.must_evacuate())?;
         let (_, is_awake) = self.rely_on(&member, now)?;
-        (is_awake && self.membership.counts(&member)).then_some(member)
+        (is_awake && self.membership.is_in_view(&member)).then_some(member)
     }
 
     /// Records that a member is about to be used. Returns its link, and whether it is the active
@@ -71,7 +71,9 @@ impl Availability {
         let (action, is_awake) = {
             let mut state = node.state();
             let current = state.lifecycle.current_if(member.id);
-            let is_current = current.map(|it| it.heard_of(link.mux().heard())).is_some();
+            let is_current = current
+                .map(|it| it.record_activity(link.mux().heard()))
+                .is_some();
             let is_awake = state.lifecycle.active() == Some(member.id)
                 && state.lifecycle.is_fresh(now)
                 && state.is_usable(now);
@@ -90,7 +92,7 @@ impl Availability {
         let current = self.members.current_of(&mut state)?;
         let takes_chunks = state.lifecycle.active() == Some(current.id)
             && state.lifecycle.is_fresh(clock::now())
-            && self.membership.counts(&current)
+            && self.membership.is_in_view(&current)
             && !current.must_evacuate();
         (takes_chunks && current.id != of.id && current.class == of.class).then_some(current)
     }
@@ -103,7 +105,7 @@ impl Availability {
             let member = self.members.current_of(&mut state);
             let class = member.as_ref().map_or(state.class, |it| it.class);
             let is_awake = state.lifecycle.active().is_some() && state.lifecycle.is_fresh(now);
-            let active = member.filter(|member| is_awake && self.membership.counts(member));
+            let active = member.filter(|member| is_awake && self.membership.is_in_view(member));
             state.is_usable(now).then_some(Usable {
                 node: index,
                 class,
@@ -138,7 +140,8 @@ impl Availability {
                 let now = clock::now();
                 if state.lifecycle.active().is_some() {
                     let is_fresh = state.lifecycle.is_fresh(now);
-                    let ready = member.filter(|member| is_fresh && self.membership.counts(member));
+                    let ready =
+                        member.filter(|member| is_fresh && self.membership.is_in_view(member));
                     (ready, state.lifecycle.relied_on(now))
                 } else if state.is_usable(now) {
                     (None, state.lifecycle.wanted(now))
@@ -164,7 +167,7 @@ impl Availability {
         let now = clock::now();
         let view = |node: &Arc<NodeEntry>| {
             let mut state = node.state();
-            if !state.is_shown() {
+            if !state.is_reported() {
                 return None;
             }
             let member = self.members.current_of(&mut state);
@@ -184,7 +187,7 @@ impl Availability {
                 used: member.map_or(0, |it| it.memory.used()),
                 chunks: member.map_or(0, |it| it.memory.chunks()),
                 heard_ms: current
-                    .map(|it| now.saturating_duration_since(it.heard).as_millis() as u64),
+                    .map(|it| now.saturating_duration_since(it.last_seen).as_millis() as u64),
                 slow: is_silent
                     || member.is_some_and(|member| self.latencies.is_slow(member.id, now)),
                 resting: current.is_some_and(|it| it.resting),

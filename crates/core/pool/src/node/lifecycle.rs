@@ -38,7 +38,7 @@ use infinicache_wire::{
 
 pub use self::timings::LifecycleTimings;
 use self::{
-    current_member::CurrentMember, wake_backoff::WakeBackoff, wakes_under_way::WakesUnderWay,
+    current_member::CurrentMember, wake_backoff::WakeBackoff, wakes_under_way::PendingWakes,
 };
 
 /// An action that a lifecycle requests.
@@ -76,7 +76,7 @@ enum LifecyclePhase {
 pub(crate) struct Lifecycle {
     timing: LifecycleTimings,
     phase: LifecyclePhase,
-    wakes: WakesUnderWay,
+    wakes: PendingWakes,
     backoff: WakeBackoff,
     /// True if its member was lost while a wake was pending, and no instance has joined since.
     is_unanswered: bool,
@@ -88,7 +88,7 @@ impl Lifecycle {
         Self {
             timing,
             phase: LifecyclePhase::Asleep,
-            wakes: WakesUnderWay::default(),
+            wakes: PendingWakes::default(),
             backoff: WakeBackoff::new(timing.wake_backoff, seed),
             is_unanswered: false,
         }
@@ -135,7 +135,8 @@ impl Lifecycle {
     /// Returns whether the member has responded recently enough to be used without a preflight.
     pub(crate) fn is_fresh(&self, now: Instant) -> bool {
         let freshness = self.timing.preflight_freshness;
-        self.current().is_some_and(|it| now < it.heard + freshness)
+        self.current()
+            .is_some_and(|it| now < it.last_seen + freshness)
     }
 
     /// Returns whether its wakes fail or its member is unresponsive.
@@ -151,16 +152,15 @@ impl Lifecycle {
     /// Returns whether chunks can be placed on it, possibly after a wake.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
         // Even if its member is draining, a wake can start a successor.
-        self.active().is_some() || !self.backoff.waits(now)
+        self.active().is_some() || !self.backoff.is_waiting(now)
     }
 
     /// Extends the timeouts after the proxy itself was paused, when it could not receive anything.
-    // RENAME held_up discount_pause
-    pub(crate) fn held_up(&mut self, by: Duration) {
+    pub(crate) fn discount_pause(&mut self, by: Duration) {
         if let LifecyclePhase::Member(it) = &mut self.phase {
-            it.heard += by;
+            it.last_seen += by;
         }
-        self.wakes.held_up(by);
+        self.wakes.discount_pause(by);
     }
 
     /// Handles a write's request to place chunks on the node.
@@ -179,7 +179,7 @@ impl Lifecycle {
     /// Handles a request that is about to use the member. The request need not wait for the action.
     pub(crate) fn relied_on(&mut self, now: Instant) -> Option<LifecycleAction> {
         let is_fresh = self.is_fresh(now);
-        let may_renew = self.wakes.renewing.is_none() && !self.backoff.waits(now);
+        let may_renew = self.wakes.renewing.is_none() && !self.backoff.is_waiting(now);
         let LifecyclePhase::Member(it) = &mut self.phase else {
             return None;
         };
@@ -203,7 +203,7 @@ impl Lifecycle {
 
     /// Requests a wake with a new session, unless one is pending or the backoff has not elapsed.
     fn wake(&mut self, now: Instant) -> Option<LifecycleAction> {
-        if self.backoff.waits(now) || self.wakes.awaited.is_some() {
+        if self.backoff.is_waiting(now) || self.wakes.awaited.is_some() {
             return None;
         }
         self.wakes.await_instance(now);
@@ -268,9 +268,8 @@ impl Lifecycle {
     }
 
     /// Records that a held response has ended, for any reason.
-    // RENAME let_go hold_ended
-    pub(crate) fn let_go(&mut self, now: Instant) {
-        let is_last = self.wakes.let_go(now);
+    pub(crate) fn hold_ended(&mut self, now: Instant) {
+        let is_last = self.wakes.end_hold(now);
         if let LifecyclePhase::Member(it) = &mut self.phase
             && is_last
         {
@@ -280,8 +279,7 @@ impl Lifecycle {
 
     /// Records that the member announced the end of its session. This is ignored during a renewal,
     /// which the announcement may have crossed.
-    // RENAME rests session_ended
-    pub(crate) fn rests(&mut self, member: MemberId) {
+    pub(crate) fn session_ended(&mut self, member: MemberId) {
         let is_renewing = self.wakes.renewing.is_some();
         if let Some(it) = self.current_if(member) {
             it.resting = !is_renewing;
@@ -325,12 +323,11 @@ impl Lifecycle {
     }
 
     /// Drops a suspected member if it is still unresponsive, and returns whether it did.
-    // RENAME lost_in_silence lose_if_unresponsive
-    pub(crate) fn lost_in_silence(&mut self, member: MemberId, now: Instant) -> bool {
+    pub(crate) fn lose_if_unresponsive(&mut self, member: MemberId, now: Instant) -> bool {
         let lost_after = self.timing.lost_after;
         let is_lost = self
             .current_if(member)
-            .is_some_and(|it| now >= it.heard + lost_after);
+            .is_some_and(|it| now >= it.last_seen + lost_after);
         if is_lost {
             self.phase = LifecyclePhase::Asleep;
             self.is_unanswered = self.wakes.awaited.is_some();
@@ -362,12 +359,12 @@ impl Lifecycle {
             self.wake_failed(WakeFailure::NeverDialled, now);
             actions.push(LifecycleAction::NeverDialled);
         }
-        let is_backed_off = self.backoff.waits(now);
+        let is_backed_off = self.backoff.is_waiting(now);
         let timing = self.timing;
         let LifecyclePhase::Member(it) = &mut self.phase else {
             return actions;
         };
-        let silence = now.saturating_duration_since(it.heard);
+        let silence = now.saturating_duration_since(it.last_seen);
         if silence >= timing.dead_after {
             actions.push(LifecycleAction::Lost(it.id));
             self.phase = LifecyclePhase::Asleep;

@@ -24,8 +24,7 @@ use super::lifecycle::{Lifecycle, LifecycleTimings};
 use crate::{settings::NodeAddress, wake::sessions::WakeSessions};
 
 /// The maximum number of distinct node names during one term.
-// RENAME MOST_NAMES MAX_NAMES
-const MOST_NAMES: usize = 4096;
+const MAX_NAMES: usize = 4096;
 
 /// A node's name and state.
 #[derive(Debug)]
@@ -70,8 +69,7 @@ impl NodeEntryState {
     }
 
     /// Returns whether it appears in status reports: it is in the pool, or still has a member.
-    // RENAME is_shown is_reported
-    pub(crate) fn is_shown(&self) -> bool {
+    pub(crate) fn is_reported(&self) -> bool {
         self.listed || self.lifecycle.current().is_some()
     }
 }
@@ -82,8 +80,7 @@ impl NodeEntry {
     }
 
     /// Wakes the tasks that wait for this node to change.
-    // RENAME tell notify
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify(&self) {
         self.changed.send_replace(());
     }
 }
@@ -146,7 +143,7 @@ impl NodeList {
     pub fn states(&self) -> Vec<NodeState> {
         let state = |node: &Arc<NodeEntry>| {
             let state = node.state();
-            state.is_shown().then(|| state.lifecycle.state())
+            state.is_reported().then(|| state.lifecycle.state())
         };
         self.all().iter().filter_map(state).collect()
     }
@@ -160,9 +157,8 @@ impl NodeList {
     }
 
     /// Wakes the tasks that wait for any node to change.
-    // RENAME tell_all notify_all
-    pub(crate) fn tell_all(&self) {
-        self.all().iter().for_each(|node| node.tell());
+    pub(crate) fn notify_all(&self) {
+        self.all().iter().for_each(|node| node.notify());
     }
 
     /// Returns the number of nodes per class that take chunks, or are expected to after a wake.
@@ -189,8 +185,7 @@ impl NodeList {
         self.has_classes.load(Relaxed)
     }
 
-    // RENAME note_class record_class
-    pub(crate) fn note_class(&self, class: NodeClass) {
+    pub(crate) fn record_class(&self, class: NodeClass) {
         self.has_classes.fetch_or(!class.is_memory(), Relaxed);
     }
 
@@ -205,10 +200,10 @@ impl NodeList {
         // The seed jitters the node's wake backoff.
         let seed = random::u64().unwrap_or(self.epoch.get());
         let mut all = self.all.write();
-        if all.len() >= MOST_NAMES {
+        if all.len() >= MAX_NAMES {
             return false;
         }
-        self.note_class(address.class);
+        self.record_class(address.class);
         let node = NodeEntry {
             name: address.name.into(),
             state: Mutex::new(NodeEntryState {

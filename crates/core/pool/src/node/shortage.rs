@@ -18,14 +18,13 @@ pub struct Shortage(Mutex<BTreeMap<NodeClass, NodeShortage>>);
 
 impl Shortage {
     /// Sets the number of nodes that each class can have.
-    // RENAME admit set_pool_size
-    pub(crate) fn admit(&self, classes: BTreeMap<NodeClass, usize>) {
+    pub(crate) fn set_pool_size(&self, classes: BTreeMap<NodeClass, usize>) {
         let (mut state, now) = (self.state(), clock::now());
         for (class, nodes) in classes {
             state
                 .entry(class)
                 .or_insert_with(|| NodeShortage::new(nodes, now))
-                .admit(nodes, now);
+                .grow(nodes, now);
         }
     }
 
@@ -66,8 +65,7 @@ impl NodeShortage {
     /// Extends the record to a pool of `nodes` nodes.
     ///
     /// It never shrinks: removed nodes may return, so they count as a shortage like any other.
-    // RENAME admit grow
-    fn admit(&mut self, nodes: usize, now: Instant) {
+    fn grow(&mut self, nodes: usize, now: Instant) {
         let length = self.last.len().max(nodes + 1);
         self.last.resize(length, now);
     }
@@ -103,8 +101,8 @@ mod tests {
         shortage.observe(6, at(50));
         assert_eq!(shortage.fewer_for(6, at(50)), Duration::ZERO);
         assert_eq!(shortage.fewer_for(7, at(50)), Duration::MAX);
-        shortage.admit(7, at(60));
-        shortage.admit(3, at(70));
+        shortage.grow(7, at(60));
+        shortage.grow(3, at(70));
         assert_eq!(shortage.fewer_for(7, at(70)), Duration::from_secs(10));
         assert_eq!(shortage.fewer_for(8, at(70)), Duration::MAX);
     }

@@ -28,13 +28,11 @@ use crate::{
 const TICK: Duration = Duration::from_millis(200);
 
 /// The delay of a timer beyond which this process is assumed to have been paused.
-// RENAME HELD_UP PAUSE_THRESHOLD
-pub const HELD_UP: Duration = Duration::from_secs(1);
+pub const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// How often a leader that has lost all members tries to wake a node. Retries are needed because
 /// Knative may reject the wake that starts one.
-// RENAME SEEKING ISOLATED_WAKE_INTERVAL
-const SEEKING: Duration = Duration::from_secs(1);
+const ISOLATED_WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that performs the pool's periodic work.
 #[derive(Debug)]
@@ -50,18 +48,14 @@ pub(crate) struct Ticker {
 }
 
 /// The times at which each periodic job last ran.
-// RENAME LastDone TickState
-struct LastDone {
+struct TickState {
     tick: Instant,
     /// The last tick by the lease clock.
     beat: Instant,
     /// The end of this process's last pause.
-    // RENAME held_up resumed
-    held_up: Instant,
-    // RENAME attended predecessors_checked
-    attended: Instant,
-    // RENAME sought isolated_wake
-    sought: Instant,
+    resumed: Instant,
+    predecessors_checked: Instant,
+    isolated_wake: Instant,
     /// How long the leader has been both fenced and impaired.
     fenced: Duration,
 }
@@ -72,12 +66,12 @@ impl Ticker {
         let mut ticks = time::interval(TICK);
         ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
         let now = clock::now();
-        let mut last = LastDone {
+        let mut last = TickState {
             tick: now,
             beat: clock::boottime(),
-            held_up: now,
-            attended: now,
-            sought: now.checked_sub(SEEKING).unwrap_or(now),
+            resumed: now,
+            predecessors_checked: now,
+            isolated_wake: now.checked_sub(ISOLATED_WAKE_INTERVAL).unwrap_or(now),
             fenced: Duration::ZERO,
         };
         loop {
@@ -88,41 +82,43 @@ impl Ticker {
         }
     }
 
-    fn tick(&self, last: &mut LastDone) -> Result<(), StepDown> {
+    fn tick(&self, last: &mut TickState) -> Result<(), StepDown> {
         // A suspended machine counts against the lease but not against nodes, hence two clocks.
         let gap = (clock::boottime() - last.beat).saturating_sub(TICK);
         last.beat = clock::boottime();
         self.check_lease(last, gap)?;
         let gap = (clock::now() - last.tick).saturating_sub(TICK);
         last.tick = clock::now();
-        if gap >= HELD_UP && !fail_point("own_pauses") {
-            self.hold_up(gap);
-            last.held_up = last.tick;
+        if gap >= PAUSE_THRESHOLD && !fail_point("own_pauses") {
+            self.discount_pause(gap);
+            last.resumed = last.tick;
         }
-        if clock::now() - last.attended >= self.timing.ping_every {
-            last.attended = last.tick;
-            self.predecessors.attend(last.held_up);
+        if clock::now() - last.predecessors_checked >= self.timing.ping_every {
+            last.predecessors_checked = last.tick;
+            self.predecessors.check(last.resumed);
         }
         self.membership.renew_lease();
         self.membership.propagate();
         for (index, node) in self.nodes.all().iter().enumerate() {
             self.tick_node(index, node);
         }
-        if self.membership.is_isolated() && clock::now() - last.sought >= SEEKING {
-            last.sought = last.tick;
-            self.actions.wakes.wake_somebody();
+        if self.membership.is_isolated()
+            && clock::now() - last.isolated_wake >= ISOLATED_WAKE_INTERVAL
+        {
+            last.isolated_wake = last.tick;
+            self.actions.wakes.wake_any();
         }
         Ok(())
     }
 
     /// Checks whether the leader may continue, after this tick was delayed by `gap`.
-    fn check_lease(&self, last: &mut LastDone, gap: Duration) -> Result<(), StepDown> {
-        if gap >= self.lease.length() && self.lease.needs_none() {
+    fn check_lease(&self, last: &mut TickState, gap: Duration) -> Result<(), StepDown> {
+        if gap >= self.lease.length() && self.lease.is_not_required() {
             // Another leader may have taken over, and no member or witness can confirm otherwise.
             return Err(StepDown::NoLease);
         }
         self.lease.beat();
-        last.fenced = match self.fencing() {
+        last.fenced = match self.fenced_time_limit() {
             Some(limit) if last.fenced >= limit => return Err(StepDown::Fenced),
             Some(_) => last.fenced + TICK,
             None => Duration::ZERO,
@@ -132,8 +128,7 @@ impl Ticker {
 
     /// Returns how long a fenced leader continues before it steps down, or `None` if it need not. A
     /// proxy that was started by mistake may have taken only nodes that this one does not need.
-    // RENAME fencing fenced_time_limit
-    fn fencing(&self) -> Option<Duration> {
+    fn fenced_time_limit(&self) -> Option<Duration> {
         if !self.lease.is_fenced() {
             return None;
         }
@@ -142,18 +137,17 @@ impl Ticker {
         }
         // Members that switched to a newer leader never return to this epoch, even if that leader
         // has exited. Only a new term can get them back.
-        let silent = self.actions.suspicion.silent();
+        let silent = self.actions.suspicion.unresponsive();
         let members = self.members.all();
         let mut members = members.iter();
-        let is_split = members.any(|it| silent.contains(&it.id) && self.membership.counts(it));
+        let is_split = members.any(|it| silent.contains(&it.id) && self.membership.is_in_view(it));
         is_split.then_some(self.timing.lost_after)
     }
 
-    // RENAME hold_up discount_pause
-    fn hold_up(&self, gap: Duration) {
+    fn discount_pause(&self, gap: Duration) {
         warn!(?gap, "this proxy was paused; extending node timeouts");
         for node in self.nodes.all().iter() {
-            node.state().lifecycle.held_up(gap);
+            node.state().lifecycle.discount_pause(gap);
         }
     }
 
@@ -173,13 +167,13 @@ impl Ticker {
             actions
         };
         if !actions.is_empty() {
-            node.tell();
+            node.notify();
         }
         for action in actions {
             self.actions.act(index, action);
         }
         if self.membership.view().members > 0 {
-            self.actions.wakes.try_again(index, node);
+            self.actions.wakes.retry_failed(index, node);
         }
     }
 }

@@ -20,7 +20,7 @@ impl PlatformObserver {
                 self.nodes.add(address.clone());
             }
         }
-        self.shortage.admit(self.nodes.classes());
+        self.shortage.set_pool_size(self.nodes.classes());
         self.prepare.set_expected(self.nodes.listed(), Pods::new());
         self.platform.inherit();
     }

@@ -42,23 +42,22 @@ impl PlatformObserver {
     /// New nodes are added. The members of removed nodes and of terminating pods are drained.
     pub fn observe(&self, seen: Observation) {
         for (name, service) in &seen.services {
-            self.see_service(name, service);
+            self.sync_service(name, service);
         }
         self.unlist_others(&seen.services);
         let listed = self.nodes.listed();
-        self.shortage.admit(self.nodes.classes());
-        let pods = pods_of_names(&seen, self.platform.fixed());
+        self.shortage.set_pool_size(self.nodes.classes());
+        let pods = pods_by_node(&seen, self.platform.fixed());
         self.prepare.set_expected(listed, pods);
         self.platform.set(seen, listed);
         for member in self.members.all() {
-            self.see_member(&member);
+            self.sync_member(&member);
         }
     }
 
     /// Updates a member and its node from the last observation of its pod.
-    // RENAME see_member sync_member
-    pub(crate) fn see_member(&self, member: &Arc<Member>) {
-        self.see_pod(member);
+    pub(crate) fn sync_member(&self, member: &Arc<Member>) {
+        self.sync_pod(member);
         let node = self.nodes.at(member.node);
         let mut state = node.state();
         if state
@@ -70,14 +69,13 @@ impl PlatformObserver {
         }
     }
 
-    // RENAME see_pod sync_pod
-    fn see_pod(&self, member: &Arc<Member>) {
+    fn sync_pod(&self, member: &Arc<Member>) {
         let node = self.nodes.at(member.node);
         let pod = self.platform.pod(member);
         let Some(pod) = pod.filter(|pod| *pod.node == *node.name) else {
             return;
         };
-        member.locate(&pod.site);
+        member.update_site(&pod.site);
         // A member that was lost and has reconnected is current again, so its lifecycle must be
         // marked as draining again.
         let stays = || {
@@ -90,19 +88,18 @@ impl PlatformObserver {
         }
     }
 
-    // RENAME see_service sync_service
-    fn see_service(&self, name: &str, seen: &ObservedService) {
+    fn sync_service(&self, name: &str, seen: &ObservedService) {
         if self.platform.fixed().contains(name) {
             return;
         }
         let Some(index) = self.nodes.find(name) else {
-            return self.enlist(name, seen);
+            return self.add_node(name, seen);
         };
         let node = self.nodes.at(index);
         {
             let mut state = node.state();
             state.class = seen.class;
-            self.nodes.note_class(seen.class);
+            self.nodes.record_class(seen.class);
             if !state.listed {
                 info!(node = name, url = %seen.url, "node was added to the pool again");
             } else if state.url != seen.url {
@@ -116,11 +113,10 @@ impl PlatformObserver {
             state.ready = seen.ready;
             state.url.clone_from(&seen.url);
         }
-        node.tell();
+        node.notify();
     }
 
-    // RENAME enlist add_node
-    fn enlist(&self, name: &str, seen: &ObservedService) {
+    fn add_node(&self, name: &str, seen: &ObservedService) {
         let address = NodeAddress {
             name: name.to_owned(),
             class: seen.class,
@@ -147,26 +143,24 @@ impl PlatformObserver {
                 continue;
             }
             info!(node = %node.name, "node was removed from the pool");
-            self.empty(index, node);
+            self.drain_node(index, node);
         }
     }
 
-    // RENAME empty drain_node
-    fn empty(&self, index: usize, node: &NodeEntry) {
+    fn drain_node(&self, index: usize, node: &NodeEntry) {
         for member in self.members.all() {
             if member.node == index && !member.is_draining() {
                 self.departures
                     .start_draining(&member, "node was removed from the pool");
             }
         }
-        node.tell();
+        node.notify();
     }
 }
 
 /// Returns the pods of each node that is not in `fixed`, or nothing if the list of pods is
 /// incomplete.
-// RENAME pods_of_names pods_by_node
-fn pods_of_names(seen: &Observation, fixed: &BTreeSet<String>) -> Pods {
+fn pods_by_node(seen: &Observation, fixed: &BTreeSet<String>) -> Pods {
     if !seen.all_pods {
         return Pods::new();
     }

@@ -61,13 +61,11 @@ impl Pool {
         }
     }
 
-    // RENAME sees observe
-    fn sees(&self, services: &[(&str, ObservedService)], pods: &[(&str, ObservedPod)]) {
-        self.observes(services, pods, false);
+    fn observe(&self, services: &[(&str, ObservedService)], pods: &[(&str, ObservedPod)]) {
+        self.observe_with(services, pods, false);
     }
 
-    // RENAME observes observe_with
-    fn observes(
+    fn observe_with(
         &self,
         services: &[(&str, ObservedService)],
         pods: &[(&str, ObservedPod)],
@@ -113,9 +111,9 @@ fn pod(node: &str, leaving: bool) -> ObservedPod {
 
 #[tokio::test]
 async fn discovered_node_is_listed_and_can_be_woken() {
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     assert!(pool.nodes.availability().usable().is_empty());
-    pool.sees(&[("n", pool.service())], &[]);
+    pool.observe(&[("n", pool.service())], &[]);
     pool.nodes
         .platform()
         .until_observed(Observed::Services)
@@ -123,7 +121,7 @@ async fn discovered_node_is_listed_and_can_be_woken() {
     assert_eq!(pool.nodes.list().listed(), 1);
     let member = pool.awake().await;
     assert_eq!(*pool.nodes.list().name(member.node), *"n");
-    pool.sees(&[("m", pool.service()), ("n", pool.service())], &[]);
+    pool.observe(&[("m", pool.service()), ("n", pool.service())], &[]);
     assert_eq!(pool.nodes.list().listed(), 2);
     assert_eq!(
         *pool.nodes.list().name(member.node),
@@ -138,10 +136,10 @@ async fn removed_node_is_drained_then_forgotten() {
         lost_after: Duration::from_secs(1),
         ..TIMING
     };
-    let pool = Pool::found(soon_lost, false).await;
-    pool.sees(&[("n", pool.service())], &[]);
+    let pool = Pool::start(soon_lost, false).await;
+    pool.observe(&[("n", pool.service())], &[]);
     let member = pool.awake().await;
-    pool.sees(&[], &[]);
+    pool.observe(&[], &[]);
     assert!(member.must_evacuate());
     let event = pool.nodes.events().take();
     assert!(event.is_some_and(|event| event.0 == PoolEvent::Draining && event.1.id == member.id));
@@ -160,15 +158,15 @@ async fn removed_node_is_drained_then_forgotten() {
     assert_eq!(pool.script.wakes(), 1, "a removed node is not woken");
 
     let before = member.node;
-    pool.sees(&[("n", pool.service())], &[]);
+    pool.observe(&[("n", pool.service())], &[]);
     assert_eq!(pool.awake().await.node, before, "the node keeps its index");
 }
 
 #[tokio::test]
 async fn removed_node_is_not_woken() {
-    let pool = Pool::found(TIMING, false).await;
-    pool.sees(&[("n", pool.service())], &[]);
-    pool.sees(&[], &[]);
+    let pool = Pool::start(TIMING, false).await;
+    pool.observe(&[("n", pool.service())], &[]);
+    pool.observe(&[], &[]);
     pool.nodes.wakes().wake_all();
     assert!(pool.ensure(Duration::from_secs(30)).await.is_none());
     assert_eq!(pool.script.wakes(), 0);
@@ -176,18 +174,18 @@ async fn removed_node_is_not_woken() {
 
 #[tokio::test]
 async fn unready_node_is_listed_but_not_used() {
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     let unready = ObservedService {
         ready: false,
         ..pool.service()
     };
-    pool.sees(&[("n", unready.clone())], &[]);
+    pool.observe(&[("n", unready.clone())], &[]);
     assert_eq!(pool.view().name, "n");
     assert!(pool.nodes.availability().usable().is_empty());
     assert!(pool.ensure(Duration::from_secs(30)).await.is_none());
-    pool.sees(&[("n", pool.service())], &[]);
+    pool.observe(&[("n", pool.service())], &[]);
     pool.awake().await;
-    pool.sees(&[("n", unready)], &[]);
+    pool.observe(&[("n", unready)], &[]);
     assert_eq!(
         pool.nodes.availability().usable().len(),
         1,
@@ -202,7 +200,7 @@ async fn failed_wake_of_unready_node_logs_no_warning() {
     let _second = Dispatch::new(Alarms::default());
     let alarms = Alarms::default();
     let _guard = tracing::subscriber::set_default(alarms.clone());
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     let nowhere = |ready| ObservedService {
         max_nodes: None,
         class: NodeClass::Memory,
@@ -211,11 +209,11 @@ async fn failed_wake_of_unready_node_logs_no_warning() {
     };
     let failures = "infinicache_proxy_wake_failures_total{reason=\"unreachable\"}";
     for (ready, alarmed) in [(false, 0), (true, 1)] {
-        pool.sees(&[("n", nowhere(ready))], &[]);
-        let before = pool.counted(failures);
+        pool.observe(&[("n", nowhere(ready))], &[]);
+        let before = pool.metric(failures);
         pool.until("a wake fails", |pool| {
             pool.nodes.wakes().wake_all();
-            pool.counted(failures) > before
+            pool.metric(failures) > before
         })
         .await;
         let alarms = alarms.0.load(Relaxed);
@@ -225,13 +223,13 @@ async fn failed_wake_of_unready_node_logs_no_warning() {
 
 #[tokio::test]
 async fn recovery_wakes_nodes_that_may_have_pods() {
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     pool.begin_prepare();
-    pool.observes(&[("n", pool.service())], &[], true);
+    pool.observe_with(&[("n", pool.service())], &[], true);
     pool.nodes.platform().until_observed(Observed::Pods).await;
     pool.nodes.wakes().wake_all();
     assert_eq!(pool.view().state, NodeState::Asleep, "it has no pod");
-    pool.observes(
+    pool.observe_with(
         &[("n", pool.service())],
         &[("n-pod", pod("n", false))],
         true,
@@ -239,15 +237,15 @@ async fn recovery_wakes_nodes_that_may_have_pods() {
     pool.nodes.wakes().wake_all();
     assert_eq!(pool.view().state, NodeState::Waking);
 
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     pool.begin_prepare();
-    pool.observes(&[("n", pool.service())], &[], false);
+    pool.observe_with(&[("n", pool.service())], &[], false);
     pool.nodes.wakes().wake_all();
     assert_eq!(pool.view().state, NodeState::Waking, "it may have one");
 
     let pool = Pool::new(TIMING).await;
     pool.begin_prepare();
-    pool.observes(&[("n", pool.service())], &[], true);
+    pool.observe_with(&[("n", pool.service())], &[], true);
     pool.nodes.wakes().wake_all();
     let state = pool.view().state;
     assert_eq!(
@@ -259,33 +257,33 @@ async fn recovery_wakes_nodes_that_may_have_pods() {
 
 #[tokio::test]
 async fn time_without_nodes_is_tracked() {
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     assert!(
         pool.nodes.platform().empty_for().is_zero(),
         "nothing was seen yet"
     );
-    pool.sees(&[("n", pool.service())], &[]);
+    pool.observe(&[("n", pool.service())], &[]);
     assert!(pool.nodes.platform().empty_for().is_zero());
     let deleted = Instant::now();
-    pool.sees(&[], &[]);
+    pool.observe(&[], &[]);
     pool.until("time passes", |pool| {
         !pool.nodes.platform().empty_for().is_zero()
     })
     .await;
-    pool.sees(&[], &[]);
+    pool.observe(&[], &[]);
     assert!(pool.nodes.platform().empty_for() <= deleted.elapsed());
-    pool.sees(&[("n", pool.service())], &[]);
+    pool.observe(&[("n", pool.service())], &[]);
     assert!(pool.nodes.platform().empty_for().is_zero());
 }
 
 #[tokio::test]
 async fn unready_node_is_usable_after_successful_wake() {
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     let unready = ObservedService {
         ready: false,
         ..pool.service()
     };
-    pool.sees(&[("n", unready)], &[]);
+    pool.observe(&[("n", unready)], &[]);
     // A new leader wakes every node to read its inventory.
     pool.nodes.wakes().wake_all();
     pool.until("the node is usable", |pool| {
@@ -296,19 +294,19 @@ async fn unready_node_is_usable_after_successful_wake() {
 
 #[tokio::test]
 async fn wakes_use_the_latest_url() {
-    let pool = Pool::found(TIMING, false).await;
+    let pool = Pool::start(TIMING, false).await;
     let elsewhere = ObservedService {
         max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: true,
     };
-    pool.sees(&[("n", elsewhere)], &[]);
+    pool.observe(&[("n", elsewhere)], &[]);
     assert!(pool.ensure(Duration::from_millis(200)).await.is_none());
     pool.until("the wake fails", |pool| pool.view().wake_failure.is_some())
         .await;
     assert_eq!(pool.script.wakes(), 0);
-    pool.sees(&[("n", pool.service())], &[]);
+    pool.observe(&[("n", pool.service())], &[]);
     pool.until("the backoff elapses", |pool| {
         !pool.nodes.availability().usable().is_empty()
     })
@@ -325,8 +323,8 @@ async fn configured_node_ignores_observations() {
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: false,
     };
-    pool.sees(&[("n", elsewhere)], &[]);
-    pool.sees(&[], &[]);
+    pool.observe(&[("n", elsewhere)], &[]);
+    pool.observe(&[], &[]);
     let member = pool.awake().await;
     assert!(!member.must_evacuate());
 }
@@ -334,7 +332,7 @@ async fn configured_node_ignores_observations() {
 #[tokio::test]
 async fn member_takes_host_and_zone_from_its_pod() {
     let pool = Pool::new(TIMING).await;
-    pool.sees(
+    pool.observe(
         &[],
         &[("n-pod", pod("n", false)), ("other", pod("n", true))],
     );
@@ -352,7 +350,7 @@ async fn member_takes_host_and_zone_from_its_pod() {
         },
         ..pod("n", false)
     };
-    pool.sees(&[], &[("n-pod", elsewhere)]);
+    pool.observe(&[], &[("n-pod", elsewhere)]);
     assert_eq!(pool.view().host, "host-2");
     assert_eq!(
         pool.view().zone,
@@ -366,13 +364,13 @@ async fn member_takes_host_and_zone_from_its_pod() {
 async fn member_of_terminating_pod_is_drained() {
     let pool = Pool::new(TIMING).await;
     let member = pool.awake().await;
-    pool.sees(&[], &[("n-pod", pod("m", true)), ("m-pod", pod("n", true))]);
+    pool.observe(&[], &[("n-pod", pod("m", true)), ("m-pod", pod("n", true))]);
     assert!(
         !member.must_evacuate(),
         "these pods belong to other members"
     );
     for _ in 0..2 {
-        pool.sees(&[], &[("n-pod", pod("n", true))]);
+        pool.observe(&[], &[("n-pod", pod("n", true))]);
     }
     assert!(member.must_evacuate());
     assert_eq!(pool.view().state, NodeState::Draining);
@@ -391,7 +389,7 @@ async fn member_of_terminating_pod_is_drained() {
 #[tokio::test]
 async fn member_joining_from_terminating_pod_is_drained() {
     let pool = Pool::new(TIMING).await;
-    pool.sees(&[], &[("n-pod", pod("n", true))]);
+    pool.observe(&[], &[("n-pod", pod("n", true))]);
     assert!(pool.ensure(Duration::from_millis(500)).await.is_none());
     pool.until("the member is draining", |pool| {
         pool.nodes
@@ -408,9 +406,9 @@ async fn member_joining_from_terminating_pod_is_drained() {
 async fn replaced_member_is_pinged_and_released_when_empty() {
     let pool = Pool::new(TIMING).await;
     let old = pool.awake().await;
-    old.memory.take(1);
-    pool.sees(&[], &[("n-pod", pod("n", true))]);
-    pool.script.before.store(1, Relaxed);
+    old.memory.allocate(1);
+    pool.observe(&[], &[("n-pod", pod("n", true))]);
+    pool.script.restarts.store(1, Relaxed);
     let new = pool.awake().await;
     assert_ne!(old.instance, new.instance);
     let succeeded = Instant::now();
@@ -424,7 +422,7 @@ async fn replaced_member_is_pinged_and_released_when_empty() {
         .await;
     assert_eq!(pool.nodes.members().all().len(), 2);
     assert_eq!(pool.nodes.membership().view().members, 2);
-    old.memory.give_back(1);
+    old.memory.release(1);
     pool.until("the old member is released", |pool| {
         pool.nodes.members().all().len() == 1
     })

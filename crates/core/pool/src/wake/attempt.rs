@@ -107,15 +107,14 @@ impl Wakes {
     pub fn wake_all(self: &Arc<Self>) {
         for (index, node) in self.nodes.all().iter().enumerate() {
             if !self.prepare.is_absent(&node.name) {
-                self.want(index, node);
+                self.request_wake(index, node);
             }
         }
     }
 
     /// Wakes one node, unless one is already joining. An isolated leader needs a member to confirm
     /// that it still leads.
-    // RENAME wake_somebody wake_any
-    pub(crate) fn wake_somebody(self: &Arc<Self>) {
+    pub(crate) fn wake_any(self: &Arc<Self>) {
         let (nodes, now) = (self.nodes.all(), clock::now());
         let is_coming = |node: &Arc<NodeEntry>| {
             let lifecycle = &node.state().lifecycle;
@@ -123,23 +122,21 @@ impl Wakes {
         };
         if !nodes.iter().any(is_coming) {
             let mut nodes = nodes.iter().enumerate();
-            let _ = nodes.find(|(index, node)| self.want(*index, node));
+            let _ = nodes.find(|(index, node)| self.request_wake(*index, node));
         }
     }
 
     /// Retries a node whose wakes have failed, so that no write has to find out whether it has
     /// recovered.
-    // RENAME try_again retry_failed
-    pub(crate) fn try_again(self: &Arc<Self>, index: usize, node: &NodeEntry) {
+    pub(crate) fn retry_failed(self: &Arc<Self>, index: usize, node: &NodeEntry) {
         let is_failing = node.state().lifecycle.state() == NodeState::Lost;
         if is_failing {
-            self.want(index, node);
+            self.request_wake(index, node);
         }
     }
 
     /// Wakes a listed node if its lifecycle allows that. Returns whether a wake was started.
-    // RENAME want request_wake
-    fn want(self: &Arc<Self>, index: usize, node: &NodeEntry) -> bool {
+    fn request_wake(self: &Arc<Self>, index: usize, node: &NodeEntry) -> bool {
         let action = {
             let mut state = node.state();
             let is_listed = state.listed;
@@ -147,14 +144,13 @@ impl Wakes {
             wanted.flatten()
         };
         if let Some(action) = action {
-            self.follow(index, action);
+            self.perform(index, action);
         }
         action.is_some()
     }
 
     /// Performs `action` if it concerns wakes, and ignores it otherwise.
-    // RENAME follow perform
-    pub(crate) fn follow(self: &Arc<Self>, index: usize, action: LifecycleAction) {
+    pub(crate) fn perform(self: &Arc<Self>, index: usize, action: LifecycleAction) {
         match action {
             LifecycleAction::Wake => self.wake(index, WakePurpose::NewSession),
             LifecycleAction::KeepAwake => self.wake(index, WakePurpose::KeepAwake),
@@ -209,10 +205,10 @@ impl WakeAttempt {
         let started = clock::now();
         let woken = self.post(started).await;
         let metrics = &self.wakes.metrics;
-        metrics.wake_answered(clock::now() - started);
+        metrics.record_wake_duration(clock::now() - started);
         let checked = match woken {
             Ok(Woken::Answered(answer)) => self.check(&answer),
-            Ok(Woken::Held(held)) => return self.follow(held).await,
+            Ok(Woken::Held(held)) => return self.read_held(held).await,
             Err(error) => Err(error),
         };
         match checked {
@@ -275,8 +271,7 @@ impl WakeAttempt {
     }
 
     /// Reads a response that is held open, until the session ends.
-    // RENAME follow read_held
-    async fn follow(self, mut held: HeldWake) {
+    async fn read_held(self, mut held: HeldWake) {
         self.node().state().lifecycle.held_open();
         self.succeeded();
         match held.answer().await.and_then(|answer| self.check(&answer)) {
@@ -287,8 +282,8 @@ impl WakeAttempt {
             Err(error) => self.failed(&error),
         }
         let node = self.node();
-        node.state().lifecycle.let_go(clock::now());
-        node.tell();
+        node.state().lifecycle.hold_ended(clock::now());
+        node.notify();
     }
 
     fn succeeded(&self) {
@@ -322,7 +317,7 @@ impl WakeAttempt {
         };
         if matches!(error, WakeError::Unlisted) {
             debug!(node = %self.name(), "skipping wake: node is no longer in the pool");
-            return node.tell();
+            return node.notify();
         }
         if !matters {
             debug!(node = %self.name(), %error, "wake failed, but is no longer pending");
@@ -336,9 +331,9 @@ impl WakeAttempt {
             debug!(node = %name, error, ?purpose, "cannot wake node: its service is not ready");
         }
         if let Some(action) = action {
-            self.wakes.follow(self.index, action);
+            self.wakes.perform(self.index, action);
         }
-        node.tell();
+        node.notify();
     }
 
     fn name(&self) -> Arc<str> {

@@ -14,8 +14,7 @@ use infinicache_wire::InstanceId;
 #[derive(Debug, Default)]
 pub(crate) struct WakeSessions {
     last: String,
-    // RENAME before previous
-    before: String,
+    previous: String,
     /// The instance that has connected with the current session.
     taken: Option<InstanceId>,
 }
@@ -25,7 +24,7 @@ impl WakeSessions {
     /// an instance has connected with it, and then calls `new`.
     pub(crate) fn begin(&mut self, new: impl FnOnce() -> String) -> &str {
         if self.last.is_empty() || self.taken.take().is_some() {
-            self.before = std::mem::replace(&mut self.last, new());
+            self.previous = std::mem::replace(&mut self.last, new());
         }
         &self.last
     }
@@ -41,7 +40,7 @@ impl WakeSessions {
         if session == self.last {
             self.taken.get_or_insert(member);
         }
-        !session.is_empty() && (session == self.last || session == self.before)
+        !session.is_empty() && (session == self.last || session == self.previous)
     }
 
     /// Returns whether a new instance may connect with `session`, and if so claims it for that

@@ -16,11 +16,11 @@ use infinicache_host::watch;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::{
-    demand::Demand,
+    demand::AccessRequest,
     denials::Denials,
     password_hash::PasswordHash,
     selector::Denied,
-    user::{BadRules, User},
+    user::{InvalidRules, User},
     users::{DEFAULT, Users},
 };
 
@@ -33,16 +33,14 @@ struct AllAccounts {
     default: Arc<Account>,
     by_name: RwLock<ByName>,
     denials: Mutex<Denials>,
-    // RENAME follower listener
-    follower: Follower,
+    listener: ListenerSlot,
     /// The users that a new proxy would start with. Locked after `by_name`.
     configured: Mutex<Users>,
 }
 
 /// The listener, which is set at most once.
 #[derive(Default)]
-// RENAME Follower ListenerSlot
-struct Follower(OnceLock<AccountListener>);
+struct ListenerSlot(OnceLock<AccountListener>);
 
 /// Callbacks for changes to users.
 pub(crate) struct AccountListener {
@@ -92,7 +90,7 @@ impl Accounts {
             default: default.clone(),
             by_name: RwLock::new(by_name),
             denials: Mutex::default(),
-            follower: Follower::default(),
+            listener: ListenerSlot::default(),
             configured: Mutex::new(configured),
         }))
     }
@@ -100,9 +98,10 @@ impl Accounts {
     /// Sets the listener, and gives it the current tenants.
     pub(crate) fn listen(&self, listener: AccountListener) {
         let by_name = self.write();
-        let _ = self.0.follower.0.set(listener);
+        let _ = self.0.listener.0.set(listener);
         // Cannot fail: users are validated before they are added.
-        self.0.follow(users(&by_name).tenants().unwrap_or_default());
+        self.0
+            .publish_tenants(users(&by_name).tenants().unwrap_or_default());
     }
 
     /// Returns the account of connections that have not authenticated as another user. It is never
@@ -112,8 +111,7 @@ impl Accounts {
     }
 
     /// Returns an account with all permissions, for a process that knows the pool's secret.
-    // RENAME of_peer peer_account
-    pub(crate) fn of_peer() -> Arc<Account> {
+    pub(crate) fn peer_account() -> Arc<Account> {
         Account::new(DEFAULT.into(), User::unlimited())
     }
 
@@ -133,8 +131,7 @@ impl Accounts {
 
     /// Returns the account called `name` if it is enabled, for a client authenticated by other
     /// means.
-    // RENAME known_by_name enabled_account
-    pub(crate) fn known_by_name(&self, name: &[u8]) -> Option<Arc<Account>> {
+    pub(crate) fn enabled_account(&self, name: &[u8]) -> Option<Arc<Account>> {
         let account = self.read().get(name).cloned()?;
         account.user()?.is_on().then_some(account)
     }
@@ -149,8 +146,7 @@ impl Accounts {
     /// # Errors
     ///
     /// If a rule is invalid. Nothing changes then.
-    // RENAME change set_user
-    pub(crate) fn change(&self, name: &[u8], rules: &[Bytes]) -> Result<(), BadRules> {
+    pub(crate) fn set_user(&self, name: &[u8], rules: &[Bytes]) -> Result<(), InvalidRules> {
         let mut by_name = self.write();
         let before = by_name.get(name).and_then(|account| account.user());
         let before = before.unwrap_or_default();
@@ -164,11 +160,11 @@ impl Accounts {
             let rule = user.tenancy().describe().next().unwrap_or_default();
             let tenants = all
                 .tenants()
-                .map_err(|error| BadRules::Rule(rule.into(), error))?;
-            self.0.follow(tenants);
+                .map_err(|error| InvalidRules::Rule(rule.into(), error))?;
+            self.0.publish_tenants(tenants);
         }
-        enter(&mut by_name, Bytes::copy_from_slice(name), user);
-        self.0.announce();
+        upsert(&mut by_name, Bytes::copy_from_slice(name), user);
+        self.0.notify_changed();
         Ok(())
     }
 
@@ -177,10 +173,10 @@ impl Accounts {
         let _lock = self.write();
         let before = self.0.default.user().unwrap_or_default();
         let user = (*before).clone().with_password(password);
-        self.0.default.become_user(Some(user));
+        self.0.default.set_user(Some(user));
         let default = User::unlimited().with_password(password);
         *self.0.configured() = Users::from_iter([(DEFAULT.into(), default)]);
-        self.0.announce();
+        self.0.notify_changed();
     }
 
     /// Removes the named users, except `default`. Returns the number removed.
@@ -189,10 +185,11 @@ impl Accounts {
         let names = names.iter().filter(|name| ***name != *DEFAULT);
         let removed: Vec<_> = names.filter_map(|name| by_name.remove(name)).collect();
         if removed.iter().any(|account| !account.prefix.is_empty()) {
-            self.0.follow(users(&by_name).tenants().unwrap_or_default());
+            self.0
+                .publish_tenants(users(&by_name).tenants().unwrap_or_default());
         }
-        removed.iter().for_each(|account| account.become_user(None));
-        self.0.announce();
+        removed.iter().for_each(|account| account.set_user(None));
+        self.0.notify_changed();
         removed.len()
     }
 
@@ -200,17 +197,17 @@ impl Accounts {
     pub(crate) fn replace(&self, users: Users) {
         let mut by_name = self.write();
         // Cannot fail: users are validated when they are parsed.
-        self.0.follow(users.tenants().unwrap_or_default());
+        self.0.publish_tenants(users.tenants().unwrap_or_default());
         *self.0.configured() = users.clone();
         let mut before = std::mem::take(&mut *by_name);
         for (name, user) in users {
             if let Some(account) = before.remove(&name) {
                 by_name.insert(name.clone(), account);
             }
-            enter(&mut by_name, name, user);
+            upsert(&mut by_name, name, user);
         }
-        before.into_values().for_each(|it| it.become_user(None));
-        self.0.announce();
+        before.into_values().for_each(|it| it.set_user(None));
+        self.0.notify_changed();
     }
 
     /// Returns the users that a new proxy would start with.
@@ -221,7 +218,7 @@ impl Accounts {
     /// Records that a new proxy would start with `users`, which have been saved.
     pub(crate) fn set_configured(&self, users: Users) {
         *self.0.configured() = users;
-        self.0.announce();
+        self.0.notify_changed();
     }
 
     /// Locks and returns the log of recent denials.
@@ -248,25 +245,23 @@ fn users(by_name: &ByName) -> Users {
 
 /// Adds or updates the user called `name`. A different prefix creates a new account and removes the
 /// old one, so that work begun under the old prefix ends with its connections.
-// RENAME enter upsert
-fn enter(by_name: &mut ByName, name: Bytes, user: User) {
+fn upsert(by_name: &mut ByName, name: Bytes, user: User) {
     match by_name.get(&name) {
         Some(account) if account.prefix == user.tenancy().prefix => {
-            account.become_user(Some(user));
+            account.set_user(Some(user));
         }
         _ => {
             let before = by_name.insert(name.clone(), Account::new(name, user));
             if let Some(before) = before {
-                before.become_user(None);
+                before.set_user(None);
             }
         }
     }
 }
 
 impl AllAccounts {
-    // RENAME follow publish_tenants
-    fn follow(&self, tenants: PerTenant<Option<u64>>) {
-        if let Some(listener) = self.follower.0.get() {
+    fn publish_tenants(&self, tenants: PerTenant<Option<u64>>) {
+        if let Some(listener) = self.listener.0.get() {
             (listener.set_tenants)(tenants);
         }
     }
@@ -275,15 +270,14 @@ impl AllAccounts {
         self.configured.lock()
     }
 
-    // RENAME announce notify_changed
-    fn announce(&self) {
-        if let Some(listener) = self.follower.0.get() {
+    fn notify_changed(&self) {
+        if let Some(listener) = self.listener.0.get() {
             (listener.changed)();
         }
     }
 }
 
-impl fmt::Debug for Follower {
+impl fmt::Debug for ListenerSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ListenerSlot({})", self.0.get().is_some())
     }
@@ -298,12 +292,11 @@ impl Account {
             needs_no_password: AtomicBool::new(false),
             user: watch::Sender::new(None),
         };
-        account.become_user(Some(user));
+        account.set_user(Some(user));
         Arc::new(account)
     }
 
-    // RENAME become_user set_user
-    fn become_user(&self, user: Option<User>) {
+    fn set_user(&self, user: Option<User>) {
         let is = |what: fn(&User) -> bool| user.as_ref().is_some_and(what);
         self.is_unlimited
             .store(is(User::may_do_everything), Relaxed);
@@ -328,9 +321,8 @@ impl Account {
     }
 
     /// Returns whether the user has the `nopass` flag, even if it is disabled.
-    // RENAME is_open has_nopass
-    pub(crate) fn is_open(&self) -> bool {
-        self.user().is_some_and(|user| user.is_open())
+    pub(crate) fn has_nopass(&self) -> bool {
+        self.user().is_some_and(|user| user.has_nopass())
     }
 
     fn user(&self) -> Option<Arc<User>> {
@@ -342,19 +334,18 @@ impl Account {
     /// # Errors
     ///
     /// If the user's rules deny the call, or the user has been removed.
-    // RENAME may check
-    pub(crate) fn may(&self, args: &[Bytes]) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, args: &[Bytes]) -> Result<(), Refusal> {
         if self.is_unlimited.load(Relaxed) {
             return Ok(());
         }
         let user = self.user().ok_or(Refusal::Removed)?;
-        may(&user, args).map_err(Refusal::Denied)
+        check_call(&user, args).map_err(Refusal::Denied)
     }
 
     /// Waits until the user may no longer run the call `args`.
     pub(crate) async fn until_denied(&self, args: &[Bytes]) {
         let is_denied = |user: &Option<Arc<User>>| {
-            let is_allowed = |user: &Arc<User>| may(user, args).is_ok();
+            let is_allowed = |user: &Arc<User>| check_call(user, args).is_ok();
             !user.as_ref().is_some_and(is_allowed)
         };
         // Cannot fail, because this account owns the sender.
@@ -367,8 +358,7 @@ impl Account {
     }
 }
 
-// RENAME may check_call
-fn may(user: &User, args: &[Bytes]) -> Result<(), Denied> {
-    let demand = Demand::of(args).ok_or(Denied::Command)?;
-    user.may(&demand)
+fn check_call(user: &User, args: &[Bytes]) -> Result<(), Denied> {
+    let demand = AccessRequest::of(args).ok_or(Denied::Command)?;
+    user.check(&demand)
 }

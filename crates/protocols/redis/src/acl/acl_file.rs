@@ -203,7 +203,7 @@ mod tests {
         assert!(directory.open(&accounts).is_err());
         directory.write("user app on nopass +get ~*");
         let file = directory.open(&accounts).unwrap();
-        accounts.change(b"other", &["on".into()]).unwrap();
+        accounts.set_user(b"other", &["on".into()]).unwrap();
         assert!(!file.refresh(&accounts).unwrap());
         assert!(accounts.user(b"other").is_some());
         directory.write("user app on nopass +nosuch");
@@ -243,9 +243,9 @@ mod tests {
         directory.write("user app on");
         let accounts = Accounts::default();
         let file = directory.open(&accounts).unwrap();
-        accounts.change(b"app", &["+get".into()]).unwrap();
+        accounts.set_user(b"app", &["+get".into()]).unwrap();
         file.save(&accounts).unwrap();
-        accounts.change(b"app", &["+set".into()]).unwrap();
+        accounts.set_user(b"app", &["+set".into()]).unwrap();
         assert!(!file.refresh(&accounts).unwrap());
         let saved = Accounts::default();
         directory.open(&saved).unwrap();

@@ -8,7 +8,7 @@ use infinicache_daemon::{ByteSize, units::AmbiguousSize};
 
 use super::{
     rule_error::RuleError,
-    user::{BadRules, User},
+    user::{InvalidRules, User},
     users::{DEFAULT, Users},
 };
 
@@ -115,7 +115,7 @@ fn is_hash_like(text: &[u8]) -> bool {
 /// Returns whether `word` has the form of a rule, even an invalid one.
 fn is_rule(word: &[u8]) -> bool {
     let applied = User::default().with(&[Bytes::copy_from_slice(word)]);
-    !matches!(applied, Err(BadRules::Rule(_, RuleError::Syntax)))
+    !matches!(applied, Err(InvalidRules::Rule(_, RuleError::Syntax)))
 }
 
 /// Joins the two words of `quota=300 MiB` into one rule.

@@ -8,8 +8,7 @@ use crate::table::key_flags::Access;
 /// The permissions that one call requires. Keys and channels are given as indexes into its
 /// arguments.
 #[derive(Clone, Debug)]
-// RENAME Demand AccessRequest
-pub(crate) struct Demand<'a> {
+pub(crate) struct AccessRequest<'a> {
     /// The command's index in the [`catalog`].
     pub(super) command: usize,
     pub(super) args: &'a [Bytes],
@@ -21,7 +20,7 @@ pub(crate) struct Demand<'a> {
     pub(super) has_patterns: bool,
 }
 
-impl<'a> Demand<'a> {
+impl<'a> AccessRequest<'a> {
     /// Returns the permissions that the call `args` requires, or `None` if the command is unknown.
     pub(crate) fn of(args: &'a [Bytes]) -> Option<Self> {
         let index = catalog::find_called(args)?;
@@ -66,15 +65,13 @@ impl<'a> Demand<'a> {
     }
 
     /// Returns whether every user may run the command, because it authenticates or ends a session.
-    // RENAME is_free is_always_allowed
-    pub(super) fn is_free(&self) -> bool {
+    pub(super) fn is_always_allowed(&self) -> bool {
         matches!(self.name(), "auth" | "hello" | "quit" | "reset")
     }
 
     /// Returns whether the command reaches beyond the keys and channels that it names, for example
     /// to the server or to other clients.
-    // RENAME reaches_others is_server_wide
-    pub(super) fn reaches_others(&self) -> bool {
+    pub(super) fn is_server_wide(&self) -> bool {
         let command = &catalog::COMMANDS[self.command];
         let is_shared = matches!(command.name, "script|flush" | "script|kill");
         self.any_key.is_some() || command.categories & category::ADMIN != 0 || is_shared

@@ -5,28 +5,23 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 /// The maximum number of entries.
-// RENAME MOST MAX_ENTRIES
-const MOST: usize = 128;
+const MAX_ENTRIES: usize = 128;
 
 /// The length at which names are truncated, because unauthenticated clients can supply them.
-// RENAME LONGEST MAX_NAME_BYTES
-const LONGEST: usize = 1024;
+const MAX_NAME_BYTES: usize = 1024;
 
 /// A repeated denial joins an entry that was updated within this many milliseconds.
-// RENAME TOGETHER_MS GROUPING_WINDOW_MS
-const TOGETHER_MS: u64 = 60_000;
+const GROUPING_WINDOW_MS: u64 = 60_000;
 
 /// The number of newest entries that are searched for a repeated denial.
-// RENAME LOOKED_AT GROUPING_DEPTH
-const LOOKED_AT: usize = 10;
+const GROUPING_DEPTH: usize = 10;
 
 /// The recent denials, newest first.
 #[derive(Debug, Default)]
 pub(crate) struct Denials {
     entries: VecDeque<Denial>,
     /// The number of entries ever created, which is the next entry's ID.
-    // RENAME begun next_id
-    begun: u64,
+    next_id: u64,
 }
 
 /// A log entry: one denial, or identical denials at most a minute apart.
@@ -34,7 +29,7 @@ pub(crate) struct Denials {
 pub(crate) struct Denial {
     pub(crate) id: u64,
     pub(crate) count: u64,
-    pub(crate) refused: Refused,
+    pub(crate) refused: DeniedAction,
     /// The `CLIENT LIST` line of the client that was denied last.
     pub(crate) client: String,
     /// The time of the first denial, in Unix milliseconds.
@@ -45,8 +40,7 @@ pub(crate) struct Denial {
 
 /// The action that was denied, and the user who attempted it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME Refused DeniedAction
-pub(crate) struct Refused {
+pub(crate) struct DeniedAction {
     /// The kind of denial: `command`, `key`, `channel` or `auth`.
     pub(crate) reason: &'static str,
     pub(crate) context: Context,
@@ -77,21 +71,23 @@ impl Context {
 
 impl Denials {
     /// Records a denial. `client` is the client's `CLIENT LIST` line.
-    pub(crate) fn add(&mut self, refused: Refused, client: String, now_ms: u64) {
-        let truncate = |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(LONGEST)]);
-        let refused = Refused {
+    pub(crate) fn add(&mut self, refused: DeniedAction, client: String, now_ms: u64) {
+        let truncate =
+            |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(MAX_NAME_BYTES)]);
+        let refused = DeniedAction {
             object: truncate(&refused.object),
             user: truncate(&refused.user),
             ..refused
         };
-        let is_same =
-            |it: &Denial| now_ms.abs_diff(it.updated_ms) <= TOGETHER_MS && it.refused == refused;
-        let same = self.entries.iter().take(LOOKED_AT).position(is_same);
+        let is_same = |it: &Denial| {
+            now_ms.abs_diff(it.updated_ms) <= GROUPING_WINDOW_MS && it.refused == refused
+        };
+        let same = self.entries.iter().take(GROUPING_DEPTH).position(is_same);
         let same = same.and_then(|at| self.entries.remove(at));
         let first = same.unwrap_or_else(|| {
-            self.begun += 1;
+            self.next_id += 1;
             Denial {
-                id: self.begun - 1,
+                id: self.next_id - 1,
                 count: 0,
                 refused,
                 client: String::new(),
@@ -105,7 +101,7 @@ impl Denials {
             updated_ms: now_ms,
             ..first
         });
-        self.entries.truncate(MOST);
+        self.entries.truncate(MAX_ENTRIES);
     }
 
     /// Returns up to `count` entries, newest first.
@@ -127,7 +123,7 @@ mod tests {
     fn groups_repeats_and_drops_old_entries() {
         let mut denials = Denials::default();
         let mut refuse = |object: &str, now_ms| {
-            let refused = Refused {
+            let refused = DeniedAction {
                 reason: "key",
                 context: Context::Connection,
                 object: object.to_owned().into(),
@@ -152,10 +148,10 @@ mod tests {
             3,
             "the earlier entry is too old"
         );
-        for number in 0..2 * MOST {
+        for number in 0..2 * MAX_ENTRIES {
             refuse(&number.to_string(), 300_000);
         }
-        assert_eq!(refuse(&"x".repeat(1 << 20), 300_000).len(), MOST);
-        assert_eq!(denials.newest(1)[0].refused.object.len(), LONGEST);
+        assert_eq!(refuse(&"x".repeat(1 << 20), 300_000).len(), MAX_ENTRIES);
+        assert_eq!(denials.newest(1)[0].refused.object.len(), MAX_NAME_BYTES);
     }
 }

@@ -26,19 +26,18 @@ impl PasswordHash {
         };
         let mut hash = [0; 32];
         if digits.len() != 2 * hash.len() {
-            return Err(RuleError::NotAHash);
+            return Err(RuleError::InvalidHash);
         }
         for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
             let pair = digit(pair[0]).zip(digit(pair[1]));
-            let (high, low) = pair.ok_or(RuleError::NotAHash)?;
+            let (high, low) = pair.ok_or(RuleError::InvalidHash)?;
             *byte = high << 4 | low;
         }
         Ok(Self(hash))
     }
 
     /// Returns the hash as 64 lowercase hexadecimal digits.
-    // RENAME digits to_hex
-    pub(super) fn digits(&self) -> String {
+    pub(super) fn to_hex(&self) -> String {
         hexadecimal(&self.0)
     }
 }

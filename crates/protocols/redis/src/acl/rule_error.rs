@@ -23,25 +23,21 @@ pub(crate) enum RuleError {
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal \
          characters"
     )]
-    // RENAME NotAHash InvalidHash
-    NotAHash,
+    InvalidHash,
     #[error("Allowing first-arg of a subcommand is not supported")]
     ArgumentOfSubcommand,
     #[error(
         "A prefix must have at most 128 printable ASCII characters, and must not contain a space \
          or any of * ? [ ] ^ \\ , = \" '"
     )]
-    // RENAME NotAPrefix InvalidPrefix
-    NotAPrefix,
+    InvalidPrefix,
     #[error(
         "A quota must be a number of bytes such as 4096, 512MiB, 1.5Gi or 1G (units: K, M, G, T, \
          P for powers of 1000; KiB, MiB, GiB, TiB, PiB for powers of 1024)"
     )]
-    // RENAME NotAQuota InvalidQuota
-    NotAQuota,
+    InvalidQuota,
     #[error("A quota requires a prefix: add a prefix= rule")]
-    // RENAME QuotaAlone QuotaWithoutPrefix
-    QuotaAlone,
+    QuotaWithoutPrefix,
     #[error(
         "A prefix must not start with another prefix: one tenant could access the other's keys"
     )]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{
     catalog::{self, COMMANDS, MAX_COMMANDS},
     category,
-    demand::Demand,
+    demand::AccessRequest,
     rule_error::RuleError,
 };
 use crate::{
@@ -78,7 +78,7 @@ impl Selector {
             (b"allcommands" | b"+@all", _) => self.set_all_commands(true),
             (b"nocommands" | b"-@all", _) => self.set_all_commands(false),
             (_, [b'~', pattern @ ..]) => self.add_key(Some((Access::BOTH, pattern)))?,
-            (_, [b'%', rule @ ..]) => self.add_key(limited_access(rule))?,
+            (_, [b'%', rule @ ..]) => self.add_key(parse_key_rule(rule))?,
             (_, [b'&', pattern @ ..]) => self.add_channel(pattern)?,
             (_, [b'+', b'@', category @ ..]) => self.set_category(category, true)?,
             (_, [b'-', b'@', category @ ..]) => self.set_category(category, false)?,
@@ -86,7 +86,7 @@ impl Selector {
             (_, [b'-', name @ ..]) => {
                 let command = catalog::find(name).ok_or(RuleError::Unknown)?;
                 self.set_command(command, false);
-                self.note(COMMANDS[command].name, false);
+                self.record_rule(COMMANDS[command].name, false);
             }
             _ => return Err(RuleError::Syntax),
         }
@@ -111,7 +111,7 @@ impl Selector {
                 self.set_command(index, is_allowed);
             }
         }
-        self.note(&format!("@{}", String::from_utf8_lossy(name)), is_allowed);
+        self.record_rule(&format!("@{}", String::from_utf8_lossy(name)), is_allowed);
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl Selector {
         let Some(bar) = name.iter().rposition(|&byte| byte == b'|') else {
             let command = catalog::find(name).ok_or(RuleError::Unknown)?;
             self.set_command(command, true);
-            self.note(COMMANDS[command].name, true);
+            self.record_rule(COMMANDS[command].name, true);
             return Ok(());
         };
         let (parent, argument) = (&name[..bar], &name[bar + 1..]);
@@ -140,7 +140,7 @@ impl Selector {
                 self.first_args.push(allowed);
             }
         }
-        self.note(&String::from_utf8_lossy(name), true);
+        self.record_rule(&String::from_utf8_lossy(name), true);
         Ok(())
     }
 
@@ -153,8 +153,7 @@ impl Selector {
 
     /// Records a command rule for `ACL GETUSER` and `ACL LIST`. It replaces earlier rules about the
     /// same command or category, and about the command's subcommands.
-    // RENAME note record_rule
-    fn note(&mut self, subject: &str, is_allowed: bool) {
+    fn record_rule(&mut self, subject: &str, is_allowed: bool) {
         let subject = subject.to_ascii_lowercase();
         self.rules.retain(|rule| {
             let rest = rule[1..].strip_prefix(&*subject);
@@ -169,7 +168,7 @@ impl Selector {
             return Err(RuleError::AfterAllKeys);
         };
         let (access, pattern) = rule.ok_or(RuleError::Syntax)?;
-        let pattern = plain(pattern)?;
+        let pattern = parse_pattern(pattern)?;
         match patterns.iter_mut().find(|it| it.pattern == pattern) {
             Some(same) => same.access = same.access.union(access),
             None => patterns.push(KeyPattern { access, pattern }),
@@ -181,7 +180,7 @@ impl Selector {
         let Patterns::Some(patterns) = &mut self.channels else {
             return Err(RuleError::AfterAllChannels);
         };
-        let pattern = plain(pattern)?;
+        let pattern = parse_pattern(pattern)?;
         if !patterns.contains(&pattern) {
             patterns.push(pattern);
         }
@@ -189,9 +188,8 @@ impl Selector {
     }
 
     /// Checks whether this selector allows the call.
-    // RENAME may check
-    pub(super) fn may(&self, demand: &Demand<'_>) -> Result<(), Denied> {
-        if !(demand.is_free() || self.allows_command(demand)) {
+    pub(super) fn check(&self, demand: &AccessRequest<'_>) -> Result<(), Denied> {
+        if !(demand.is_always_allowed() || self.allows_command(demand)) {
             return Err(Denied::Command);
         }
         if let Patterns::Some(patterns) = &self.keys {
@@ -229,7 +227,7 @@ impl Selector {
         Ok(())
     }
 
-    fn allows_command(&self, demand: &Demand<'_>) -> bool {
+    fn allows_command(&self, demand: &AccessRequest<'_>) -> bool {
         let allows_first_arg = |(command, first): &(usize, Bytes)| {
             let is_equal = |given: &Bytes| given.eq_ignore_ascii_case(first);
             *command == demand.command && demand.args.get(1).is_some_and(is_equal)
@@ -314,8 +312,7 @@ fn subcommands(command: usize) -> impl Iterator<Item = usize> {
 }
 
 /// Parses a rule such as `R~app:*` or `RW~app:*` into its permissions and its pattern.
-// RENAME limited_access parse_key_rule
-fn limited_access(rule: &[u8]) -> Option<(Access, &[u8])> {
+fn parse_key_rule(rule: &[u8]) -> Option<(Access, &[u8])> {
     let tilde = rule.iter().position(|&byte| byte == b'~')?;
     let access = match rule[..tilde].to_ascii_uppercase().as_slice() {
         b"R" => Access::READ,
@@ -327,8 +324,7 @@ fn limited_access(rule: &[u8]) -> Option<(Access, &[u8])> {
 }
 
 /// Copies a pattern. Rejects whitespace, because rules are listed with spaces between them.
-// RENAME plain parse_pattern
-fn plain(pattern: &[u8]) -> Result<Bytes, RuleError> {
+fn parse_pattern(pattern: &[u8]) -> Result<Bytes, RuleError> {
     if has_spaces(pattern) {
         return Err(RuleError::Syntax);
     }

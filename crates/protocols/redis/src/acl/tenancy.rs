@@ -15,8 +15,7 @@ use infinicache_daemon::ByteSize;
 use super::rule_error::RuleError;
 
 /// The maximum number of tenants. Each adds lines to `INFO` and series to the metrics.
-// RENAME MOST MAX_TENANTS
-const MOST: usize = 1_000;
+const MAX_TENANTS: usize = 1_000;
 
 /// A user's tenant prefix and quota. The prefix is empty if the user is not a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,10 +36,10 @@ impl Tenancy {
             }
             b"prefix" => Prefix::new(value)
                 .map(|prefix| self.prefix = prefix)
-                .ok_or(RuleError::NotAPrefix),
-            b"quota" => bytes(value)
+                .ok_or(RuleError::InvalidPrefix),
+            b"quota" => parse_quota(value)
                 .map(|bytes| self.quota = Some(bytes).filter(|&bytes| bytes > 0))
-                .ok_or(RuleError::NotAQuota),
+                .ok_or(RuleError::InvalidQuota),
             _ => return None,
         })
     }
@@ -73,7 +72,7 @@ pub(super) fn tenants<'a>(
     {
         return Err(RuleError::Overlaps);
     }
-    if all.len() > MOST {
+    if all.len() > MAX_TENANTS {
         return Err(RuleError::TooManyTenants);
     }
     Ok(all
@@ -83,8 +82,7 @@ pub(super) fn tenants<'a>(
 }
 
 /// Parses a size as `redis.conf` does: `10gb` and `10GB` are 10 GiB, and `10g` is 10^10 bytes.
-// RENAME bytes parse_quota
-fn bytes(text: &[u8]) -> Option<u64> {
+fn parse_quota(text: &[u8]) -> Option<u64> {
     let size = ByteSize::parse_as_redis(str::from_utf8(text).ok()?).ok()?;
     // A fraction of a byte must not be rounded to 0, which removes the quota.
     let is_zero = !text.iter().any(|byte| (b'1'..=b'9').contains(byte));
@@ -120,7 +118,7 @@ mod tests {
             ("0.0001k", None),
             ("99999999tb", None),
         ] {
-            assert_eq!(bytes(text.as_bytes()), expected, "{text:?}");
+            assert_eq!(parse_quota(text.as_bytes()), expected, "{text:?}");
         }
     }
 
@@ -152,7 +150,7 @@ mod tests {
             let users = [one, other].map(tenancy);
             assert_eq!(tenants(users.iter()).map(drop), expected, "{one} {other}");
         }
-        let many = (0..=MOST).map(|number| tenancy(&format!("prefix={number}:")));
+        let many = (0..=MAX_TENANTS).map(|number| tenancy(&format!("prefix={number}:")));
         let many: Vec<_> = many.collect();
         assert_eq!(tenants(many.iter()), Err(RuleError::TooManyTenants));
         assert!(tenants(many[1..].iter()).is_ok());

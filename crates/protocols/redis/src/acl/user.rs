@@ -18,7 +18,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::{
-    demand::Demand,
+    demand::AccessRequest,
     password_hash::PasswordHash,
     rule_error::RuleError,
     selector::{Denied, Selector},
@@ -30,8 +30,7 @@ use super::{
 pub(crate) struct User {
     is_on: bool,
     /// True if any password is accepted.
-    // RENAME is_open has_nopass
-    is_open: bool,
+    has_nopass: bool,
     skips_sanitizing: bool,
     passwords: Vec<PasswordHash>,
     tenancy: Tenancy,
@@ -41,8 +40,7 @@ pub(crate) struct User {
 
 /// An invalid rule, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME BadRules InvalidRules
-pub(crate) enum BadRules {
+pub(crate) enum InvalidRules {
     /// This argument opens a parenthesis that is never closed.
     Unclosed(Bytes),
     Rule(Bytes, RuleError),
@@ -63,11 +61,11 @@ impl User {
     /// # Errors
     ///
     /// Returns the first invalid rule.
-    pub(crate) fn with(&self, rules: &[Bytes]) -> Result<Self, BadRules> {
+    pub(crate) fn with(&self, rules: &[Bytes]) -> Result<Self, InvalidRules> {
         let mut user = self.clone();
-        for rule in joined(rules)? {
+        for rule in join_selectors(rules)? {
             if let Err(error) = user.apply(&rule) {
-                return Err(BadRules::Rule(rule, error));
+                return Err(InvalidRules::Rule(rule, error));
             }
         }
         if let Tenancy {
@@ -77,7 +75,7 @@ impl User {
             && prefix.is_empty()
         {
             let rule = format!("quota={bytes}").into();
-            return Err(BadRules::Rule(rule, RuleError::QuotaAlone));
+            return Err(InvalidRules::Rule(rule, RuleError::QuotaWithoutPrefix));
         }
         Ok(user)
     }
@@ -89,8 +87,8 @@ impl User {
             (b"off", _) => self.is_on = false,
             (b"skip-sanitize-payload", _) => self.skips_sanitizing = true,
             (b"sanitize-payload", _) => self.skips_sanitizing = false,
-            (b"nopass", _) => self.set_open(true),
-            (b"resetpass", _) => self.set_open(false),
+            (b"nopass", _) => self.reset_passwords(true),
+            (b"resetpass", _) => self.reset_passwords(false),
             (_, [b'>', password @ ..]) => self.add_password(PasswordHash::of(password)),
             (_, [b'#', hash @ ..]) => self.add_password(PasswordHash::parse(hash)?),
             (_, [b'<', password @ ..]) => self.remove_password(&PasswordHash::of(password))?,
@@ -112,9 +110,8 @@ impl User {
         Ok(())
     }
 
-    // RENAME set_open reset_passwords
-    fn set_open(&mut self, has_nopass: bool) {
-        self.is_open = has_nopass;
+    fn reset_passwords(&mut self, has_nopass: bool) {
+        self.has_nopass = has_nopass;
         self.passwords.clear();
     }
 
@@ -122,7 +119,7 @@ impl User {
         if !self.passwords.contains(&password) {
             self.passwords.push(password);
         }
-        self.is_open = false;
+        self.has_nopass = false;
     }
 
     fn remove_password(&mut self, password: &PasswordHash) -> Result<(), RuleError> {
@@ -133,7 +130,7 @@ impl User {
 
     /// Returns the user with `password` as its only password.
     pub(crate) fn with_password(mut self, password: &[u8]) -> Self {
-        self.set_open(false);
+        self.reset_passwords(false);
         self.add_password(PasswordHash::of(password));
         self
     }
@@ -145,13 +142,12 @@ impl User {
 
     /// Returns whether the user is enabled and needs no password.
     pub(crate) fn needs_no_password(&self) -> bool {
-        self.is_on && self.is_open
+        self.is_on && self.has_nopass
     }
 
     /// Returns whether the user has the `nopass` flag, even if it is disabled.
-    // RENAME is_open has_nopass
-    pub(crate) fn is_open(&self) -> bool {
-        self.is_open
+    pub(crate) fn has_nopass(&self) -> bool {
+        self.has_nopass
     }
 
     /// Returns whether the user is enabled and accepts the password. Compares in constant time.
@@ -159,7 +155,7 @@ impl User {
         // Compare every password, even after a match, so that timing reveals nothing.
         let matches = self.passwords.iter();
         let matches = matches.fold(false, |any, password| any | (password == given));
-        self.is_on && (self.is_open || matches)
+        self.is_on && (self.has_nopass || matches)
     }
 
     /// Returns the user's tenant prefix and quota.
@@ -177,15 +173,14 @@ impl User {
     /// # Errors
     ///
     /// Returns the most specific denial among the selectors.
-    // RENAME may check
-    pub(crate) fn may(&self, demand: &Demand<'_>) -> Result<(), Denied> {
+    pub(crate) fn check(&self, demand: &AccessRequest<'_>) -> Result<(), Denied> {
         let mut denied = Denied::Command;
         // Tenants must not reach other tenants or the server, whatever their selectors allow.
-        if !self.tenancy.prefix.is_empty() && demand.reaches_others() {
+        if !self.tenancy.prefix.is_empty() && demand.is_server_wide() {
             return Err(denied);
         }
         for selector in self.selectors() {
-            match selector.may(demand) {
+            match selector.check(demand) {
                 Ok(()) => return Ok(()),
                 Err(reason) => denied = denied.max(reason),
             }
@@ -205,13 +200,13 @@ impl User {
             "sanitize-payload"
         };
         let switch = if self.is_on { "on" } else { "off" };
-        let open = self.is_open.then_some("nopass");
+        let open = self.has_nopass.then_some("nopass");
         [Some(switch), open, Some(sanitizing)].into_iter().flatten()
     }
 
     /// Returns the password hashes in hexadecimal.
     pub(crate) fn passwords(&self) -> impl Iterator<Item = String> {
-        self.passwords.iter().map(PasswordHash::digits)
+        self.passwords.iter().map(PasswordHash::to_hex)
     }
 
     /// Returns the selector that rules outside parentheses apply to.
@@ -236,7 +231,7 @@ impl User {
     }
 }
 
-impl BadRules {
+impl InvalidRules {
     /// Returns a message that is safe to log: it omits any rule that could be a password.
     pub(crate) fn without_secrets(&self) -> String {
         match self {
@@ -250,8 +245,7 @@ impl BadRules {
 }
 
 /// Joins the words of each parenthesized selector into one rule.
-// RENAME joined join_selectors
-fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, BadRules> {
+fn join_selectors(rules: &[Bytes]) -> Result<Vec<Bytes>, InvalidRules> {
     let mut joined = Vec::with_capacity(rules.len());
     let mut rest = rules.iter();
     while let Some(rule) = rest.next() {
@@ -263,7 +257,7 @@ fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, BadRules> {
         while !selector.ends_with(b")") {
             let next = rest
                 .next()
-                .ok_or_else(|| BadRules::Unclosed(rule.clone()))?;
+                .ok_or_else(|| InvalidRules::Unclosed(rule.clone()))?;
             selector.push(b' ');
             selector.extend_from_slice(next);
         }
@@ -272,7 +266,7 @@ fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, BadRules> {
     Ok(joined)
 }
 
-impl fmt::Display for BadRules {
+impl fmt::Display for InvalidRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unclosed(begin) => {

@@ -94,8 +94,7 @@ impl IntoIterator for Users {
 }
 
 /// Returns whether `name` is a valid user name.
-// RENAME is_name is_valid_name
-pub(crate) fn is_name(name: &[u8]) -> bool {
+pub(crate) fn is_valid_name(name: &[u8]) -> bool {
     !has_spaces(name)
 }
 
@@ -105,7 +104,7 @@ fn parse_line(line: &[u8]) -> Result<Option<(Bytes, User)>, String> {
     let words: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();
     let (name, rules) = match &words[..] {
         [] => return Ok(None),
-        [user, name, rules @ ..] if **user == *b"user" && is_name(name) => (name, rules),
+        [user, name, rules @ ..] if **user == *b"user" && is_valid_name(name) => (name, rules),
         _ => return Err("expected \"user NAME RULE...\"".to_owned()),
     };
     match User::default().with(rules) {

@@ -32,7 +32,7 @@ pub(crate) fn run(
     args: &[Bytes],
 ) -> Result<Reply, ErrorReply> {
     let hub = &presence.hub;
-    let channel = |name: &Bytes| presence.prefix.kept(name);
+    let channel = |name: &Bytes| presence.prefix.encode_owned(name);
     Ok(match verb {
         PubSubVerb::Subscribe(topic) => return subscribe(presence, topic, &args[1..]),
         PubSubVerb::Unsubscribe(topic) => unsubscribe(presence, topic, &args[1..]),
@@ -48,7 +48,7 @@ pub(crate) fn run(
                 .publish_to_shard(&hub.clients, &channel(&args[1]), &args[2]);
             number(sent).into()
         }
-        PubSubVerb::Ask => ask(hub, &presence.prefix, args)?.into(),
+        PubSubVerb::Introspect => ask(hub, &presence.prefix, args)?.into(),
     })
 }
 
@@ -135,7 +135,7 @@ fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
     let channels = &hub.channels;
     let names = |topic| {
         let names = channels.names(topic).into_iter();
-        names.filter_map(move |name: Bytes| Some(name.slice_ref(prefix.own(&name)?)))
+        names.filter_map(move |name: Bytes| Some(name.slice_ref(prefix.strip(&name)?)))
     };
     Ok(match subcommand::find("pubsub", &QUESTIONS, args)? {
         Question::Names(topic) => {
@@ -148,7 +148,7 @@ fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
         }
         Question::Counts(topic) => {
             let counted = args[2..].iter().flat_map(|name| {
-                let count = number(channels.count(topic, &prefix.full(name)));
+                let count = number(channels.count(topic, &prefix.encode(name)));
                 [BytesFrame::BulkString(name.clone()), count]
             });
             BytesFrame::Array(counted.collect())

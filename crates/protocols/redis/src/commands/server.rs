@@ -15,7 +15,7 @@ use crate::{
     arguments::{integer, word},
     error_reply::{Answer, ErrorReply},
     session::ServerContext,
-    stats::{info, info::Told},
+    stats::{info, info::InfoReport},
 };
 
 /// ```text
@@ -28,10 +28,10 @@ use crate::{
 pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let sections: Vec<String> = args[1..].iter().map(|arg| word(arg)).collect();
     let mut reading = state.meter.read(state.observer.figures());
-    reading.figures = reading.figures.seen_by(&keyspace.keys().prefix);
-    let told = Told {
+    reading.stats = reading.stats.seen_by(&keyspace.namespace().prefix);
+    let told = InfoReport {
         reading,
-        commands: state.observer.statistics().figures(),
+        commands: state.observer.statistics().summaries(),
         errors: state.observer.statistics().errors(),
         blocked_clients: state.hub.pause.waiting(),
         tracking_clients: state.hub.tracked_keys.clients(),

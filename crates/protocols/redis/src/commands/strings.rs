@@ -68,7 +68,7 @@ pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome,
     if size <= AT_ONCE {
         let frame = |value: &Option<ObjectRef>| match value {
             Some(value) => keyspace
-                .at_hand(value, 0..value.size())
+                .cached_bytes(value, 0..value.size())
                 .map(BytesFrame::BulkString),
             None => Some(BytesFrame::Null),
         };

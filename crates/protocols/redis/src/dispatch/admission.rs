@@ -14,11 +14,11 @@ use infinicache_resp::Command;
 use tokio::time;
 
 use crate::{
-    acl::{accounts::Refusal, demand::Demand, denials::Refused, selector::Denied},
+    acl::{accounts::Refusal, demand::AccessRequest, denials::DeniedAction, selector::Denied},
     commands::{connection::client::list, transaction},
     error_reply::ErrorReply,
     session::{Client, RedisSession, ServerContext},
-    table::spec::{Spec, TransactionVerb, Verb, admits},
+    table::spec::{Spec, TransactionVerb, Verb, arity_allows},
 };
 
 /// How long a command waits for the leader to renew its lease.
@@ -33,10 +33,10 @@ pub(crate) async fn until_open(keyspace: &Keyspace) -> Result<(), ErrorReply> {
     let mut deadline = None;
     loop {
         match keyspace.check_open() {
-            Err(Closed::OutOfTouch) => {
+            Err(Closed::NoLease) => {
                 let now = clock::now();
                 if now >= *deadline.get_or_insert(now + LEASE_WAIT) {
-                    return Err(Closed::OutOfTouch.into());
+                    return Err(Closed::NoLease.into());
                 }
                 time::sleep(LEASE_POLL).await;
             }
@@ -78,7 +78,7 @@ pub(crate) fn admit(
     if spec.verb == Verb::Refuse && args.len() > 1 {
         return Err(Rejection::ByFront);
     }
-    client.account.may(args).map_err(|refusal| match refusal {
+    client.account.check(args).map_err(|refusal| match refusal {
         Refusal::Removed => Rejection::Unauthenticated,
         Refusal::Denied(denied) => Rejection::Denied(denied),
     })
@@ -136,9 +136,9 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
         let hub = session.presence.hub.clone();
         let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
         let changes_others =
-            spec.changes_others() || is_exec && session.transaction.changes_others();
+            spec.has_visible_effects() || is_exec && session.transaction.changes_others();
         session.send_all_replies().await?;
-        hub.pause.pass(changes_others).await;
+        hub.pause.wait(changes_others).await;
         // The user may have lost the permission meanwhile.
         if let Err(refused) = check_call(session, spec, command) {
             return Ok(Err(refused));
@@ -169,7 +169,7 @@ fn check_call<R: Input, W: Output>(
     spec: &Spec,
     command: &Command,
 ) -> Result<(), ErrorReply> {
-    if !admits(spec.arity, command.count) {
+    if !arity_allows(spec.arity, command.count) {
         return Err(ErrorReply::arity(spec.name));
     }
     enforce(
@@ -228,7 +228,7 @@ pub(crate) fn note(
     user: &Bytes,
 ) {
     state.observer.denied(reason);
-    let refused = Refused {
+    let refused = DeniedAction {
         reason,
         context: client.context,
         object,
@@ -279,5 +279,5 @@ fn may_not_run(user: &[u8], command: &str) -> Vec<u8> {
 }
 
 fn name(args: &[Bytes]) -> &'static str {
-    Demand::of(args).map_or("", |demand| demand.name())
+    AccessRequest::of(args).map_or("", |demand| demand.name())
 }

@@ -3,7 +3,7 @@
 use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_resp::Command;
 
-use crate::{arguments::MAX_KEY, error_reply::ErrorReply, table::spec::KeyPlaces};
+use crate::{arguments::MAX_KEY, error_reply::ErrorReply, table::spec::KeyPositions};
 
 /// A command with its keys, up to an argument that is none and did not come with it. One that is
 /// too long is refused by its length: nothing of it is waited for.
@@ -13,10 +13,10 @@ use crate::{arguments::MAX_KEY, error_reply::ErrorReply, table::spec::KeyPlaces}
 /// When the connection cannot go on.
 pub(crate) async fn take<R: Input, W: Output>(
     connection: &mut Connection<R, W>,
-    keys: KeyPlaces,
+    keys: KeyPositions,
     mut command: Command,
 ) -> Result<Result<Command, ErrorReply>, Error> {
-    while command.large.is_some() && keys.has(command.args.len(), command.count) {
+    while command.large.is_some() && keys.is_key(command.args.len(), command.count) {
         match take_one(connection, command).await? {
             Ok(taken) => command = taken,
             Err(refused) => return Ok(Err(refused)),

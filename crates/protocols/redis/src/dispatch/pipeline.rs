@@ -38,7 +38,7 @@ use crate::{
     session::{RedisSession, reply::Flow},
     stats::record::{CommandRecord, CommandResult},
     table,
-    table::spec::{Spec, ValueVerb, Verb, admits},
+    table::spec::{Spec, ValueVerb, Verb, arity_allows},
     value::read::{Found, Readable, Reading, whole},
 };
 
@@ -66,7 +66,7 @@ pub(crate) fn verb(spec: &Spec) -> Option<ValueVerb> {
 /// Whether a command needs nothing but the values of its keys, and has come in full.
 fn is_on_keys(spec: &Spec, command: &Command) -> bool {
     let has_keys = spec.keys.among(&command.args).next().is_some();
-    has_keys && command.large.is_none() && admits(spec.arity, command.count)
+    has_keys && command.large.is_none() && arity_allows(spec.arity, command.count)
 }
 
 /// Runs the part of a command that needs no node.

@@ -26,7 +26,7 @@ use crate::{
     },
     table::{
         key_flags,
-        spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, admits},
+        spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, arity_allows},
     },
     value::read,
 };
@@ -64,10 +64,10 @@ struct ChangedKey {
 /// Whether a command with this effect on a key was not run, if this has become of the key since.
 fn was_not_run(effect: KeyEffect, history: KeyHistory) -> bool {
     match history {
-        KeyHistory::Untouched => true,
-        KeyHistory::Dated => !effect.is_dated,
+        KeyHistory::Unchanged => true,
+        KeyHistory::ExpiryChanged => !effect.is_dated,
         KeyHistory::Absent => !effect.is_dated && !effect.is_removed,
-        KeyHistory::Changed | KeyHistory::ChangedAndDated => false,
+        KeyHistory::Changed | KeyHistory::ValueAndExpiryChanged => false,
     }
 }
 
@@ -76,8 +76,9 @@ pub(super) fn announce(ahead: &mut ChangesAhead, position: u64, words: &[Bytes])
     let Some(name) = words.first() else {
         return ahead.announce_any(position);
     };
-    let may_change_keys =
-        |spec: &&Spec| admits(spec.arity, words.len()) && !matches!(spec.verb, Verb::PubSub(_));
+    let may_change_keys = |spec: &&Spec| {
+        arity_allows(spec.arity, words.len()) && !matches!(spec.verb, Verb::PubSub(_))
+    };
     let Some(spec) = table::find(name).filter(may_change_keys) else {
         return;
     };
@@ -176,7 +177,7 @@ fn read_keys<R, W>(
             keys.map(|keys| keys.concat())
         }
         Verb::Values(_) | Verb::Eval(_)
-            if !session.transaction.is_begun() && admits(spec.arity, command.count) =>
+            if !session.transaction.is_begun() && arity_allows(spec.arity, command.count) =>
         {
             of(spec, &command.args)
         }
@@ -196,7 +197,7 @@ fn effect<R, W>(session: &RedisSession<R, W>, spec: &Spec, command: &Command) ->
         return effect_of_all(here, session.transaction.calls());
     }
     let is_queued = session.transaction.is_begun() && !transaction::is_run_at_once(spec);
-    if is_queued || !admits(spec.arity, command.count) {
+    if is_queued || !arity_allows(spec.arity, command.count) {
         return Effect::Nothing;
     }
     effect_of_one(here, spec, &command.args, command.large.is_some())
@@ -266,7 +267,7 @@ async fn compare(keyspace: &Keyspace, spec: &Spec, command: &Command, since: Ver
         return Repeat::InDoubt;
     };
     let keyspace = &keyspace.hold(&command.args[1..2]).await;
-    if keyspace.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
+    if keyspace.history(&command.args[1], since).await == KeyHistory::ValueAndExpiryChanged {
         // To set the value again would undo what a proxy has acknowledged to another client.
         return Repeat::InDoubt;
     }
@@ -274,7 +275,7 @@ async fn compare(keyspace: &Keyspace, spec: &Spec, command: &Command, since: Ver
         return Repeat::InDoubt;
     };
     if let Some(reference) = &command.reference {
-        let is_it = command.count == 3 && keyspace.is_sent(&found, reference);
+        let is_it = command.count == 3 && keyspace.matches_reference(&found, reference);
         return if is_it { Repeat::Done } else { Repeat::InDoubt };
     }
     let set = match set::parse(spec.name, form, &command.args, keyspace.now()) {

@@ -105,7 +105,7 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
 
 fn describe_presence(presence: &Presence, description: &mut Description) -> Option<()> {
     let (no_evict, no_touch) = {
-        let about = presence.client.about();
+        let about = presence.client.attributes();
         (about.no_evict, about.no_touch)
     };
     for (is_on, name) in [(no_evict, "NO-EVICT"), (no_touch, "NO-TOUCH")] {

@@ -172,7 +172,7 @@ fn needs_pool(spec: &Spec) -> bool {
 
 /// Tells the front of the commands before the one that is being run, which may take long.
 fn tell_earlier<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
-    let committed = session.keyspace.committed();
+    let committed = session.keyspace.last_commit();
     if let Some(front) = &mut session.front
         && !front.is_restoring
     {
@@ -188,7 +188,7 @@ async fn opens<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Result<
     loop {
         let timeout = match session.keyspace.check_open() {
             Ok(()) => return Ok(true),
-            Err(Closed::OutOfTouch) => OUT_OF_TOUCH,
+            Err(Closed::NoLease) => OUT_OF_TOUCH,
             Err(Closed::Loading) => LOADING,
         };
         if clock::now() - begun >= timeout {
@@ -263,7 +263,7 @@ fn prove<R: Input, W: Output>(session: &mut RedisSession<R, W>, given: Option<&B
     session.forget_result();
     let answer = session.proof.ask(&session.state.secret, given);
     if session.proof.is_given {
-        session.client.account = Accounts::of_peer();
+        session.client.account = Accounts::peer_account();
         session.client.is_known = true;
     }
     session.answer(answer.map(Into::into));
@@ -325,7 +325,7 @@ fn begin<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Flow {
         // No proxy has told the client which keys changed meanwhile.
         session.presence.client.send(Message::Invalidated {
             keys: None,
-            is_of_other: false,
+            is_redirected: false,
         });
     }
     Flow::Continue
@@ -333,7 +333,7 @@ fn begin<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Flow {
 
 /// Tells the front how the connection ends, behind what was answered.
 pub(crate) fn leave<R: Input, W: Output>(session: &mut RedisSession<R, W>, is_over: bool) {
-    let committed = session.keyspace.committed();
+    let committed = session.keyspace.last_commit();
     if let Some(front) = &mut session.front {
         if !front.is_restoring {
             front.tell(&mut session.connection, 0, committed);

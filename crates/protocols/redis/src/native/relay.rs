@@ -59,7 +59,7 @@ impl Relay {
         if let Some(Err(error)) = ended {
             debug!(%error, "relayed link ended");
             if let Some(reason) = error.reason() {
-                metrics.closed(reason);
+                metrics.record_closed(reason);
             }
         }
         metrics.links.dec();

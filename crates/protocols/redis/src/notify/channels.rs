@@ -29,8 +29,7 @@ type Subscribers = BTreeMap<u64, Subscriber>;
 struct Subscriber {
     client: Arc<ClientEntry>,
     /// Length of the client's tenant prefix, which is stripped from the names it receives.
-    // RENAME hidden prefix_len
-    hidden: usize,
+    prefix_len: usize,
 }
 
 /// All subscriptions to channels, patterns and shard channels.
@@ -55,7 +54,7 @@ impl Channels {
         let subscribers = names.entry(name).or_default();
         let subscriber = Subscriber {
             client: client.clone(),
-            hidden,
+            prefix_len: hidden,
         };
         subscribers.insert(client.id, subscriber);
         client.subscriptions[topic as usize].fetch_add(1, Relaxed);
@@ -136,7 +135,11 @@ fn send(
 ) -> usize {
     // Most subscribers to a name have the same prefix, so encode once per prefix length.
     let mut pushes: Vec<(usize, Message)> = Vec::new();
-    for Subscriber { client, hidden } in subscribers.values() {
+    for Subscriber {
+        client,
+        prefix_len: hidden,
+    } in subscribers.values()
+    {
         let cached = pushes.iter().find(|(length, _)| length == hidden);
         let push = cached.map(|(_, push)| push.clone()).unwrap_or_else(|| {
             let names = names.iter().map(|name| name.slice(*hidden..));
@@ -192,6 +195,6 @@ mod tests {
         channels.unsubscribe(Topic::Channel, &name, &one);
         assert_eq!(channels.publish(&clients, &name, &text), 1);
         assert!(channels.names(Topic::Channel).is_empty());
-        assert!(one.subscribes());
+        assert!(one.has_subscriptions());
     }
 }

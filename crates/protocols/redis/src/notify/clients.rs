@@ -26,8 +26,7 @@ use super::{
 };
 
 /// Memory limit for the queued messages of all clients together, in bytes.
-// RENAME MOST_MESSAGES MAX_TOTAL_MESSAGE_BYTES
-const MOST_MESSAGES: u64 = 128 << 20;
+const MAX_TOTAL_MESSAGE_BYTES: u64 = 128 << 20;
 
 /// All connected clients, by ID.
 #[derive(Debug, Default)]
@@ -44,8 +43,7 @@ pub(crate) struct ClientEntry {
     pub(crate) local: String,
     /// The time at which the client connected.
     pub(crate) since: Instant,
-    // RENAME about attributes
-    about: Mutex<About>,
+    attributes: Mutex<ClientAttributes>,
     /// Time of the last command, in milliseconds after `since`.
     active_at: AtomicU64,
     /// Position of the last command in the command table, starting at 1; 0 if there was none.
@@ -62,8 +60,7 @@ pub(crate) struct ClientEntry {
 
 /// A client's identity and connection settings, as `CLIENT LIST` shows them.
 #[derive(Clone, Debug, Default)]
-// RENAME About ClientAttributes
-pub(crate) struct About {
+pub(crate) struct ClientAttributes {
     /// The client's remote address, as seen by this proxy or by the client's front.
     pub(crate) peer: String,
     pub(crate) name: Bytes,
@@ -90,8 +87,7 @@ pub(crate) struct About {
 
 impl ClientRegistry {
     /// Registers a client whose connection closes when `end` is canceled.
-    // RENAME enter register
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         id: u64,
         (peer, local): (String, String),
@@ -102,9 +98,9 @@ impl ClientRegistry {
             id,
             local,
             since,
-            about: Mutex::new(About {
+            attributes: Mutex::new(ClientAttributes {
                 peer,
-                ..About::default()
+                ..ClientAttributes::default()
             }),
             active_at: AtomicU64::new(0),
             last_command: AtomicUsize::new(0),
@@ -119,8 +115,7 @@ impl ClientRegistry {
     }
 
     /// Removes a client and drops its queued messages.
-    // RENAME leave unregister
-    pub(crate) fn leave(&self, client: u64) {
+    pub(crate) fn unregister(&self, client: u64) {
         let removed = self.entries().remove(&client);
         if let Some(entry) = removed {
             entry.inbox.close();
@@ -133,9 +128,9 @@ impl ClientRegistry {
 
     /// Returns `client` if it exists and may receive the invalidations of a client with `prefix`.
     /// A tenant can redirect only to its own clients.
-    // RENAME confidant redirect_target
-    pub(crate) fn confidant(&self, client: u64, prefix: &Prefix) -> Option<Arc<ClientEntry>> {
-        let is_allowed = |it: &Arc<ClientEntry>| prefix.is_empty() || it.about().prefix == *prefix;
+    pub(crate) fn redirect_target(&self, client: u64, prefix: &Prefix) -> Option<Arc<ClientEntry>> {
+        let is_allowed =
+            |it: &Arc<ClientEntry>| prefix.is_empty() || it.attributes().prefix == *prefix;
         self.get(client).filter(is_allowed)
     }
 
@@ -149,7 +144,7 @@ impl ClientRegistry {
     /// While messages exceed [`MAX_TOTAL_MESSAGE_BYTES`], first disconnects the client with the
     /// largest backlog, like `maxmemory-clients` in Redis.
     pub(crate) fn share(&self, bytes: Bytes) -> SharedBytes {
-        while self.memory.taken() > MOST_MESSAGES {
+        while self.memory.used() > MAX_TOTAL_MESSAGE_BYTES {
             let all = self.all().into_iter();
             let waiting = all.map(|entry| (entry.inbox.bytes(), entry));
             match waiting.max_by_key(|(bytes, _)| *bytes) {
@@ -181,39 +176,34 @@ impl ClientEntry {
     }
 
     /// Records that the client sent a command at `now`.
-    // RENAME note_active record_activity
-    pub(crate) fn note_active(&self, now: Instant) {
+    pub(crate) fn record_activity(&self, now: Instant) {
         let at = (now - self.since).as_millis() as u64;
         self.active_at.store(at, Relaxed);
     }
 
     /// Returns the seconds since the client connected, and the seconds since its last command.
-    // RENAME ages age_and_idle_secs
-    pub(crate) fn ages(&self, now: Instant) -> (u64, u64) {
+    pub(crate) fn age_and_idle_secs(&self, now: Instant) -> (u64, u64) {
         let age = (now - self.since).as_millis() as u64;
         let idle = age.saturating_sub(self.active_at.load(Relaxed));
         (age / 1000, idle / 1000)
     }
 
-    // RENAME about attributes
-    pub(crate) fn about(&self) -> MutexGuard<'_, About> {
-        self.about.lock()
+    pub(crate) fn attributes(&self) -> MutexGuard<'_, ClientAttributes> {
+        self.attributes.lock()
     }
 
     /// Returns whether the client has state that is tied to its tenant prefix: a transaction,
     /// watched or tracked keys, or subscriptions.
-    // RENAME has_names depends_on_prefix
-    pub(crate) fn has_names(&self) -> bool {
-        let attributes = self.about();
+    pub(crate) fn depends_on_prefix(&self) -> bool {
+        let attributes = self.attributes();
         let has_keys =
             attributes.queued.is_some() || attributes.watched > 0 || attributes.tracking.is_some();
         drop(attributes);
-        has_keys || self.subscribes()
+        has_keys || self.has_subscriptions()
     }
 
     /// Returns whether the client has any subscription.
-    // RENAME subscribes has_subscriptions
-    pub(crate) fn subscribes(&self) -> bool {
+    pub(crate) fn has_subscriptions(&self) -> bool {
         let mut counts = self.subscriptions.iter();
         counts.any(|count| count.load(Relaxed) > 0)
     }
@@ -228,7 +218,7 @@ pub(super) mod fixture {
     /// Registers a client with the given ID.
     pub(crate) fn client(clients: &ClientRegistry, id: u64) -> Arc<ClientEntry> {
         let addresses = (format!("peer:{id}"), "local:1".to_owned());
-        clients.enter(id, addresses, clock::now(), CancellationToken::new())
+        clients.register(id, addresses, clock::now(), CancellationToken::new())
     }
 }
 
@@ -247,7 +237,7 @@ mod tests {
                 entry.send(Message::Line(message));
             }
         }
-        assert!(clients.memory.taken() <= MOST_MESSAGES + (2 << 20));
+        assert!(clients.memory.used() <= MAX_TOTAL_MESSAGE_BYTES + (2 << 20));
         let ended: Vec<_> = all.iter().map(|entry| entry.end.is_cancelled()).collect();
         assert!(ended[9] && ended.iter().filter(|it| **it).count() < 5);
     }

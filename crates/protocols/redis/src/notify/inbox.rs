@@ -15,48 +15,40 @@ use infinicache_resp::Outbox;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::message::{Message, MessageMemory, TakenBytes};
+use super::message::{MemoryCharge, Message, MessageMemory};
 
 /// Queued bytes above which a client is disconnected immediately. The limits match
 /// `client-output-buffer-limit pubsub 32mb 8mb 60` in Redis.
-// RENAME MOST HARD_LIMIT
-const MOST: u64 = 32 << 20;
+const HARD_LIMIT: u64 = 32 << 20;
 /// Queued bytes that a client may exceed only for [`SOFT_LIMIT_PERIOD`].
-// RENAME MOST_FOR_LONG SOFT_LIMIT
-const MOST_FOR_LONG: u64 = 8 << 20;
-// RENAME LONG SOFT_LIMIT_PERIOD
-const LONG: Duration = Duration::from_secs(60);
+const SOFT_LIMIT: u64 = 8 << 20;
+const SOFT_LIMIT_PERIOD: Duration = Duration::from_secs(60);
 
 /// Bytes charged per message and inbox, in addition to the message's length.
 const OVERHEAD: u64 = 64;
 
 /// An empty queue keeps its allocation only up to this many messages.
-// RENAME KEPT_ROOM MAX_IDLE_CAPACITY
-const KEPT_ROOM: usize = 64;
+const MAX_IDLE_CAPACITY: usize = 64;
 
 /// Bytes handed to the connection in one batch. Batches are small because bytes that have left the
 /// inbox no longer count toward its limits.
-// RENAME AT_ONCE BATCH_BYTES
-const AT_ONCE: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 
 /// The messages waiting to be sent to one client.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     queue: Mutex<MessageQueue>,
-    // RENAME has_some has_messages
-    has_some: AtomicBool,
-    // RENAME call wakeup
-    call: Notify,
+    has_messages: AtomicBool,
+    wakeup: Notify,
     memory: MessageMemory,
 }
 
 #[derive(Debug, Default)]
 struct MessageQueue {
-    messages: VecDeque<(Message, TakenBytes)>,
+    messages: VecDeque<(Message, MemoryCharge)>,
     bytes: u64,
     /// The time since which the queue has been above [`SOFT_LIMIT`].
-    // RENAME long_since over_soft_limit_since
-    long_since: Option<Instant>,
+    over_soft_limit_since: Option<Instant>,
     /// True if new messages are dropped.
     is_closed: bool,
 }
@@ -68,8 +60,8 @@ impl Inbox {
         notify.notify_one();
         Self {
             queue: Mutex::default(),
-            has_some: AtomicBool::new(false),
-            call: notify,
+            has_messages: AtomicBool::new(false),
+            wakeup: notify,
             memory,
         }
     }
@@ -84,20 +76,19 @@ impl Inbox {
         queue.bytes += message.len() as u64 + OVERHEAD;
         queue
             .messages
-            .push_back((message, self.memory.take(OVERHEAD)));
-        let is_first = !self.has_some.swap(true, Relaxed);
-        let is_over_limit = queue.bytes > MOST || queue.is_much_for_long();
+            .push_back((message, self.memory.charge(OVERHEAD)));
+        let is_first = !self.has_messages.swap(true, Relaxed);
+        let is_over_limit = queue.bytes > HARD_LIMIT || queue.exceeds_soft_limit();
         drop(queue);
         if is_first {
-            self.call();
+            self.wake();
         }
         !is_over_limit
     }
 
     /// Returns whether any message is queued.
-    // RENAME has_some has_messages
-    pub(crate) fn has_some(&self) -> bool {
-        self.has_some.load(Relaxed)
+    pub(crate) fn has_messages(&self) -> bool {
+        self.has_messages.load(Relaxed)
     }
 
     /// Returns the bytes queued, including the overhead per message.
@@ -106,9 +97,8 @@ impl Inbox {
     }
 
     /// Moves about [`BATCH_BYTES`] of messages to the end of `replies`, oldest first.
-    // RENAME take_some take_batch
-    pub(crate) fn take_some(&self, replies: &mut Outbox, subscribes: bool) {
-        self.take(replies, subscribes, AT_ONCE);
+    pub(crate) fn take_batch(&self, replies: &mut Outbox, subscribes: bool) {
+        self.take(replies, subscribes, BATCH_BYTES);
     }
 
     /// Moves all messages to the end of `replies`, oldest first.
@@ -127,20 +117,20 @@ impl Inbox {
             queue.bytes -= length as u64 + OVERHEAD;
             message.send(replies, subscribes);
         }
-        if queue.messages.is_empty() && queue.messages.capacity() > KEPT_ROOM {
+        if queue.messages.is_empty() && queue.messages.capacity() > MAX_IDLE_CAPACITY {
             queue.messages = VecDeque::new();
         }
-        if queue.bytes <= MOST_FOR_LONG {
-            queue.long_since = None;
+        if queue.bytes <= SOFT_LIMIT {
+            queue.over_soft_limit_since = None;
         }
-        self.has_some.store(!queue.messages.is_empty(), Relaxed);
+        self.has_messages.store(!queue.messages.is_empty(), Relaxed);
     }
 
     /// Drops all queued and future messages.
     pub(crate) fn close(&self) {
         let dropped = {
             let mut queue = self.queue();
-            self.has_some.store(false, Relaxed);
+            self.has_messages.store(false, Relaxed);
             let closed = MessageQueue {
                 is_closed: true,
                 ..MessageQueue::default()
@@ -151,15 +141,13 @@ impl Inbox {
     }
 
     /// Wakes the connection so that it checks for messages and other changes.
-    // RENAME call wake
-    pub(crate) fn call(&self) {
-        self.call.notify_one();
+    pub(crate) fn wake(&self) {
+        self.wakeup.notify_one();
     }
 
     /// Waits for a [`wake`](Self::wake). Returns immediately if one is pending.
-    // RENAME called woken
-    pub(crate) async fn called(&self) {
-        self.call.notified().await;
+    pub(crate) async fn woken(&self) {
+        self.wakeup.notified().await;
     }
 
     fn queue(&self) -> MutexGuard<'_, MessageQueue> {
@@ -169,13 +157,12 @@ impl Inbox {
 
 impl MessageQueue {
     /// Returns whether the queue has been above the soft limit for too long. Starts the timer.
-    // RENAME is_much_for_long exceeds_soft_limit
-    fn is_much_for_long(&mut self) -> bool {
-        if self.bytes <= MOST_FOR_LONG {
+    fn exceeds_soft_limit(&mut self) -> bool {
+        if self.bytes <= SOFT_LIMIT {
             return false;
         }
         let now = clock::now();
-        now - *self.long_since.get_or_insert(now) >= LONG
+        now - *self.over_soft_limit_since.get_or_insert(now) >= SOFT_LIMIT_PERIOD
     }
 }
 
@@ -190,7 +177,7 @@ mod tests {
         if all {
             inbox.take_all(&mut replies, true);
         } else {
-            inbox.take_some(&mut replies, true);
+            inbox.take_batch(&mut replies, true);
         }
         replies.copy_to_bytes(replies.remaining())
     }
@@ -199,20 +186,20 @@ mod tests {
     async fn messages_are_taken_in_order_and_in_batches() {
         let memory = MessageMemory::default();
         let inbox = Inbox::new(memory.clone());
-        inbox.called().await;
-        let large = memory.share(vec![b'x'; AT_ONCE].into());
+        inbox.woken().await;
+        let large = memory.share(vec![b'x'; BATCH_BYTES].into());
         for text in ["a", "b"] {
             let line = memory.share(text.into());
             assert!(inbox.put(Message::Line(line)));
             assert!(inbox.put(Message::Line(large.clone())));
         }
-        inbox.called().await;
-        assert_eq!(taken(&inbox, false).len(), 1 + AT_ONCE);
-        assert!(inbox.has_some());
+        inbox.woken().await;
+        assert_eq!(taken(&inbox, false).len(), 1 + BATCH_BYTES);
+        assert!(inbox.has_messages());
         assert_eq!(taken(&inbox, true).first(), Some(&b'b'));
-        assert!(!inbox.has_some() && inbox.bytes() == 0);
+        assert!(!inbox.has_messages() && inbox.bytes() == 0);
         drop(large);
-        assert_eq!(memory.taken(), 0);
+        assert_eq!(memory.used(), 0);
     }
 
     #[test]
@@ -223,9 +210,9 @@ mod tests {
         for inbox in &inboxes {
             assert!(inbox.put(Message::Push(bytes.clone())));
         }
-        assert_eq!(memory.taken(), 1_000 + 100 * OVERHEAD);
+        assert_eq!(memory.used(), 1_000 + 100 * OVERHEAD);
         drop((bytes, inboxes));
-        assert_eq!(memory.taken(), 0);
+        assert_eq!(memory.used(), 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -238,13 +225,13 @@ mod tests {
         assert!(!put(&fast));
         let slow = Inbox::new(memory.clone());
         assert!((0..10).all(|_| put(&slow)));
-        tokio::time::sleep(LONG / 2).await;
+        tokio::time::sleep(SOFT_LIMIT_PERIOD / 2).await;
         assert!(put(&slow));
-        tokio::time::sleep(LONG / 2).await;
+        tokio::time::sleep(SOFT_LIMIT_PERIOD / 2).await;
         assert!(!put(&slow));
         taken(&slow, true);
         assert!((0..10).all(|_| put(&slow)));
         slow.close();
-        assert!(put(&slow) && !slow.has_some());
+        assert!(put(&slow) && !slow.has_messages());
     }
 }

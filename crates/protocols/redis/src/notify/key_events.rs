@@ -70,7 +70,7 @@ impl KeyEvents {
             tenants: RwLock::default(),
         });
         let listener = Arc::downgrade(&events);
-        key_changes.tell(listener);
+        key_changes.add_listener(listener);
         events
     }
 
@@ -80,8 +80,7 @@ impl KeyEvents {
     }
 
     /// Returns whether any flag is set.
-    // RENAME are_wanted is_enabled
-    pub(crate) fn are_wanted(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.classes.load(Relaxed) != 0
     }
 
@@ -130,14 +129,14 @@ impl KeyEvents {
         let publish = |prefix: &Prefix, kind: &str, suffix: &Bytes, payload: &Bytes| {
             let channel = format!("__{kind}@{database}__:");
             let channel = Bytes::from([channel.as_bytes(), suffix].concat());
-            let channel = prefix.kept(&channel);
+            let channel = prefix.encode_owned(&channel);
             self.channels.publish(&self.clients, &channel, payload);
         };
         let tenants = self.tenants.read();
-        let tenant = tenants.whose(key).map(|(prefix, _)| prefix.clone());
+        let tenant = tenants.owner_of(key).map(|(prefix, _)| prefix.clone());
         drop(tenants);
         for prefix in std::iter::once(Prefix::default()).chain(tenant) {
-            let key = Bytes::copy_from_slice(prefix.own(key).unwrap_or(key));
+            let key = Bytes::copy_from_slice(prefix.strip(key).unwrap_or(key));
             if classes & KEYSPACE != 0 {
                 publish(&prefix, "keyspace", &key, &event);
             }
@@ -158,13 +157,13 @@ impl KeyListener for KeyEvents {
             (_, None) => return,
         };
         let (class, event) = match change {
-            Change::Dated { expires: true } => (GENERIC, "expire"),
-            Change::Dated { expires: false } => (GENERIC, "persist"),
+            Change::ExpiryChanged { expires: true } => (GENERIC, "expire"),
+            Change::ExpiryChanged { expires: false } => (GENERIC, "persist"),
             Change::Stored { is_new, .. } => {
                 if is_new {
                     self.publish(key, NEW, "new");
                 }
-                stored(command)
+                store_event(command)
             }
             _ => match command {
                 "rename" | "renamenx" => (GENERIC, "rename_from"),
@@ -183,8 +182,7 @@ impl KeyListener for KeyEvents {
 }
 
 /// Returns the class and name of the event for a value stored by `command`.
-// RENAME stored store_event
-fn stored(command: &str) -> (u32, &'static str) {
+fn store_event(command: &str) -> (u32, &'static str) {
     match command {
         "incr" | "decr" | "incrby" | "decrby" => (STRING, "incrby"),
         "incrbyfloat" => (STRING, "incrbyfloat"),

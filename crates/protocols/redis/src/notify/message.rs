@@ -17,12 +17,11 @@ pub(crate) struct MessageMemory(Arc<AtomicU64>);
 
 /// Bytes charged to a [`MessageMemory`] until this guard is dropped.
 #[derive(Debug)]
-// RENAME TakenBytes MemoryCharge
-pub(crate) struct TakenBytes(MessageMemory, u64);
+pub(crate) struct MemoryCharge(MessageMemory, u64);
 
 /// The bytes of a message, shared by all recipients and charged once.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedBytes(Arc<(Bytes, TakenBytes)>);
+pub(crate) struct SharedBytes(Arc<(Bytes, MemoryCharge)>);
 
 /// An out-of-band message for a client.
 #[derive(Clone, Debug)]
@@ -34,8 +33,7 @@ pub(crate) enum Message {
         /// The encoded array of changed keys, or `None` to invalidate all keys.
         keys: Option<SharedBytes>,
         /// True if the tracking client redirected the invalidation to this recipient.
-        // RENAME is_of_other is_redirected
-        is_of_other: bool,
+        is_redirected: bool,
     },
     /// A notice that the redirect target with this ID has disconnected.
     RedirectBroken(u64),
@@ -45,26 +43,24 @@ pub(crate) enum Message {
 
 impl MessageMemory {
     /// Returns the bytes currently charged.
-    // RENAME taken used
-    pub(crate) fn taken(&self) -> u64 {
+    pub(crate) fn used(&self) -> u64 {
         self.0.load(Relaxed)
     }
 
     /// Charges `bytes` until the returned guard is dropped.
-    // RENAME take charge
-    pub(crate) fn take(&self, bytes: u64) -> TakenBytes {
+    pub(crate) fn charge(&self, bytes: u64) -> MemoryCharge {
         self.0.fetch_add(bytes, Relaxed);
-        TakenBytes(self.clone(), bytes)
+        MemoryCharge(self.clone(), bytes)
     }
 
     /// Charges `bytes` once and wraps them for use in any number of messages.
     pub(crate) fn share(&self, bytes: Bytes) -> SharedBytes {
-        let charge = self.take(bytes.len() as u64);
+        let charge = self.charge(bytes.len() as u64);
         SharedBytes(Arc::new((bytes, charge)))
     }
 }
 
-impl Drop for TakenBytes {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.0.0.fetch_sub(self.1, Relaxed);
     }
@@ -109,7 +105,7 @@ impl Message {
             Self::Line(bytes) => replies.part(bytes.bytes()),
             Self::Invalidated {
                 keys,
-                is_of_other: redirected,
+                is_redirected: redirected,
             } => {
                 let head: &[u8] = match (has_pushes, redirected && subscribes) {
                     (true, _) => b"2\r\n$10\r\ninvalidate\r\n",
@@ -149,7 +145,7 @@ mod tests {
         let keys = MessageMemory::default().share(encoded(&keys));
         let invalidated = |redirected| Message::Invalidated {
             keys: Some(keys.clone()),
-            is_of_other: redirected,
+            is_redirected: redirected,
         };
         let expected = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*1\r\n$1\r\nk\r\n";
         assert_eq!(sent(invalidated(true), true), expected);

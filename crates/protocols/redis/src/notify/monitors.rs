@@ -31,13 +31,12 @@ use super::{
 };
 
 /// Administrative subcommands of `CLIENT`, which monitors do not see.
-// RENAME OF_OPERATORS ADMIN_CLIENT_SUBCOMMANDS
-const OF_OPERATORS: [&str; 6] = ["KILL", "LIST", "NO-EVICT", "PAUSE", "UNBLOCK", "UNPAUSE"];
+const ADMIN_CLIENT_SUBCOMMANDS: [&str; 6] =
+    ["KILL", "LIST", "NO-EVICT", "PAUSE", "UNBLOCK", "UNPAUSE"];
 
 /// An executed command to report to monitors.
 #[derive(Debug)]
-// RENAME SeenCommand MonitoredCommand
-pub(crate) struct SeenCommand<'a> {
+pub(crate) struct MonitoredCommand<'a> {
     pub(crate) database: Database,
     /// The client's address, or `lua` for a command called by a script.
     pub(crate) from: &'a str,
@@ -67,15 +66,13 @@ impl Monitors {
     }
 
     /// Returns whether any client is monitoring, without taking the lock.
-    // RENAME are_some is_active
-    pub(crate) fn are_some(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
     /// Sends `command` to every monitor, unless it is administrative.
-    // RENAME tell feed
-    pub(crate) fn tell(&self, registry: &ClientRegistry, command: &SeenCommand) {
-        if is_of_operators(command.args) {
+    pub(crate) fn feed(&self, registry: &ClientRegistry, command: &MonitoredCommand) {
+        if is_admin_command(command.args) {
             return;
         }
         let line = registry.share(command.line(clock::unix_ms()).into());
@@ -86,18 +83,17 @@ impl Monitors {
     }
 }
 
-// RENAME is_of_operators is_admin_command
-fn is_of_operators(args: &[Bytes]) -> bool {
+fn is_admin_command(args: &[Bytes]) -> bool {
     let word = |at: usize| args.get(at).map(|arg| word(arg)).unwrap_or_default();
     match word(0).as_str() {
         "ACL" | "CONFIG" => !matches!(&*word(1), "CAT" | "GENPASS" | "HELP" | "WHOAMI"),
-        "CLIENT" => OF_OPERATORS.contains(&&*word(1)),
+        "CLIENT" => ADMIN_CLIENT_SUBCOMMANDS.contains(&&*word(1)),
         "MONITOR" => true,
         _ => false,
     }
 }
 
-impl SeenCommand<'_> {
+impl MonitoredCommand<'_> {
     fn line(&self, unix_ms: u64) -> String {
         let (seconds, milliseconds) = (unix_ms / 1000, unix_ms % 1000);
         let (database, from) = (self.database.number(), self.from);
@@ -148,10 +144,9 @@ fn push_escaped(line: &mut String, byte: u8) {
 mod tests {
     use super::*;
 
-    // RENAME shown formatted
-    fn shown(words: &[&str]) -> String {
+    fn formatted(words: &[&str]) -> String {
         let args: Vec<Bytes> = words.iter().map(|it| it.to_string().into()).collect();
-        let command = SeenCommand {
+        let command = MonitoredCommand {
             database: Database::default(),
             from: "peer:1",
             args: &args,
@@ -163,16 +158,16 @@ mod tests {
 
     #[test]
     fn arguments_are_escaped_and_credentials_redacted() {
-        assert_eq!(shown(&["GET", "a b\x01\"\n"]), r#""GET" "a b\x01\"\n""#);
+        assert_eq!(formatted(&["GET", "a b\x01\"\n"]), r#""GET" "a b\x01\"\n""#);
         assert_eq!(
-            shown(&["auth", "x", "y"]),
+            formatted(&["auth", "x", "y"]),
             r#""auth" "(redacted)" "(redacted)""#
         );
         let hello = ["HELLO", "3", "AUTH", "x", "y", "SETNAME", "z"];
         let expected = r#""HELLO" "3" "AUTH" "(redacted)" "(redacted)" "SETNAME" "z""#;
-        assert_eq!(shown(&hello), expected);
+        assert_eq!(formatted(&hello), expected);
         assert_eq!(
-            shown(&["HELLO", "3", "SETNAME", "z"]),
+            formatted(&["HELLO", "3", "SETNAME", "z"]),
             r#""HELLO" "3" "SETNAME" "z""#
         );
     }

@@ -10,13 +10,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 
 /// The longest pause: effectively forever, but short enough not to overflow an `Instant`.
-// RENAME LONGEST MAX_PAUSE
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_PAUSE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The commands that a pause applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Paused PauseMode
-pub(crate) enum Paused {
+pub(crate) enum PauseMode {
     Writes,
     All,
 }
@@ -26,8 +24,7 @@ pub(crate) enum Paused {
 pub(crate) struct Pause {
     is_on: AtomicBool,
     /// The mode and deadline of the current pause.
-    // RENAME now current
-    now: Mutex<Option<(Paused, Instant)>>,
+    current: Mutex<Option<(PauseMode, Instant)>>,
     ended: Notify,
     /// Number of commands blocked by the pause.
     waiting: AtomicUsize,
@@ -35,11 +32,11 @@ pub(crate) struct Pause {
 
 impl Pause {
     /// Starts a pause. An existing pause is never shortened or made less restrictive.
-    pub(crate) fn begin(&self, paused: Paused, length: Duration) {
-        let mut current = self.now();
-        let until = clock::now() + length.min(LONGEST);
+    pub(crate) fn begin(&self, paused: PauseMode, length: Duration) {
+        let mut current = self.current();
+        let until = clock::now() + length.min(MAX_PAUSE);
         *current = Some(match *current {
-            Some((Paused::All, before)) => (Paused::All, until.max(before)),
+            Some((PauseMode::All, before)) => (PauseMode::All, until.max(before)),
             Some((_, before)) => (paused, until.max(before)),
             None => (paused, until),
         });
@@ -48,7 +45,7 @@ impl Pause {
 
     /// Ends the pause and wakes the blocked commands.
     pub(crate) fn end(&self) {
-        *self.now() = None;
+        *self.current() = None;
         self.is_on.store(false, Relaxed);
         self.ended.notify_waiters();
     }
@@ -64,8 +61,7 @@ impl Pause {
     }
 
     /// Waits until a command may run. `writes` is true for a write command.
-    // RENAME pass wait
-    pub(crate) async fn pass(&self, writes: bool) {
+    pub(crate) async fn wait(&self, writes: bool) {
         if self.until(writes).is_none() {
             return;
         }
@@ -83,19 +79,18 @@ impl Pause {
 
     /// Returns the deadline of the pause, if it applies to the command. Clears an expired pause.
     fn until(&self, writes: bool) -> Option<Instant> {
-        let mut current = self.now();
+        let mut current = self.current();
         let (paused, until) = (*current)?;
         if until <= clock::now() {
             *current = None;
             self.is_on.store(false, Relaxed);
             return None;
         }
-        (writes || paused == Paused::All).then_some(until)
+        (writes || paused == PauseMode::All).then_some(until)
     }
 
-    // RENAME now current
-    fn now(&self) -> MutexGuard<'_, Option<(Paused, Instant)>> {
-        self.now.lock()
+    fn current(&self) -> MutexGuard<'_, Option<(PauseMode, Instant)>> {
+        self.current.lock()
     }
 }
 
@@ -118,16 +113,16 @@ mod tests {
     async fn pause_blocks_commands_until_it_ends() {
         let pause = Pause::default();
         let second = Duration::from_secs(1);
-        pause.begin(Paused::Writes, second);
-        assert!(pause.pass(false).now_or_never().is_some());
-        assert!(pause.pass(true).now_or_never().is_none());
-        pause.begin(Paused::All, second / 2);
-        assert!(pause.pass(false).now_or_never().is_none());
+        pause.begin(PauseMode::Writes, second);
+        assert!(pause.wait(false).now_or_never().is_some());
+        assert!(pause.wait(true).now_or_never().is_none());
+        pause.begin(PauseMode::All, second / 2);
+        assert!(pause.wait(false).now_or_never().is_none());
         let begun = clock::now();
-        pause.pass(false).await;
+        pause.wait(false).await;
         assert!(clock::now() - begun >= second && !pause.is_on());
-        pause.begin(Paused::All, Duration::MAX);
-        let (passed, ()) = tokio::join!(pause.pass(true).map(|()| true), async { pause.end() });
+        pause.begin(PauseMode::All, Duration::MAX);
+        let (passed, ()) = tokio::join!(pause.wait(true).map(|()| true), async { pause.end() });
         assert!(passed);
     }
 }

@@ -27,15 +27,12 @@ use super::{
 };
 
 /// Memory limit of the tracking table. Above it, the table is cleared and all keys invalidated.
-// RENAME MOST_BYTES MAX_TABLE_BYTES
-const MOST_BYTES: usize = 64 << 20;
+const MAX_TABLE_BYTES: usize = 64 << 20;
 
 /// Bytes charged per key, in addition to its length.
-// RENAME OVERHEAD KEY_OVERHEAD
-const OVERHEAD: usize = 64;
+const KEY_OVERHEAD: usize = 64;
 /// Bytes charged per reader of a key.
-// RENAME OF_CLIENT READER_OVERHEAD
-const OF_CLIENT: usize = 8;
+const READER_OVERHEAD: usize = 8;
 
 /// The clients that have tracking enabled, and the keys they have read.
 pub(crate) struct TrackedKeys {
@@ -77,7 +74,7 @@ impl TrackedKeys {
             keys: Mutex::default(),
         });
         let listener = Arc::downgrade(&tracked_keys);
-        key_changes.tell(listener);
+        key_changes.add_listener(listener);
         tracked_keys
     }
 
@@ -120,18 +117,17 @@ impl TrackedKeys {
         for key in keys {
             table.remember(key.as_ref(), client);
         }
-        if table.bytes > MOST_BYTES {
+        if table.bytes > MAX_TABLE_BYTES {
             *table = ReadKeys::default();
             drop(table);
             for tracker in self.trackers().readers.values() {
-                self.tell(tracker, None);
+                self.invalidate(tracker, None);
             }
         }
     }
 
     /// Sends an invalidation for `keys`, or all keys if `None`, to a client or its redirect target.
-    // RENAME tell invalidate
-    fn tell(&self, tracker: &Tracker, keys: Option<SharedBytes>) {
+    fn invalidate(&self, tracker: &Tracker, keys: Option<SharedBytes>) {
         let Tracker {
             client,
             prefix,
@@ -141,12 +137,12 @@ impl TrackedKeys {
         let redirected = tracking.redirect.is_some();
         let invalidated = Message::Invalidated {
             keys,
-            is_of_other: redirected,
+            is_redirected: redirected,
         };
         let Some(redirect) = tracking.redirect else {
             return client.send(invalidated);
         };
-        match self.clients.confidant(redirect, prefix) {
+        match self.clients.redirect_target(redirect, prefix) {
             Some(other) => other.send(invalidated),
             None => {
                 client.is_redirect_broken.store(true, Relaxed);
@@ -176,7 +172,7 @@ impl KeyListener for TrackedKeys {
         let readers = readers.iter().filter_map(|id| trackers.readers.get(id));
         let broadcasts = trackers.broadcasts.values();
         let broadcasts = broadcasts.filter(|tracker| {
-            let own = tracker.prefix.own(key);
+            let own = tracker.prefix.strip(key);
             own.is_some_and(|key| tracker.tracking.broadcasts(key))
         });
         // Each client gets the key without its tenant prefix, so encode once per resulting length.
@@ -186,7 +182,7 @@ impl KeyListener for TrackedKeys {
             {
                 continue;
             }
-            let Some(own) = tracker.prefix.own(key) else {
+            let Some(own) = tracker.prefix.strip(key) else {
                 continue;
             };
             let cached = by_length.iter().find(|(length, _)| *length == own.len());
@@ -196,7 +192,7 @@ impl KeyListener for TrackedKeys {
                 by_length.push((own.len(), keys.clone()));
                 keys
             });
-            self.tell(tracker, Some(keys));
+            self.invalidate(tracker, Some(keys));
         }
     }
 
@@ -208,7 +204,7 @@ impl KeyListener for TrackedKeys {
             .values()
             .chain(trackers.broadcasts.values());
         for tracker in all.filter(|tracker| tracker.prefix.overlaps(prefix)) {
-            self.tell(tracker, None);
+            self.invalidate(tracker, None);
         }
     }
 }
@@ -218,13 +214,13 @@ impl ReadKeys {
         let readers = match self.readers.get_mut(key) {
             Some(readers) => readers,
             None => {
-                self.bytes += key.len() + OVERHEAD;
+                self.bytes += key.len() + KEY_OVERHEAD;
                 self.readers.entry(key.into()).or_default()
             }
         };
         if let Err(index) = readers.binary_search(&client) {
             readers.insert(index, client);
-            self.bytes += OF_CLIENT;
+            self.bytes += READER_OVERHEAD;
         }
     }
 
@@ -236,7 +232,7 @@ impl ReadKeys {
         }
         let Self { readers, bytes } = self;
         readers.retain(|key, readers| {
-            let stays = prefix.own(key).is_none();
+            let stays = prefix.strip(key).is_none();
             if !stays {
                 *bytes -= cost(key, readers);
             }
@@ -255,7 +251,7 @@ impl ReadKeys {
 }
 
 fn cost(key: &[u8], readers: &[u64]) -> usize {
-    key.len() + OVERHEAD + readers.len() * OF_CLIENT
+    key.len() + KEY_OVERHEAD + readers.len() * READER_OVERHEAD
 }
 
 #[cfg(test)]
@@ -271,7 +267,7 @@ mod tests {
         tracked_keys.start(&reader, tracking, Prefix::default());
         let keys = ["a", "b", "a"].map(Bytes::from);
         tracked_keys.remember(1, keys.iter());
-        let bytes = |keys: usize| keys * (1 + OVERHEAD + OF_CLIENT);
+        let bytes = |keys: usize| keys * (1 + KEY_OVERHEAD + READER_OVERHEAD);
         assert_eq!(tracked_keys.keys().bytes, bytes(2));
         tracked_keys.changed(b"a", Change::Deleted, None);
         let one = reader.inbox.bytes();
@@ -292,12 +288,12 @@ mod tests {
         let tracking = Arc::new(Tracking::parse(&[], None, |_| false).unwrap());
         tracked_keys.start(&reader, tracking, Prefix::default());
         let mut number = 0;
-        while !reader.inbox.has_some() {
+        while !reader.inbox.has_messages() {
             let mut key = vec![0; 60_000];
             key.extend(format!("{number}").bytes());
             tracked_keys.remember(1, [Bytes::from(key)].iter());
             number += 1;
-            assert!(tracked_keys.keys().bytes <= MOST_BYTES);
+            assert!(tracked_keys.keys().bytes <= MAX_TABLE_BYTES);
         }
         assert_eq!(tracked_keys.keys().bytes, 0);
     }

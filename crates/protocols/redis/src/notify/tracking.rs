@@ -13,8 +13,7 @@ use super::super::{
 };
 
 /// Maximum number of `BCAST` prefixes per client.
-// RENAME MOST_PREFIXES MAX_PREFIXES
-const MOST_PREFIXES: usize = 1_000;
+const MAX_PREFIXES: usize = 1_000;
 
 /// A client's tracking options.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +91,7 @@ impl Tracking {
         let mode = mode(before, broadcast, opt_in, opt_out, !prefixes.is_empty())?;
         let prefixes = if broadcast {
             let earlier = before.map_or(&[][..], |before| &before.prefixes);
-            all_prefixes(earlier, prefixes)?
+            merge_prefixes(earlier, prefixes)?
         } else {
             prefixes
         };
@@ -111,8 +110,7 @@ impl Tracking {
 
     /// Returns whether to track the keys of a read command. `follows_caching` is true if the
     /// command follows `CLIENT CACHING`.
-    // RENAME remembers tracks_read
-    pub(crate) fn remembers(&self, follows_caching: bool) -> bool {
+    pub(crate) fn tracks_read(&self, follows_caching: bool) -> bool {
         match self.mode {
             TrackingMode::Read => true,
             TrackingMode::OptIn => follows_caching,
@@ -159,8 +157,7 @@ fn mode(
 
 /// Merges the `new` prefixes with the `earlier` ones, and rejects overlaps. If `new` is empty, adds
 /// the empty prefix, which matches all keys.
-// RENAME all_prefixes merge_prefixes
-fn all_prefixes(earlier: &[Bytes], new: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorReply> {
+fn merge_prefixes(earlier: &[Bytes], new: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorReply> {
     let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
     let overlap_error = |prefix: &Bytes, which: &str, other: &Bytes| {
         let (prefix, other) = (excerpt(prefix, 128), excerpt(other, 128));
@@ -169,7 +166,7 @@ fn all_prefixes(earlier: &[Bytes], new: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorR
              client must not overlap."
         ))
     };
-    if earlier.len() + new.len() > MOST_PREFIXES {
+    if earlier.len() + new.len() > MAX_PREFIXES {
         return Err(ErrorReply::text("ERR too many prefixes for one client"));
     }
     for (index, prefix) in new.iter().enumerate() {
@@ -221,7 +218,7 @@ mod tests {
             ("BCAST", false, false),
         ] {
             let tracking = parse(options, None).unwrap();
-            let tracked = (tracking.remembers(false), tracking.remembers(true));
+            let tracked = (tracking.tracks_read(false), tracking.tracks_read(true));
             assert_eq!(tracked, (plain, after_caching), "{options}");
         }
     }

@@ -126,13 +126,12 @@ impl TlsOptions {
                 .tls_key_file
                 .clone()
                 .context("--tls-port requires --tls-key-file")?,
-            clients: self.clients()?,
+            clients: self.client_authorities()?,
         };
         Ok(Some(identity))
     }
 
-    // RENAME clients client_authorities
-    fn clients(&self) -> anyhow::Result<Option<ClientAuthorities>> {
+    fn client_authorities(&self) -> anyhow::Result<Option<ClientAuthorities>> {
         let names_users = self.tls_auth_clients_user == AuthClientsUser::CommonName;
         let is_required = match (self.tls_auth_clients, &self.tls_ca_cert_file) {
             (Some(AuthClients::No), _) | (None, None) => {

@@ -53,8 +53,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             peer: &self.client.peer,
             name: &self.client.name,
         };
-        self.state.slow_log.ran(args, count, elapsed, sender);
-        self.state.latency.ran(spec, elapsed);
+        self.state.slow_log.record(args, count, elapsed, sender);
+        self.state.latency.record(spec, elapsed);
     }
 
     /// Reports the commands that were answered to the observer.

@@ -87,7 +87,7 @@ impl ServerContext {
 
     /// Has all connections look what there is to do.
     pub(crate) fn call_all(&self) {
-        self.hub.call_all();
+        self.hub.wake_connections();
     }
 
     /// Who may do what.

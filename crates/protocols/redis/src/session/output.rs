@@ -42,7 +42,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
     fn mark_for_front(&mut self) {
         self.refresh_description();
         if let Some(front) = &mut self.front {
-            front.mark(&mut self.connection, || self.keyspace.committed());
+            front.mark(&mut self.connection, || self.keyspace.last_commit());
         }
     }
 
@@ -55,14 +55,14 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
     /// Queues some of what others have for the client, unless it has enough to read.
     pub(super) fn take_messages(&mut self) {
-        if !self.presence.client.inbox.has_some() {
+        if !self.presence.client.inbox.has_messages() {
             return;
         }
         // A message may have been published after the permission to receive it was revoked.
         self.check_permissions();
         if self.backlog.as_ref().is_none_or(Backlog::is_through) {
             let inbox = &self.presence.client.inbox;
-            inbox.take_some(self.connection.replies(), self.presence.subscribes());
+            inbox.take_batch(self.connection.replies(), self.presence.subscribes());
         }
     }
 

@@ -14,7 +14,7 @@ use infinicache_resp::Protocol;
 use crate::{
     arguments::excerpt,
     error_reply::ErrorReply,
-    notify::{Hub, clients::ClientEntry, monitors::SeenCommand, tracking::Tracking},
+    notify::{Hub, clients::ClientEntry, monitors::MonitoredCommand, tracking::Tracking},
     table,
     table::spec::{PubSubVerb, Spec, Topic, Verb},
 };
@@ -75,14 +75,14 @@ impl Presence {
 
     /// All that it names is behind another prefix from now on; it has named nothing before.
     pub(crate) fn follow_user(&mut self, prefix: Prefix) {
-        self.client.about().prefix = prefix.clone();
+        self.client.attributes().prefix = prefix.clone();
         self.prefix = prefix;
     }
 
     /// Whether nothing of this has to do with its next command.
     pub(crate) fn is_plain(&self) -> bool {
         let is_reader = self.tracking.is_none() && self.replies == ReplyMode::On;
-        is_reader && !self.listens() && !self.hub.minds_commands()
+        is_reader && !self.listens() && !self.hub.intercepts_commands()
     }
 
     pub(crate) fn subscribes(&self) -> bool {
@@ -129,7 +129,7 @@ impl Presence {
                  / RESET are allowed in this context"
             )));
         }
-        if self.is_monitor && (spec.needs_values() || spec.changes_others()) {
+        if self.is_monitor && (spec.needs_values() || spec.has_visible_effects()) {
             let text = "ERR Replica can't interact with the keyspace";
             return Err(ErrorReply::text(text));
         }
@@ -138,18 +138,20 @@ impl Presence {
 
     /// Others see which command it has sent last.
     pub(crate) fn note(&self, spec: &'static Spec, args: &[Bytes]) {
-        self.client.last_command.store(table::place(spec), Relaxed);
+        self.client
+            .last_command
+            .store(table::position(spec), Relaxed);
         if spec.is_container()
             && let Some(word) = args.get(1)
         {
-            self.client.about().subcommand = excerpt(word, 32).to_lowercase();
+            self.client.attributes().subcommand = excerpt(word, 32).to_lowercase();
         }
     }
 
     /// Tells the monitors of a command that the proxy has run.
-    pub(crate) fn show(&self, command: &SeenCommand) {
-        if self.hub.monitors.are_some() {
-            self.hub.monitors.tell(&self.hub.clients, command);
+    pub(crate) fn show(&self, command: &MonitoredCommand) {
+        if self.hub.monitors.is_active() {
+            self.hub.monitors.feed(&self.hub.clients, command);
         }
     }
 
@@ -157,9 +159,9 @@ impl Presence {
     pub(crate) fn track_reads(&self, spec: &Spec, args: &[Bytes]) {
         if let Some(tracking) = &self.tracking
             && spec.flags.contains(&"readonly")
-            && tracking.remembers(self.is_caching_told)
+            && tracking.tracks_read(self.is_caching_told)
         {
-            let keys = spec.keys.among(args).map(|key| self.prefix.full(key));
+            let keys = spec.keys.among(args).map(|key| self.prefix.encode(key));
             self.hub.tracked_keys.remember(self.client.id, keys);
         }
     }
@@ -179,7 +181,7 @@ impl Presence {
     /// has changed itself, or the proxy publishes events.
     pub(crate) fn author(&self, command: &'static str) -> Option<Author> {
         let skips_own = self.tracking.as_ref().is_some_and(|it| it.skips_own);
-        let is_minded = skips_own || self.hub.key_events.are_wanted();
+        let is_minded = skips_own || self.hub.key_events.is_enabled();
         let client = self.client.id;
         is_minded.then_some(Author { client, command })
     }
@@ -192,7 +194,7 @@ impl Presence {
             let name = Bytes::copy_from_slice(name);
             self.bytes += name.len();
             names.insert(name.clone());
-            let (name, hidden) = (self.prefix.kept(&name), self.prefix.len());
+            let (name, hidden) = (self.prefix.encode_owned(&name), self.prefix.len());
             self.hub
                 .channels
                 .subscribe(topic, name, hidden, &self.client);
@@ -211,7 +213,7 @@ impl Presence {
     pub(crate) fn unsubscribe(&mut self, topic: Topic, name: &Bytes) -> usize {
         if let Some(name) = self.names[topic as usize].take(name) {
             self.bytes -= name.len();
-            let name = self.prefix.kept(&name);
+            let name = self.prefix.encode_owned(&name);
             self.hub.channels.unsubscribe(topic, &name, &self.client);
         }
         self.count(topic)
@@ -234,7 +236,7 @@ impl Presence {
     /// From now on the client hears of keys as `tracking` says, or not any more.
     pub(crate) fn track(&mut self, tracking: Option<Tracking>) {
         self.tracking = tracking.map(Arc::new);
-        self.client.about().tracking = self.tracking.clone();
+        self.client.attributes().tracking = self.tracking.clone();
         self.is_caching_told = false;
         match &self.tracking {
             Some(tracking) => {
@@ -272,7 +274,7 @@ impl Presence {
             self.hub.monitors.remove(self.client.id);
         }
         self.replies = ReplyMode::On;
-        let mut about = self.client.about();
+        let mut about = self.client.attributes();
         (about.no_evict, about.no_touch) = (false, false);
     }
 }
@@ -280,6 +282,6 @@ impl Presence {
 impl Drop for Presence {
     fn drop(&mut self) {
         self.reset();
-        self.hub.clients.leave(self.client.id);
+        self.hub.clients.unregister(self.client.id);
     }
 }

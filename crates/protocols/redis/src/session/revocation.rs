@@ -30,7 +30,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
 /// Returns whether the session's user could no longer start something that the session has started.
 fn is_revoked<R, W>(session: &mut RedisSession<R, W>) -> bool {
-    let has_transfers = !session.owned.is_nothing();
+    let has_transfers = !session.owned.is_empty();
     let (account, presence) = (&session.client.account, &session.presence);
     let is_known = session.is_known();
     let is_denied = |words: &[&'static str], names| !is_known || !may(account, words, names);
@@ -52,5 +52,7 @@ fn is_revoked<R, W>(session: &mut RedisSession<R, W>) -> bool {
 
 fn may(account: &Account, words: &[&'static str], names: Vec<Bytes>) -> bool {
     let words = words.iter().copied().map(Bytes::from);
-    account.may(&words.chain(names).collect::<Vec<_>>()).is_ok()
+    account
+        .check(&words.chain(names).collect::<Vec<_>>())
+        .is_ok()
 }

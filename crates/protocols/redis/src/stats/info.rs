@@ -14,51 +14,50 @@ mod state;
 pub use self::figures::ClientLimits;
 use self::lines::Lines;
 pub(crate) use self::{
-    figures::{CommandFigures, Figures},
+    figures::{CommandSummary, ServerStats},
     meter::Meter,
-    report::{REDIS_VERSION, Told},
+    report::{InfoReport, REDIS_VERSION},
 };
 
 /// A section's name, the group it belongs to, and the function that writes its lines.
-type Section = (&'static str, Occasion, fn(&Told<'_>, &mut Lines));
+type Section = (&'static str, Group, fn(&InfoReport<'_>, &mut Lines));
 
 /// The smallest group, `INFO default` or `INFO all`, that includes a section.
 #[derive(Clone, Copy, PartialEq, Eq)]
-// RENAME Occasion Group
-enum Occasion {
+enum Group {
     Default,
     All,
 }
 
 /// The sections, in output order.
 const SECTIONS: [Section; 16] = [
-    ("Server", Occasion::Default, state::server),
-    ("Clients", Occasion::Default, state::clients),
-    ("Memory", Occasion::Default, state::memory),
-    ("Persistence", Occasion::Default, state::persistence),
-    ("Stats", Occasion::Default, activity::stats),
-    ("Replication", Occasion::Default, state::replication),
-    ("CPU", Occasion::Default, activity::cpu),
-    ("Modules", Occasion::Default, |_, _| {}),
-    ("Commandstats", Occasion::All, activity::command_stats),
-    ("Errorstats", Occasion::Default, activity::error_stats),
-    ("Latencystats", Occasion::All, activity::latency_stats),
-    ("Cluster", Occasion::Default, state::cluster),
-    ("Nodes", Occasion::Default, state::nodes),
-    ("Tiers", Occasion::Default, state::tiers),
-    ("Keyspace", Occasion::Default, state::keyspace),
-    ("Tenants", Occasion::Default, state::tenants),
+    ("Server", Group::Default, state::server),
+    ("Clients", Group::Default, state::clients),
+    ("Memory", Group::Default, state::memory),
+    ("Persistence", Group::Default, state::persistence),
+    ("Stats", Group::Default, activity::stats),
+    ("Replication", Group::Default, state::replication),
+    ("CPU", Group::Default, activity::cpu),
+    ("Modules", Group::Default, |_, _| {}),
+    ("Commandstats", Group::All, activity::command_stats),
+    ("Errorstats", Group::Default, activity::error_stats),
+    ("Latencystats", Group::All, activity::latency_stats),
+    ("Cluster", Group::Default, state::cluster),
+    ("Nodes", Group::Default, state::nodes),
+    ("Tiers", Group::Default, state::tiers),
+    ("Keyspace", Group::Default, state::keyspace),
+    ("Tenants", Group::Default, state::tenants),
 ];
 
 /// Renders the sections named in `wanted` (in uppercase), or the default sections if it is empty.
-pub(crate) fn render(wanted: &[String], report: &Told<'_>) -> String {
+pub(crate) fn render(wanted: &[String], report: &InfoReport<'_>) -> String {
     let is_wanted = |section: &str, group| {
         let selects = |name: &String| match name.as_str() {
             "ALL" | "EVERYTHING" => true,
-            "DEFAULT" => group == Occasion::Default,
+            "DEFAULT" => group == Group::Default,
             name => section.eq_ignore_ascii_case(name),
         };
-        wanted.iter().any(selects) || (wanted.is_empty() && group == Occasion::Default)
+        wanted.iter().any(selects) || (wanted.is_empty() && group == Group::Default)
     };
     let mut lines = Lines::default();
     let sections = SECTIONS.iter();
@@ -75,21 +74,21 @@ mod tests {
 
     use super::{meter::Reading, *};
 
-    fn rendered(wanted: &[&str], snapshot: Figures) -> String {
+    fn rendered(wanted: &[&str], snapshot: ServerStats) -> String {
         let wanted: Vec<String> = wanted.iter().map(|name| String::from(*name)).collect();
-        let report = Told {
+        let report = InfoReport {
             reading: Reading {
-                figures: snapshot,
+                stats: snapshot,
                 ..Reading::default()
             },
-            ..Told::default()
+            ..InfoReport::default()
         };
         render(&wanted, &report)
     }
 
     #[test]
     fn only_requested_sections_are_rendered() {
-        let mut stats = Figures::default();
+        let mut stats = ServerStats::default();
         stats.databases[2] = KeyCount {
             keys: 3,
             expiring: 1,
@@ -98,10 +97,10 @@ mod tests {
         let expected = "# Cluster\r\ncluster_enabled:0\r\n\
             \r\n# Keyspace\r\ndb2:keys=3,expires=1,avg_ttl=0\r\n";
         assert_eq!(text, expected);
-        assert_eq!(rendered(&["NOSUCH"], Figures::default()), "");
+        assert_eq!(rendered(&["NOSUCH"], ServerStats::default()), "");
         // Only the headings are compared: CPU time advances between two calls.
         let headings = |wanted: &[&str]| {
-            let text = rendered(wanted, Figures::default());
+            let text = rendered(wanted, ServerStats::default());
             let headings = text.lines().filter(|line| line.starts_with('#'));
             headings.collect::<String>()
         };
@@ -113,7 +112,7 @@ mod tests {
 
     #[test]
     fn default_sections_include_loading() {
-        assert!(rendered(&[], Figures::default()).contains("\r\nloading:0\r\n"));
+        assert!(rendered(&[], ServerStats::default()).contains("\r\nloading:0\r\n"));
     }
 
     #[test]
@@ -128,9 +127,9 @@ mod tests {
                 quota: Some(99),
             }
         };
-        let mut stats = Figures {
+        let mut stats = ServerStats {
             tenants: [("acme:", 1), ("beta:", 2)].map(usage).to_vec(),
-            ..Figures::default()
+            ..ServerStats::default()
         };
         stats.databases[1].keys = 7;
         let info_for = |prefix: &str| {

@@ -43,8 +43,7 @@ impl Default for LastUse {
 
 impl LastUse {
     /// Records that commands with these names completed. Probes do not count.
-    // RENAME answered record_commands
-    pub(crate) fn answered<'a>(&self, commands: impl IntoIterator<Item = &'a str>) {
+    pub(crate) fn record_commands<'a>(&self, commands: impl IntoIterator<Item = &'a str>) {
         if commands.into_iter().any(is_use) {
             self.touch();
         }
@@ -105,11 +104,11 @@ mod tests {
     async fn probes_do_not_count_as_use() {
         let used = LastUse::default();
         time::advance(Duration::from_secs(60)).await;
-        used.answered(["ping", "info", "client|setinfo"]);
+        used.record_commands(["ping", "info", "client|setinfo"]);
         assert!(used.running("ping").is_none());
         assert_eq!(used.ago(), Duration::from_secs(60));
         time::advance(Duration::from_millis(900)).await;
-        used.answered(["ping", "get"]);
+        used.record_commands(["ping", "get"]);
         time::advance(Duration::from_millis(200)).await;
         assert_eq!(used.ago(), Duration::ZERO);
         time::advance(Duration::from_secs(5)).await;

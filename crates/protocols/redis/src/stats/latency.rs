@@ -78,7 +78,7 @@ fn latest(monitor: &LatencyMonitor) -> BytesFrame {
         let rows = events.filter_map(|(name, event)| {
             let (at, elapsed) = *event.samples.back()?;
             let name = std::iter::once(bulk(name));
-            Some(name.chain(numbers([at, elapsed, event.most])).collect())
+            Some(name.chain(numbers([at, elapsed, event.max_ms])).collect())
         });
         BytesFrame::Array(rows.map(BytesFrame::Array).collect())
     })
@@ -95,8 +95,7 @@ fn history(monitor: &LatencyMonitor, name: &[u8]) -> BytesFrame {
 
 /// Returns whether `names` selects the command or event `name`. A command also selects its
 /// subcommands, and an empty list selects everything.
-// RENAME is_meant is_selected
-fn is_meant(names: &[Bytes], name: &str) -> bool {
+fn is_selected(names: &[Bytes], name: &str) -> bool {
     let parent = name.split('|').next().unwrap_or_default();
     let is_match = |it: &Bytes| {
         [name, parent]
@@ -111,7 +110,7 @@ fn reset(monitor: &LatencyMonitor, names: &[Bytes]) -> BytesFrame {
     monitor.with(|events| {
         let events = EVENTS.iter().zip(events);
         let selected =
-            events.filter(|(name, event)| is_meant(names, name) && !event.samples.is_empty());
+            events.filter(|(name, event)| is_selected(names, name) && !event.samples.is_empty());
         let cleared = selected.map(|(_, event)| *event = LatencyEvent::default());
         BytesFrame::Integer(cleared.count() as i64)
     })
@@ -133,7 +132,7 @@ fn doctor(monitor: &LatencyMonitor) -> String {
                 "{name}: {samples} latency spikes (average {} ms, all-time worst {} ms). Use \
                  SLOWLOG GET to find the slow commands.",
                 sum / samples as i64,
-                event.most
+                event.max_ms
             );
         });
     }
@@ -166,7 +165,7 @@ fn graph(monitor: &LatencyMonitor, name: &Bytes) -> Answer {
 fn histogram(statistics: &CommandStatistics, names: &[Bytes]) -> BytesFrame {
     let commands = statistics
         .commands()
-        .filter(|(name, _)| is_meant(names, name));
+        .filter(|(name, _)| is_selected(names, name));
     let entries = commands.flat_map(|(name, command)| {
         let buckets = command.cumulative_by_magnitude().into_iter();
         let buckets = buckets.flat_map(|(bound, count)| numbers([bound as i64, count as i64]));

@@ -94,18 +94,18 @@ impl Metrics {
     }
 
     /// Records the results and durations of completed commands.
-    // RENAME commands record_commands
-    pub(crate) fn commands(&self, records: &[CommandRecord]) {
-        self.last_use.answered(records.iter().map(|it| it.name));
+    pub(crate) fn record_commands(&self, records: &[CommandRecord]) {
+        self.last_use
+            .record_commands(records.iter().map(|it| it.name));
         let kind = |it: &CommandRecord| {
             let is_ok = it.result == CommandResult::Ok;
-            (it.name, is_ok, magnitude(it.bytes))
+            (it.name, is_ok, size_class(it.bytes))
         };
         for group in records.chunk_by(|one, other| kind(one) == kind(other)) {
             let labels @ (command, is_ok, class) = kind(&group[0]);
             let series = self.series.get(&labels).unwrap_or_else(|| {
                 let result = if is_ok { "ok" } else { "error" };
-                let size = MAGNITUDES[class].0;
+                let size = SIZE_CLASSES[class].0;
                 let counter = ByCommandResult { command, result };
                 let counter = self.commands.get_or_create_owned(&counter);
                 let seconds = ByCommand { command, size };
@@ -122,27 +122,23 @@ impl Metrics {
     }
 
     /// Counts a connection that the proxy closed for `reason`, such as `stalled` or `idle`.
-    // RENAME closed record_closed
-    pub(crate) fn closed(&self, reason: &'static str) {
+    pub(crate) fn record_closed(&self, reason: &'static str) {
         self.closed.get_or_create(&ByReason { reason }).inc();
     }
 
     /// Counts an access control denial. `reason` is `command`, `key`, `channel` or `auth`.
-    // RENAME denied record_denied
-    pub(crate) fn denied(&self, reason: &'static str) {
+    pub(crate) fn record_denied(&self, reason: &'static str) {
         self.denied.get_or_create(&ByReason { reason }).inc();
     }
 
     /// Records whether the last reload of the ACL or password file succeeded.
-    // RENAME users_followed record_users_reload
-    pub fn users_followed(&self, succeeded: bool) {
+    pub fn record_users_reload(&self, succeeded: bool) {
         self.users_stale.set(i64::from(!succeeded));
     }
 }
 
 /// The label of each size class, and its inclusive upper bound in bytes.
-// RENAME MAGNITUDES SIZE_CLASSES
-const MAGNITUDES: [(&str, u64); 6] = [
+const SIZE_CLASSES: [(&str, u64); 6] = [
     ("1KiB", 1 << 10),
     ("32KiB", 32 << 10),
     ("1MiB", 1 << 20),
@@ -152,9 +148,8 @@ const MAGNITUDES: [(&str, u64); 6] = [
 ];
 
 /// Returns the index into [`SIZE_CLASSES`] for a value of `bytes`.
-// RENAME magnitude size_class
-fn magnitude(bytes: u64) -> usize {
-    let smaller = MAGNITUDES.iter().take_while(|(_, max)| *max < bytes);
+fn size_class(bytes: u64) -> usize {
+    let smaller = SIZE_CLASSES.iter().take_while(|(_, max)| *max < bytes);
     smaller.count()
 }
 
@@ -191,8 +186,8 @@ mod tests {
             lines
         };
         let (together, apart) = (Metrics::default(), Metrics::default());
-        together.commands(&all);
-        all.chunks(1).for_each(|one| apart.commands(one));
+        together.record_commands(&all);
+        all.chunks(1).for_each(|one| apart.record_commands(one));
         assert_eq!(rendered(&together), rendered(&apart));
         let expected = "commands_total{command=\"get\",result=\"ok\"} 4";
         assert!(rendered(&together).contains(&expected.to_owned()));

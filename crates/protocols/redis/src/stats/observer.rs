@@ -14,7 +14,7 @@ use infinicache_host::clock;
 use tracing::debug;
 
 use super::{
-    info::{ClientLimits, Figures},
+    info::{ClientLimits, ServerStats},
     last_use::LastUse,
     metrics::Metrics,
     record::{CommandRecord, CommandResult},
@@ -70,7 +70,7 @@ impl RedisObserver {
     /// Counts a connection that was refused because there are too many.
     pub(crate) fn connection_refused(&self) {
         self.refused.fetch_add(1, Relaxed);
-        self.metrics.closed("too_many");
+        self.metrics.record_closed("too_many");
     }
 
     /// Counts commands that were answered.
@@ -79,7 +79,7 @@ impl RedisObserver {
         let errors = answered.iter().filter(|it| it.result != CommandResult::Ok);
         self.errors.fetch_add(errors.count() as u64, Relaxed);
         self.statistics.count(answered);
-        self.metrics.commands(answered);
+        self.metrics.record_commands(answered);
         let reads = |hit| answered.iter().filter(|it| it.hit == Some(hit)).count() as u64;
         self.cache.record_reads(reads(true), reads(false));
     }
@@ -91,18 +91,18 @@ impl RedisObserver {
 
     /// Counts a reply whose value could not be read after its length was sent.
     pub(crate) fn aborted_reply(&self) {
-        self.metrics.closed("aborted_reply");
+        self.metrics.record_closed("aborted_reply");
     }
 
     /// Counts a denied `command`, `key` or `channel`, or a failed authentication (`auth`).
     pub(crate) fn denied(&self, reason: &'static str) {
-        self.metrics.denied(reason);
+        self.metrics.record_denied(reason);
     }
 
     /// Counts a connection that was dropped because its peer stalled, was idle or vanished.
     pub(crate) fn dropped(&self, reason: &'static str) {
         debug!(reason, "connection dropped");
-        self.metrics.closed(reason);
+        self.metrics.record_closed(reason);
     }
 
     /// Returns the statistics of each command.
@@ -121,9 +121,9 @@ impl RedisObserver {
     }
 
     /// Returns the statistics that `INFO` and `CONFIG GET` report.
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn figures(&self) -> ServerStats {
         let usage = self.cache.usage();
-        Figures {
+        ServerStats {
             uptime: clock::now() - self.since,
             port: self.port,
             clients: u64::try_from(self.metrics.connections.get()).unwrap_or(0),
@@ -149,7 +149,7 @@ impl RedisObserver {
                 .nodes
                 .map(|(state, count)| (state.as_str(), count))
                 .to_vec(),
-            loading: self.cache.is_open() == Err(Closed::Loading),
+            loading: self.cache.check_open() == Err(Closed::Loading),
             classes: usage.classes,
             store: usage.store,
             parked: usage.parked,

@@ -27,15 +27,12 @@ use crate::{
 };
 
 /// Maximum number of arguments kept per entry, as in Redis.
-// RENAME ARGUMENTS MAX_ARGS
-const ARGUMENTS: usize = 32;
+const MAX_ARGS: usize = 32;
 /// Maximum number of bytes kept per argument, as in Redis.
-// RENAME BYTES MAX_ARG_BYTES
-const BYTES: usize = 128;
+const MAX_ARG_BYTES: usize = 128;
 
 /// The largest allowed value of `slowlog-max-len`.
-// RENAME LONGEST MAX_ENTRIES
-pub(crate) const LONGEST: i64 = 4_096;
+pub(crate) const MAX_ENTRIES: i64 = 4_096;
 
 /// The log of recent slow commands, which `SLOWLOG` reads.
 #[derive(Debug)]
@@ -43,8 +40,7 @@ pub struct SlowLog {
     /// `slowlog-log-slower-than` in microseconds; a negative value disables the log.
     pub(crate) slower_than: AtomicI64,
     /// `slowlog-max-len`: the number of entries to keep.
-    // RENAME longest max_len
-    pub(crate) longest: AtomicI64,
+    pub(crate) max_len: AtomicI64,
     commands: Mutex<SlowCommands>,
 }
 
@@ -76,7 +72,7 @@ impl Default for SlowLog {
     fn default() -> Self {
         Self {
             slower_than: AtomicI64::new(10_000),
-            longest: AtomicI64::new(128),
+            max_len: AtomicI64::new(128),
             commands: Mutex::default(),
         }
     }
@@ -85,13 +81,18 @@ impl Default for SlowLog {
 impl SlowLog {
     /// Logs a command if it took at least the threshold. `count` is its total number of arguments,
     /// of which `args` may hold only the first ones.
-    // RENAME ran record
-    pub(crate) fn ran(&self, args: &[Bytes], count: usize, elapsed: Duration, sender: Sender<'_>) {
+    pub(crate) fn record(
+        &self,
+        args: &[Bytes],
+        count: usize,
+        elapsed: Duration,
+        sender: Sender<'_>,
+    ) {
         let threshold = self.slower_than.load(Relaxed);
         if threshold < 0 || elapsed.as_micros() < threshold as u128 {
             return;
         }
-        let max_len = usize::try_from(self.longest.load(Relaxed)).unwrap_or(0);
+        let max_len = usize::try_from(self.max_len.load(Relaxed)).unwrap_or(0);
         let mut commands = self.commands();
         let id = commands.next_id;
         commands.next_id += 1;
@@ -99,7 +100,7 @@ impl SlowLog {
             id,
             at: (clock::unix_ms() / 1_000) as i64,
             elapsed,
-            args: excerpt(args, count),
+            args: truncate_args(args, count),
             peer: Bytes::copy_from_slice(sender.peer.as_bytes()),
             client: sender.name.clone(),
         });
@@ -130,21 +131,23 @@ impl SlowLog {
 
 /// Truncates the arguments as Redis does. Copies them, so that an entry does not keep the large
 /// read buffer alive.
-// RENAME excerpt truncate_args
-fn excerpt(args: &[Bytes], count: usize) -> Vec<Bytes> {
-    let kept = if count > ARGUMENTS {
-        ARGUMENTS - 1
+fn truncate_args(args: &[Bytes], count: usize) -> Vec<Bytes> {
+    let kept = if count > MAX_ARGS {
+        MAX_ARGS - 1
     } else {
         count
     };
     let truncated = args
         .iter()
         .take(kept)
-        .map(|arg| match arg.len().checked_sub(BYTES) {
+        .map(|arg| match arg.len().checked_sub(MAX_ARG_BYTES) {
             None | Some(0) => Bytes::copy_from_slice(arg),
-            Some(more) => [&arg[..BYTES], format!("... ({more} more bytes)").as_bytes()]
-                .concat()
-                .into(),
+            Some(more) => [
+                &arg[..MAX_ARG_BYTES],
+                format!("... ({more} more bytes)").as_bytes(),
+            ]
+            .concat()
+            .into(),
         });
     let mut truncated: Vec<Bytes> = truncated.collect();
     if truncated.len() < count {
@@ -194,7 +197,7 @@ fn count(args: &[Bytes]) -> Result<usize, ErrorReply> {
             Ok(count) => usize::try_from(count).map_err(|_| invalid),
             Err(_) => Err(invalid),
         },
-        _ => Err(subcommand::too_many("SLOWLOG", args)),
+        _ => Err(subcommand::too_many_arguments("SLOWLOG", args)),
     }
 }
 
@@ -231,29 +234,29 @@ mod tests {
         let long = Bytes::from(vec![b'x'; 130]);
         let cut = [&[b'x'; 128][..], b"... (2 more bytes)"].concat();
         assert_eq!(
-            excerpt(&["SET".into(), long], 2),
+            truncate_args(&["SET".into(), long], 2),
             ["SET".into(), Bytes::from(cut)]
         );
         let many = vec![Bytes::from_static(b"k"); 40];
-        let kept = excerpt(&many, many.len());
+        let kept = truncate_args(&many, many.len());
         assert_eq!(
             (kept.len(), &kept[31][..]),
             (32, &b"... (9 more arguments)"[..])
         );
-        assert_eq!(excerpt(&many[..32], 32), many[..32]);
+        assert_eq!(truncate_args(&many[..32], 32), many[..32]);
     }
 
     #[test]
     fn log_keeps_newest_commands_above_threshold() {
         let log = SlowLog::default();
-        log.longest.store(2, Relaxed);
+        log.max_len.store(2, Relaxed);
         for milliseconds in [11, 9, 12, 13] {
             let sender = Sender {
                 peer: "",
                 name: &Bytes::new(),
             };
             let elapsed = Duration::from_millis(milliseconds);
-            log.ran(&["GET".into()], 1, elapsed, sender);
+            log.record(&["GET".into()], 1, elapsed, sender);
         }
         let elapsed = |commands: &SlowCommands| -> Vec<_> {
             let commands = commands.latest.iter();

@@ -13,20 +13,17 @@ use infinicache_host::hash::IdMap;
 use parking_lot::Mutex;
 
 use super::{
-    info::CommandFigures,
+    info::CommandSummary,
     record::{CommandRecord, CommandResult},
 };
 use crate::acl;
 
 /// Histogram buckets per power of two: durations are bucketed by their three highest bits.
-// RENAME PARTS SUB_BUCKETS
-const PARTS: usize = 4;
+const SUB_BUCKETS: usize = 4;
 
 /// Limits on the number and length of distinct error codes, because scripts can invent codes.
-// RENAME WORDS MAX_ERROR_CODES
-const WORDS: usize = 128;
-// RENAME LONGEST_WORD MAX_ERROR_CODE_LEN
-const LONGEST_WORD: usize = 64;
+const MAX_ERROR_CODES: usize = 128;
+const MAX_ERROR_CODE_LEN: usize = 64;
 
 /// Powers of two in the histogram. The last bucket also takes durations above 2^32 µs (71 minutes).
 const MAGNITUDES: usize = 32;
@@ -43,7 +40,7 @@ pub(crate) struct CommandStatistics {
 #[derive(Debug)]
 pub(crate) struct CommandCounters {
     /// Latency histogram of the executed calls; see [`bucket`].
-    calls: [AtomicU64; MAGNITUDES * PARTS],
+    calls: [AtomicU64; MAGNITUDES * SUB_BUCKETS],
     microseconds: AtomicU64,
     /// Calls that were rejected before execution.
     rejected: AtomicU64,
@@ -79,13 +76,13 @@ impl CommandStatistics {
     pub(crate) fn count_error(&self, text: &[u8]) {
         let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
         let code = str::from_utf8(code).ok();
-        let Some(code) = code.filter(|code| code.len() <= LONGEST_WORD) else {
+        let Some(code) = code.filter(|code| code.len() <= MAX_ERROR_CODE_LEN) else {
             return;
         };
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
-        } else if errors.len() < WORDS {
+        } else if errors.len() < MAX_ERROR_CODES {
             errors.insert(code.into(), 1);
         }
     }
@@ -109,10 +106,9 @@ impl CommandStatistics {
     }
 
     /// Returns a summary of each command that has been executed or rejected.
-    // RENAME figures summaries
-    pub(crate) fn figures(&self) -> Vec<CommandFigures> {
+    pub(crate) fn summaries(&self) -> Vec<CommandSummary> {
         let commands = self.commands();
-        let summaries = commands.map(|(name, command)| CommandFigures {
+        let summaries = commands.map(|(name, command)| CommandSummary {
             name,
             calls: command.calls(),
             microseconds: command.microseconds.load(Relaxed),
@@ -162,14 +158,14 @@ impl CommandCounters {
             seen += calls;
             seen >= wanted
         });
-        reached.position(|it| it).map_or(0, most)
+        reached.position(|it| it).map_or(0, upper_bound)
     }
 
     /// Returns the cumulative histogram as pairs of a power of two in microseconds and the number
     /// of calls below it. Bounds that add no calls are skipped.
     pub(crate) fn cumulative_by_magnitude(&self) -> Vec<(u64, u64)> {
         let (mut cumulative, mut seen) = (Vec::new(), 0);
-        for (magnitude, calls) in self.calls.chunks(PARTS).enumerate() {
+        for (magnitude, calls) in self.calls.chunks(SUB_BUCKETS).enumerate() {
             let calls: u64 = calls.iter().map(|calls| calls.load(Relaxed)).sum();
             seen += calls;
             if calls > 0 {
@@ -184,15 +180,14 @@ impl CommandCounters {
 fn bucket(elapsed: Duration) -> usize {
     let microseconds = (elapsed.as_micros() as u64).max(1);
     let magnitude = microseconds.ilog2() as usize;
-    let part = ((microseconds * PARTS as u64) >> magnitude) as usize - PARTS;
-    (magnitude * PARTS + part).min(MAGNITUDES * PARTS - 1)
+    let part = ((microseconds * SUB_BUCKETS as u64) >> magnitude) as usize - SUB_BUCKETS;
+    (magnitude * SUB_BUCKETS + part).min(MAGNITUDES * SUB_BUCKETS - 1)
 }
 
 /// Returns the inclusive upper bound of `bucket`, in microseconds.
-// RENAME most upper_bound
-fn most(bucket: usize) -> u64 {
-    let (magnitude, part) = (bucket / PARTS, bucket % PARTS);
-    let end = ((PARTS + part + 1) << magnitude).div_ceil(PARTS);
+fn upper_bound(bucket: usize) -> u64 {
+    let (magnitude, part) = (bucket / SUB_BUCKETS, bucket % SUB_BUCKETS);
+    let end = ((SUB_BUCKETS + part + 1) << magnitude).div_ceil(SUB_BUCKETS);
     end as u64 - 1
 }
 
@@ -213,14 +208,14 @@ mod tests {
     #[test]
     fn bucket_bound_is_within_25_percent() {
         for microseconds in (1..2_000).chain([65_535, 65_536, 1_000_000, 1 << 30]) {
-            let bound = most(bucket(Duration::from_micros(microseconds)));
+            let bound = upper_bound(bucket(Duration::from_micros(microseconds)));
             assert!(
                 (microseconds..=microseconds * 5 / 4).contains(&bound),
                 "{microseconds} {bound}"
             );
         }
         let huge = Duration::from_secs(1 << 40);
-        assert_eq!(bucket(huge), MAGNITUDES * PARTS - 1);
+        assert_eq!(bucket(huge), MAGNITUDES * SUB_BUCKETS - 1);
     }
 
     #[test]
@@ -233,7 +228,7 @@ mod tests {
             record("set", CommandResult::Rejected, 5),
             record("unknown", CommandResult::Rejected, 5),
         ]);
-        let summaries = statistics.figures();
+        let summaries = statistics.summaries();
         let [get, set] = &summaries[..] else {
             panic!("{summaries:?}");
         };

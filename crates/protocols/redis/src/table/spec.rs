@@ -19,7 +19,7 @@ pub(crate) struct Spec {
     /// The Redis command flags, such as `readonly`.
     pub(crate) flags: &'static [&'static str],
     /// The positions of the keys among the arguments.
-    pub(crate) keys: KeyPlaces,
+    pub(crate) keys: KeyPositions,
     /// The way the command accesses its keys.
     pub(crate) key_use: KeyUse,
     /// The ACL categories that do not follow from the flags. See [`Self::acl_categories`].
@@ -41,8 +41,7 @@ pub(crate) struct Spec {
 /// A negative last index counts from the end. A last index of 0 means that the argument before the
 /// first key gives the number of keys. A first index of 0 means that there are no keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME KeyPlaces KeyPositions
-pub(crate) struct KeyPlaces(pub(crate) i64, pub(crate) i64, pub(crate) i64);
+pub(crate) struct KeyPositions(pub(crate) i64, pub(crate) i64, pub(crate) i64);
 
 /// The handler of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,8 +156,7 @@ pub(crate) enum ValueVerb {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PubSubVerb {
     /// `PUBSUB` and its subcommands.
-    // RENAME Ask Introspect
-    Ask,
+    Introspect,
     Publish,
     ShardPublish,
     Subscribe(Topic),
@@ -242,28 +240,25 @@ impl Spec {
 
     /// Returns whether a script may call the command. Redis flags each subcommand separately; here
     /// the parent command decides.
-    // RENAME is_for_scripts is_allowed_in_scripts
-    pub(crate) fn is_for_scripts(&self) -> bool {
+    pub(crate) fn is_allowed_in_scripts(&self) -> bool {
         use Verb::{Client, Config, Function, Latency, Script};
         let is_refused = matches!(self.verb, Client | Config | Function | Latency | Script);
         !is_refused && !self.flags.contains(&"noscript")
     }
 
     /// Returns the key positions that `COMMAND INFO` reports: none if they depend on the arguments.
-    // RENAME known_keys reported_keys
-    pub(crate) fn known_keys(&self) -> KeyPlaces {
+    pub(crate) fn reported_keys(&self) -> KeyPositions {
         match self.verb {
             Verb::Memory | Verb::Values(ValueVerb::Object) if self.is_container() => {
-                KeyPlaces(0, 0, 0)
+                KeyPositions(0, 0, 0)
             }
-            _ if self.keys.are_counted() => KeyPlaces(0, 0, 0),
+            _ if self.keys.are_counted() => KeyPositions(0, 0, 0),
             _ => self.keys,
         }
     }
 
     /// Returns whether the command can have effects that other clients see.
-    // RENAME changes_others has_visible_effects
-    pub(crate) fn changes_others(&self) -> bool {
+    pub(crate) fn has_visible_effects(&self) -> bool {
         match self.verb {
             Verb::PubSub(verb) => matches!(verb, PubSubVerb::Publish | PubSubVerb::ShardPublish),
             Verb::Eval(form) => !form.is_read_only,
@@ -296,16 +291,14 @@ impl Spec {
     }
 
     /// Returns the names of its ACL categories, without `@`, in the order that Redis lists them.
-    // RENAME all_categories category_names
-    pub(crate) fn all_categories(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn category_names(&self) -> impl Iterator<Item = &'static str> {
         category::names(self.acl_categories())
     }
 }
 
-impl KeyPlaces {
+impl KeyPositions {
     /// Returns whether the argument at `index` is a key, in a call with `count` arguments.
-    // RENAME has is_key
-    pub(crate) fn has(self, index: usize, count: usize) -> bool {
+    pub(crate) fn is_key(self, index: usize, count: usize) -> bool {
         let Self(first, last, step) = self;
         let (index, count) = (index as i64, count as i64);
         let last = if last < 0 { count + last } else { last };
@@ -323,7 +316,7 @@ impl KeyPlaces {
         let count = args.len() as i64;
         let last = match last {
             ..0 => count + last,
-            0 if self.are_counted() => first + (Self::told(args, first - 1) - 1) * step,
+            0 if self.are_counted() => first + (Self::key_count(args, first - 1) - 1) * step,
             _ => last,
         };
         let first = usize::try_from(first).unwrap_or(0);
@@ -338,8 +331,7 @@ impl KeyPlaces {
     }
 
     /// Parses the `numkeys` argument at index `at`. Returns 0 if it is missing or invalid.
-    // RENAME told key_count
-    fn told(args: &[Bytes], at: i64) -> i64 {
+    fn key_count(args: &[Bytes], at: i64) -> i64 {
         let count = args.get(at as usize).and_then(|arg| integer(arg).ok());
         count
             .filter(|&it| (0..=args.len() as i64).contains(&it))
@@ -354,8 +346,7 @@ pub(crate) fn find<'a>(commands: &'a [Spec], name: &[u8]) -> Option<&'a Spec> {
 }
 
 /// Returns whether `count` arguments satisfy `arity`.
-// RENAME admits arity_allows
-pub(crate) fn admits(arity: i64, count: usize) -> bool {
+pub(crate) fn arity_allows(arity: i64, count: usize) -> bool {
     match usize::try_from(arity) {
         Ok(exactly) => count == exactly,
         Err(_) => count as u64 >= arity.unsigned_abs(),
@@ -368,28 +359,28 @@ mod tests {
 
     #[test]
     fn arity_is_exact_or_a_minimum() {
-        assert!(admits(2, 2) && !admits(2, 1) && !admits(2, 3));
-        assert!(admits(-2, 2) && !admits(-2, 1) && admits(-2, 3));
+        assert!(arity_allows(2, 2) && !arity_allows(2, 1) && !arity_allows(2, 3));
+        assert!(arity_allows(-2, 2) && !arity_allows(-2, 1) && arity_allows(-2, 3));
     }
 
     #[test]
     fn finds_keys_by_position() {
         let args: Vec<Bytes> = ["MSET", "a", "1", "b", "2"].map(Bytes::from).into();
         let among = |first, last, step| -> Vec<&Bytes> {
-            KeyPlaces(first, last, step).among(&args).collect()
+            KeyPositions(first, last, step).among(&args).collect()
         };
         assert_eq!(among(1, -1, 2), ["a", "b"]);
         assert_eq!(among(1, 1, 1), ["a"]);
         assert_eq!(among(1, 2, 1), ["a", "1"]);
         assert!(among(0, 0, 0).is_empty() && among(5, 5, 1).is_empty());
-        let places = |keys: KeyPlaces| -> Vec<usize> {
+        let places = |keys: KeyPositions| -> Vec<usize> {
             (0..args.len())
-                .filter(|&place| keys.has(place, args.len()))
+                .filter(|&place| keys.is_key(place, args.len()))
                 .collect()
         };
-        assert_eq!(places(KeyPlaces(1, -1, 2)), [1, 3]);
-        assert_eq!(places(KeyPlaces(1, 2, 1)), [1, 2]);
-        assert!(places(KeyPlaces(0, 0, 0)).is_empty());
+        assert_eq!(places(KeyPositions(1, -1, 2)), [1, 3]);
+        assert_eq!(places(KeyPositions(1, 2, 1)), [1, 2]);
+        assert!(places(KeyPositions(0, 0, 0)).is_empty());
         assert_eq!(among(3, 0, 1), ["b"]);
         assert!(among(2, 0, 1).is_empty(), "`a` is not a number");
     }

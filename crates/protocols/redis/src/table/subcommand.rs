@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::spec::admits;
+use super::spec::arity_allows;
 use crate::{
     arguments::{excerpt, word},
     error_reply::ErrorReply,
@@ -23,8 +23,7 @@ pub(crate) fn help(parent: &str, lines: &[&'static str]) -> BytesFrame {
 }
 
 /// Returns the error for a subcommand of variable arity that got too many arguments.
-// RENAME too_many too_many_arguments
-pub(crate) fn too_many(parent: &str, args: &[Bytes]) -> ErrorReply {
+pub(crate) fn too_many_arguments(parent: &str, args: &[Bytes]) -> ErrorReply {
     let name = excerpt(&args[1], 128);
     let text = "ERR unknown subcommand or wrong number of arguments for";
     ErrorReply::quoting(format!("{text} '{name}'. Try {parent} HELP."))
@@ -42,7 +41,7 @@ pub(crate) fn find<T: Copy>(
         let text = format!("ERR unknown subcommand '{name}'. Try {parent} HELP.");
         return Err(ErrorReply::quoting(text));
     };
-    if admits(*arity, args.len()) {
+    if arity_allows(*arity, args.len()) {
         Ok(*found)
     } else {
         Err(ErrorReply::arity(&format!(

@@ -48,7 +48,7 @@ fn sequence<'a>(words: &mut Peekable<IntoIter<&'a str>>) -> Vec<Argument<'a>> {
     let (mut alternatives, mut arguments) = (Vec::new(), Vec::new());
     while let Some(word) = words.next().filter(|word| *word != "]") {
         match word {
-            "|" => alternatives.push(together(std::mem::take(&mut arguments))),
+            "|" => alternatives.push(group(std::mem::take(&mut arguments))),
             "[" => {
                 let mut inner = sequence(words);
                 // `key value [key value ...]` repeats the arguments before the bracket.
@@ -57,9 +57,9 @@ fn sequence<'a>(words: &mut Peekable<IntoIter<&'a str>>) -> Vec<Argument<'a>> {
                     .is_some();
                 let mut argument = if is_repeated {
                     let first = arguments.len().saturating_sub(inner.len());
-                    together(arguments.split_off(first))
+                    group(arguments.split_off(first))
                 } else {
-                    together(inner)
+                    group(inner)
                 };
                 argument.is_multiple |= is_repeated;
                 argument.is_optional |= !is_repeated;
@@ -75,12 +75,11 @@ fn sequence<'a>(words: &mut Peekable<IntoIter<&'a str>>) -> Vec<Argument<'a>> {
     if alternatives.is_empty() {
         return arguments;
     }
-    alternatives.push(together(arguments));
+    alternatives.push(group(arguments));
     vec![Form::OneOf(alternatives).into()]
 }
 
-// RENAME together group
-fn together(mut arguments: Vec<Argument<'_>>) -> Argument<'_> {
+fn group(mut arguments: Vec<Argument<'_>>) -> Argument<'_> {
     if arguments.len() == 1 {
         return arguments.remove(0);
     }

@@ -232,7 +232,7 @@ fn rules_know_each_command_of_the_table_and_what_redis_says_of_it() {
             let mut commands = acl::commands_of(category.as_bytes()).unwrap();
             commands.any(|name| name == spec.name)
         };
-        let expected: Vec<_> = spec.all_categories().collect();
+        let expected: Vec<_> = spec.category_names().collect();
         let categories = acl::category::NAMES.into_iter().filter(known);
         assert_eq!(categories.collect::<Vec<_>>(), expected, "{}", spec.name);
         let args = std::iter::once(Bytes::from(spec.name));
@@ -242,7 +242,7 @@ fn rules_know_each_command_of_the_table_and_what_redis_says_of_it() {
         if spec.is_container() || spec.group == "pubsub" {
             continue;
         }
-        let demand = acl::demand::Demand::of(&args).unwrap();
+        let demand = acl::demand::AccessRequest::of(&args).unwrap();
         let keys: Vec<_> = demand.keys().collect();
         assert_eq!(
             keys,

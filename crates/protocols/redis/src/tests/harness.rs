@@ -92,7 +92,7 @@ impl Running {
 
     /// Returns the version of the latest commit.
     pub(crate) fn committed(&self) -> Version {
-        self.cache.keyspace.committed().unwrap()
+        self.cache.keyspace.last_commit().unwrap()
     }
 
     async fn launch(

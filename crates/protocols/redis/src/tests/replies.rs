@@ -160,7 +160,7 @@ async fn every_command_is_reported_to_the_observer() {
         (figures.input_bytes_total, figures.output_bytes_total),
         (5, 5)
     );
-    let commands = server.state.observer.statistics().figures();
+    let commands = server.state.observer.statistics().summaries();
     let get = commands.iter().find(|it| it.name == "get").unwrap();
     assert_eq!((get.calls, get.rejected, get.failed), (1, 1, 0));
 }

@@ -93,7 +93,7 @@ async fn a_certificate_names_the_user_that_a_client_is() {
     let accounts = Accounts::default();
     let change = |name: &str, rules: &str| {
         let rules: Vec<Bytes> = rules.split(' ').map(|it| it.to_owned().into()).collect();
-        accounts.change(name.as_bytes(), &rules).unwrap();
+        accounts.set_user(name.as_bytes(), &rules).unwrap();
     };
     change("default", "off");
     change("acme", "on ~* +@all prefix=acme:");

@@ -156,7 +156,7 @@ impl Readable {
 
     /// Its bytes, if they are here.
     pub(crate) fn at_hand(&self, keyspace: &Keyspace) -> Option<Bytes> {
-        keyspace.at_hand(&self.value, self.range.clone())
+        keyspace.cached_bytes(&self.value, self.range.clone())
     }
 
     /// What tells the client's front where it is, if that is to read it.

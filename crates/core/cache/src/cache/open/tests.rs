@@ -16,14 +16,13 @@ impl OneNode {
     async fn stored(&self, key: &[u8], sequence: u64, size: u64) -> Arc<Object> {
         let member = self.pool.awake().await;
         let object = self.object_of(key, sequence, size);
-        member.memory.take(object.bytes_on(member.id));
+        member.memory.allocate(object.bytes_on(member.id));
         self.cache.metadata().catalog.insert(object.clone());
         object
     }
 
     /// Returns a value of `size` bytes that is deleted, but still being read.
-    // RENAME read_on deleted_while_read
-    async fn read_on(&self, size: u64) -> Arc<Object> {
+    async fn deleted_while_read(&self, size: u64) -> Arc<Object> {
         let read = self.stored(b"key", 1, size).await;
         self.cache.metadata().catalog.remove(&read, Change::Deleted);
         self.cache.deletes().delete_in_background(&read, "deleted");
@@ -50,14 +49,14 @@ impl OneNode {
 async fn write_waits_for_readers_of_a_deleted_value() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
-    let read = node.read_on(100 * MIB).await;
+    let read = node.deleted_while_read(100 * MIB).await;
     let needed = [Share::whole(member.clone(), member.memory.free() + MIB)];
     let other = node.object_of(b"other", 9, 1);
     let mut taking = pin!(
         node.cache
             .writes()
             .reservations
-            .reserve_beside(&other, &needed)
+            .reserve_for_object(&other, &needed)
     );
     assert!(futures_util::poll!(&mut taking).is_pending());
     drop(read);
@@ -68,7 +67,7 @@ async fn write_waits_for_readers_of_a_deleted_value() {
 async fn write_evicts_if_space_is_not_freed_in_time() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
-    let _read = node.read_on(100 * MIB).await;
+    let _read = node.deleted_while_read(100 * MIB).await;
     drop(node.stored(b"last", 2, 100 * MIB).await);
     time::pause();
     let (other, free) = (node.object_of(b"other", 9, 1), member.memory.free());
@@ -77,7 +76,7 @@ async fn write_evicts_if_space_is_not_freed_in_time() {
         node.cache
             .writes()
             .reservations
-            .reserve_beside(&other, &needed)
+            .reserve_for_object(&other, &needed)
             .await
     };
     let too_much = take(free + 300 * MIB).await.unwrap_err();
@@ -102,7 +101,7 @@ async fn read_lease_does_not_delay_eviction() {
         node.cache
             .writes()
             .reservations
-            .reserve_beside(&other, &needed)
+            .reserve_for_object(&other, &needed)
     );
     let taken = futures_util::poll!(&mut taking);
     assert!(matches!(taken, std::task::Poll::Ready(Ok(()))), "{taken:?}");
@@ -157,7 +156,7 @@ async fn conditional_write_does_not_evict_old_value() {
 async fn oversized_blind_write_keeps_old_value() {
     let node = OneNode::new().await;
     drop(node.stored(b"key", 1, 300 * MIB).await);
-    node.pool.awake().await.memory.take(300 * MIB);
+    node.pool.awake().await.memory.allocate(300 * MIB);
     let write = node.open(800 * MIB, true).await;
     let refused = node.cache.writes().ensure_capacity(write, MIB).await;
     assert!(matches!(refused, Err(Error::OutOfMemory(_))), "{refused:?}");
@@ -231,7 +230,7 @@ async fn exiting_member_is_replaced_by_its_successor() {
     let write = OpenWrite::new(writes.next_id(), Bytes::new(), code, None, false, members);
     let id = write.id;
     writes.insert(Arc::new(write));
-    let disposal = async { node.pool.end(&member) };
+    let disposal = async { node.pool.kill(&member) };
     let (placed, ()) = tokio::join!(node.cache.writes().substitute(id, 0), disposal);
     assert_ne!(placed.unwrap().member, member.id);
 }
@@ -267,7 +266,7 @@ async fn quota_evicts_only_the_tenants_coldest_values() {
         all,
         "the replaced value does not count toward the quota"
     );
-    writes.give_up(same);
+    writes.abort(same);
 
     let new = node.open_of(b"acme:new", 10 * MIB, true).await;
     writes.ensure_capacity(new, 0).await.unwrap();
@@ -285,7 +284,7 @@ async fn quota_evicts_only_the_tenants_coldest_values() {
     let second = node.open_of(b"acme:second", 10 * MIB, true).await;
     writes.ensure_capacity(second, 10 * MIB).await.unwrap();
     assert_eq!(present(&node, &all).len(), 2, "open writes count");
-    writes.give_up(second);
+    writes.abort(second);
 
     metadata.set_tenants(quota(10 * MIB));
     let others = node.open_of(b"other", 10 * MIB, true).await;
@@ -316,7 +315,7 @@ async fn global_limit_applies_along_with_quotas() {
     let same = node.open_of(b"other", 10 * MIB, true).await;
     writes.ensure_capacity(same, 10 * MIB).await.unwrap();
     assert_eq!(present(&node, &all).len(), 3);
-    writes.give_up(same);
+    writes.abort(same);
     let new = node.open_of(b"acme:new", 10 * MIB, true).await;
     writes.ensure_capacity(new, 10 * MIB).await.unwrap();
     assert_eq!(present(&node, &all).len(), 2);

@@ -35,8 +35,7 @@ impl Expiration {
         }
     }
 
-    // RENAME is_over is_expired
-    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.at_ms().is_some_and(|at| at <= now_ms)
     }
 

@@ -7,10 +7,9 @@ use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
 
 use super::{ChunkReclaimer, Object, expiration::Expiration};
 
-// RENAME Nobody NoopReclaimer
-struct Nobody;
+struct NoopReclaimer;
 
-impl ChunkReclaimer for Nobody {
+impl ChunkReclaimer for NoopReclaimer {
     fn retired(&self, _: MemberId, _: u64) {}
     fn unretired(&self, _: MemberId, _: u64) {}
     fn free(&self, _: ChunkId, _: MemberId, _: u64) {}
@@ -26,12 +25,11 @@ pub(crate) fn object(
     code: (usize, usize),
     expires_at: Option<u64>,
 ) -> Arc<Object> {
-    kept(name, size, code, expires_at, Arc::new(Nobody))
+    object_with_reclaimer(name, size, code, expires_at, Arc::new(NoopReclaimer))
 }
 
 /// Returns an object like [`object`] does, whose chunks are reclaimed by `reclaimer`.
-// RENAME kept object_with_reclaimer
-pub(crate) fn kept(
+pub(crate) fn object_with_reclaimer(
     name: &str,
     size: u64,
     (data, parity): (usize, usize),

@@ -37,15 +37,14 @@ impl Flush {
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
     /// True if the list is not empty. Lets reads skip the lock in the common case.
-    // RENAME are_some has_any
-    are_some: AtomicBool,
+    has_any: AtomicBool,
     all: RwLock<Vec<Arc<Flush>>>,
 }
 
 impl Flushes {
     /// Returns whether a flush has removed the value of `object`.
     pub(super) fn cover(&self, object: &Object) -> bool {
-        self.are_some.load(SeqCst) && self.all().iter().any(|flush| flush.covers(object))
+        self.has_any.load(SeqCst) && self.all().iter().any(|flush| flush.covers(object))
     }
 
     pub(super) fn all(&self) -> RwLockReadGuard<'_, Vec<Arc<Flush>>> {
@@ -55,6 +54,6 @@ impl Flushes {
     pub(super) fn change(&self, change: impl FnOnce(&mut Vec<Arc<Flush>>)) {
         let mut all = self.all.write();
         change(&mut all);
-        self.are_some.store(!all.is_empty(), SeqCst);
+        self.has_any.store(!all.is_empty(), SeqCst);
     }
 }

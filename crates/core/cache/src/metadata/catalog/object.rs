@@ -26,8 +26,7 @@ use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Resi
 use crate::{keys::database::Database, metadata::parts::Parts};
 
 /// Marks a missing chunk in a list of holders. Smaller than using `Option<MemberId>`.
-// RENAME NOBODY NO_MEMBER
-const NOBODY: MemberId = MemberId(u32::MAX);
+const NO_MEMBER: MemberId = MemberId(u32::MAX);
 
 /// Frees the chunks that objects no longer need, and accounts for their memory.
 pub(crate) trait ChunkReclaimer: Send + Sync {
@@ -98,8 +97,7 @@ impl Object {
     }
 
     /// Creates an object that recovery found on the members.
-    // RENAME found from_recovered
-    pub(crate) fn found(
+    pub(crate) fn from_recovered(
         recovered: RecoveredObject<MemberId>,
         reclaimer: Arc<dyn ChunkReclaimer>,
     ) -> Arc<Self> {
@@ -109,7 +107,7 @@ impl Object {
             recovered.write,
             recovered.version,
             recovered.geometry,
-            holders.map(|holder| holder.unwrap_or(NOBODY)).collect(),
+            holders.map(|holder| holder.unwrap_or(NO_MEMBER)).collect(),
             Expiration::new(recovered.expires_at, recovered.expiry_sequence),
             reclaimer,
         );
@@ -132,7 +130,7 @@ impl Object {
             write,
             version,
             geometry,
-            [NOBODY].into(),
+            [NO_MEMBER].into(),
             expiration,
             reclaimer,
         );
@@ -226,7 +224,7 @@ impl Object {
             return;
         }
         for (index, &member) in holders.iter().enumerate() {
-            if member != NOBODY {
+            if member != NO_MEMBER {
                 self.reclaimer.retired(member, self.footprint(index));
             }
         }
@@ -240,7 +238,7 @@ impl Object {
     pub(crate) fn members(&self) -> Vec<Option<MemberId>> {
         self.holders()
             .iter()
-            .map(|&member| Some(member).filter(|&m| m != NOBODY))
+            .map(|&member| Some(member).filter(|&m| m != NO_MEMBER))
             .collect()
     }
 
@@ -254,7 +252,7 @@ impl Object {
     /// Calls `act` with the index and holder of each chunk that is not missing.
     pub(crate) fn each_holder(&self, mut act: impl FnMut(usize, MemberId)) {
         for (index, &member) in self.holders().iter().enumerate() {
-            if member != NOBODY {
+            if member != NO_MEMBER {
                 act(index, member);
             }
         }
@@ -280,13 +278,12 @@ impl Object {
     pub(crate) fn chunks_left(&self) -> usize {
         self.holders()
             .iter()
-            .filter(|&&member| member != NOBODY)
+            .filter(|&&member| member != NO_MEMBER)
             .count()
     }
 
     /// Returns whether any chunk is missing.
-    // RENAME lacks_chunks is_degraded
-    pub(crate) fn lacks_chunks(&self) -> bool {
+    pub(crate) fn is_degraded(&self) -> bool {
         self.chunks_left() < self.code().width()
     }
 
@@ -298,7 +295,7 @@ impl Object {
             if *holder != member {
                 continue;
             }
-            *holder = NOBODY;
+            *holder = NO_MEMBER;
             lost = true;
             if self.is_dead() {
                 self.reclaimer.unretired(member, self.footprint(index));
@@ -311,7 +308,7 @@ impl Object {
     pub(crate) fn move_to(&self, index: usize, member: MemberId) -> Option<MemberId> {
         let mut holders = self.holders();
         let previous = std::mem::replace(&mut holders[index], member);
-        let previous = Some(previous).filter(|&member| member != NOBODY);
+        let previous = Some(previous).filter(|&member| member != NO_MEMBER);
         if self.is_dead() {
             let bytes = self.footprint(index);
             self.reclaimer.retired(member, bytes);
@@ -324,8 +321,7 @@ impl Object {
 
     /// Records that `member` has freed a chunk of this retired object, so that dropping the object
     /// does not free it again.
-    // RENAME was_freed mark_freed
-    pub(crate) fn was_freed(&self, index: usize, member: MemberId) {
+    pub(crate) fn mark_freed(&self, index: usize, member: MemberId) {
         {
             let mut holders = self.holders();
             // The chunk may have moved since, and the new copy is not freed. Or the object is
@@ -333,7 +329,7 @@ impl Object {
             if holders.get(index) != Some(&member) {
                 return;
             }
-            holders[index] = NOBODY;
+            holders[index] = NO_MEMBER;
         }
         self.reclaimer.freed(member, self.footprint(index));
     }
@@ -377,7 +373,7 @@ impl Holders for ObjectRef {
     }
 
     fn holder(&self, index: usize) -> Option<MemberId> {
-        Some(self.0.holders()[index]).filter(|&member| member != NOBODY)
+        Some(self.0.holders()[index]).filter(|&member| member != NO_MEMBER)
     }
 
     fn give_up(&self, index: usize, member: MemberId) {
@@ -390,7 +386,7 @@ impl Holders for ObjectRef {
             if holders[index] != member {
                 return;
             }
-            holders[index] = NOBODY;
+            holders[index] = NO_MEMBER;
         }
         let bytes = object.footprint(index);
         object.reclaimer.abandon(object.chunk(index), member, bytes);

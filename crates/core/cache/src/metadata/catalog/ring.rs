@@ -22,7 +22,7 @@ use super::{
 };
 use crate::keys::{
     database::Database,
-    namespace::KeySpace,
+    namespace::Namespace,
     tenant::{PerTenant, Prefix},
 };
 
@@ -36,7 +36,7 @@ pub(super) struct Ring {
     /// Expiry times and slots, earliest first.
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
-    tenants: PerTenant<Holding>,
+    tenants: PerTenant<TenantIndex>,
     pub(super) flushes: Arc<Flushes>,
     /// The number of objects that `flushes` cover.
     pub(super) flushed: u64,
@@ -44,8 +44,7 @@ pub(super) struct Ring {
 
 /// The index of one tenant's objects, which avoids scanning those of other tenants.
 #[derive(Debug, Default)]
-// RENAME Holding TenantIndex
-struct Holding {
+struct TenantIndex {
     slots: BTreeSet<u32>,
     queue: Queue,
     tally: Tally,
@@ -60,7 +59,7 @@ impl Ring {
         });
         self.slots[slot as usize] = Some(object.clone());
         object.slot.store(slot, Relaxed);
-        self.enter(object, slot);
+        self.index(object, slot);
     }
 
     pub(super) fn remove(&mut self, object: &Arc<Object>) {
@@ -69,36 +68,34 @@ impl Ring {
         };
         self.slots[slot as usize] = None;
         self.free.push(slot);
-        self.leave(object, slot);
+        self.unindex(object, slot);
     }
 
     /// Removes `previous` and moves `object`, which must be in the ring, to its slot.
-    // RENAME take_place replace
-    pub(super) fn take_place(&mut self, object: &Arc<Object>, previous: &Arc<Object>) {
+    pub(super) fn replace(&mut self, object: &Arc<Object>, previous: &Arc<Object>) {
         let (Some(from), Some(to)) = (self.slot_of(object), self.slot_of(previous)) else {
             return self.remove(previous);
         };
         self.remove(previous);
-        self.leave(object, from);
+        self.unindex(object, from);
         self.free.pop();
         self.slots.swap(from as usize, to as usize);
         self.free.push(from);
         object.slot.store(to, Relaxed);
-        self.enter(object, to);
+        self.index(object, to);
     }
 
     pub(super) fn set_expiry(&mut self, object: &Arc<Object>, at_ms: Option<u64>) {
         let Some(slot) = self.slot_of(object) else {
             return;
         };
-        self.leave(object, slot);
+        self.unindex(object, slot);
         object.expiration().set(at_ms);
-        self.enter(object, slot);
+        self.index(object, slot);
     }
 
     /// Adds the object in `slot` to all indexes and counts.
-    // RENAME enter index
-    fn enter(&mut self, object: &Object, slot: u32) {
+    fn index(&mut self, object: &Object, slot: u32) {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.insert((at, slot));
         }
@@ -114,8 +111,7 @@ impl Ring {
     }
 
     /// Removes the object in `slot` from all indexes and counts.
-    // RENAME leave unindex
-    fn leave(&mut self, object: &Object, slot: u32) {
+    fn unindex(&mut self, object: &Object, slot: u32) {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.remove(&(at, slot));
         }
@@ -131,8 +127,7 @@ impl Ring {
     }
 
     /// Returns whether usage is tracked for `prefix`.
-    // RENAME counts is_tracked
-    pub(super) fn counts(&self, prefix: &Prefix) -> bool {
+    pub(super) fn is_tracked(&self, prefix: &Prefix) -> bool {
         prefix.is_empty() || self.tenants.get(prefix).is_some()
     }
 
@@ -143,7 +138,7 @@ impl Ring {
         let flushed = self.tally(prefix).only(database);
         self.flushed += flushed.keys();
         self.tally.subtract_keys(&flushed);
-        for (tenant, Holding { tally, .. }) in self.tenants.iter_mut() {
+        for (tenant, TenantIndex { tally, .. }) in self.tenants.iter_mut() {
             if tenant.overlaps(prefix) {
                 let is_within = tenant.len() >= prefix.len();
                 let removed = if is_within {
@@ -173,10 +168,10 @@ impl Ring {
         self.change_tenants(object, |tenant| _ = tenant.queue.remove(&position));
     }
 
-    fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut Holding)) {
+    fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut TenantIndex)) {
         if !self.tenants.is_empty() {
             self.tenants
-                .change_all_of(Database::key(object.key()), change);
+                .update_matching(Database::key(object.key()), change);
         }
     }
 
@@ -197,7 +192,7 @@ impl Ring {
             let Some(object) = object else { continue };
             let is_visible = !object.is_internal() && !self.flushes.cover(object);
             self.tenants
-                .change_all_of(Database::key(object.key()), |tenant| {
+                .update_matching(Database::key(object.key()), |tenant| {
                     if tenant.slots.insert(slot) {
                         tenant.tally.add(object, is_visible);
                         if !object.residence.is_parked() {
@@ -267,11 +262,11 @@ impl Ring {
     }
 
     /// Returns the number of keys in a namespace that have expired but are not removed yet.
-    // RENAME overdue count_expired
-    pub(super) fn overdue(&self, keys: &KeySpace, now_ms: u64) -> u64 {
+    pub(super) fn count_expired(&self, keys: &Namespace, now_ms: u64) -> u64 {
         let due = self.expiring.range(..=(now_ms, u32::MAX));
         let objects = due.filter_map(|(_, slot)| self.at(*slot as usize));
-        let matching = objects.filter(|it| keys.key(it.key()).is_some() && !self.flushes.cover(it));
+        let matching =
+            objects.filter(|it| keys.decode(it.key()).is_some() && !self.flushes.cover(it));
         matching.count() as u64
     }
 
@@ -295,7 +290,7 @@ impl Ring {
         count: usize,
     ) -> (Vec<Arc<Object>>, Option<usize>) {
         if !prefix.is_empty() {
-            return self.walk_of(prefix, from, count);
+            return self.walk_tenant(prefix, from, count);
         }
         let to = from.saturating_add(count).min(self.slots.len());
         let objects = self.slots[from.min(to)..to]
@@ -311,8 +306,7 @@ impl Ring {
     }
 
     /// Walks the objects of one tenant.
-    // RENAME walk_of walk_tenant
-    fn walk_of(
+    fn walk_tenant(
         &self,
         prefix: &Prefix,
         from: usize,
@@ -373,7 +367,7 @@ mod tests {
         ring.remove(&objects[1]);
         let new = object("a", Some(10));
         ring.insert(&new);
-        ring.take_place(&new, &objects[0]);
+        ring.replace(&new, &objects[0]);
         let (visited, _) = ring.walk(&Prefix::default(), 0, 3);
         let visited: Vec<_> = visited.iter().map(|object| object.key()[0]).collect();
         assert_eq!(visited, b"ac");
@@ -423,7 +417,7 @@ mod tests {
         ring.remove(&objects[0]);
         let new = object("a:2", None);
         ring.insert(&new);
-        ring.take_place(&new, &objects[3]);
+        ring.replace(&new, &objects[3]);
         let usage = |ring: &Ring, text: &str| {
             let tally = ring.tally(&prefix(text));
             let (objects, end) = ring.walk(&prefix(text), 0, 10);

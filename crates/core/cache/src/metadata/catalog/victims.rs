@@ -18,12 +18,10 @@ use super::{
 };
 
 /// The maximum number of colder values that are evicted along with one write's victims.
-// RENAME MOST_COLDER MAX_COLDER
-const MOST_COLDER: usize = 256;
+const MAX_COLDER: usize = 256;
 
 /// Colder values are evicted up to the victims' total size or this many bytes, whichever is more.
-// RENAME LEAST_COLDER_BYTES MIN_COLDER_BYTES
-const LEAST_COLDER_BYTES: u64 = 64 << 10;
+const MIN_COLDER_BYTES: u64 = 64 << 10;
 
 /// The conditions under which an object may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +112,7 @@ impl Ring {
         self.visit_coldest(Scope::Level(wanted.level), |object| {
             if !in_turn.needs(object) && !candidates.at_best.needs(object) {
                 colder += 1;
-                if colder <= MOST_COLDER && eviction_class(object) == EvictionClass::Now {
+                if colder <= MAX_COLDER && eviction_class(object) == EvictionClass::Now {
                     candidates.in_turn.push((object.clone(), true));
                 }
                 return !in_turn.is_met();
@@ -158,8 +156,8 @@ impl Candidates {
         }
         victims.extend(self.last.into_iter().filter(|it| short.add(it)));
         let bytes: u64 = victims.iter().map(|it| it.size()).sum();
-        let mut left = bytes.max(LEAST_COLDER_BYTES);
-        for object in passed.into_iter().take(colder.min(MOST_COLDER)) {
+        let mut left = bytes.max(MIN_COLDER_BYTES);
+        for object in passed.into_iter().take(colder.min(MAX_COLDER)) {
             if left == 0 {
                 break;
             }

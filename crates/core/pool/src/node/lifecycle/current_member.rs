@@ -10,8 +10,7 @@ pub(crate) struct CurrentMember {
     pub(crate) id: MemberId,
     pub(crate) instance: InstanceId,
     /// The last time that anything was received from it.
-    // RENAME heard last_seen
-    pub(crate) heard: Instant,
+    pub(crate) last_seen: Instant,
     /// True if its session has ended.
     pub(crate) resting: bool,
     pub(super) pinged: Instant,
@@ -29,7 +28,7 @@ impl CurrentMember {
         Self {
             id,
             instance,
-            heard: now,
+            last_seen: now,
             resting: false,
             pinged: now,
             linked: true,
@@ -50,15 +49,13 @@ impl CurrentMember {
     }
 
     /// Records that something was received at `then`. Any message satisfies an earlier preflight.
-    // RENAME heard_of record_activity
-    pub(crate) fn heard_of(&mut self, then: Instant) {
-        self.heard = self.heard.max(then);
+    pub(crate) fn record_activity(&mut self, then: Instant) {
+        self.last_seen = self.last_seen.max(then);
         self.preflight = self.preflight.filter(|sent| *sent >= then);
     }
 
     /// Ends the preflight sent at `sent`. Returns whether nothing has been received since then.
-    // RENAME unanswered expire_preflight
-    pub(crate) fn unanswered(&mut self, sent: Instant) -> bool {
+    pub(crate) fn expire_preflight(&mut self, sent: Instant) -> bool {
         self.preflight.take_if(|it| *it == sent).is_some()
     }
 
@@ -69,8 +66,7 @@ impl CurrentMember {
     }
 
     /// Records that it has announced its exit.
-    // RENAME says_bye record_bye
-    pub(crate) fn says_bye(&mut self) {
+    pub(crate) fn record_bye(&mut self) {
         self.draining = true;
         self.said_bye = true;
     }

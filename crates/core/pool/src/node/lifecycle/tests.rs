@@ -28,17 +28,15 @@ fn active() -> (Lifecycle, Instant) {
     (lifecycle, start)
 }
 
-// RENAME heard_of receive_from_first
-fn heard_of(lifecycle: &mut Lifecycle, then: Instant) {
+fn receive_from_first(lifecycle: &mut Lifecycle, then: Instant) {
     if let Some(it) = lifecycle.current_if(FIRST) {
-        it.heard_of(then);
+        it.record_activity(then);
     }
 }
 
-// RENAME unanswered preflight_expires
-fn unanswered(lifecycle: &mut Lifecycle, sent: Instant) -> bool {
+fn preflight_expires(lifecycle: &mut Lifecycle, sent: Instant) -> bool {
     let current = lifecycle.current_if(FIRST);
-    current.is_some_and(|it| it.unanswered(sent))
+    current.is_some_and(|it| it.expire_preflight(sent))
 }
 
 fn stays(lifecycle: &Lifecycle, member: MemberId) -> bool {
@@ -100,7 +98,7 @@ fn unresponsive_member_is_pinged_then_suspected() {
         lifecycle.tick(start + seconds(1), false),
         [LifecycleAction::Ping(FIRST)]
     );
-    heard_of(&mut lifecycle, start + seconds(1));
+    receive_from_first(&mut lifecycle, start + seconds(1));
     for second in 2..11 {
         assert_eq!(
             lifecycle.tick(start + seconds(second), false),
@@ -122,9 +120,9 @@ fn unresponsive_member_is_pinged_then_suspected() {
 #[test]
 fn suspected_member_is_lost_if_still_unresponsive() {
     let (mut lifecycle, start) = active();
-    assert!(!lifecycle.lost_in_silence(FIRST, start + seconds(9)));
-    assert!(!lifecycle.lost_in_silence(SECOND, start + seconds(10)));
-    assert!(lifecycle.lost_in_silence(FIRST, start + seconds(10)));
+    assert!(!lifecycle.lose_if_unresponsive(FIRST, start + seconds(9)));
+    assert!(!lifecycle.lose_if_unresponsive(SECOND, start + seconds(10)));
+    assert!(lifecycle.lose_if_unresponsive(FIRST, start + seconds(10)));
     assert_eq!(lifecycle.state(), NodeState::Asleep);
 }
 
@@ -163,7 +161,7 @@ fn suspected_member_with_data_is_woken() {
 #[test]
 fn only_node_with_data_is_kept_awake() {
     let (mut lifecycle, start) = active();
-    heard_of(&mut lifecycle, start + seconds(30));
+    receive_from_first(&mut lifecycle, start + seconds(30));
     let with_data = lifecycle.tick(start + seconds(20), true);
     assert!(with_data.contains(&LifecycleAction::KeepAwake));
     assert!(
@@ -204,9 +202,9 @@ fn disconnected_member_is_lost_when_replaced() {
         Some(LifecycleAction::Lost(FIRST))
     );
     assert_eq!(lifecycle.active(), Some(SECOND));
-    heard_of(&mut lifecycle, start + seconds(5));
+    receive_from_first(&mut lifecycle, start + seconds(5));
     assert_eq!(
-        lifecycle.current().map(|it| it.heard),
+        lifecycle.current().map(|it| it.last_seen),
         Some(start),
         "the replaced member's activity is ignored"
     );
@@ -330,7 +328,7 @@ fn recently_active_member_needs_no_preflight() {
     let just_fresh = start + seconds(2) - Duration::from_millis(1);
     assert!(lifecycle.is_fresh(just_fresh));
     assert_eq!(lifecycle.relied_on(just_fresh), None);
-    heard_of(&mut lifecycle, start + seconds(1));
+    receive_from_first(&mut lifecycle, start + seconds(1));
     assert_eq!(lifecycle.relied_on(start + seconds(2)), None);
     assert_eq!(
         lifecycle.relied_on(start + seconds(3)),
@@ -348,9 +346,9 @@ fn only_one_preflight_is_pending_at_a_time() {
         Some(LifecycleAction::Preflight(FIRST, sent))
     );
     assert_eq!(lifecycle.relied_on(sent), None);
-    heard_of(&mut lifecycle, sent + Duration::from_millis(1));
+    receive_from_first(&mut lifecycle, sent + Duration::from_millis(1));
     assert!(lifecycle.is_fresh(sent + seconds(1)));
-    assert!(!unanswered(&mut lifecycle, sent), "answered");
+    assert!(!preflight_expires(&mut lifecycle, sent), "answered");
     assert_eq!(
         lifecycle.relied_on(sent + seconds(3)),
         Some(LifecycleAction::Preflight(FIRST, sent + seconds(3)))
@@ -362,7 +360,7 @@ fn failed_preflight_wakes_but_keeps_the_member() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     lifecycle.relied_on(sent);
-    assert!(unanswered(&mut lifecycle, sent));
+    assert!(preflight_expires(&mut lifecycle, sent));
     let late = sent + seconds(1);
     assert_eq!(lifecycle.doubted(FIRST, late), Some(LifecycleAction::Wake));
     assert_eq!(lifecycle.active(), Some(FIRST), "the link may only be slow");
@@ -386,13 +384,13 @@ fn failed_preflight_can_lead_to_replacement() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     lifecycle.relied_on(sent);
-    assert!(unanswered(&mut lifecycle, sent));
+    assert!(preflight_expires(&mut lifecycle, sent));
     lifecycle.doubted(FIRST, sent);
     assert_eq!(
         lifecycle.joined(NEW, SECOND, sent),
         Some(LifecycleAction::Evacuate(FIRST))
     );
-    assert!(!unanswered(&mut lifecycle, sent));
+    assert!(!preflight_expires(&mut lifecycle, sent));
     assert_eq!(lifecycle.doubted(FIRST, sent), None);
 }
 
@@ -401,7 +399,7 @@ fn failed_wake_of_unresponsive_member_backs_off() {
     let (mut lifecycle, start) = active();
     let sent = start + seconds(2);
     lifecycle.relied_on(sent);
-    unanswered(&mut lifecycle, sent);
+    preflight_expires(&mut lifecycle, sent);
     lifecycle.doubted(FIRST, sent);
     assert!(lifecycle.wake_failed(WakeFailure::TimedOut, sent));
     assert_eq!(lifecycle.doubted(FIRST, sent), None);
@@ -446,7 +444,7 @@ fn draining_member_stays_draining_after_reconnect() {
 fn member_is_lost_on_disconnect_after_goodbye() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
-    lifecycle.current_if(FIRST).unwrap().says_bye();
+    lifecycle.current_if(FIRST).unwrap().record_bye();
     assert!(!stays(&lifecycle, FIRST));
     assert_eq!(lifecycle.wanted(start), Some(LifecycleAction::Wake));
     assert_eq!(
@@ -484,7 +482,7 @@ fn node_is_doubtful_until_pending_wake_is_answered() {
     let (mut lifecycle, start) = active();
     let late = start + TIMING.lost_after;
     assert!(lifecycle.tick(late, true).contains(&LifecycleAction::Wake));
-    assert!(lifecycle.lost_in_silence(FIRST, late));
+    assert!(lifecycle.lose_if_unresponsive(FIRST, late));
     assert!(lifecycle.is_doubtful(late));
     lifecycle.joined(NEW, SECOND, late);
     assert!(!lifecycle.is_doubtful(late));
@@ -499,7 +497,7 @@ fn draining_member_is_pinged_but_not_woken() {
         lifecycle.relied_on(sent),
         Some(LifecycleAction::Preflight(FIRST, sent))
     );
-    assert!(unanswered(&mut lifecycle, sent));
+    assert!(preflight_expires(&mut lifecycle, sent));
     assert_eq!(lifecycle.doubted(FIRST, sent), None);
 }
 
@@ -507,7 +505,7 @@ fn draining_member_is_pinged_but_not_woken() {
 fn resting_member_is_resumed_once_on_use() {
     let (mut lifecycle, start) = active();
     assert_eq!(lifecycle.relied_on(start), None);
-    lifecycle.rests(FIRST);
+    lifecycle.session_ended(FIRST);
     assert!(lifecycle.current().is_some_and(|it| it.resting));
     assert_eq!(lifecycle.active(), Some(FIRST), "it still serves requests");
     assert_eq!(lifecycle.relied_on(start), Some(LifecycleAction::Resume));
@@ -515,7 +513,7 @@ fn resting_member_is_resumed_once_on_use() {
     assert_eq!(lifecycle.relied_on(start), None);
     lifecycle.renewed();
     assert_eq!(lifecycle.relied_on(start), None);
-    lifecycle.rests(SECOND);
+    lifecycle.session_ended(SECOND);
     assert!(
         !lifecycle.current().is_some_and(|it| it.resting),
         "another member's session ended"
@@ -525,16 +523,16 @@ fn resting_member_is_resumed_once_on_use() {
 #[test]
 fn session_end_during_renewal_is_ignored() {
     let (mut lifecycle, start) = active();
-    lifecycle.rests(FIRST);
+    lifecycle.session_ended(FIRST);
     lifecycle.relied_on(start);
-    lifecycle.rests(FIRST);
+    lifecycle.session_ended(FIRST);
     assert!(!lifecycle.current().is_some_and(|it| it.resting));
 }
 
 #[test]
 fn failed_resume_is_retried_after_backoff() {
     let (mut lifecycle, start) = active();
-    lifecycle.rests(FIRST);
+    lifecycle.session_ended(FIRST);
     lifecycle.relied_on(start);
     lifecycle.renewal_failed(REFUSED, start);
     assert_eq!(lifecycle.backoff().failure(), Some(REFUSED));
@@ -551,8 +549,8 @@ fn failed_resume_is_retried_after_backoff() {
 #[test]
 fn resting_member_with_data_is_kept_awake() {
     let (mut lifecycle, start) = active();
-    lifecycle.rests(FIRST);
-    heard_of(&mut lifecycle, start + seconds(20));
+    lifecycle.session_ended(FIRST);
+    receive_from_first(&mut lifecycle, start + seconds(20));
     let actions = lifecycle.tick(start + seconds(20), true);
     assert!(actions.contains(&LifecycleAction::KeepAwake));
     assert!(!lifecycle.current().is_some_and(|it| it.resting));
@@ -562,12 +560,12 @@ fn resting_member_with_data_is_kept_awake() {
 fn held_wake_suspends_keep_awake() {
     let (mut lifecycle, start) = active();
     lifecycle.held_open();
-    heard_of(&mut lifecycle, start + seconds(50));
+    receive_from_first(&mut lifecycle, start + seconds(50));
     let keeps_awake = |lifecycle: &mut Lifecycle, at| lifecycle.tick(start + seconds(at), true);
     assert!(!keeps_awake(&mut lifecycle, 40).contains(&LifecycleAction::KeepAwake));
-    lifecycle.let_go(start + seconds(45));
+    lifecycle.hold_ended(start + seconds(45));
     assert!(lifecycle.current().is_some_and(|it| it.resting));
-    heard_of(&mut lifecycle, start + seconds(64));
+    receive_from_first(&mut lifecycle, start + seconds(64));
     assert!(!keeps_awake(&mut lifecycle, 64).contains(&LifecycleAction::KeepAwake));
     assert!(keeps_awake(&mut lifecycle, 65).contains(&LifecycleAction::KeepAwake));
 }
@@ -577,21 +575,21 @@ fn session_lasts_until_last_held_wake_ends() {
     let (mut lifecycle, start) = active();
     lifecycle.held_open();
     lifecycle.held_open();
-    lifecycle.let_go(start);
+    lifecycle.hold_ended(start);
     assert!(!lifecycle.current().is_some_and(|it| it.resting));
-    lifecycle.let_go(start);
+    lifecycle.hold_ended(start);
     assert!(lifecycle.current().is_some_and(|it| it.resting));
 }
 
 #[test]
 fn only_one_renewal_is_pending_at_a_time() {
     let (mut lifecycle, start) = active();
-    heard_of(&mut lifecycle, start + seconds(40));
+    receive_from_first(&mut lifecycle, start + seconds(40));
     let first = lifecycle.tick(start + seconds(20), true);
     assert!(first.contains(&LifecycleAction::KeepAwake));
     let second = lifecycle.tick(start + seconds(40), true);
     assert!(!second.contains(&LifecycleAction::KeepAwake));
-    lifecycle.rests(FIRST);
+    lifecycle.session_ended(FIRST);
     assert_eq!(lifecycle.relied_on(start + seconds(40)), None);
 }
 
@@ -621,7 +619,7 @@ fn other_instance_gets_its_own_session() {
 fn proxy_pause_does_not_count_against_members() {
     let (mut lifecycle, start) = active();
     let gap = seconds(60);
-    lifecycle.held_up(gap);
+    lifecycle.discount_pause(gap);
     assert!(lifecycle.is_fresh(start + gap));
     let actions = lifecycle.tick(start + gap, true);
     assert!(

@@ -24,8 +24,7 @@ pub struct LifecycleTimings {
 impl LifecycleTimings {
     /// Returns the time without activity after which a member counts as unresponsive. It spans two
     /// pings if `lost_after` allows, so that a healthy member does not reach it.
-    // RENAME silent_after unresponsive_after
-    pub(crate) fn silent_after(&self) -> Duration {
+    pub(crate) fn unresponsive_after(&self) -> Duration {
         let two_pings = 2 * self.ping_every;
         (self.lost_after / 2).max(two_pings).min(self.lost_after)
     }

@@ -7,8 +7,7 @@ use infinicache_wire::control::WakeFailure;
 
 /// The maximum backoff. It is short enough for a recovering leader to try a node several times
 /// before it continues without it.
-// RENAME MOST_BACKOFF MAX_BACKOFF
-const MOST_BACKOFF: Duration = Duration::from_secs(4);
+const MAX_BACKOFF: Duration = Duration::from_secs(4);
 
 /// The consecutive failures of a node's wakes.
 #[derive(Debug)]
@@ -43,8 +42,7 @@ impl WakeBackoff {
     }
 
     /// Returns whether the backoff has yet to elapse.
-    // RENAME waits is_waiting
-    pub(super) fn waits(&self, now: Instant) -> bool {
+    pub(super) fn is_waiting(&self, now: Instant) -> bool {
         self.retry_at.is_some_and(|at| at > now)
     }
 
@@ -54,7 +52,7 @@ impl WakeBackoff {
             WakeFailure::OtherLeader => 1,
             _ => self.failures,
         };
-        let backoff = Backoff::new(self.first, MOST_BACKOFF);
+        let backoff = Backoff::new(self.first, MAX_BACKOFF);
         self.retry_at = Some(now + backoff.jittered(doublings, self.random_bits()));
         self.failures = self.failures.saturating_add(1);
         self.failure = Some(failure);

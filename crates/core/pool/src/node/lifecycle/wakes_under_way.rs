@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 /// The start times of a node's pending wakes.
 #[derive(Debug, Default)]
-// RENAME WakesUnderWay PendingWakes
-pub(super) struct WakesUnderWay {
+pub(super) struct PendingWakes {
     /// The wake for a new session, which is pending until an instance connects. An older instance
     /// may still be connected.
     pub(super) awaited: Option<Instant>,
@@ -17,7 +16,7 @@ pub(super) struct WakesUnderWay {
     last: Option<Instant>,
 }
 
-impl WakesUnderWay {
+impl PendingWakes {
     pub(super) fn await_instance(&mut self, now: Instant) {
         self.awaited = Some(now);
         self.last = Some(now);
@@ -39,8 +38,7 @@ impl WakesUnderWay {
     }
 
     /// Records that a held response has ended. Returns whether nothing keeps the node awake now.
-    // RENAME let_go end_hold
-    pub(super) fn let_go(&mut self, now: Instant) -> bool {
+    pub(super) fn end_hold(&mut self, now: Instant) -> bool {
         self.held = self.held.saturating_sub(1);
         self.last = Some(now);
         self.held == 0 && self.renewing.is_none() && self.awaited.is_none()
@@ -53,8 +51,7 @@ impl WakesUnderWay {
     }
 
     /// Extends the deadlines of pending wakes after the proxy was paused.
-    // RENAME held_up discount_pause
-    pub(super) fn held_up(&mut self, by: Duration) {
+    pub(super) fn discount_pause(&mut self, by: Duration) {
         for since in [&mut self.awaited, &mut self.renewing] {
             *since = since.map(|since| since + by);
         }

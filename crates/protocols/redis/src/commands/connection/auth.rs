@@ -5,7 +5,7 @@
 //! Without a name, the user is `default`.
 
 use bytes::Bytes;
-use infinicache_cache::KeySpace;
+use infinicache_cache::Namespace;
 use infinicache_connection::{Input, Output};
 use tracing::debug;
 
@@ -18,7 +18,7 @@ use crate::{
 
 pub(crate) fn run(state: &ServerContext, client: &mut Client, args: &[Bytes]) -> Answer {
     match args {
-        [_, _] if state.accounts().default_account().is_open() => {
+        [_, _] if state.accounts().default_account().has_nopass() => {
             return Err(ErrorReply::text(
                 "ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?",
@@ -51,7 +51,7 @@ pub(crate) fn check(
     };
     let is_elsewhere = account.prefix() != client.account.prefix();
     let entry = state.hub.clients.get(client.id);
-    if is_elsewhere && entry.is_some_and(|it| it.has_names()) {
+    if is_elsewhere && entry.is_some_and(|it| it.depends_on_prefix()) {
         return Err(ErrorReply::text(
             "ERR AUTH as a user with another prefix is not possible in a transaction, or while keys \
              are watched or tracked, or channels subscribed to",
@@ -78,7 +78,7 @@ pub(crate) fn log_in_by_name<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     user: &[u8],
 ) -> bool {
-    let Some(account) = session.state.accounts().known_by_name(user) else {
+    let Some(account) = session.state.accounts().enabled_account(user) else {
         return false;
     };
     session.client.account = account;
@@ -91,10 +91,10 @@ pub(crate) fn log_in_by_name<R: Input, W: Output>(
 /// All that a client names is behind the prefix of its user from now on.
 pub(crate) fn follow_user<R, W>(session: &mut RedisSession<R, W>) {
     let prefix = session.client.account.prefix();
-    if *prefix == session.keyspace.keys().prefix {
+    if *prefix == session.keyspace.namespace().prefix {
         return;
     }
-    session.keyspace = session.keyspace.within(KeySpace {
+    session.keyspace = session.keyspace.with_namespace(Namespace {
         database: session.keyspace.database(),
         prefix: prefix.clone(),
     });

@@ -35,7 +35,7 @@ use crate::{
     acl::accounts::Accounts,
     arguments::{excerpt, integer, switch, word},
     error_reply::{Answer, ErrorReply},
-    notify::pause::Paused,
+    notify::pause::PauseMode,
     session::{
         Client,
         presence::{Presence, ReplyMode},
@@ -113,11 +113,11 @@ pub(crate) fn run(
             ok()
         }
         Action::NoEvict => {
-            presence.client.about().no_evict = switch(&args[2])?;
+            presence.client.attributes().no_evict = switch(&args[2])?;
             ok()
         }
         Action::NoTouch => {
-            presence.client.about().no_touch = switch(&args[2])?;
+            presence.client.attributes().no_touch = switch(&args[2])?;
             ok()
         }
         Action::Pause => pause(presence, &args[2..])?,
@@ -172,10 +172,10 @@ fn kill(accounts: &Accounts, presence: &mut Presence, options: &[Bytes]) -> Answ
 
 fn pause(presence: &Presence, args: &[Bytes]) -> Answer {
     let paused = match args {
-        [_] => Paused::All,
+        [_] => PauseMode::All,
         [_, mode] => match word(mode).as_str() {
-            "ALL" => Paused::All,
-            "WRITE" => Paused::Writes,
+            "ALL" => PauseMode::All,
+            "WRITE" => PauseMode::Writes,
             _ => {
                 let text = "ERR CLIENT PAUSE mode must be WRITE or ALL";
                 return Err(ErrorReply::text(text));

@@ -78,7 +78,7 @@ async fn usage(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 
 fn stats(state: &ServerContext, keyspace: &Keyspace) -> BytesFrame {
     let reading = state.meter.read(state.observer.figures());
-    let figures = reading.figures.seen_by(&keyspace.keys().prefix);
+    let figures = reading.stats.seen_by(&keyspace.namespace().prefix);
     let keys = figures
         .databases
         .iter()
@@ -86,7 +86,7 @@ fn stats(state: &ServerContext, keyspace: &Keyspace) -> BytesFrame {
         .sum::<u64>();
     let each = figures.used_bytes / keys.max(1);
     let pairs = [
-        ("peak.allocated", reading.most_used),
+        ("peak.allocated", reading.peak_used_bytes),
         ("total.allocated", figures.used_bytes),
         ("startup.allocated", 0),
         ("replication.backlog", 0),

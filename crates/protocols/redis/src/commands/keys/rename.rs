@@ -74,7 +74,7 @@ async fn hold_both(
         ));
     }
     let keys = [(keyspace.database(), from.clone()), (database, to.clone())];
-    Ok(keyspace.hold_all(&keys).await)
+    Ok(keyspace.lock_all(&keys).await)
 }
 
 /// Whether there is a value, and the other key is free or `replaces` its own.

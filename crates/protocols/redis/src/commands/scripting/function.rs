@@ -100,7 +100,7 @@ fn flush(args: &[Bytes]) -> Answer {
         [_] => Err(ErrorReply::text(
             "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
         )),
-        _ => Err(subcommand::too_many("FUNCTION", args)),
+        _ => Err(subcommand::too_many_arguments("FUNCTION", args)),
     }
 }
 
@@ -114,7 +114,7 @@ fn restore(args: &[Bytes]) -> Answer {
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }
-        _ => return Err(subcommand::too_many("FUNCTION", args)),
+        _ => return Err(subcommand::too_many_arguments("FUNCTION", args)),
     }
     if rdb::checked(&args[2])?.is_empty() {
         Ok(ok())

@@ -18,8 +18,8 @@ use redis_protocol::resp2::types::BytesFrame;
 use crate::{
     acl,
     acl::{
-        acl_file::AclFile, category, demand::Demand, denials::Denial, selector::Selector,
-        tenancy::Tenancy, user::User, users::is_name,
+        acl_file::AclFile, category, demand::AccessRequest, denials::Denial, selector::Selector,
+        tenancy::Tenancy, user::User, users::is_valid_name,
     },
     arguments::{excerpt, integer, word},
     dispatch::admission,
@@ -29,7 +29,7 @@ use crate::{
         reply::{Reply, bulk, hexadecimal, ok},
     },
     table,
-    table::{spec::admits, subcommand},
+    table::{spec::arity_allows, subcommand},
 };
 
 #[derive(Clone, Copy)]
@@ -79,12 +79,12 @@ pub(crate) async fn run(
     let accounts = state.accounts();
     let reply = match subcommand::find("acl", &ACTIONS, args)? {
         AclSubcommand::SetUser => {
-            if !is_name(&args[2]) {
+            if !is_valid_name(&args[2]) {
                 return Err(ErrorReply::text(
                     "ERR Usernames can't contain spaces or null characters",
                 ));
             }
-            let changed = accounts.change(&args[2], &args[3..]);
+            let changed = accounts.set_user(&args[2], &args[3..]);
             changed.map_err(|bad| ErrorReply::quoting(format!("ERR {bad}")))?;
             state
                 .runtime_changes
@@ -178,7 +178,7 @@ fn categories(args: &[Bytes]) -> Answer {
     let name = match &args[2..] {
         [] => return Ok(array(category::NAMES.into_iter().map(bulk))),
         [name] => name,
-        _ => return Err(subcommand::too_many("ACL", args)),
+        _ => return Err(subcommand::too_many_arguments("ACL", args)),
     };
     let commands = acl::commands_of(name).ok_or_else(|| {
         let name = excerpt(name, 128);
@@ -191,7 +191,7 @@ fn password(args: &[Bytes]) -> Answer {
     let bits = match &args[2..] {
         [] => BITS,
         [bits] => integer(bits)?,
-        _ => return Err(subcommand::too_many("ACL", args)),
+        _ => return Err(subcommand::too_many_arguments("ACL", args)),
     };
     if !(1..=MOST_BITS).contains(&bits) {
         return Err(ErrorReply::text(
@@ -213,14 +213,14 @@ fn try_out(state: &ServerContext, args: &[Bytes]) -> Answer {
         ErrorReply::quoting(format!("ERR User '{name}' not found"))
     })?;
     let spec = table::find(&call[0]);
-    let (spec, demand) = spec.zip(Demand::of(call)).ok_or_else(|| {
+    let (spec, demand) = spec.zip(AccessRequest::of(call)).ok_or_else(|| {
         let command = String::from_utf8_lossy(&call[0]);
         ErrorReply::quoting(format!("ERR Command '{command}' not found"))
     })?;
-    if !admits(spec.arity, call.len()) {
+    if !arity_allows(spec.arity, call.len()) {
         return Err(ErrorReply::arity(demand.name()));
     }
-    Ok(match user.may(&demand) {
+    Ok(match user.check(&demand) {
         Ok(()) => ok(),
         Err(denied) => bytes(admission::explain(name, call, denied)),
     })
@@ -234,7 +234,7 @@ fn log(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorReply> {
             return Ok(ok().into());
         }
         [count] => usize::try_from(integer(count)?).unwrap_or(0),
-        _ => return Err(subcommand::too_many("ACL", args)),
+        _ => return Err(subcommand::too_many_arguments("ACL", args)),
     };
     let now = state.keyspace.now();
     let entries = state.accounts().denials().newest(count).into_iter();

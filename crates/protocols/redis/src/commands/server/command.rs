@@ -21,7 +21,7 @@ use crate::{
     session::reply::bulk,
     table::{
         key_flags, spec,
-        spec::{KeyPlaces, Spec, admits},
+        spec::{KeyPositions, Spec, arity_allows},
         subcommand, subcommands,
         subcommands::SUBCOMMANDS,
         syntax,
@@ -119,7 +119,7 @@ fn keys<'a>(
 ) -> Result<(&'a Spec, impl Iterator<Item = &'a Bytes>), ErrorReply> {
     let spec = spec::find(table, &args[0]);
     let spec = spec.ok_or(ErrorReply::text("ERR Invalid command specified"))?;
-    if !admits(spec.arity, args.len()) {
+    if !arity_allows(spec.arity, args.len()) {
         return Err(ErrorReply::text(
             "ERR Invalid number of arguments specified for command",
         ));
@@ -147,10 +147,10 @@ fn keys_and_flags<'a>(
 /// Returns a `COMMAND INFO` entry: name, arity, flags, first key, last key, step, categories, tips,
 /// key specifications and subcommands. Unlike in Redis, tips and key specifications are empty.
 fn entry(spec: &Spec) -> BytesFrame {
-    let KeyPlaces(first, last, step) = spec.known_keys();
+    let KeyPositions(first, last, step) = spec.reported_keys();
     let subcommands = subcommands::of(spec.name).map(entry);
     let flags = spec.flags.iter().map(|flag| simple(flag));
-    let categories = spec.all_categories();
+    let categories = spec.category_names();
     let categories = categories.map(|name| simple(&format!("@{name}")));
     BytesFrame::Array(vec![
         bulk(spec.name),

@@ -136,7 +136,7 @@ impl RuntimeChanges {
                 .split(|byte| *byte == b' ')
                 .map(Bytes::copy_from_slice);
             let rules: Vec<Bytes> = ["reset".into()].into_iter().chain(rules).collect();
-            if accounts.change(name, &rules).is_err() {
+            if accounts.set_user(name, &rules).is_err() {
                 return false;
             }
         }

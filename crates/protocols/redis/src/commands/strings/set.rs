@@ -297,7 +297,7 @@ fn outcome(
         };
         return done(Ok(frame), moved);
     };
-    match keyspace.at_hand(&value, 0..value.size()) {
+    match keyspace.cached_bytes(&value, 0..value.size()) {
         Some(bytes) => {
             let moved = moved + bytes.len() as u64;
             done(Ok(BytesFrame::BulkString(bytes)), moved)

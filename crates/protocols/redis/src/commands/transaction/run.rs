@@ -205,7 +205,7 @@ async fn run_held<R: Input, W: Output>(
 
 /// Runs a command that others may want to hear of.
 async fn run_one<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: Queued) -> Outcome {
-    let is_seen = session.presence.hub.monitors.are_some();
+    let is_seen = session.presence.hub.monitors.is_active();
     let seen = is_seen.then(|| queued.arguments.seen(queued.spec));
     if let QueuedArguments::Held(args) = &queued.arguments {
         session.presence.track_reads(queued.spec, args);

@@ -49,7 +49,7 @@ impl Transaction {
     /// Whether others may see what the queued commands do.
     pub(crate) fn changes_others(&self) -> bool {
         let mut queued = self.queue.iter().flat_map(|queue| &queue.commands);
-        queued.any(|queued| queued.spec.changes_others())
+        queued.any(|queued| queued.spec.has_visible_effects())
     }
 
     /// What the queued commands call, but for values that the store has received.

@@ -72,7 +72,7 @@ impl WatchedKeys {
     /// An earlier run has watched a key since this stamp.
     pub(super) fn continue_from(&mut self, place: &(Database, Bytes), stamp: &[u8]) {
         let watch = self.watches.get(place).zip(str::from_utf8(stamp).ok());
-        self.is_missed |= !watch.is_some_and(|(watch, stamp)| watch.continues(stamp));
+        self.is_missed |= !watch.is_some_and(|(watch, stamp)| watch.is_unchanged_since(stamp));
     }
 
     /// Whether one of them has been changed.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use infinicache_daemon::processor;
 
-use super::{figures::CommandFigures, lines::Lines, report::Told};
+use super::{figures::CommandSummary, lines::Lines, report::InfoReport};
 
-pub(super) fn stats(report: &Told<'_>, lines: &mut Lines) {
-    let (stats, rates) = (&report.reading.figures, &report.reading.rates);
+pub(super) fn stats(report: &InfoReport<'_>, lines: &mut Lines) {
+    let (stats, rates) = (&report.reading.stats, &report.reading.rates);
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
     lines.put("total_connections_received", stats.connections_total);
     lines.put("total_commands_processed", stats.commands_total);
@@ -58,7 +58,7 @@ pub(super) fn stats(report: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn cpu(_: &Told<'_>, lines: &mut Lines) {
+pub(super) fn cpu(_: &InfoReport<'_>, lines: &mut Lines) {
     let used = processor::used();
     let seconds = |used: Duration| format!("{:.6}", used.as_secs_f64());
     lines.put("used_cpu_sys", seconds(used.system));
@@ -67,9 +67,9 @@ pub(super) fn cpu(_: &Told<'_>, lines: &mut Lines) {
     lines.put("used_cpu_user_children", "0.000000");
 }
 
-pub(super) fn command_stats(report: &Told<'_>, lines: &mut Lines) {
+pub(super) fn command_stats(report: &InfoReport<'_>, lines: &mut Lines) {
     for command in &report.commands {
-        let CommandFigures {
+        let CommandSummary {
             name,
             calls,
             microseconds,
@@ -86,7 +86,7 @@ pub(super) fn command_stats(report: &Told<'_>, lines: &mut Lines) {
     }
 }
 
-pub(super) fn error_stats(report: &Told<'_>, lines: &mut Lines) {
+pub(super) fn error_stats(report: &InfoReport<'_>, lines: &mut Lines) {
     for (code, count) in &report.errors {
         // Scripts can choose the error code. As in Redis, it must not be able to end the field name
         // or start a section.
@@ -98,7 +98,7 @@ pub(super) fn error_stats(report: &Told<'_>, lines: &mut Lines) {
     }
 }
 
-pub(super) fn latency_stats(report: &Told<'_>, lines: &mut Lines) {
+pub(super) fn latency_stats(report: &InfoReport<'_>, lines: &mut Lines) {
     for command in report.commands.iter().filter(|command| command.calls > 0) {
         let [p50, p99, p999] = command.percentiles;
         let fields = format_args!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");

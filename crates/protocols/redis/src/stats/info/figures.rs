@@ -8,8 +8,7 @@ use infinicache_wire::{cache_report::StoreReport, control::ClassUsage};
 
 /// A snapshot of the counters and gauges of the server and the cache.
 #[derive(Clone, Debug, Default)]
-// RENAME Figures ServerStats
-pub(crate) struct Figures {
+pub(crate) struct ServerStats {
     pub(crate) uptime: Duration,
     /// The Redis port.
     pub(crate) port: u16,
@@ -48,7 +47,7 @@ pub(crate) struct Figures {
     pub(crate) policies: Vec<KeyPolicy>,
 }
 
-impl Figures {
+impl ServerStats {
     /// Returns the value of `maxmemory`: the configured limit, or else the capacity of the pool.
     pub(crate) fn max_memory(&self) -> u64 {
         self.memory_limit.unwrap_or(self.capacity_bytes)
@@ -57,8 +56,7 @@ impl Figures {
 
 /// The call counts and latency of one command.
 #[derive(Clone, Debug)]
-// RENAME CommandFigures CommandSummary
-pub(crate) struct CommandFigures {
+pub(crate) struct CommandSummary {
     pub(crate) name: &'static str,
     /// Calls that were executed.
     pub(crate) calls: u64,
@@ -85,7 +83,7 @@ pub struct ClientLimits {
     pub max_object_bytes: u64,
 }
 
-impl Figures {
+impl ServerStats {
     /// Restricts the snapshot to what a client with this tenant `prefix` may see: its own keys and
     /// usage, and no policies. An empty prefix sees everything.
     pub(crate) fn seen_by(mut self, prefix: &Prefix) -> Self {

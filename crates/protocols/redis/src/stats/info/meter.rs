@@ -6,25 +6,23 @@ use std::time::{Duration, Instant};
 use infinicache_host::clock;
 use parking_lot::Mutex;
 
-use super::figures::Figures;
+use super::figures::ServerStats;
 
 /// The shortest interval over which rates are computed.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// A tracker of rates and peaks. It samples only when it is read, not on a timer.
 #[derive(Debug)]
-pub(crate) struct Meter(Mutex<Looks>);
+pub(crate) struct Meter(Mutex<MeterState>);
 
 #[derive(Debug)]
-// RENAME Looks MeterState
-struct Looks {
+struct MeterState {
     /// The snapshot at the last reset.
-    reset: Figures,
+    reset: ServerStats,
     /// The snapshot at the start of the current rate interval.
-    last: (Instant, Figures),
+    last: (Instant, ServerStats),
     rates: Rates,
-    // RENAME most_used peak_used_bytes
-    most_used: u64,
+    peak_used_bytes: u64,
 }
 
 /// Rates per second.
@@ -39,28 +37,26 @@ pub(crate) struct Rates {
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
     /// The snapshot, with its counters relative to the last reset.
-    // RENAME figures stats
-    pub(crate) figures: Figures,
+    pub(crate) stats: ServerStats,
     pub(crate) rates: Rates,
     /// The highest memory usage seen at any reading since the last reset.
-    // RENAME most_used peak_used_bytes
-    pub(crate) most_used: u64,
+    pub(crate) peak_used_bytes: u64,
 }
 
 impl Default for Meter {
     fn default() -> Self {
-        Self(Mutex::new(Looks {
-            reset: Figures::default(),
-            last: (clock::now(), Figures::default()),
+        Self(Mutex::new(MeterState {
+            reset: ServerStats::default(),
+            last: (clock::now(), ServerStats::default()),
             rates: Rates::default(),
-            most_used: 0,
+            peak_used_bytes: 0,
         }))
     }
 }
 
 impl Meter {
     /// Updates the rates and the peak from the `current` snapshot, and returns them with it.
-    pub(crate) fn read(&self, current: Figures) -> Reading {
+    pub(crate) fn read(&self, current: ServerStats) -> Reading {
         let mut state = self.0.lock();
         let now = clock::now();
         let elapsed = now - state.last.0;
@@ -74,18 +70,18 @@ impl Meter {
             };
             state.last = (now, current.clone());
         }
-        state.most_used = state.most_used.max(current.used_bytes);
+        state.peak_used_bytes = state.peak_used_bytes.max(current.used_bytes);
         Reading {
-            figures: current.since(&state.reset),
+            stats: current.since(&state.reset),
             rates: state.rates,
-            most_used: state.most_used,
+            peak_used_bytes: state.peak_used_bytes,
         }
     }
 
     /// Restarts the totals and the peak from the `current` snapshot.
-    pub(crate) fn reset(&self, current: Figures) {
+    pub(crate) fn reset(&self, current: ServerStats) {
         let mut state = self.0.lock();
-        state.most_used = current.used_bytes;
+        state.peak_used_bytes = current.used_bytes;
         state.reset = current;
     }
 }
@@ -94,12 +90,11 @@ impl Meter {
 mod tests {
     use super::*;
 
-    // RENAME figures snapshot
-    fn figures(commands_total: u64, used_bytes: u64) -> Figures {
-        Figures {
+    fn snapshot(commands_total: u64, used_bytes: u64) -> ServerStats {
+        ServerStats {
             commands_total,
             used_bytes,
-            ..Figures::default()
+            ..ServerStats::default()
         }
     }
 
@@ -107,13 +102,13 @@ mod tests {
     async fn reset_restarts_totals_but_not_rates() {
         let meter = Meter::default();
         tokio::time::advance(Duration::from_secs(2)).await;
-        assert_eq!(meter.read(figures(100, 7)).rates.commands, 50.0);
-        meter.reset(figures(100, 5));
+        assert_eq!(meter.read(snapshot(100, 7)).rates.commands, 50.0);
+        meter.reset(snapshot(100, 5));
         tokio::time::advance(Duration::from_millis(500)).await;
-        let reading = meter.read(figures(110, 6));
-        assert_eq!((reading.rates.commands, reading.most_used), (50.0, 6));
-        assert_eq!(reading.figures.commands_total, 10);
+        let reading = meter.read(snapshot(110, 6));
+        assert_eq!((reading.rates.commands, reading.peak_used_bytes), (50.0, 6));
+        assert_eq!(reading.stats.commands_total, 10);
         tokio::time::advance(Duration::from_millis(500)).await;
-        assert_eq!(meter.read(figures(130, 6)).rates.commands, 30.0);
+        assert_eq!(meter.read(snapshot(130, 6)).rates.commands, 30.0);
     }
 }

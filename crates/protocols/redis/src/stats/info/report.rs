@@ -2,14 +2,13 @@
 
 pub(crate) use infinicache_script::REDIS_VERSION;
 
-use super::{figures::CommandFigures, meter::Reading};
+use super::{figures::CommandSummary, meter::Reading};
 
 /// All the data for one `INFO` reply.
 #[derive(Default)]
-// RENAME Told InfoReport
-pub(crate) struct Told<'a> {
+pub(crate) struct InfoReport<'a> {
     pub(crate) reading: Reading,
-    pub(crate) commands: Vec<CommandFigures>,
+    pub(crate) commands: Vec<CommandSummary>,
     /// Number of error replies by error code, which is their first word.
     pub(crate) errors: Vec<(Box<str>, u64)>,
     /// Number of clients blocked by `CLIENT PAUSE`.

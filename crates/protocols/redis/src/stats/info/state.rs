@@ -4,13 +4,13 @@ use infinicache_cache::{KeyCount, TenantUsage};
 use infinicache_daemon::memory as machine;
 
 use super::{
-    figures::Figures,
+    figures::ServerStats,
     lines::Lines,
-    report::{REDIS_VERSION, Told},
+    report::{InfoReport, REDIS_VERSION},
 };
 
-pub(super) fn server(report: &Told<'_>, lines: &mut Lines) {
-    let Figures { uptime, port, .. } = report.reading.figures;
+pub(super) fn server(report: &InfoReport<'_>, lines: &mut Lines) {
+    let ServerStats { uptime, port, .. } = report.reading.stats;
     lines.put("redis_version", REDIS_VERSION);
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
@@ -30,8 +30,8 @@ pub(super) fn server(report: &Told<'_>, lines: &mut Lines) {
     lines.put("io_threads_active", 0);
 }
 
-pub(super) fn clients(report: &Told<'_>, lines: &mut Lines) {
-    let stats = &report.reading.figures;
+pub(super) fn clients(report: &InfoReport<'_>, lines: &mut Lines) {
+    let stats = &report.reading.stats;
     lines.put("connected_clients", stats.clients);
     lines.put("cluster_connections", 0);
     lines.put("maxclients", stats.limits.max_clients);
@@ -46,11 +46,11 @@ pub(super) fn clients(report: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn memory(report: &Told<'_>, lines: &mut Lines) {
-    let stats = &report.reading.figures;
+pub(super) fn memory(report: &InfoReport<'_>, lines: &mut Lines) {
+    let stats = &report.reading.stats;
     lines.bytes("used_memory", stats.used_bytes);
     lines.bytes("used_memory_rss", stats.resident_bytes);
-    lines.bytes("used_memory_peak", report.reading.most_used);
+    lines.bytes("used_memory_peak", report.reading.peak_used_bytes);
     lines.put("used_memory_dataset", stats.used_bytes);
     lines.bytes("total_system_memory", machine::machine_bytes());
     lines.bytes("maxmemory", stats.max_memory());
@@ -83,9 +83,9 @@ pub(super) fn memory(report: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn persistence(report: &Told<'_>, lines: &mut Lines) {
-    let started = (report.now / 1_000).saturating_sub(report.reading.figures.uptime.as_secs());
-    lines.put("loading", u8::from(report.reading.figures.loading));
+pub(super) fn persistence(report: &InfoReport<'_>, lines: &mut Lines) {
+    let started = (report.now / 1_000).saturating_sub(report.reading.stats.uptime.as_secs());
+    lines.put("loading", u8::from(report.reading.stats.loading));
     // Matches the reply to `LASTSAVE`.
     lines.put("rdb_last_save_time", started);
     for (name, value) in [
@@ -124,7 +124,7 @@ pub(super) fn persistence(report: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn replication(report: &Told<'_>, lines: &mut Lines) {
+pub(super) fn replication(report: &InfoReport<'_>, lines: &mut Lines) {
     lines.put("role", "master");
     lines.put("connected_slaves", 0);
     lines.put("master_failover_state", "no-failover");
@@ -140,26 +140,26 @@ pub(super) fn replication(report: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn cluster(_: &Told<'_>, lines: &mut Lines) {
+pub(super) fn cluster(_: &InfoReport<'_>, lines: &mut Lines) {
     lines.put("cluster_enabled", 0);
 }
 
-pub(super) fn nodes(report: &Told<'_>, lines: &mut Lines) {
-    for (state, count) in &report.reading.figures.nodes {
+pub(super) fn nodes(report: &InfoReport<'_>, lines: &mut Lines) {
+    for (state, count) in &report.reading.stats.nodes {
         lines.put(format_args!("nodes_{state}"), count);
     }
 }
 
-pub(super) fn keyspace(report: &Told<'_>, lines: &mut Lines) {
-    let databases = report.reading.figures.databases.iter().enumerate();
+pub(super) fn keyspace(report: &InfoReport<'_>, lines: &mut Lines) {
+    let databases = report.reading.stats.databases.iter().enumerate();
     for (number, KeyCount { keys, expiring }) in databases.filter(|(_, count)| count.keys > 0) {
         let fields = format_args!("keys={keys},expires={expiring},avg_ttl=0");
         lines.put(format_args!("db{number}"), fields);
     }
 }
 
-pub(super) fn tenants(report: &Told<'_>, lines: &mut Lines) {
-    let tenants = report.reading.figures.tenants.iter().enumerate();
+pub(super) fn tenants(report: &InfoReport<'_>, lines: &mut Lines) {
+    let tenants = report.reading.stats.tenants.iter().enumerate();
     for (
         number,
         TenantUsage {
@@ -178,8 +178,8 @@ pub(super) fn tenants(report: &Told<'_>, lines: &mut Lines) {
     }
 }
 
-pub(super) fn tiers(report: &Told<'_>, lines: &mut Lines) {
-    let stats = &report.reading.figures;
+pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
+    let stats = &report.reading.stats;
     lines.put("store_enabled", u8::from(stats.store.is_some()));
     if let Some(store) = &stats.store {
         lines.put(

@@ -31,14 +31,12 @@ pub(super) struct LatencyEvent {
     /// Pairs of Unix time in seconds and latency in milliseconds, oldest first.
     pub(super) samples: VecDeque<(i64, i64)>,
     /// The all-time maximum latency, in milliseconds.
-    // RENAME most max_ms
-    pub(super) most: i64,
+    pub(super) max_ms: i64,
 }
 
 impl LatencyMonitor {
     /// Records a data command if it took at least the threshold.
-    // RENAME ran record
-    pub(crate) fn ran(&self, spec: &Spec, elapsed: Duration) {
+    pub(crate) fn record(&self, spec: &Spec, elapsed: Duration) {
         let threshold = self.threshold.load(Relaxed);
         let elapsed = elapsed.as_millis() as i64;
         if threshold > 0 && elapsed >= threshold {
@@ -65,7 +63,7 @@ impl LatencyMonitor {
 
 impl LatencyEvent {
     fn add(&mut self, now: i64, elapsed: i64) {
-        self.most = self.most.max(elapsed);
+        self.max_ms = self.max_ms.max(elapsed);
         match self.samples.back_mut() {
             Some((at, longest)) if *at == now => *longest = elapsed.max(*longest),
             _ => self.samples.push_back((now, elapsed)),
@@ -86,8 +84,11 @@ mod tests {
         for (now, elapsed) in [(1, 5), (1, 9), (1, 7), (3, 6)] {
             event.add(now, elapsed);
         }
-        assert_eq!((&event.samples, event.most), (&[(1, 9), (3, 6)].into(), 9));
+        assert_eq!(
+            (&event.samples, event.max_ms),
+            (&[(1, 9), (3, 6)].into(), 9)
+        );
         (10..400).for_each(|now| event.add(now, 1));
-        assert_eq!((event.samples.len(), event.most), (SAMPLES, 9));
+        assert_eq!((event.samples.len(), event.max_ms), (SAMPLES, 9));
     }
 }

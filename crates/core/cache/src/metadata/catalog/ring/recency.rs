@@ -12,8 +12,7 @@ use crate::keys::tenant::Prefix;
 
 /// The maximum number of objects that one iteration requeues, which bounds how long it holds the
 /// ring lock. Any other used objects are visited last, in their old order.
-// RENAME MOST_REQUEUED MAX_REQUEUED
-const MOST_REQUEUED: usize = 50_000;
+const MAX_REQUEUED: usize = 50_000;
 
 /// The stamp with which an object was queued, and its slot.
 pub(super) type Position = (u64, u32);
@@ -49,7 +48,7 @@ impl ColdestFirst {
     pub(super) fn new() -> Self {
         Self {
             after: Unbounded,
-            requeues_left: MOST_REQUEUED,
+            requeues_left: MAX_REQUEUED,
             skipped: VecDeque::new(),
         }
     }

@@ -26,7 +26,7 @@ pub(super) fn track(presence: &mut Presence, args: &[Bytes]) -> Answer {
     let (is_on, options) = (switch(&args[0])?, &args[1..]);
     let before = presence.tracking.as_deref().filter(|_| is_on);
     let (clients, prefix) = (&presence.hub.clients, &presence.prefix);
-    let exists = |client| clients.confidant(client, prefix).is_some();
+    let exists = |client| clients.redirect_target(client, prefix).is_some();
     let tracking = Tracking::parse(options, before, exists);
     presence.track(Some(tracking?).filter(|_| is_on));
     Ok(ok())

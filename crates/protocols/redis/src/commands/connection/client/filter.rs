@@ -131,15 +131,15 @@ impl ClientFilter {
         let ids = self.ids.as_ref();
         ids.is_none_or(|ids| ids.contains(&client.id))
             && self.kind.is_none_or(|kind| kind == ClientKind::of(client))
-            && is(&self.peer, &client.about().peer)
+            && is(&self.peer, &client.attributes().peer)
             && is(&self.local, &client.local)
             && self
                 .age
-                .is_none_or(|age| client.ages(clock::now()).0 >= age)
+                .is_none_or(|age| client.age_and_idle_secs(clock::now()).0 >= age)
             && self
                 .user
                 .as_ref()
-                .is_none_or(|user| *user == client.about().user)
+                .is_none_or(|user| *user == client.attributes().user)
     }
 }
 
@@ -157,7 +157,7 @@ impl ClientKind {
     }
 
     fn of(client: &ClientEntry) -> Self {
-        if client.subscribes() {
+        if client.has_subscriptions() {
             Self::PubSub
         } else {
             Self::Normal

@@ -13,11 +13,11 @@ use crate::{
 
 /// What the proxy reports of a client, as a line.
 pub(crate) fn line(client: &ClientEntry) -> String {
-    let (age, idle) = client.ages(clock::now());
+    let (age, idle) = client.age_and_idle_secs(clock::now());
     let [channels, patterns, shard_channels] =
         [0, 1, 2].map(|topic| client.subscriptions[topic].load(Relaxed));
     let (flags, command) = (flags(client), last_command(client));
-    let about = client.about().clone();
+    let about = client.attributes().clone();
     let waiting = client.inbox.bytes();
     // What is not counted for each client; some clients insist on numbers.
     let none = "0".to_owned();
@@ -65,13 +65,13 @@ pub(crate) fn line(client: &ClientEntry) -> String {
 
 /// One letter for each thing that is special about a client, or `N`.
 fn flags(client: &ClientEntry) -> String {
-    let about = client.about();
+    let about = client.attributes();
     let tracking = about.tracking.as_ref();
     let broadcasts = tracking.is_some_and(|it| it.mode == TrackingMode::Broadcast);
     let is_redirect_broken = tracking.is_some() && client.is_redirect_broken.load(Relaxed);
     let flags: String = [
         ('O', client.is_monitor.load(Relaxed)),
-        ('P', client.subscribes()),
+        ('P', client.has_subscriptions()),
         ('x', about.queued.is_some()),
         ('t', tracking.is_some()),
         ('R', is_redirect_broken),
@@ -89,7 +89,7 @@ fn last_command(client: &ClientEntry) -> String {
     let place = client.last_command.load(Relaxed);
     match place.checked_sub(1).and_then(|index| COMMANDS.get(index)) {
         Some(spec) if spec.is_container() => {
-            format!("{}|{}", spec.name, client.about().subcommand)
+            format!("{}|{}", spec.name, client.attributes().subcommand)
         }
         Some(spec) => spec.name.into(),
         None => "NULL".into(),

@@ -27,7 +27,7 @@ use tokio::{
 
 use super::super::script::library::{BUSY, LONGEST_WAIT, Running};
 use crate::{
-    acl::{demand::Demand, denials::Context},
+    acl::{demand::AccessRequest, denials::Context},
     dispatch::{
         admission,
         admission::Caller,
@@ -37,10 +37,10 @@ use crate::{
         pipeline,
     },
     error_reply::{Answer, ErrorReply},
-    notify::monitors::SeenCommand,
+    notify::monitors::MonitoredCommand,
     session::{Client, ServerContext, presence::Presence, reply::Reply},
     table,
-    table::spec::{Spec, Verb, admits},
+    table::spec::{Spec, Verb, arity_allows},
     value::{read, read::Reading},
 };
 
@@ -184,7 +184,7 @@ impl Commands<'_> {
                     Some(author) => Box::pin(key_changes::on_behalf_of(author, answering)).await,
                     None => answering.await,
                 };
-                self.presence.show(&SeenCommand {
+                self.presence.show(&MonitoredCommand {
                     database: keyspace.database(),
                     from: "lua",
                     args,
@@ -201,11 +201,11 @@ impl Commands<'_> {
 
     /// Whether the client of the script may run a command.
     fn may_run(&self, args: &[Bytes]) -> BytesFrame {
-        if Demand::of(args).is_none() {
+        if AccessRequest::of(args).is_none() {
             let text = "ERR Invalid command passed to redis.acl_check_cmd()";
             return BytesFrame::Error(text.into());
         }
-        BytesFrame::Integer(self.client.account.may(args).is_ok().into())
+        BytesFrame::Integer(self.client.account.check(args).is_ok().into())
     }
 
     /// The command that is called, if a script may call it.
@@ -214,12 +214,12 @@ impl Commands<'_> {
         let spec = spec.ok_or(ErrorReply::text(
             "ERR Unknown Redis command called from script",
         ))?;
-        if !admits(spec.arity, args.len()) {
+        if !arity_allows(spec.arity, args.len()) {
             return Err(ErrorReply::text(
                 "ERR Wrong number of args calling Redis command from script",
             ));
         }
-        if !spec.is_for_scripts() {
+        if !spec.is_allowed_in_scripts() {
             return Err(ErrorReply::text(
                 "ERR This Redis command is not allowed from script",
             ));
@@ -279,7 +279,7 @@ impl Commands<'_> {
                 keyspace,
                 client: &mut self.client,
                 presence: self.presence,
-                owned: &mut self.state.keyspace.no_resources(),
+                owned: &mut self.state.keyspace.new_resources(),
                 args,
             };
             let (reply, _) = Box::pin(call.call_handler(spec.verb)).await?;

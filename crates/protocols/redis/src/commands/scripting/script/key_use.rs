@@ -9,7 +9,7 @@ use infinicache_cache::ScriptTurn;
 
 use crate::{
     table,
-    table::spec::{KeyPlaces, Verb},
+    table::spec::{KeyPositions, Verb},
 };
 
 type Token<'a> = &'a [u8];
@@ -123,8 +123,8 @@ fn has_declared_keys(call: &[Token<'_>], names: &[(usize, Token<'_>)]) -> bool {
         (Verb::Time | Verb::PubSub(_), _) => true,
         // These two name a key in another database.
         _ if matches!(spec.name, "copy" | "move") => false,
-        (Verb::Values(_), KeyPlaces(1, 1, _)) => after_key(arguments).is_some(),
-        (Verb::Values(_), KeyPlaces(1, ..)) => {
+        (Verb::Values(_), KeyPositions(1, 1, _)) => after_key(arguments).is_some(),
+        (Verb::Values(_), KeyPositions(1, ..)) => {
             let mut rest = arguments;
             while let Some(length) = after_key(rest) {
                 rest = &rest[length..];

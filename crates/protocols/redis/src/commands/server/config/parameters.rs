@@ -64,7 +64,7 @@ pub(super) fn all(state: &ServerContext) -> Vec<Parameter<'_>> {
     let settings = [
         ("latency-monitor-threshold", &latency.threshold, 0, i64::MAX),
         ("slowlog-log-slower-than", &log.slower_than, -1, i64::MAX),
-        ("slowlog-max-len", &log.longest, 0, slow_log::LONGEST),
+        ("slowlog-max-len", &log.max_len, 0, slow_log::MAX_ENTRIES),
     ];
     let settings = settings.map(|(name, number, least, most)| Parameter {
         name,
