@@ -39,38 +39,6 @@ impl Imports {
         Self(imports.collect())
     }
 
-    /// Returns the graph of top-level modules, each merged with its submodules.
-    pub(crate) fn top_level(&self) -> Self {
-        let top = |module: &str| {
-            let mut names = module.splitn(3, "::");
-            Some(format!("{}::{}", names.next()?, names.next()?))
-        };
-        let mut folded = Self::default();
-        for (module, imported) in &self.0 {
-            let Some(module) = top(module) else { continue };
-            let imported = imported.iter().filter_map(|it| top(it));
-            let imported = imported.filter(|it| *it != module);
-            let all = folded.0.entry(module.clone()).or_default();
-            all.extend(imported);
-        }
-        folded
-    }
-
-    /// Returns the graph without the modules in `left_out` and their submodules.
-    pub(crate) fn without<'a>(&self, left_out: impl IntoIterator<Item = &'a str>) -> Self {
-        let left_out: Vec<&str> = left_out.into_iter().collect();
-        let mut rest = self.clone();
-        rest.0.retain(|module, _| {
-            let is_in = |it: &&str| {
-                module
-                    .strip_prefix(*it)
-                    .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
-            };
-            !left_out.iter().any(is_in)
-        });
-        rest
-    }
-
     /// Returns the subgraph of each import cycle.
     pub(crate) fn cycles(&self) -> Vec<Self> {
         let reached: BTreeMap<&str, _> =
@@ -310,22 +278,6 @@ mod tests {
         let unused = ("::parent", "mod child;\nstruct Parent;");
         let child = ("::parent::child", "use super::Parent;");
         assert!(cycles(&imports(&[unused, child])).is_empty());
-    }
-
-    #[test]
-    fn finds_cycles_between_directories() {
-        let imports = imports(&[
-            ("::one", ""),
-            ("::one::a", "use crate::two::a::A;"),
-            ("::one::b", ""),
-            ("::two", ""),
-            ("::two::a", ""),
-            ("::two::b", "use crate::one::b::B;"),
-        ]);
-        assert!(imports.cycles().is_empty());
-        let top = imports.top_level();
-        assert_eq!(cycles(&top), [["it::one", "it::two"]]);
-        assert!(top.without(["it::two"]).cycles().is_empty());
     }
 
     #[test]

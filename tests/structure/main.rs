@@ -37,13 +37,6 @@ fn only_an_inline_test_module_ends_the_code() {
 }
 
 #[test]
-fn top_level_modules_have_no_import_cycles() {
-    let imports = Imports::of_files(&crates());
-    let cycles = imports.top_level().cycles();
-    assert!(cycles.is_empty(), "import cycles: {cycles:#?}");
-}
-
-#[test]
 fn pure_crates_do_not_depend_on_tokio() {
     for name in ["base/erasure", "base/resp", "base/wire", "core/membership"] {
         let manifest = std::fs::read_to_string(crates().join(name).join("Cargo.toml")).unwrap();

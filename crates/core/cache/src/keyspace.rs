@@ -5,7 +5,7 @@
 
 pub(crate) mod connection_resources;
 mod cursor;
-mod smart_client;
+pub(crate) mod smart_client;
 mod watch;
 
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
@@ -15,11 +15,11 @@ use infinicache_engine::{CommitOutcome, Error, ReadError, Source, Upload, WriteO
 use infinicache_wire::{Version, write_reference::WriteReference};
 use parking_lot::Mutex;
 
+pub use self::watch::KeyWatch;
 use self::{
     connection_resources::ConnectionResources,
     cursor::{cursor_of, position_of},
 };
-pub use self::{smart_client::Location, watch::KeyWatch};
 use crate::{
     cache::{Cache, Closed, duplicate::duplicate_value},
     keys::{

@@ -47,8 +47,8 @@ pub use crate::{
         tenant::{PerTenant, Prefix},
     },
     keyspace::{
-        ClearScope, KeyHistory, KeyWatch, Keyspace, Location, ScriptTurn, SetOutcome, ValueInfo,
-        connection_resources::ConnectionResources,
+        ClearScope, KeyHistory, KeyWatch, Keyspace, ScriptTurn, SetOutcome, ValueInfo,
+        connection_resources::ConnectionResources, smart_client::Location,
     },
     maintenance::consolidation::ScaleDownPolicy,
     metadata::{

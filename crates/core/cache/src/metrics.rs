@@ -1,9 +1,9 @@
 //! The cache's metrics. `docs/reference/metrics.md` lists all metrics of a proxy.
 
+mod maintenance;
 mod recovery;
 mod requests;
 mod tiers;
-mod upkeep;
 
 use std::sync::atomic::AtomicU64;
 
@@ -29,7 +29,7 @@ pub(crate) struct Metrics {
     gauges: Gauges,
     requests: requests::RequestMetrics,
     recovery: recovery::RecoveryMetrics,
-    maintenance: upkeep::MaintenanceMetrics,
+    maintenance: maintenance::MaintenanceMetrics,
     pub(crate) tiers: tiers::TieringMetrics,
 }
 
@@ -62,7 +62,7 @@ impl Metrics {
             gauges: Gauges::default(),
             requests: requests::RequestMetrics::default(),
             recovery: recovery::RecoveryMetrics::default(),
-            maintenance: upkeep::MaintenanceMetrics::default(),
+            maintenance: maintenance::MaintenanceMetrics::default(),
             tiers: tiers::TieringMetrics::new(tier_requests),
         }
     }
@@ -133,7 +133,7 @@ impl Metrics {
     }
 
     /// Returns the metrics of background maintenance.
-    pub(crate) fn maintenance(&self) -> &upkeep::MaintenanceMetrics {
+    pub(crate) fn maintenance(&self) -> &maintenance::MaintenanceMetrics {
         &self.maintenance
     }
 

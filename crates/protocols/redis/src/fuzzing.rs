@@ -14,12 +14,16 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Flow, Next, RedisSession, ServerContext,
     fixture::{Sizes, TestCache},
     pattern,
     pattern::Case,
 };
-use crate::{acl::acl_text::AclText, commands::keys::rdb, dispatch::dispatch};
+use crate::{
+    acl::acl_text::AclText,
+    commands::keys::rdb,
+    dispatch::dispatch,
+    session::{Next, RedisSession, ServerContext, reply::Flow},
+};
 
 /// How long a session may take: a script may go on for ever, and a pause last as long.
 const LONGEST: Duration = Duration::from_millis(500);

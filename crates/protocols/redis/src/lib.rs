@@ -34,8 +34,6 @@ mod stats;
 mod table;
 mod value;
 
-pub(crate) use error_reply::Answer;
-pub(crate) use session::{Next, RedisSession, ServerContext, reply::Flow};
 pub use stats::slow_log::SlowLog;
 
 pub use crate::{

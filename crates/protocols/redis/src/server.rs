@@ -30,13 +30,13 @@ use self::{
     streak::Habit,
 };
 use crate::{
-    Flow, Next, RedisSession, ServerContext,
     acl::{accounts::Accounts, acl_file::AclFile},
     commands::connection::auth,
     dispatch::{dispatch, dispatch_cached},
     forwarded,
     forwarded::turn,
     native::relay::Relay,
+    session::{Next, RedisSession, ServerContext, reply::Flow},
     stats::{info::ClientLimits, metrics::Metrics, observer::RedisObserver, slow_log::SlowLog},
 };
 

@@ -25,9 +25,9 @@
 //! `health::suspicion`). Otherwise it is declared lost only after `dead_after`.
 
 mod current_member;
+mod pending_wakes;
 mod timings;
 mod wake_backoff;
-mod wakes_under_way;
 
 use std::time::{Duration, Instant};
 
@@ -37,9 +37,7 @@ use infinicache_wire::{
 };
 
 pub use self::timings::LifecycleTimings;
-use self::{
-    current_member::CurrentMember, wake_backoff::WakeBackoff, wakes_under_way::PendingWakes,
-};
+use self::{current_member::CurrentMember, pending_wakes::PendingWakes, wake_backoff::WakeBackoff};
 
 /// An action that a lifecycle requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

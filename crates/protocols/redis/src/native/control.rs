@@ -7,7 +7,7 @@ use infinicache_wire::control::{ControlCommand, Located};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
 
-use crate::Answer;
+use crate::error_reply::Answer;
 
 /// The reply to `IC.LOCATE`, with the field that `ttl_ms` replaced.
 #[derive(Serialize)]

@@ -26,7 +26,10 @@ use tokio_util::{
 use tracing::warn;
 
 use super::streak::Habit;
-use crate::{Flow, Next, RedisSession, dispatch::dispatch_cached};
+use crate::{
+    dispatch::dispatch_cached,
+    session::{Next, RedisSession, reply::Flow},
+};
 
 /// Cores to an event loop: the workers need some, and so may clients.
 const CORES_EACH: usize = 2;

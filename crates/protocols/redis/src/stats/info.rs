@@ -5,18 +5,18 @@
 //! them. Memory ratios of a single process are omitted, because they do not apply to a pool.
 
 mod activity;
-mod figures;
 mod lines;
 mod meter;
 pub(crate) mod report;
+mod server_stats;
 mod state;
 
-pub use self::figures::ClientLimits;
 use self::lines::Lines;
+pub use self::server_stats::ClientLimits;
 pub(crate) use self::{
-    figures::{CommandSummary, ServerStats},
     meter::Meter,
     report::{InfoReport, REDIS_VERSION},
+    server_stats::{CommandSummary, ServerStats},
 };
 
 /// A section's name, the group it belongs to, and the function that writes its lines.

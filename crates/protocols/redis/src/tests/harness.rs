@@ -19,10 +19,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ServerContext,
     acl::accounts::Accounts,
     fixture::{Sizes, TestCache, eventually},
     server::{Server, ServerConfig, ServerSettings},
+    session::ServerContext,
 };
 
 /// A server with a cache of its own.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use infinicache_daemon::processor;
 
-use super::{figures::CommandSummary, lines::Lines, report::InfoReport};
+use super::{lines::Lines, report::InfoReport, server_stats::CommandSummary};
 
 pub(super) fn stats(report: &InfoReport<'_>, lines: &mut Lines) {
     let (stats, rates) = (&report.reading.stats, &report.reading.rates);

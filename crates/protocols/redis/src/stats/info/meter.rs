@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use infinicache_host::clock;
 use parking_lot::Mutex;
 
-use super::figures::ServerStats;
+use super::server_stats::ServerStats;
 
 /// The shortest interval over which rates are computed.
 const PERIOD: Duration = Duration::from_secs(1);

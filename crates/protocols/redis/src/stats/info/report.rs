@@ -2,7 +2,7 @@
 
 pub(crate) use infinicache_script::REDIS_VERSION;
 
-use super::{figures::CommandSummary, meter::Reading};
+use super::{meter::Reading, server_stats::CommandSummary};
 
 /// All the data for one `INFO` reply.
 #[derive(Default)]

@@ -4,9 +4,9 @@ use infinicache_cache::{KeyCount, TenantUsage};
 use infinicache_daemon::memory as machine;
 
 use super::{
-    figures::ServerStats,
     lines::Lines,
     report::{InfoReport, REDIS_VERSION},
+    server_stats::ServerStats,
 };
 
 pub(super) fn server(report: &InfoReport<'_>, lines: &mut Lines) {
