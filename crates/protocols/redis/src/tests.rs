@@ -1,4 +1,4 @@
-//! Commands over a real socket, with a real cache and node.
+//! Tests that send commands over a socket to a server with a real cache and node.
 
 mod access;
 mod administration;

@@ -1,4 +1,4 @@
-//! Who may do what, over connections.
+//! Tests of authentication and ACL enforcement.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{acl, table::COMMANDS};
 
-/// A server, a client that may do everything, and one that is a user with these rules.
+/// Returns a server, an admin client, and a client authenticated as the user `app` with `rules`.
 pub(super) async fn with_user(rules: &str) -> (Running, Peer, Peer) {
     let server = Running::start().await;
     let (mut admin, mut user) = (server.connect().await, server.connect().await);
@@ -30,7 +30,7 @@ fn forbidden_key() -> BytesFrame {
 }
 
 #[tokio::test]
-async fn a_user_may_do_what_its_rules_allow_and_learns_what_it_may_not() {
+async fn acl_rules_are_enforced_and_denials_logged() {
     let (server, mut admin, mut user) = with_user("~app:* +@read +set +client|id").await;
     assert_eq!(user.ask("ACL WHOAMI").await, {
         error("NOPERM User app has no permissions to run the 'acl|whoami' command")
@@ -48,11 +48,11 @@ async fn a_user_may_do_what_its_rules_allow_and_learns_what_it_may_not() {
         error("NOPERM User app has no permissions to run the 'client|info' command")
     );
     let BytesFrame::Array(entries) = admin.ask("ACL LOG").await else {
-        panic!("the log is an array");
+        panic!("ACL LOG should return an array");
     };
     assert_eq!(entries.len(), 3);
     let BytesFrame::Array(newest) = &entries[0] else {
-        panic!("an entry is an array");
+        panic!("each entry should be an array");
     };
     assert_eq!(newest[7], bulk("client|info"));
     assert!(server.metric("denied_total{reason=\"key\"}") > 0);
@@ -61,7 +61,7 @@ async fn a_user_may_do_what_its_rules_allow_and_learns_what_it_may_not() {
 }
 
 #[tokio::test]
-async fn connections_follow_their_user() {
+async fn user_changes_apply_to_open_connections() {
     let (_server, mut admin, mut user) = with_user("~* +get").await;
     assert_eq!(user.ask("GET k").await, BytesFrame::Null);
     admin.ask("ACL SETUSER app resetkeys ~other").await;
@@ -82,10 +82,10 @@ async fn connections_follow_their_user() {
 }
 
 #[tokio::test]
-async fn commands_that_come_together_are_checked_each() {
+async fn each_pipelined_command_is_checked() {
     let (_server, mut admin, mut user) = with_user("~app:* +get +set").await;
     admin.ask("SET other secret").await;
-    // Long enough to be served by an event loop, if it may.
+    // Enough requests for the connection to move to an event loop, if it is eligible.
     for _ in 0..100 {
         assert_eq!(user.ask("GET other").await, forbidden_key());
     }
@@ -102,7 +102,7 @@ async fn commands_that_come_together_are_checked_each() {
 }
 
 #[tokio::test]
-async fn what_stands_behind_a_large_value_is_checked_too() {
+async fn arguments_after_large_value_are_checked() {
     let (_server, mut admin, mut user) = with_user("%W~app:* +set +mset +del").await;
     let large = vec![b'x'; 3_000_000];
     admin.ask("SET app:1 before").await;
@@ -127,7 +127,7 @@ async fn what_stands_behind_a_large_value_is_checked_too() {
 }
 
 #[tokio::test]
-async fn a_smart_client_needs_all_keys_once_it_names_none() {
+async fn keyless_smart_client_commands_require_all_keys() {
     let (_server, mut admin, mut user) = with_user("~app:* +@all").await;
     for line in ["IC.LINK", "IC.ABORT x", "IC.LOCATE other"] {
         assert_eq!(user.ask(line).await, forbidden_key(), "{line}");
@@ -140,7 +140,7 @@ async fn a_smart_client_needs_all_keys_once_it_names_none() {
 }
 
 #[tokio::test]
-async fn who_is_turned_off_or_unknown_does_not_get_in() {
+async fn disabled_or_unknown_user_cannot_authenticate() {
     let (server, mut admin, _) = with_user("+@all").await;
     let mut peer = server.connect().await;
     let wrong = error("WRONGPASS invalid username-password pair or user is disabled.");
@@ -150,7 +150,11 @@ async fn who_is_turned_off_or_unknown_does_not_get_in() {
     admin.ask("ACL SETUSER app off").await;
     assert_eq!(peer.ask("AUTH app secret").await, wrong);
     admin.ask("ACL SETUSER default resetpass >new").await;
-    assert_eq!(peer.ask("PING").await, simple("PONG"), "it came before");
+    assert_eq!(
+        peer.ask("PING").await,
+        simple("PONG"),
+        "an authenticated connection should stay authenticated"
+    );
     assert_eq!(peer.ask("RESET").await, simple("RESET"));
     assert_eq!(
         peer.ask("PING").await,
@@ -159,7 +163,7 @@ async fn who_is_turned_off_or_unknown_does_not_get_in() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_checked_when_it_is_queued_and_when_it_is_run() {
+async fn transaction_is_checked_on_queue_and_on_exec() {
     let (_server, mut admin, mut user) = with_user("~app:* +@all -flushall").await;
     user.ask("MULTI").await;
     assert_eq!(user.ask("GET other").await, forbidden_key());
@@ -196,7 +200,7 @@ async fn a_transaction_is_checked_when_it_is_queued_and_when_it_is_run() {
 }
 
 #[tokio::test]
-async fn a_script_may_do_what_its_user_may() {
+async fn script_runs_with_user_permissions() {
     let (_server, mut admin, mut user) = with_user("~app:* +eval +set +get").await;
     admin.ask("SET other secret").await;
     let script: &[u8] = b"return redis.call(ARGV[1], ARGV[2])";
@@ -226,7 +230,7 @@ async fn a_script_may_do_what_its_user_may() {
 }
 
 #[test]
-fn rules_know_each_command_of_the_table_and_what_redis_says_of_it() {
+fn acl_categories_and_keys_match_command_table() {
     for spec in COMMANDS {
         let known = |category: &&str| {
             let mut commands = acl::commands_of(category.as_bytes()).unwrap();
@@ -269,7 +273,7 @@ const CALLS: &str = "GET a|GET b|GET c|SET a v|SET b v GET|SET b v|MGET a b c|MS
     EVAL x 1 a|EVAL x 1 b b|EVAL x 0 b|EVAL x 9 a b|EVAL x x a|EVAL_RO x 1 a|EVALSHA x 1 b|\
     SCRIPT LOAD x|MULTI|EXEC|WATCH a|WATCH b|MOVE a 1|FLUSHDB|SUBSTR a 0 1";
 
-/// What an administrator (`a`) and a user (`u`) ask, and are answered as by Redis.
+/// Commands from an admin (`a`) and a user (`u`) whose replies must match those of Redis.
 const SESSION: &str = "a ACL|a ACL NOSUCH|a ACL WHOAMI x|a ACL WHOAMI|a ACL USERS|a ACL CAT|\
     a ACL CAT nosuch|a ACL CAT x y|a ACL GENPASS 0|a ACL GENPASS 4097|a ACL GENPASS x|\
     a ACL DELUSER|a ACL DELUSER default|a ACL DELUSER nosuch|a ACL GETUSER nosuch|a ACL GETUSER|\
@@ -289,7 +293,7 @@ const SESSION: &str = "a ACL|a ACL NOSUCH|a ACL WHOAMI x|a ACL WHOAMI|a ACL USER
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn the_proxy_tells_users_what_redis_tells_them() {
+async fn acl_session_matches_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = [server.connect().await, server.connect().await];
@@ -307,7 +311,8 @@ async fn the_proxy_tells_users_what_redis_tells_them() {
     assert_eq!(refusals(ours), refusals(theirs));
 }
 
-/// The same without the texts that Redis 7.2 has changed.
+/// Strips the parts of a reply whose wording differs between Redis 7.0 and 7.2.
+// RENAME without_texts normalize_reply
 fn without_texts(answer: BytesFrame) -> BytesFrame {
     match answer {
         BytesFrame::Error(text) if text.starts_with("NOPERM") => error("NOPERM"),
@@ -323,7 +328,7 @@ fn without_texts(answer: BytesFrame) -> BytesFrame {
     }
 }
 
-/// What Redis 7.0 and 7.2 tell alike in their log.
+/// Returns the fields of each `ACL LOG` entry that Redis 7.0 and 7.2 have in common.
 fn refusals(log: BytesFrame) -> Vec<Vec<BytesFrame>> {
     let BytesFrame::Array(entries) = log else {
         panic!("{log:?}");
@@ -335,15 +340,15 @@ fn refusals(log: BytesFrame) -> Vec<Vec<BytesFrame>> {
     entries.collect()
 }
 
-/// What Redis 7.0 and 7.2 tell alike of a user.
+/// Returns the parts of an `ACL GETUSER` reply that Redis 7.0 and 7.2 have in common.
 fn comparable(user: BytesFrame) -> BTreeMap<String, Vec<BytesFrame>> {
     let BytesFrame::Array(fields) = user else {
-        panic!("a user is an array");
+        panic!("ACL GETUSER should return an array");
     };
     let mut comparable = BTreeMap::new();
     for pair in fields.chunks(2) {
         let BytesFrame::BulkString(name) = &pair[0] else {
-            panic!("a field has a name");
+            panic!("a field name should be a bulk string");
         };
         let value = match &pair[1] {
             BytesFrame::Array(items) => items.clone(),
@@ -353,18 +358,18 @@ fn comparable(user: BytesFrame) -> BTreeMap<String, Vec<BytesFrame>> {
             .into_iter()
             .filter(|it| *it != bulk("sanitize-payload"));
         let value = value.map(|it| match it {
-            // Of a selector, all but its rules about commands, which are first.
+            // Skip a selector's command rules, which come first.
             BytesFrame::Array(rules) => BytesFrame::Array(rules[2..].to_vec()),
             it => it,
         });
         comparable.insert(String::from_utf8(name.to_vec()).unwrap(), value.collect());
     }
-    // What they allow is compared by what may be called.
+    // Command rules are compared by their effect, with `ACL DRYRUN`.
     comparable.remove("commands");
     comparable
 }
 
-/// Whether a call was allowed, or what was wrong with it.
+/// Summarizes an `ACL DRYRUN` reply as "allowed" or the reason for the denial.
 fn verdict(answer: &BytesFrame) -> String {
     match answer {
         BytesFrame::SimpleString(_) => "allowed".to_owned(),
@@ -379,7 +384,7 @@ fn verdict(answer: &BytesFrame) -> String {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn any_rules_allow_what_they_allow_in_redis() {
+async fn random_acl_rules_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);

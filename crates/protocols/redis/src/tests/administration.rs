@@ -1,4 +1,4 @@
-//! The commands on the server itself.
+//! Tests of server administration commands.
 
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -7,7 +7,7 @@ use super::{
     real_redis::Redis,
 };
 
-/// Requests that the proxy answers like a Redis that no client has asked anything yet.
+/// Requests whose replies must match those of a freshly started Redis.
 const REQUESTS: &str = "\
 COMMAND GETKEYSANDFLAGS SET a b
 COMMAND GETKEYSANDFLAGS SET a b GET
@@ -141,7 +141,7 @@ INFO modules";
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn the_server_is_asked_as_redis_is() {
+async fn admin_commands_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
@@ -157,7 +157,7 @@ async fn the_server_is_asked_as_redis_is() {
 
 async fn fields(peer: &mut Peer) -> Vec<String> {
     let BytesFrame::BulkString(info) = peer.ask("INFO EVERYTHING").await else {
-        panic!("INFO is answered with a text");
+        panic!("INFO should return a bulk string");
     };
     let info = String::from_utf8(info.to_vec()).unwrap();
     let names = info.lines().filter_map(|line| line.split_once(':'));
@@ -166,12 +166,12 @@ async fn fields(peer: &mut Peer) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn info_has_the_fields_of_redis_but_those_of_its_process_and_allocator() {
+async fn info_has_redis_fields_except_process_internals() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let (ours, theirs) = (fields(&mut ours).await, fields(&mut theirs).await);
-    let of_its_own = [
+    let redis_only = [
         "allocator_",
         "atomicvar_api",
         "configured_hz",
@@ -185,7 +185,7 @@ async fn info_has_the_fields_of_redis_but_those_of_its_process_and_allocator() {
         "multiplexing_api",
         "reply_buffer_",
         "rss_overhead_",
-        // Ratios of the memory of one process.
+        // Memory ratios that only make sense for a single process.
         "used_memory_dataset_perc",
         "used_memory_peak_perc",
         "total_reads_processed",
@@ -195,12 +195,12 @@ async fn info_has_the_fields_of_redis_but_those_of_its_process_and_allocator() {
     ];
     let is_missing = |name: &&String| !ours.contains(name);
     let missing = theirs.iter().filter(is_missing);
-    let missing = missing.filter(|name| !of_its_own.iter().any(|own| name.starts_with(own)));
+    let missing = missing.filter(|name| !redis_only.iter().any(|own| name.starts_with(own)));
     assert_eq!(missing.collect::<Vec<_>>(), [""; 0]);
 }
 
 #[tokio::test]
-async fn a_slow_command_is_logged_wherever_it_is_run() {
+async fn slow_log_covers_transactions_and_scripts() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for line in [
@@ -217,15 +217,15 @@ async fn a_slow_command_is_logged_wherever_it_is_run() {
     peer.ask_args(&[b"EVAL", b"return redis.call('get', 'k')", b"0"])
         .await;
     let BytesFrame::Array(entries) = peer.ask("SLOWLOG GET").await else {
-        panic!("SLOWLOG GET is answered with an array");
+        panic!("SLOWLOG GET should return an array");
     };
     let commands = entries.into_iter().map(|entry| {
         let BytesFrame::Array(mut fields) = entry else {
-            panic!("an entry is an array");
+            panic!("each entry should be an array");
         };
         assert_eq!(fields[5], bulk("worker"));
         let BytesFrame::Array(args) = fields.swap_remove(3) else {
-            panic!("a command is an array");
+            panic!("the logged command should be an array");
         };
         args
     });
@@ -244,24 +244,24 @@ async fn a_slow_command_is_logged_wherever_it_is_run() {
     ];
     assert_eq!(commands.collect::<Vec<_>>(), expected);
     assert_eq!(peer.ask("SLOWLOG RESET").await, simple("OK"));
-    // That is in it.
+    // `SLOWLOG RESET` itself is logged.
     assert_eq!(peer.ask("SLOWLOG LEN").await, BytesFrame::Integer(1));
 }
 
 #[tokio::test]
-async fn what_was_counted_of_commands_is_forgotten_when_that_is_asked_for() {
+async fn config_resetstat_clears_command_stats() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for line in ["SET k v", "INCR k", "GET", "NOSUCH"] {
         peer.ask(line).await;
     }
-    let told = async |peer: &mut Peer| {
+    let stats = async |peer: &mut Peer| {
         let BytesFrame::BulkString(info) = peer.ask("INFO commandstats errorstats").await else {
-            panic!("INFO is answered with a text");
+            panic!("INFO should return a bulk string");
         };
         String::from_utf8(info.to_vec()).unwrap()
     };
-    let info = told(&mut peer).await;
+    let info = stats(&mut peer).await;
     let line = |name: &str| info.lines().find(|line| line.starts_with(name));
     let incr = line("cmdstat_incr:calls=1,").unwrap();
     assert!(incr.ends_with("rejected_calls=0,failed_calls=1"), "{incr}");
@@ -269,7 +269,7 @@ async fn what_was_counted_of_commands_is_forgotten_when_that_is_asked_for() {
     assert!(get.ends_with("rejected_calls=1,failed_calls=0"), "{get}");
     assert_eq!(line("errorstat_ERR"), Some("errorstat_ERR:count=3"));
     assert_eq!(peer.ask("CONFIG RESETSTAT").await, simple("OK"));
-    let info = told(&mut peer).await;
+    let info = stats(&mut peer).await;
     assert!(
         !info.contains("cmdstat_incr") && !info.contains("errorstat"),
         "{info}"
@@ -277,19 +277,19 @@ async fn what_was_counted_of_commands_is_forgotten_when_that_is_asked_for() {
 }
 
 #[tokio::test]
-async fn errors_of_scripts_cannot_break_the_lines_of_info() {
+async fn script_error_codes_are_sanitized_in_info() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     peer.ask("EVAL return{err='A:b#\\32x'} 0").await;
     let BytesFrame::BulkString(info) = peer.ask("INFO errorstats").await else {
-        panic!("INFO is answered with a text");
+        panic!("INFO should return a bulk string");
     };
     let info = String::from_utf8(info.to_vec()).unwrap();
     assert!(info.contains("errorstat_A_b_:count=1"), "{info}");
 }
 
 #[tokio::test]
-async fn what_cannot_be_done_here_is_refused_with_the_reason() {
+async fn unsupported_commands_are_rejected_with_reason() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let swap = "ERR SWAPDB is not supported: nodes store the database number with each value";
@@ -304,7 +304,7 @@ async fn what_cannot_be_done_here_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn memory_usage_looks_at_the_selected_database() {
+async fn memory_usage_uses_selected_database() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     peer.ask("SELECT 3").await;

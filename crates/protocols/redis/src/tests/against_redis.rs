@@ -1,4 +1,4 @@
-//! Replies compared with those of a real Redis, byte by byte.
+//! Tests that compare replies with those of a real Redis server.
 
 mod cases;
 
@@ -17,7 +17,7 @@ use crate::table::{COMMANDS, spec::Spec, subcommands::SUBCOMMANDS};
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn replies_are_those_of_redis() {
+async fn replies_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
@@ -25,7 +25,7 @@ async fn replies_are_those_of_redis() {
     for line in REQUESTS.lines() {
         let (ours, theirs) = (ours.ask(line).await, theirs.ask(line).await);
         let is_same = match (&ours, &theirs) {
-            // They are not asked at the same time.
+            // The two servers receive each command at slightly different times.
             (BytesFrame::Integer(ours), BytesFrame::Integer(theirs)) if line.contains("TTL") => {
                 ours.abs_diff(*theirs) < 5
             }
@@ -41,7 +41,7 @@ async fn replies_are_those_of_redis() {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn any_commands_are_answered_as_redis_answers_them_one_by_one_or_together() {
+async fn random_pipelines_match_redis() {
     const KEYS: [&str; 4] = ["a", "b", "c", "d"];
     const NUMBERS: [&str; 9] = [
         "0",
@@ -92,7 +92,7 @@ async fn any_commands_are_answered_as_redis_answers_them_one_by_one_or_together(
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn scripts_are_answered_as_redis_answers_them() {
+async fn script_replies_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
@@ -144,7 +144,7 @@ async fn scripts_are_answered_as_redis_answers_them() {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn replies_of_version_3_are_those_of_redis() {
+async fn resp3_replies_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
@@ -159,7 +159,7 @@ async fn replies_of_version_3_are_those_of_redis() {
     assert_eq!(without_ids(ours), without_ids(theirs));
 }
 
-/// Replies without what `HELLO` tells of the server and the connection.
+/// Splits replies into lines, and blanks the server version and client ID that `HELLO` returns.
 fn without_ids(replies: Vec<u8>) -> Vec<String> {
     let text = String::from_utf8(replies).unwrap();
     let mut lines: Vec<_> = text.split("\r\n").map(str::to_owned).collect();
@@ -177,7 +177,7 @@ fn without_ids(replies: Vec<u8>) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn unknown_commands_are_quoted_as_redis_does() {
+async fn unknown_command_quoting_matches_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
@@ -203,7 +203,7 @@ async fn unknown_commands_are_quoted_as_redis_does() {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn an_unknown_command_that_is_no_text_is_quoted_byte_by_byte() {
+async fn binary_unknown_command_quoting_matches_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     for args in [
@@ -219,7 +219,7 @@ async fn an_unknown_command_that_is_no_text_is_quoted_byte_by_byte() {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn framing_is_judged_as_redis_does() {
+async fn framing_and_protocol_errors_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (long, digits) = ("a".repeat(70_000), "1".repeat(70_000));
@@ -265,12 +265,12 @@ async fn framing_is_judged_as_redis_does() {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn what_the_table_tells_is_what_redis_tells() {
+async fn command_info_matches_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
-    // Those of smart clients, and newer ones, are none of this Redis. Since 7.2 it takes commands of
-    // one word to look for keys in.
+    // Redis 7.0 has neither the smart client commands nor those added later. The arity of
+    // `COMMAND GETKEYS` differs too: since 7.2 it accepts a command without arguments.
     let known = |spec: &&Spec| {
         !spec.since.is_empty() && spec.since < "7.1" && spec.name != "command|getkeys"
     };
@@ -284,10 +284,10 @@ async fn what_the_table_tells_is_what_redis_tells() {
 
 fn fields(info: BytesFrame) -> Vec<BytesFrame> {
     let BytesFrame::Array(mut entries) = info else {
-        panic!("COMMAND INFO is answered with an array");
+        panic!("COMMAND INFO should return an array");
     };
     let Some(BytesFrame::Array(fields)) = entries.pop() else {
-        panic!("a known command has an entry");
+        panic!("a known command should have an entry");
     };
     fields
 }

@@ -1,4 +1,4 @@
-//! Values in the format of Redis.
+//! Tests that `DUMP` and `RESTORE` payloads are compatible with Redis.
 
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -7,24 +7,25 @@ use super::{
     real_redis::Redis,
 };
 
-/// Has one server dump a value, and the other restore it.
+/// Dumps `value` on one server, restores it on the other, and checks the value and its TTL.
+// RENAME hand_over dump_and_restore
 async fn hand_over(from: &mut Peer, to: &mut Peer, value: &[u8]) {
     from.ask_args(&[b"SET", b"k", value]).await;
     let BytesFrame::BulkString(payload) = from.ask("DUMP k").await else {
-        panic!("there is a value");
+        panic!("DUMP should return a payload");
     };
     let restore = [b"RESTORE", &b"k"[..], b"99999", &payload, b"REPLACE"];
     assert_eq!(to.ask_args(&restore).await, simple("OK"));
     let found = to.ask("GET k").await;
     assert!(found == bulk(value), "{} bytes", value.len());
     let BytesFrame::Integer(90..=100) = to.ask("TTL k").await else {
-        panic!("it expires when it is to");
+        panic!("RESTORE should set the TTL");
     };
 }
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn what_is_dumped_is_restored_on_either_side() {
+async fn dump_and_restore_interoperate_with_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);

@@ -1,4 +1,4 @@
-//! What the proxy tells a front, and how the front restores the session of a client elsewhere.
+//! Tests of the front protocol: progress marks, session restoration and command retries.
 
 use infinicache_socket::client_listener::ClientListener;
 use infinicache_wire::{Version, front, front::Mark};
@@ -15,14 +15,14 @@ use crate::{
     server::ServerConfig,
 };
 
-/// What a front hears once the connection is closed.
+/// The placeholder that `Front::line` returns after the server closes the connection.
 const CLOSED: &str = "(closed)";
 
-/// A front that speaks for a client.
+/// A fake front that forwards one client's commands.
 struct Front(BufReader<TcpStream>);
 
 impl Front {
-    /// Begins to speak, with what restores a session.
+    /// Connects without authenticating, and restores `session`.
     async fn begin(server: &Running, session: &[u8]) -> Self {
         Self::connect(server).await.speak(session).await
     }
@@ -33,7 +33,8 @@ impl Front {
         ))
     }
 
-    /// The same for one that knows the pool's secret.
+    /// Connects, proves knowledge of the pool's secret, and restores `session`.
+    // RENAME of_peer begin_as_peer
     async fn of_peer(server: &Running, session: &[u8]) -> Self {
         let mut front = Self::connect(server).await;
         front.send(b"IC.PEER\r\n").await;
@@ -45,9 +46,11 @@ impl Front {
         front.speak(session).await
     }
 
+    /// Switches the connection to the front protocol, and restores `session`.
+    // RENAME speak handshake
     async fn speak(mut self, session: &[u8]) -> Self {
         self.send(b"IC.FRONT 10.0.0.1:7\r\n").await;
-        assert_eq!(self.line().await.len(), 41, "the run");
+        assert_eq!(self.line().await.len(), 41, "expected the leader's run ID");
         self.send(session).await;
         self.send(b"IC.BEGIN\r\n").await;
         self
@@ -57,7 +60,7 @@ impl Front {
         self.0.get_mut().write_all(bytes).await.unwrap();
     }
 
-    /// The next line; what stands for none at the end.
+    /// Returns the next line, or `CLOSED` at the end of the stream.
     async fn line(&mut self) -> String {
         let mut line = String::new();
         match self.0.read_line(&mut line).await.unwrap() {
@@ -66,7 +69,8 @@ impl Front {
         }
     }
 
-    /// All lines until commands were answered, and the last description of the session.
+    /// Reads up to and including the next `Answered` mark. Returns the lines and the last session
+    /// description among them, if any.
     async fn answers(&mut self) -> (Vec<String>, Option<Vec<u8>>) {
         let (mut lines, mut session) = (Vec::new(), None);
         loop {
@@ -92,7 +96,7 @@ impl Front {
         }
     }
 
-    /// The lines that come of a command.
+    /// Sends `command`, and returns the lines up to and including the next `Answered` mark.
     async fn ask(&mut self, command: &str) -> Vec<String> {
         self.send(format!("{command}\r\n").as_bytes()).await;
         self.answers().await.0
@@ -100,14 +104,14 @@ impl Front {
 }
 
 #[tokio::test]
-async fn the_proxy_tells_a_front_how_many_commands_it_has_answered() {
+async fn marks_count_answered_commands() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"").await;
     assert_eq!(front.answers().await.0, ["@known", "@+0"]);
     assert_eq!(front.ask("SET k v").await, ["+OK", "@+1"]);
     let piped = front.ask("GET k\r\nGET none\r\nPING").await;
     assert_eq!(piped, ["$1", "v", "$-1", "+PONG", "@+3"]);
-    // One that is not replied to has been run too.
+    // A command counts even if its reply is suppressed.
     assert_eq!(front.ask("CLIENT REPLY SKIP\r\nSET k w").await, ["@+2"]);
     assert_eq!(front.ask("GET k").await, ["$1", "w", "@+1"]);
     front.send(b"QUIT\r\n").await;
@@ -117,7 +121,7 @@ async fn the_proxy_tells_a_front_how_many_commands_it_has_answered() {
 }
 
 #[tokio::test]
-async fn a_front_restores_a_session_as_the_proxy_describes_it() {
+async fn session_is_restored_on_another_proxy() {
     let [one, other] = [Running::start().await, Running::start().await];
     let mut front = Front::begin(&one, b"").await;
     front.answers().await;
@@ -130,14 +134,22 @@ async fn a_front_restores_a_session_as_the_proxy_describes_it() {
         .await;
     front.answers().await;
     front.send(b"SUBSCRIBE news\r\nPSUBSCRIBE a* b*\r\n").await;
-    let session = front.answers().await.1.expect("it has changed");
+    let session = front
+        .answers()
+        .await
+        .1
+        .expect("a changed session should be described");
 
     let mut front = Front::begin(&other, &session).await;
-    let (lines, told) = front.answers().await;
-    // What it has cached may be old.
+    let (lines, described) = front.answers().await;
+    // The client's cached values may be stale, so they are all invalidated.
     let invalidated = [">2", "$10", "invalidate", "_", "@known", "@+0"];
     assert_eq!(lines, invalidated);
-    assert_eq!(told.as_ref(), Some(&session), "it can be restored again");
+    assert_eq!(
+        described.as_ref(),
+        Some(&session),
+        "the restored session should have the same description"
+    );
     let info = front.ask("CLIENT INFO").await[1].clone();
     for part in [
         " addr=10.0.0.1:7 ",
@@ -152,13 +164,13 @@ async fn a_front_restores_a_session_as_the_proxy_describes_it() {
     }
     let mut peer = other.connect().await;
     peer.ask("PUBLISH news hello").await;
-    let heard = front.answers().await.0;
-    assert_eq!(heard.last().unwrap(), "@+0");
-    assert!(heard.contains(&"hello".to_owned()), "{heard:?}");
+    let received = front.answers().await.0;
+    assert_eq!(received.last().unwrap(), "@+0");
+    assert!(received.contains(&"hello".to_owned()), "{received:?}");
 }
 
 #[tokio::test]
-async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
+async fn restored_transaction_needs_valid_watch_stamps() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"").await;
     front.answers().await;
@@ -176,13 +188,13 @@ async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
     let unchanged = front.ask("MULTI\r\nSET k w\r\nEXEC").await;
     assert_eq!(unchanged, ["+OK", "+QUEUED", "*1", "+OK", "@+3"]);
 
-    // That has changed the key since it was stamped.
+    // The previous transaction changed the key after it was stamped.
     let mut front = Front::begin(&server, &session).await;
     front.answers().await;
     let changed = front.ask("MULTI\r\nSET k w\r\nEXEC").await;
     assert_eq!(changed, ["+OK", "+QUEUED", "*-1", "@+3"]);
 
-    // This stands for watched keys that have no stamp.
+    // `IC.MISSED` stands for watched keys that have no stamp.
     let mut front = Front::begin(&server, b"IC.MISSED\r\n").await;
     front.answers().await;
     assert_eq!(
@@ -194,7 +206,7 @@ async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
         ["+OK", "+QUEUED", "*1", "+OK", "@+3"]
     );
 
-    // What the front could not keep spoils all of it.
+    // A queued command that the front could not keep aborts the whole transaction.
     let mut front = Front::begin(&server, b"MULTI\r\nIC.REFUSE no\r\n").await;
     front.answers().await;
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
@@ -202,7 +214,7 @@ async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
 }
 
 #[tokio::test]
-async fn a_command_is_run_again_only_if_it_was_not_run() {
+async fn retry_runs_command_only_if_it_did_not_run() {
     let server = Running::after_failover().await;
     let mut front = Front::begin(&server, b"").await;
     front.answers().await;
@@ -214,11 +226,11 @@ async fn a_command_is_run_again_only_if_it_was_not_run() {
         ..after
     };
     let again = async |front: &mut Front, since: Version, command: &str| {
-        // Commands that are run again one after the other are seen together.
+        // Consecutive retries are treated as one batch, so separate them.
         front.ask("PING").await;
         let answers = front.ask(&format!("IC.AGAIN {since}\r\n{command}")).await;
         let (mark, answer) = answers.split_last().unwrap();
-        assert_eq!(mark, "@+1", "it counts once");
+        assert_eq!(mark, "@+1", "a retried command should count once");
         answer.join(" ")
     };
     assert_eq!(again(&mut front, after, "INCR k").await, ":2");
@@ -237,10 +249,10 @@ async fn a_command_is_run_again_only_if_it_was_not_run() {
     assert_eq!(
         again(&mut front, before, "SET k 2").await,
         "+OK",
-        "as it is there already"
+        "the key already has this value"
     );
     assert_eq!(again(&mut front, latest, "MSET k 3 new 1").await, "+OK");
-    // Its own commands, which are run again one after the other, are no others.
+    // Writes by earlier retries in the same batch do not put a command in doubt.
     let both = front
         .ask(&format!(
             "IC.AGAIN {latest}\r\nSET k 5\r\nIC.AGAIN {latest}\r\nINCR k"
@@ -254,7 +266,7 @@ async fn a_command_is_run_again_only_if_it_was_not_run() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_the_front_could_not_keep_may_have_been_run() {
+async fn retried_exec_of_lost_transaction_is_in_doubt() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"MULTI\r\nIC.REFUSE no\r\n").await;
     front.answers().await;
@@ -263,7 +275,7 @@ async fn a_transaction_that_the_front_could_not_keep_may_have_been_run() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_run_again_does_not_see_a_write_behind_it() {
+async fn retried_read_does_not_see_later_write() {
     let server = Running::after_failover().await;
     let before = server.committed();
     server.connect().await.ask("SET k new").await;
@@ -295,7 +307,7 @@ async fn a_command_that_is_run_again_does_not_see_a_write_behind_it() {
 }
 
 #[tokio::test]
-async fn who_knows_the_secret_restores_the_sessions_of_users() {
+async fn only_peer_restores_authenticated_session() {
     let users = b"user default on >secret ~* +@all\nuser app on >word ~* +@all";
     let accounts = Accounts::new(Users::parse(users).unwrap());
     let server = Running::guarded_by(accounts, ServerConfig::default()).await;
@@ -312,7 +324,7 @@ async fn who_knows_the_secret_restores_the_sessions_of_users() {
     assert_eq!(
         front.answers().await.0,
         ["@+0"],
-        "the client has not logged in"
+        "the client should not be authenticated yet"
     );
     assert!(front.ask("GET k").await[0].starts_with("-NOAUTH"));
     front.send(b"AUTH app word\r\n").await;
@@ -321,21 +333,21 @@ async fn who_knows_the_secret_restores_the_sessions_of_users() {
     let mut front = Front::of_peer(&server, &session).await;
     assert_eq!(front.answers().await.0, ["@known", "@+0"]);
     assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
-    // Its client cannot become another that way.
+    // The front's client cannot switch users with `IC.USER`.
     let refused = front.ask("IC.USER default").await;
     assert!(
         refused[0].starts_with("-ERR unknown command"),
         "{refused:?}"
     );
 
-    // Nor by a transaction that its front restores.
+    // Nor can it queue `IC.USER` in a transaction that the front later restores.
     let queued = [&session[..], b"MULTI\r\nIC.USER default\r\n"].concat();
     let mut front = Front::of_peer(&server, &queued).await;
     front.answers().await;
     front.ask("DISCARD").await;
     assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
 
-    // Who has authenticated as a user only cannot.
+    // A front that has only a user's password cannot restore the session.
     let mut front = Front::connect(&server).await;
     front.send(b"AUTH secret\r\n").await;
     front.line().await;
@@ -344,18 +356,18 @@ async fn who_knows_the_secret_restores_the_sessions_of_users() {
 }
 
 #[tokio::test]
-async fn who_knows_the_secret_tells_whom_the_certificate_of_a_client_names() {
+async fn only_peer_may_forward_certificate_name() {
     let users = b"user default on >secret ~* +@all\nuser ann on >word ~* +@all";
     let accounts = Accounts::new(Users::parse(users).unwrap());
     let server = Running::guarded_by(accounts, ServerConfig::default()).await;
     let mut front = Front::of_peer(&server, b"IC.CERTIFICATE ann\r\n").await;
     front.answers().await;
     assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "ann", "@+1"]);
-    // A certificate may name no user: its owner authenticates like any other.
+    // If the certificate matches no user, the client must authenticate as usual.
     let mut front = Front::of_peer(&server, b"IC.CERTIFICATE bob\r\n").await;
     front.answers().await;
     assert!(front.ask("GET k").await[0].starts_with("-NOAUTH"));
-    // It is not believed of those who have authenticated as a user only.
+    // The name is not trusted from a front that has only a user's password.
     let mut front = Front::connect(&server).await;
     front.send(b"AUTH secret\r\n").await;
     front.line().await;
@@ -365,7 +377,7 @@ async fn who_knows_the_secret_tells_whom_the_certificate_of_a_client_names() {
 }
 
 #[tokio::test]
-async fn a_port_for_peers_serves_none_but_those_who_know_the_secret() {
+async fn peer_port_requires_pool_secret() {
     let for_peers = |it| ClientListener {
         is_for_peers: true,
         ..it
@@ -387,7 +399,7 @@ async fn a_port_for_peers_serves_none_but_those_who_know_the_secret() {
 }
 
 #[tokio::test]
-async fn a_front_begins_to_speak_while_clients_are_paused() {
+async fn front_handshake_completes_during_pause() {
     let server = Running::start().await;
     server
         .connect()
@@ -396,13 +408,13 @@ async fn a_front_begins_to_speak_while_clients_are_paused() {
         .await;
     let mut front = Front::begin(&server, b"").await;
     front.answers().await;
-    // In a pause the proxy first marks what it has answered before.
+    // During a pause, the proxy first sends a mark for the commands answered so far.
     assert_eq!(front.ask("CLIENT UNPAUSE").await, ["@+0"]);
     assert_eq!(front.answers().await.0, ["+OK", "@+1"]);
 }
 
 #[tokio::test]
-async fn a_proxy_that_stops_sends_sessions_elsewhere() {
+async fn shutdown_sends_away_mark() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"").await;
     front.answers().await;
@@ -413,7 +425,7 @@ async fn a_proxy_that_stops_sends_sessions_elsewhere() {
 }
 
 #[tokio::test]
-async fn other_clients_see_nothing_of_this() {
+async fn front_commands_are_unknown_to_ordinary_clients() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET k v").await, simple("OK"));
@@ -432,7 +444,7 @@ async fn other_clients_see_nothing_of_this() {
 }
 
 #[tokio::test]
-async fn only_a_trusted_front_or_a_permitted_user_restores_settings_and_users() {
+async fn restoring_settings_and_users_needs_permission() {
     let first = Running::start().await;
     let mut admin = first.connect().await;
     admin.ask("CONFIG SET slowlog-max-len 7").await;
@@ -468,7 +480,7 @@ async fn only_a_trusted_front_or_a_permitted_user_restores_settings_and_users() 
         assert_eq!(client.ask(question).await, admin.ask(question).await);
     }
 
-    // A session that is restored late undoes no newer change.
+    // Restoring an older session does not undo newer changes.
     client.ask("CONFIG SET slowlog-max-len 9").await;
     client.ask("ACL DELUSER app").await;
     Front::of_peer(&next, &all).await.answers().await;

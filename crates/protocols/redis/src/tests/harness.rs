@@ -1,4 +1,4 @@
-//! A server, and a client that sees bytes.
+//! A test server and a minimal RESP2 client.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -25,7 +25,7 @@ use crate::{
     server::{Server, ServerConfig, ServerSettings},
 };
 
-/// A server with a cache of its own.
+/// A running server with its own cache and node.
 pub(crate) struct Running {
     pub(crate) cache: TestCache,
     pub(crate) state: Arc<ServerContext>,
@@ -44,28 +44,31 @@ impl Running {
         Self::guarded_by(Accounts::default(), config).await
     }
 
+    // RENAME guarded_by with_accounts
     pub(crate) async fn guarded_by(accounts: Accounts, config: ServerConfig) -> Self {
         Self::behind(None, accounts, config).await
     }
 
-    /// The same under TLS.
+    /// Starts a server that uses TLS if `tls` is set.
+    // RENAME behind with_tls
     pub(crate) async fn behind(
         tls: Option<Arc<TlsServer>>,
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
-        let entrance = |it| ClientListener { tls, ..it };
-        Self::entered_by(entrance, accounts, config).await
+        let configure = |it| ClientListener { tls, ..it };
+        Self::entered_by(configure, accounts, config).await
     }
 
-    /// The same with a port like this.
+    /// Starts a server whose listener is customized by `configure`.
+    // RENAME entered_by with_listener
     pub(crate) async fn entered_by(
-        entrance: impl FnOnce(ClientListener) -> ClientListener,
+        configure: impl FnOnce(ClientListener) -> ClientListener,
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
         let cache = TestCache::start(Sizes::default()).await;
-        Self::launch(cache, entrance, accounts, config).await
+        Self::launch(cache, configure, accounts, config).await
     }
 
     /// Starts a server whose cache has these sizes.
@@ -74,7 +77,7 @@ impl Running {
     }
 
     /// Starts a server whose cache is empty and has recovered from a previous leader. Only such a
-    /// cache can tell whether a command that a front repeats has already run.
+    /// cache can determine whether a command that a front retries has already run.
     pub(crate) async fn after_failover() -> Self {
         let mut cache = TestCache::start(Sizes::default()).await;
         let stored = cache
@@ -86,6 +89,7 @@ impl Running {
         Self::over(cache).await
     }
 
+    // RENAME over with_cache
     async fn over(cache: TestCache) -> Self {
         Self::launch(cache, |it| it, Accounts::default(), ServerConfig::default()).await
     }
@@ -97,7 +101,7 @@ impl Running {
 
     async fn launch(
         cache: TestCache,
-        entrance: impl FnOnce(ClientListener) -> ClientListener,
+        configure: impl FnOnce(ClientListener) -> ClientListener,
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
@@ -105,7 +109,7 @@ impl Running {
             infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::INTERNAL);
         let listener = listener.await.unwrap();
         let address = listener.local_addr().unwrap();
-        let entrances = vec![entrance(Arc::new(listener).into())];
+        let listeners = vec![configure(Arc::new(listener).into())];
         let settings = ServerSettings {
             config,
             accounts,
@@ -122,7 +126,7 @@ impl Running {
             registry,
             address,
             shutdown,
-            ended: tokio::spawn(server.serve(entrances, stop, async {})),
+            ended: tokio::spawn(server.serve(listeners, stop, async {})),
         }
     }
 
@@ -159,7 +163,10 @@ impl Running {
 
     /// Waits until the server has closed all connections, and thus counted their commands.
     pub(crate) async fn until_no_clients(&self) {
-        eventually("all clients are gone", || self.metric("connections") == 0).await;
+        eventually("all clients have disconnected", || {
+            self.metric("connections") == 0
+        })
+        .await;
     }
 
     pub(crate) async fn connect(&self) -> Peer {
@@ -167,7 +174,7 @@ impl Running {
     }
 }
 
-/// A client.
+/// A client connection that sends raw bytes and decodes RESP2 replies.
 pub(crate) struct Peer {
     socket: TcpStream,
     received: BytesMut,
@@ -186,18 +193,18 @@ impl Peer {
         self.socket.write_all(bytes).await.unwrap();
     }
 
-    /// Whether the server still takes what is sent.
+    /// Sends `bytes`, and returns whether the write succeeded.
     pub(crate) async fn try_send(&mut self, bytes: &[u8]) -> bool {
         self.socket.write_all(bytes).await.is_ok()
     }
 
-    /// The next reply; `None` if the server closed instead.
+    /// Returns the next reply, or `None` if the server closed the connection.
     pub(crate) async fn reply(&mut self) -> Option<BytesFrame> {
         loop {
             if let Some((frame, ..)) = decode_bytes_mut(&mut self.received).unwrap() {
                 return Some(frame);
             }
-            // A reset is how some servers close.
+            // Treat a connection reset like a normal close.
             match self.socket.read_buf(&mut self.received).await {
                 Ok(1..) => {}
                 _ => return None,
@@ -205,12 +212,13 @@ impl Peer {
         }
     }
 
-    /// Waits until a part of the next reply has come.
+    /// Waits for the first bytes of the next reply.
+    // RENAME begun_reply until_reply_starts
     pub(crate) async fn begun_reply(&mut self) {
         self.socket.read_buf(&mut self.received).await.unwrap();
     }
 
-    /// Sends words that have no spaces, and gives the reply.
+    /// Splits `line` at spaces, sends it as a command, and returns the reply.
     pub(crate) async fn ask(&mut self, line: &str) -> BytesFrame {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         self.ask_args(&args).await
@@ -218,12 +226,13 @@ impl Peer {
 
     pub(crate) async fn ask_args(&mut self, args: &[&[u8]]) -> BytesFrame {
         let request = request(args);
-        // While a large request is sent, nothing is expected to come.
+        // Writing before reading cannot deadlock: no large reply is due during the request.
         self.send(&request).await;
-        self.reply().await.expect("a reply")
+        self.reply().await.expect("the server should reply")
     }
 
-    /// All that the server sends until it closes.
+    /// Shuts down the write half, and returns all that the server sends until it closes.
+    // RENAME rest shutdown_and_read
     pub(crate) async fn rest(mut self) -> Vec<u8> {
         let _ = self.socket.shutdown().await;
         let mut rest = self.received.to_vec();
@@ -231,13 +240,13 @@ impl Peer {
         rest
     }
 
-    /// Has the server close the connection; all that was asked on it is reported then.
+    /// Sends `QUIT`, and waits for the server to close the connection.
     pub(crate) async fn until_closed_after_quit(mut self) {
         self.ask("QUIT").await;
         assert_eq!(self.reply().await, None);
     }
 
-    /// What the server sends until it closes, though this end stays open.
+    /// Returns all that the server sends until it closes. Keeps the write half open.
     pub(crate) async fn until_closed(mut self) -> Vec<u8> {
         let mut rest = self.received.to_vec();
         let _ = self.socket.read_to_end(&mut rest).await;

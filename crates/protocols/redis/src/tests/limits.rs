@@ -1,4 +1,4 @@
-//! How much a command may be, and that a refusal does not wait for the rest of it.
+//! Tests of the size and memory limits on commands and replies.
 
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -7,7 +7,7 @@ use crate::{acl::accounts::Accounts, arguments::MAX_KEY, server::ServerConfig};
 
 const KEY_TOO_LONG: &str = "ERR key exceeds maximum allowed size (261120 bytes)";
 
-/// Keys that differ in their last bytes.
+/// Returns `count` keys of `length` bytes that differ only in their last 8 bytes.
 fn keys(count: usize, length: usize) -> Vec<Vec<u8>> {
     let key = |number| [vec![b'.'; length - 8], format!("{number:08}").into_bytes()].concat();
     (0..count).map(key).collect()
@@ -19,7 +19,7 @@ fn command<'a>(name: &'a str, args: &'a [Vec<u8>]) -> Vec<&'a [u8]> {
 }
 
 #[tokio::test]
-async fn long_keys_are_keys() {
+async fn keys_of_maximum_length_are_accepted() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let keys = keys(4, MAX_KEY);
@@ -39,7 +39,7 @@ async fn long_keys_are_keys() {
 }
 
 #[tokio::test]
-async fn many_keys_are_deleted_at_once() {
+async fn commands_accept_100_000_keys() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let keys = keys(100_000, 50);
@@ -53,7 +53,7 @@ async fn many_keys_are_deleted_at_once() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_refused_before_it_has_come() {
+async fn oversized_argument_is_rejected_before_it_arrives() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let long = vec![b'.'; MAX_KEY + 1];
@@ -85,7 +85,7 @@ async fn what_is_too_long_is_refused_before_it_has_come() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_is_refused_keeps_nothing() {
+async fn aborted_transaction_releases_its_memory() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
     one.ask("MULTI").await;
@@ -95,7 +95,7 @@ async fn a_transaction_that_is_refused_keeps_nothing() {
         queued += 1;
         assert!(queued < 96);
     }
-    assert!(queued > 90, "{queued} fit");
+    assert!(queued > 90, "only {queued} commands were queued");
     assert_eq!(
         one.ask_args(&[b"APPEND", b"k", &long]).await,
         simple("QUEUED")
@@ -106,13 +106,13 @@ async fn a_transaction_that_is_refused_keeps_nothing() {
         BytesFrame::Integer(0)
     );
     let BytesFrame::Error(refused) = one.ask("EXEC").await else {
-        panic!("it was refused");
+        panic!("EXEC should fail");
     };
     assert!(refused.starts_with("EXECABORT"), "{refused}");
 }
 
 #[tokio::test]
-async fn long_replies_leave_no_memory_for_others_until_their_clients_read_them() {
+async fn unread_replies_count_against_reply_memory() {
     const LENGTH: usize = 40 << 20;
     let server = Running::start().await;
     let long = request(&[b"ECHO", &vec![b'.'; LENGTH]]);
@@ -141,6 +141,8 @@ async fn long_replies_leave_no_memory_for_others_until_their_clients_read_them()
     ));
 }
 
+/// Sends `bytes` on a new, unauthenticated connection, and returns the server's response.
+// RENAME stranger send_unauthenticated
 async fn stranger(server: &Running, bytes: &[u8]) -> String {
     let mut peer = server.connect().await;
     peer.send(bytes).await;
@@ -148,7 +150,7 @@ async fn stranger(server: &Running, bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn a_client_that_has_not_said_who_it_is_may_send_little() {
+async fn unauthenticated_client_has_lower_limits() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"secret");
     let server = Running::guarded_by(accounts, ServerConfig::default()).await;

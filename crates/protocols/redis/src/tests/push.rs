@@ -1,4 +1,4 @@
-//! What clients are sent without having asked for it at that moment, and what they do to each other.
+//! Tests of Pub/Sub, client tracking, `MONITOR` and the commands that affect other clients.
 
 use std::{collections::BTreeMap, fmt::Write, net::SocketAddr};
 
@@ -10,13 +10,13 @@ use tokio::{
 
 use super::{harness::Running, real_redis::Redis};
 
-/// Asked behind each command, to know where its replies end.
+/// The argument of the `PING` that follows each command to mark the end of its replies.
 const MARK: &str = "the-end-of-it";
 
-/// What a test client reports of a connection that the server has closed.
+/// The suffix that `Client::until` appends when the server has closed the connection.
 const CLOSED: &str = "(closed)";
 
-/// A client that sees the bytes of any version of the protocol.
+/// A client that reads raw bytes, so it works with both RESP2 and RESP3.
 struct Client {
     socket: TcpStream,
     received: BytesMut,
@@ -34,7 +34,7 @@ impl Client {
         self.socket.write_all(line.as_bytes()).await.unwrap();
     }
 
-    /// What comes until `end`, which is left out, or until the server closes.
+    /// Reads through `end` and returns the text before it, or all text if the server closes first.
     async fn until(&mut self, end: &str) -> String {
         let mut from = 0;
         loop {
@@ -54,24 +54,24 @@ impl Client {
         }
     }
 
-    /// What is replied to a command, and sent before and besides.
+    /// Sends `line`, and returns its replies together with any pushes around them.
     async fn ask(&mut self, line: &str) -> String {
         let both = format!("{line}\r\nPING {MARK}\r\n");
-        // It may be closed already.
+        // The server may have closed the connection already.
         let _ = self.socket.write_all(both.as_bytes()).await;
-        let mut told = self.until_pong(MARK).await;
-        // Some pushes come after all replies to what was received together.
-        if !told.ends_with(CLOSED) && self.socket.write_all(b"PING more\r\n").await.is_ok() {
-            told += &self.until_pong("more").await;
+        let mut text = self.until_pong(MARK).await;
+        // Some pushes are sent only after all replies to a pipeline.
+        if !text.ends_with(CLOSED) && self.socket.write_all(b"PING more\r\n").await.is_ok() {
+            text += &self.until_pong("more").await;
         }
-        told
+        text
     }
 
-    /// What comes until the reply to a `PING`, which has another form for subscribers.
+    /// Returns the text before the reply to `PING mark`, which is an array for RESP2 subscribers.
     async fn until_pong(&mut self, mark: &str) -> String {
-        let told = self.until(&format!("${}\r\n{mark}\r\n", mark.len())).await;
+        let text = self.until(&format!("${}\r\n{mark}\r\n", mark.len())).await;
         let of_subscriber = "*2\r\n$4\r\npong\r\n";
-        told.strip_suffix(of_subscriber).unwrap_or(&told).to_owned()
+        text.strip_suffix(of_subscriber).unwrap_or(&text).to_owned()
     }
 
     async fn id(&mut self) -> String {
@@ -79,14 +79,15 @@ impl Client {
     }
 }
 
-/// Clients by name; their commands name each other's ids as `@name`, and are apart by `;`.
+/// Named clients. In their commands, `@name` stands for a client's ID and `; ` separates commands.
 struct Clients {
     address: SocketAddr,
     clients: BTreeMap<String, (Client, String)>,
 }
 
 impl Clients {
-    /// Their ids are numbers that no reply has.
+    /// Uses up the first 1,000 client IDs, so that an ID is never mistaken for another integer reply.
+    // RENAME of new
     async fn of(address: SocketAddr) -> Self {
         for _ in 0..1_000 {
             Client::connect(address).await.ask("PING").await;
@@ -95,7 +96,7 @@ impl Clients {
         Self { address, clients }
     }
 
-    /// Does what a line such as `a PING` says: client `a` sends `PING`.
+    /// Runs one script line. For example, `a PING` makes client `a` send `PING`.
     async fn run(&mut self, line: &str) -> String {
         let (name, command) = line.split_once(' ').unwrap();
         if !self.clients.contains_key(name) {
@@ -111,23 +112,23 @@ impl Clients {
         client.ask(&command).await
     }
 
-    /// Replaces the ids in what the server has sent with the names of their clients.
-    fn named(&self, mut told: String) -> String {
+    /// Replaces the client IDs in a server's output with the clients' names.
+    fn named(&self, mut text: String) -> String {
         for (name, (_, id)) in &self.clients {
-            told = told.replace(&format!(":{id}\r\n"), &format!(":@{name}\r\n"));
+            text = text.replace(&format!(":{id}\r\n"), &format!(":@{name}\r\n"));
         }
-        // A monitor also sees when a command ran, and from which address.
-        let lines = told
+        // Strip the timestamp, database and address from `MONITOR` lines.
+        let lines = text
             .split("\r\n")
             .map(|line| match line.split_once("] \"") {
-                Some((_, shown)) => format!("+\"{shown}"),
+                Some((_, command)) => format!("+\"{command}"),
                 None => line.to_owned(),
             });
         lines.collect::<Vec<_>>().join("\r\n")
     }
 }
 
-/// What clients do in turn, each with one connection.
+/// A script for `Clients::run` in which several RESP2 clients take turns.
 const SCRIPT: &str = r#"a SUBSCRIBE x y x
 a PING
 a PING hello
@@ -298,13 +299,13 @@ m GET k"#;
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn what_clients_do_to_each_other_is_what_they_do_in_redis() {
+async fn client_interactions_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = Clients::of(server.address).await;
     let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
     let mut wrong = String::new();
-    // The client to redirect to has to be there.
+    // The targets of `REDIRECT` must be connected first.
     for line in ["r PING", "c PING"].into_iter().chain(SCRIPT.lines()) {
         let (our, their) = (ours.run(line).await, theirs.run(line).await);
         let (our, their) = (ours.named(our), theirs.named(their));
@@ -315,7 +316,8 @@ async fn what_clients_do_to_each_other_is_what_they_do_in_redis() {
     assert!(wrong.is_empty(), "\n{wrong}");
 }
 
-/// The same in version 3, where messages come as pushes.
+/// A script for RESP3 clients, which receive messages as pushes.
+// RENAME SCRIPT_OF_PUSHES RESP3_SCRIPT
 const SCRIPT_OF_PUSHES: &str = r#"a SUBSCRIBE x
 a GET k
 a PING
@@ -412,7 +414,7 @@ t PING"#;
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn pushes_are_those_of_redis() {
+async fn resp3_pushes_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = Clients::of(server.address).await;
@@ -433,7 +435,7 @@ async fn pushes_are_those_of_redis() {
     assert!(wrong.is_empty(), "\n{wrong}");
 }
 
-/// What `s` hears of the changes that other clients make to keys.
+/// A script in which `s` receives keyspace notifications for the writes of `w`.
 const EVENTS: &str = r#"o CONFIG GET notify-keyspace-events
 o CONFIG SET notify-keyspace-events gKE
 o CONFIG GET notify-keyspace-events
@@ -466,7 +468,7 @@ s PING"#;
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn what_happens_to_keys_is_published_as_by_redis() {
+async fn keyspace_notifications_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = Clients::of(server.address).await;
@@ -482,7 +484,7 @@ async fn what_happens_to_keys_is_published_as_by_redis() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_does_not_read_is_let_go_and_holds_up_no_other_client() {
+async fn slow_subscriber_is_dropped_without_blocking_others() {
     let server = Running::start().await;
     let mut stuck = Client::connect(server.address).await;
     let mut reader = Client::connect(server.address).await;
@@ -495,7 +497,7 @@ async fn a_subscriber_that_does_not_read_is_let_go_and_holds_up_no_other_client(
     while publisher.ask(&publish).await == ":2\r\n" {
         assert!(reader.until(&message).await.contains("message"));
         sent += 1;
-        assert!(sent < 1_000, "it is never let go");
+        assert!(sent < 1_000, "the slow subscriber was never disconnected");
     }
     assert!(stuck.until("nothing like this").await.ends_with("(closed)"));
     assert!(reader.until(&message).await.contains("message"));
@@ -503,7 +505,7 @@ async fn a_subscriber_that_does_not_read_is_let_go_and_holds_up_no_other_client(
 }
 
 #[tokio::test]
-async fn many_subscribers_get_all_messages_in_their_order() {
+async fn subscribers_receive_all_messages_in_order() {
     let server = Running::start().await;
     let mut subscribers = Vec::new();
     for _ in 0..200 {
@@ -526,7 +528,7 @@ async fn many_subscribers_get_all_messages_in_their_order() {
 }
 
 #[tokio::test]
-async fn a_message_comes_between_replies_even_if_a_large_value_is_not_read_yet() {
+async fn pushes_do_not_interleave_with_large_replies() {
     let server = Running::start().await;
     let mut reader = Client::connect(server.address).await;
     let mut writer = Client::connect(server.address).await;
@@ -543,7 +545,7 @@ async fn a_message_comes_between_replies_even_if_a_large_value_is_not_read_yet()
     let push = ">3\r\n$7\r\nmessage\r\n$1\r\nx\r\n";
     let (mut values, mut messages) = (0, 0);
     while values < 2 || messages < 3_000 {
-        // Whatever comes, comes whole.
+        // Each reply and each push arrives in one piece.
         match reader.until("\r\n").await.as_str() {
             "$9000000" => {
                 assert!(reader.until("\r\n").await == value);
@@ -563,7 +565,7 @@ async fn a_message_comes_between_replies_even_if_a_large_value_is_not_read_yet()
 }
 
 #[tokio::test]
-async fn writes_wait_for_a_pause_to_end_with_all_that_came_with_them() {
+async fn write_pause_holds_rest_of_pipeline() {
     let server = Running::start().await;
     let mut operator = Client::connect(server.address).await;
     let mut writer = Client::connect(server.address).await;
@@ -575,7 +577,8 @@ async fn writes_wait_for_a_pause_to_end_with_all_that_came_with_them() {
     assert_eq!(writer.until("$1\r\n1\r\n").await, "+OK\r\n+OK\r\n");
 }
 
-/// What a monitor is shown of.
+/// Commands that a client sends while another runs `MONITOR`.
+// RENAME SHOWN MONITORED
 const SHOWN: &str = "\
 GET k
 get k k
@@ -611,11 +614,12 @@ UNSUBSCRIBE
 MONITOR
 RESET";
 
-/// Databases and commands that a monitor is shown while a client sends some.
+/// Sends `MONITORED`, and returns the database and command of each line that a monitor receives.
+// RENAME shown monitor_output
 async fn shown(address: SocketAddr) -> Vec<String> {
     let mut monitor = Client::connect(address).await;
     let mut other = Client::connect(address).await;
-    // One of ours is served by an event loop by now.
+    // Enough requests for the proxy to move this connection to an event loop.
     for _ in 0..100 {
         other.send("GET k").await;
         other.until("$-1\r\n").await;
@@ -626,8 +630,8 @@ async fn shown(address: SocketAddr) -> Vec<String> {
         other.send(line).await;
     }
     other.send("ECHO end").await;
-    let told = monitor.until("\"ECHO\"").await;
-    let lines = told.lines().filter_map(|line| line.split_once('['));
+    let output = monitor.until("\"ECHO\"").await;
+    let lines = output.lines().filter_map(|line| line.split_once('['));
     let line = |(_, line): (_, &str)| {
         let (database, rest) = line.split_once(' ').unwrap();
         let (from, command) = rest.split_once(']').unwrap();
@@ -639,7 +643,7 @@ async fn shown(address: SocketAddr) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs redis-server 7.0"]
-async fn monitors_are_shown_what_redis_shows_them() {
+async fn monitor_output_matches_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
     let theirs = shown(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
@@ -647,7 +651,7 @@ async fn monitors_are_shown_what_redis_shows_them() {
 }
 
 #[tokio::test]
-async fn a_client_hears_of_keys_whichever_thread_serves_it() {
+async fn invalidations_reach_clients_on_event_loops() {
     let server = Running::start().await;
     let mut reader = Client::connect(server.address).await;
     let mut listener = Client::connect(server.address).await;
@@ -684,7 +688,7 @@ async fn a_client_hears_of_keys_whichever_thread_serves_it() {
 }
 
 #[tokio::test]
-async fn clients_are_listed_with_what_they_do() {
+async fn client_list_shows_client_state() {
     let server = Running::start().await;
     let mut one = Client::connect(server.address).await;
     let mut other = Client::connect(server.address).await;

@@ -8,7 +8,7 @@ use std::{
 
 use super::harness::Peer;
 
-/// A Redis of our own, ended with this value.
+/// A `redis-server` child process, which is killed on drop.
 pub(super) struct Redis {
     process: Child,
     pub(super) port: u16,

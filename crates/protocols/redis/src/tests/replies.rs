@@ -1,4 +1,4 @@
-//! Replies for which there is no Redis 7.0 to compare with.
+//! Tests of replies that cannot be compared with Redis 7.0.
 
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -6,7 +6,7 @@ use super::harness::{Peer, Running, bulk, error, simple};
 use crate::{acl::accounts::Accounts, server::ServerConfig};
 
 #[tokio::test]
-async fn what_clients_send_when_they_connect_is_answered() {
+async fn client_handshake_commands_are_supported() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for line in [
@@ -20,13 +20,13 @@ async fn what_clients_send_when_they_connect_is_answered() {
         assert_eq!(peer.ask(line).await, simple("OK"), "{line}");
     }
     let BytesFrame::Array(hello) = peer.ask("HELLO 2 AUTH default x SETNAME other").await else {
-        panic!("HELLO is answered with an array");
+        panic!("HELLO should return an array");
     };
     assert_eq!(hello.len(), 14);
     assert_eq!(peer.ask("CLIENT GETNAME").await, bulk("other"));
 
     let BytesFrame::BulkString(info) = peer.ask("CLIENT INFO").await else {
-        panic!("CLIENT INFO is answered with a line");
+        panic!("CLIENT INFO should return a bulk string");
     };
     let info = String::from_utf8(info.to_vec()).unwrap();
     assert!(
@@ -36,13 +36,13 @@ async fn what_clients_send_when_they_connect_is_answered() {
 }
 
 #[tokio::test]
-async fn who_has_not_given_the_password_gets_nothing() {
+async fn commands_require_authentication() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"hunter2");
     let server = Running::guarded_by(accounts.clone(), ServerConfig::default()).await;
     let mut peer = server.connect().await;
-    let unknown = error("NOAUTH Authentication required.");
-    let nothing = [
+    let noauth = error("NOAUTH Authentication required.");
+    let commands = [
         "SET k v",
         "GET k",
         "PING",
@@ -55,11 +55,11 @@ async fn who_has_not_given_the_password_gets_nothing() {
         "IC.NODES",
         "IC.LINK",
     ];
-    for line in nothing {
-        assert_eq!(peer.ask(line).await, unknown, "{line}");
+    for line in commands {
+        assert_eq!(peer.ask(line).await, noauth, "{line}");
     }
     let BytesFrame::Error(text) = peer.ask("HELLO 2").await else {
-        panic!("it is refused");
+        panic!("HELLO without AUTH should fail");
     };
     assert!(text.starts_with("NOAUTH HELLO must be called"), "{text}");
 
@@ -71,7 +71,7 @@ async fn who_has_not_given_the_password_gets_nothing() {
     ];
     for line in attempts {
         assert_eq!(peer.ask(line).await, wrong, "{line}");
-        assert_eq!(peer.ask("PING").await, unknown, "{line}");
+        assert_eq!(peer.ask("PING").await, noauth, "{line}");
     }
     assert_eq!(peer.ask("AUTH hunter2").await, simple("OK"));
     assert_eq!(peer.ask("SET k v").await, simple("OK"));
@@ -79,7 +79,7 @@ async fn who_has_not_given_the_password_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_new_password_is_for_those_who_come_after_it() {
+async fn password_change_affects_only_new_logins() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"hunter2");
     let server = Running::guarded_by(accounts.clone(), ServerConfig::default()).await;
@@ -95,7 +95,7 @@ async fn a_new_password_is_for_those_who_come_after_it() {
 }
 
 #[tokio::test]
-async fn an_integer_is_followed_by_the_next_reply_whatever_its_length() {
+async fn integer_replies_of_any_length_are_framed() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for exponent in 3..=18 {
@@ -103,7 +103,7 @@ async fn an_integer_is_followed_by_the_next_reply_whatever_its_length() {
         let set = format!("SET k v PX {milliseconds}");
         assert_eq!(peer.ask(&set).await, simple("OK"), "{set}");
         let BytesFrame::Integer(left) = peer.ask("PTTL k").await else {
-            panic!("PTTL is answered with an integer");
+            panic!("PTTL should return an integer");
         };
         assert!(
             left <= milliseconds && left > milliseconds / 10 * 9,
@@ -114,7 +114,7 @@ async fn an_integer_is_followed_by_the_next_reply_whatever_its_length() {
 }
 
 #[tokio::test]
-async fn benchmarks_learn_that_nothing_is_saved() {
+async fn config_get_save_is_empty() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let expected = BytesFrame::Array(vec![bulk("save"), bulk("")]);
@@ -122,22 +122,22 @@ async fn benchmarks_learn_that_nothing_is_saved() {
 }
 
 #[tokio::test]
-async fn the_proxy_reports_the_table_in_full() {
+async fn command_lists_every_command() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let BytesFrame::Integer(count) = peer.ask("COMMAND COUNT").await else {
-        panic!("COMMAND COUNT is answered with a number");
+        panic!("COMMAND COUNT should return an integer");
     };
     for (line, each) in [("COMMAND", 1), ("COMMAND INFO", 1), ("COMMAND DOCS", 2)] {
         let BytesFrame::Array(entries) = peer.ask(line).await else {
-            panic!("{line} is answered with an array");
+            panic!("{line} should return an array");
         };
         assert_eq!(entries.len() as i64, count * each, "{line}");
     }
 }
 
 #[tokio::test]
-async fn every_command_is_reported_to_the_observer() {
+async fn every_command_is_counted() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for line in ["SET k value", "GET k", "GET", "nosuch", "QUIT"] {
@@ -166,7 +166,7 @@ async fn every_command_is_reported_to_the_observer() {
 }
 
 #[tokio::test]
-async fn a_value_is_replaced_or_deleted_if_it_is_what_a_client_knows() {
+async fn conditional_set_and_delete() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (ok, null, number) = (simple("OK"), BytesFrame::Null, BytesFrame::Integer);
@@ -212,13 +212,13 @@ async fn a_value_is_replaced_or_deleted_if_it_is_what_a_client_knows() {
 }
 
 #[tokio::test]
-async fn a_large_value_is_compared_as_it_is_read_and_replaced_as_it_is_received() {
+async fn conditional_set_works_on_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (before, after) = (vec![b'b'; 300_000], vec![b'a'; 2_000_000]);
     peer.ask_args(&[b"SET", b"k", &before]).await;
     let BytesFrame::BulkString(digest) = peer.ask("DIGEST k").await else {
-        panic!("there is a value");
+        panic!("DIGEST should return a bulk string");
     };
     let set = async |peer: &mut Peer, option: &[u8], with: &[u8]| {
         peer.ask_args(&[b"SET", b"k", &after, option, with]).await
@@ -234,7 +234,7 @@ async fn a_large_value_is_compared_as_it_is_read_and_replaced_as_it_is_received(
 }
 
 #[tokio::test]
-async fn keys_that_are_set_together_expire_together() {
+async fn msetex_sets_keys_with_one_expiry() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let number = BytesFrame::Integer;
@@ -270,7 +270,7 @@ async fn keys_that_are_set_together_expire_together() {
 }
 
 #[tokio::test]
-async fn large_values_are_combined_a_piece_at_a_time() {
+async fn bitop_works_on_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (one, other) = (vec![0x0f; 250_000], vec![0xf0; 120_000]);
@@ -285,7 +285,7 @@ async fn large_values_are_combined_a_piece_at_a_time() {
 }
 
 #[tokio::test]
-async fn the_fields_of_a_large_value_change_where_they_are() {
+async fn bitfield_works_on_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let mut value = vec![0xff; 250_000];

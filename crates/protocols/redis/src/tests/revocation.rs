@@ -1,4 +1,4 @@
-//! What a connection has started ends when its user loses the permission for it.
+//! Tests that revoking a permission also ends the operations that rely on it.
 
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -8,7 +8,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn losing_a_permission_closes_the_connection_that_uses_it() {
+async fn revocation_closes_affected_connection() {
     for (started, revocation) in [
         ("SUBSCRIBE news", "SETUSER app resetchannels &other"),
         ("SUBSCRIBE news", "SETUSER app -subscribe"),
@@ -29,7 +29,7 @@ async fn losing_a_permission_closes_the_connection_that_uses_it() {
 }
 
 #[tokio::test]
-async fn losing_another_permission_keeps_a_subscription() {
+async fn unrelated_revocation_keeps_subscription() {
     let (_server, mut admin, mut user) = with_user("~* &* +@all").await;
     user.ask("SUBSCRIBE news").await;
     let narrowed = admin
@@ -45,7 +45,7 @@ async fn losing_another_permission_keeps_a_subscription() {
 }
 
 #[tokio::test]
-async fn a_paused_command_is_checked_again() {
+async fn paused_command_is_checked_again() {
     let (_server, mut admin, mut user) = with_user("~* +@all").await;
     admin.ask("CLIENT PAUSE 600000 WRITE").await;
     user.send(&[request(&[b"PING"]), request(&[b"SET", b"k", b"v"])].concat())
@@ -61,7 +61,7 @@ async fn a_paused_command_is_checked_again() {
 }
 
 #[tokio::test]
-async fn the_acl_log_names_the_refused_command() {
+async fn acl_log_names_denied_command() {
     let (_server, mut admin, mut user) = with_user("-@all").await;
     user.ask("GET k").await;
     let log = format!("{:?}", admin.ask("ACL LOG").await);

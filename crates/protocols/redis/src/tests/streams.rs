@@ -1,4 +1,4 @@
-//! Large values, and what happens when they break off.
+//! Tests of streaming large values, including transfers that fail midway.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -41,7 +41,7 @@ async fn get(peer: &mut Peer, key: &str) -> BytesFrame {
 }
 
 #[tokio::test]
-async fn values_of_any_length_come_back_as_they_went_in() {
+async fn values_of_any_length_round_trip() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for length in [0, 1, 4_096, 65_536, 65_537, 100_000, 3_000_001] {
@@ -56,7 +56,7 @@ async fn values_of_any_length_come_back_as_they_went_in() {
 }
 
 #[tokio::test]
-async fn options_after_a_large_value_count() {
+async fn options_after_large_value_are_applied() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (old, new) = (value(200_000), value(300_000));
@@ -78,7 +78,7 @@ async fn options_after_a_large_value_count() {
 }
 
 #[tokio::test]
-async fn a_large_value_is_blind_if_no_option_can_ask_for_the_old_one() {
+async fn large_set_is_blind_unless_options_need_old_value() {
     // The node has no space for two such values, and only a blind write may evict the old one.
     let server = with_small_node().await;
     let mut peer = server.connect().await;
@@ -100,7 +100,7 @@ async fn a_large_value_is_blind_if_no_option_can_ask_for_the_old_one() {
 }
 
 #[tokio::test]
-async fn a_large_value_with_wrong_options_is_given_up_and_the_connection_lives() {
+async fn connection_survives_large_set_with_bad_options() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (large, options) = (value(200_000), value(70_000));
@@ -131,7 +131,7 @@ async fn a_large_value_with_wrong_options_is_given_up_and_the_connection_lives()
 }
 
 #[tokio::test]
-async fn a_value_over_the_limit_is_refused_and_the_connection_lives() {
+async fn connection_survives_oversized_value() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let refused = peer
@@ -178,7 +178,7 @@ async fn connection_survives_upload_that_fails_midway() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_midway_has_stored_nothing() {
+async fn disconnect_during_upload_stores_nothing() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let set = request(&[b"SET", b"k", &value(500_000)]);
@@ -191,7 +191,7 @@ async fn a_client_that_leaves_midway_has_stored_nothing() {
 }
 
 #[tokio::test]
-async fn a_lost_value_is_a_miss() {
+async fn lost_value_is_a_miss() {
     let server = without_hot_cache().await;
     let mut peer = server.connect().await;
     for (command, expected) in [
@@ -206,7 +206,7 @@ async fn a_lost_value_is_a_miss() {
 }
 
 #[tokio::test]
-async fn a_read_that_fails_before_its_first_byte_is_an_error() {
+async fn read_failure_before_first_byte_is_an_error() {
     let mut server = without_hot_cache().await;
     let mut peer = server.connect().await;
     peer.ask("SET k value").await;
@@ -220,7 +220,7 @@ async fn a_read_that_fails_before_its_first_byte_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_read_that_fails_midway_closes_the_connection_and_is_counted() {
+async fn read_failure_midway_closes_connection() {
     // Far more than socket buffers and read-ahead can hold.
     const LENGTH: usize = 64_000_000;
     let server = Running::with_sizes(Sizes {
@@ -243,7 +243,7 @@ async fn a_read_that_fails_midway_closes_the_connection_and_is_counted() {
 }
 
 #[tokio::test]
-async fn many_commands_may_be_sent_at_once() {
+async fn pipeline_mixes_small_and_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let large = value(300_000);
@@ -264,7 +264,7 @@ async fn many_commands_may_be_sent_at_once() {
 }
 
 #[tokio::test]
-async fn other_commands_take_arguments_that_can_be_held() {
+async fn non_streaming_commands_buffer_large_arguments() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (large, huge) = (value(100_000), value(2_000_000));
@@ -282,7 +282,7 @@ async fn other_commands_take_arguments_that_can_be_held() {
 }
 
 #[tokio::test]
-async fn a_value_that_is_replaced_before_it_is_read_is_looked_for_again() {
+async fn read_retries_lookup_if_value_was_replaced() {
     let server = without_hot_cache().await;
     let (mut peer, keyspace) = (server.connect().await, &server.cache.keyspace);
     let key = &Bytes::from("k");
@@ -310,7 +310,7 @@ async fn a_value_that_is_replaced_before_it_is_read_is_looked_for_again() {
 }
 
 #[tokio::test]
-async fn keyspace_answers_lookups_without_waiting() {
+async fn keyspace_lookups_complete_immediately() {
     let keyspace = &TestCache::start(Sizes::default()).await.keyspace;
     assert_eq!(keyspace.stat(b"k").now_or_never().unwrap().unwrap(), None);
     assert_eq!(keyspace.len().now_or_never().unwrap().unwrap(), 0);

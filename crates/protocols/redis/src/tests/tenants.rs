@@ -1,11 +1,11 @@
-//! Tenants: users who can name nothing but what is their own.
+//! Tests of tenants, which are users confined to their own key prefix.
 
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Peer, Running, bulk, request, simple};
 use crate::table::COMMANDS;
 
-/// A server, an operator, and a client of each of two tenants, who may call everything.
+/// Returns a server, an operator's client, and clients of two tenants with all permissions.
 async fn with_tenants() -> (Running, Peer, Peer, Peer) {
     let server = Running::start().await;
     let mut operator = server.connect().await;
@@ -25,7 +25,8 @@ async fn tenant(server: &Running, name: &str) -> Peer {
     client
 }
 
-/// What a client is answered in words.
+/// Sends `line`, and returns the reply flattened into space-separated words.
+// RENAME told ask_text
 async fn told(client: &mut Peer, line: &str) -> String {
     fn words(frame: &BytesFrame) -> String {
         match frame {
@@ -41,7 +42,7 @@ async fn told(client: &mut Peer, line: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_application_of_a_tenant_has_all_keys_for_itself_and_an_operator_sees_whose_they_are() {
+async fn tenant_has_own_keyspace_visible_to_operator() {
     let (_server, mut operator, mut acme, mut beta) = with_tenants().await;
     operator.ask("SET k operator").await;
     beta.ask("SET k beta").await;
@@ -90,7 +91,7 @@ async fn an_application_of_a_tenant_has_all_keys_for_itself_and_an_operator_sees
 }
 
 #[tokio::test]
-async fn no_command_shows_a_tenant_what_another_has_or_changes_it() {
+async fn no_command_reads_or_changes_another_tenant() {
     let (server, mut operator, _, mut beta) = with_tenants().await;
     beta.ask("SET k s3cret").await;
     beta.ask("SET unse3n s3cret").await;
@@ -98,7 +99,7 @@ async fn no_command_shows_a_tenant_what_another_has_or_changes_it() {
     let mut listener = tenant(&server, "beta").await;
     listener.ask("SUBSCRIBE unse3n").await;
     operator.ask("SET unse3n s3cret").await;
-    // Or `RESET` would make an operator of each.
+    // Otherwise `RESET` would turn a tenant's client into an operator.
     operator.ask("ACL SETUSER default off").await;
     let arguments = [
         "",
@@ -134,36 +135,33 @@ async fn no_command_shows_a_tenant_what_another_has_or_changes_it() {
             let line = format!("{} {arguments}", spec.name);
             let args: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
             client.send(&request(&args)).await;
-            // What is shown by and by, too.
+            // Also catch indirect leaks, such as a copied value.
             client
                 .send(b"MGET copied beta:k\r\nKEYS *\r\nQUIT\r\n")
                 .await;
-            let told = client.rest().await;
-            let told = String::from_utf8_lossy(&told);
+            let output = client.rest().await;
+            let output = String::from_utf8_lossy(&output);
             assert!(
-                !told.contains("s3cret") && !told.contains("unse3n"),
-                "{line}: {told}"
+                !output.contains("s3cret") && !output.contains("unse3n"),
+                "{line}: {output}"
             );
         }
     }
     let seen = ["GET beta:k", "GET beta:unse3n", "GET unse3n", "ACL USERS"];
-    let mut told_now = Vec::new();
+    let mut replies = Vec::new();
     for line in seen {
-        told_now.push(told(&mut operator, line).await);
+        replies.push(told(&mut operator, line).await);
     }
-    assert_eq!(
-        told_now,
-        ["s3cret", "s3cret", "s3cret", "acme beta default"]
-    );
+    assert_eq!(replies, ["s3cret", "s3cret", "s3cret", "acme beta default"]);
     assert_eq!(
         told(&mut beta, "CLIENT GETNAME").await,
         "unse3n",
-        "it is connected still"
+        "the other tenant should still be connected"
     );
 }
 
 #[tokio::test]
-async fn what_concerns_others_is_refused_to_a_tenant_whatever_its_rules_are() {
+async fn server_wide_commands_are_denied_to_tenants() {
     let (_server, mut operator, mut acme, _) = with_tenants().await;
     for line in [
         "MONITOR",
@@ -188,7 +186,7 @@ async fn what_concerns_others_is_refused_to_a_tenant_whatever_its_rules_are() {
 }
 
 #[tokio::test]
-async fn channels_are_those_of_the_tenant_and_an_operator_hears_them_all() {
+async fn channels_are_per_tenant_and_visible_to_operator() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
     let (mut listener, mut other) = (tenant(&server, "acme").await, tenant(&server, "beta").await);
     assert_eq!(
@@ -223,7 +221,7 @@ async fn channels_are_those_of_the_tenant_and_an_operator_hears_them_all() {
     assert_eq!(
         told(&mut other, "PING").await,
         "pong ",
-        "nothing came before"
+        "the other tenant should receive no message"
     );
     assert_eq!(
         told(&mut listener, "UNSUBSCRIBE news").await,
@@ -233,37 +231,37 @@ async fn channels_are_those_of_the_tenant_and_an_operator_hears_them_all() {
 }
 
 #[tokio::test]
-async fn a_tenant_hears_of_its_own_keys_by_the_names_that_it_knows() {
+async fn keyspace_notifications_omit_tenant_prefix() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
     operator.ask("CONFIG SET notify-keyspace-events KEA").await;
     let mut listener = tenant(&server, "acme").await;
     listener.ask("PSUBSCRIBE __key*").await;
     beta.ask("SET k v").await;
     acme.ask("SET k v").await;
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..2 {
         let Some(BytesFrame::Array(parts)) = listener.reply().await else {
-            panic!("a message is an array");
+            panic!("a message should be an array");
         };
-        heard.push(parts[2..].to_vec());
+        received.push(parts[2..].to_vec());
     }
     let words = |parts: [&str; 2]| parts.map(bulk).to_vec();
     let expected = [["__keyspace@0__:k", "set"], ["__keyevent@0__:set", "k"]];
-    assert_eq!(heard, expected.map(words));
+    assert_eq!(received, expected.map(words));
 }
 
 #[tokio::test]
-async fn a_tenant_that_caches_values_hears_of_its_own_and_no_other_tenant_does() {
+async fn invalidations_are_per_tenant() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
-    let (mut told_acme, mut told_beta) =
+    let (mut acme_listener, mut beta_listener) =
         (tenant(&server, "acme").await, tenant(&server, "beta").await);
-    let id = told(&mut told_acme, "CLIENT ID").await;
-    let other = told(&mut told_beta, "CLIENT ID").await;
+    let id = told(&mut acme_listener, "CLIENT ID").await;
+    let other = told(&mut beta_listener, "CLIENT ID").await;
     let refused = told(&mut acme, &format!("CLIENT TRACKING ON REDIRECT {other}")).await;
     assert!(refused.contains("does not exist"), "{refused}");
     let tracking = format!("CLIENT TRACKING ON REDIRECT {id}");
     assert_eq!(acme.ask(&tracking).await, simple("OK"));
-    told_acme.ask("SUBSCRIBE __redis__:invalidate").await;
+    acme_listener.ask("SUBSCRIBE __redis__:invalidate").await;
     acme.ask("GET k").await;
     beta.ask("SET k v").await;
     beta.ask("FLUSHALL").await;
@@ -275,19 +273,19 @@ async fn a_tenant_that_caches_values_hears_of_its_own_and_no_other_tenant_does()
         BytesFrame::Array(vec![bulk("k")]),
     ];
     assert_eq!(
-        told_acme.reply().await,
+        acme_listener.reply().await,
         Some(BytesFrame::Array(expected.to_vec()))
     );
     acme.ask("GET other").await;
     operator.ask("FLUSHALL").await;
-    let Some(BytesFrame::Array(all)) = told_acme.reply().await else {
-        panic!("a message is an array");
+    let Some(BytesFrame::Array(all)) = acme_listener.reply().await else {
+        panic!("a message should be an array");
     };
     assert_eq!(all[2], BytesFrame::Null);
 }
 
 #[tokio::test]
-async fn a_connection_is_in_one_prefix_for_as_long_as_it_is_a_user() {
+async fn connection_state_never_crosses_prefixes() {
     let (server, mut operator, mut acme, _) = with_tenants().await;
     acme.ask("SET k acme").await;
     operator.ask("SET k operator").await;
@@ -304,7 +302,7 @@ async fn a_connection_is_in_one_prefix_for_as_long_as_it_is_a_user() {
         assert!(answer.contains("another prefix"), "{begun}: {answer}");
         assert_eq!(client.ask("GET k").await, bulk("operator"));
     }
-    // It is another user by then, though the command fails.
+    // `HELLO` fails on the invalid name, but has already switched the user.
     let mut client = server.connect().await;
     let hello = ["HELLO", "3", "AUTH", "acme", "secret", "SETNAME", "a b"];
     let hello = hello.map(str::as_bytes);
@@ -315,7 +313,7 @@ async fn a_connection_is_in_one_prefix_for_as_long_as_it_is_a_user() {
     assert_eq!(client.ask("GET k").await, bulk("acme"));
     assert_eq!(client.ask("RESET").await, simple("RESET"));
     assert_eq!(client.ask("GET k").await, bulk("operator"));
-    // What it has begun under one prefix does not go on under another.
+    // Changing the quota keeps the user's connections. Changing the prefix closes them.
     assert_eq!(
         operator.ask("ACL SETUSER acme quota=1gb").await,
         simple("OK")
@@ -333,7 +331,7 @@ async fn a_connection_is_in_one_prefix_for_as_long_as_it_is_a_user() {
 }
 
 #[tokio::test]
-async fn operators_see_whose_tenant_a_user_is_and_may_not_let_two_share_a_key() {
+async fn tenant_rules_are_listed_and_validated() {
     let (_server, mut operator, ..) = with_tenants().await;
     let list = told(&mut operator, "ACL LIST").await;
     assert!(

@@ -1,4 +1,4 @@
-//! `redis-cli`, as people use it under TLS.
+//! Tests of TLS and client certificates, using `redis-cli`.
 
 use std::{fs, path::PathBuf};
 
@@ -13,13 +13,13 @@ use crate::{
     server::ServerConfig,
 };
 
-/// Files of a certificate that is its own authority, and of its key; gone when this is.
+/// A self-signed certificate and its key, in a temporary directory that is removed on drop.
 struct Identity {
     directory: PathBuf,
 }
 
 impl Identity {
-    /// The common name of the certificate is `name`.
+    /// Generates a certificate whose common name is `name`.
     fn new(name: &str) -> Self {
         let directory = format!("infinicache-redis-tls-{name}-{}", std::process::id());
         let directory = std::env::temp_dir().join(directory);
@@ -34,7 +34,7 @@ impl Identity {
         Self { directory }
     }
 
-    /// What a server needs that lets in clients with this certificate.
+    /// Returns options for a server that presents this certificate and requires it from clients.
     fn options(&self) -> TlsOptions {
         TlsOptions {
             tls_port: Some(0),
@@ -47,7 +47,7 @@ impl Identity {
         }
     }
 
-    /// What `redis-cli` tells, with or without the certificate.
+    /// Runs `redis-cli` and returns its output. Presents the certificate if `certificate` is true.
     async fn ask(&self, server: &Running, certificate: bool, args: &[&str]) -> String {
         let port = server.address.port().to_string();
         let mut command = Command::new("redis-cli");
@@ -74,14 +74,14 @@ impl Drop for Identity {
 
 #[tokio::test]
 #[ignore = "needs redis-cli with TLS"]
-async fn redis_cli_is_served_once_each_side_has_proved_who_it_is() {
+async fn redis_cli_connects_with_mutual_tls() {
     let identity = Identity::new("client");
     let tls = identity.options().load().unwrap();
     let server = Running::behind(tls, Accounts::default(), ServerConfig::default()).await;
     let ask = async |certificate, args: &[&str]| identity.ask(&server, certificate, args).await;
     let large = "x".repeat(100_000);
     assert_eq!(ask(true, &["SET", "k", &large]).await, "OK\n");
-    // So many that an event loop takes the connection over.
+    // Enough requests for the connection to move to an event loop.
     let read = ask(true, &["-r", "300", "GET", "k"]).await;
     assert!(read.lines().all(|line| line == large) && read.lines().count() == 300);
     assert_eq!(ask(false, &["PING"]).await, "");
@@ -89,7 +89,7 @@ async fn redis_cli_is_served_once_each_side_has_proved_who_it_is() {
 
 #[tokio::test]
 #[ignore = "needs redis-cli with TLS"]
-async fn a_certificate_names_the_user_that_a_client_is() {
+async fn certificate_common_name_selects_user() {
     let accounts = Accounts::default();
     let change = |name: &str, rules: &str| {
         let rules: Vec<Bytes> = rules.split(' ').map(|it| it.to_owned().into()).collect();
@@ -102,7 +102,7 @@ async fn a_certificate_names_the_user_that_a_client_is() {
         AuthClientsUser::CommonName,
         "NOAUTH Authentication required.",
     );
-    for (name, user, told) in [
+    for (name, user, expected) in [
         ("acme", by_name, "acme"),
         ("acme", AuthClientsUser::Off, unknown),
         ("retired", by_name, unknown),
@@ -116,17 +116,17 @@ async fn a_certificate_names_the_user_that_a_client_is() {
         let tls = options.load().unwrap();
         let server = Running::behind(tls, accounts.clone(), ServerConfig::default()).await;
         let who = identity.ask(&server, true, &["ACL", "WHOAMI"]).await;
-        assert_eq!(who.trim_end(), told, "{name}");
-        if told == "acme" {
+        assert_eq!(who.trim_end(), expected, "{name}");
+        if expected == "acme" {
             identity.ask(&server, true, &["SET", "k", "v"]).await;
             let seen = server.cache.keyspace.find(b"acme:k").await.unwrap();
-            assert!(seen.is_some(), "it is in its own keys");
+            assert!(seen.is_some(), "the key should have the tenant's prefix");
         }
     }
 }
 
 #[test]
-fn who_wants_certificates_to_name_users_has_to_ask_for_certificates() {
+fn certificate_users_require_client_certificates() {
     let identity = Identity::new("options");
     let options = TlsOptions {
         tls_ca_cert_file: None,

@@ -1,4 +1,4 @@
-//! Commands that come together, and are run together where none could tell.
+//! Tests that pipelined commands, which may run in batches, behave as if run one at a time.
 
 use proptest::prelude::*;
 use redis_protocol::resp2::types::BytesFrame;
@@ -19,14 +19,14 @@ async fn answers(requests: &[Vec<&[u8]>], hot_cache: u64) -> (Vec<BytesFrame>, (
     peer.send(&bytes).await;
     let mut answers = Vec::new();
     for _ in requests {
-        answers.push(peer.reply().await.expect("the connection is open"));
+        answers.push(peer.reply().await.expect("the connection should stay open"));
     }
     peer.until_closed_after_quit().await;
     let figures = server.state.observer.figures();
     (answers, (figures.hits_total, figures.misses_total))
 }
 
-/// What is answered and counted if each is run after the one before it.
+/// Returns the replies, hits and misses that running `requests` sequentially would produce.
 fn expected(requests: &[Vec<&[u8]>]) -> (Vec<BytesFrame>, (u64, u64)) {
     let mut values = std::collections::HashMap::<Vec<u8>, Vec<u8>>::new();
     let mut reads = (0, 0);
@@ -71,7 +71,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_answers_are_those_of_one_after_the_other(
+    fn pipeline_matches_sequential_execution(
         // The values are empty, small or large.
         script in prop::collection::vec((0..8u8, 0..4usize, 0..5usize), 1..150),
         hot_cache in prop::sample::select(vec![0, 1 << 20]),
@@ -99,7 +99,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn what_came_before_garbage_is_answered_before_it_is_refused() {
+async fn commands_before_protocol_error_are_answered() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     peer.send(b"SET a 1\r\nSET b 2\r\nGET a\r\n*1\r\n!\r\n")
@@ -113,7 +113,7 @@ async fn what_came_before_garbage_is_answered_before_it_is_refused() {
 }
 
 #[tokio::test]
-async fn reads_from_nodes_stay_on_the_workers() {
+async fn reads_from_nodes_do_not_use_event_loops() {
     let server = Running::with_sizes(Sizes {
         hot_cache: 0,
         ..Sizes::default()
@@ -130,7 +130,7 @@ async fn reads_from_nodes_stay_on_the_workers() {
 }
 
 #[tokio::test]
-async fn each_is_refused_and_counted_alone() {
+async fn pipelined_commands_fail_and_count_individually() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     peer.send(b"SET a 1\r\nGETRANGE read x 1\r\nGET none\r\nSET b 22\r\n")

@@ -1,4 +1,4 @@
-//! Transactions of clients that meet.
+//! Tests of transactions with concurrent clients, large values and an unavailable cache.
 
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -6,7 +6,7 @@ use super::harness::{Running, bulk, error, request, simple};
 use crate::fixture::RECOVERY;
 
 #[tokio::test]
-async fn a_key_that_another_client_changes_ends_the_transaction_that_watches_it() {
+async fn write_to_watched_key_aborts_transaction() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
     for (meanwhile, is_run) in [("SET k 2", false), ("GET k", true), ("SET other 2", true)] {
@@ -22,7 +22,7 @@ async fn a_key_that_another_client_changes_ends_the_transaction_that_watches_it(
 }
 
 #[tokio::test]
-async fn large_values_of_a_transaction_are_those_of_their_keys_after_it() {
+async fn queued_large_values_are_visible_only_after_exec() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
     let (first, second) = (vec![b'a'; 300_000], vec![b'b'; 200_000]);
@@ -55,7 +55,7 @@ async fn large_values_of_a_transaction_are_those_of_their_keys_after_it() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_holds_much_has_the_store_receive_its_values() {
+async fn transaction_may_queue_megabytes_of_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let value = vec![b'x'; 50_000];
@@ -75,7 +75,7 @@ async fn a_transaction_that_holds_much_has_the_store_receive_its_values() {
 }
 
 #[tokio::test]
-async fn nothing_is_run_while_the_store_does_not_know_what_there_is() {
+async fn exec_fails_during_recovery() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     peer.ask("MULTI").await;
@@ -83,14 +83,14 @@ async fn nothing_is_run_while_the_store_does_not_know_what_there_is() {
     // The cache stays closed, because nothing runs the recovery.
     server.cache.cache.prepare_recovery(1, RECOVERY);
     let BytesFrame::Error(refused) = peer.ask("EXEC").await else {
-        panic!("it cannot be run");
+        panic!("EXEC should fail");
     };
     assert!(refused.starts_with("LOADING"), "{refused}");
     assert_eq!(peer.ask("EXEC").await, error("ERR EXEC without MULTI"));
 }
 
 #[tokio::test]
-async fn a_transaction_that_takes_memory_is_refused_when_there_is_none_any_more() {
+async fn exec_with_writes_is_rejected_over_maxmemory() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
     for (queued, is_run) in [("GET k", true), ("SET k v", false)] {

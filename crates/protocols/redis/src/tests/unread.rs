@@ -1,4 +1,4 @@
-//! Clients that send all their commands before they read a reply, and those that never read.
+//! Tests of clients that read their replies late or never.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use infinicache_connection::Timeouts;
 use super::harness::{Peer, Running, bulk, request, simple};
 use crate::server::ServerConfig;
 
-/// A value that tells which it is.
+/// Returns a value of `length` bytes that starts with `number`.
 fn value(number: usize, length: usize) -> Vec<u8> {
     let mut value = number.to_string().into_bytes();
     value.resize(length, b'.');
@@ -30,7 +30,7 @@ async fn pipeline_is_answered(peer: &mut Peer, sets: usize, gets: usize, length:
 }
 
 #[tokio::test]
-async fn a_client_may_send_all_its_commands_before_it_reads() {
+async fn client_may_send_whole_pipeline_before_reading() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for (sets, gets, length) in [(10, 1, 1 << 20), (300, 1, 50_000), (1_000, 100, 100)] {
@@ -40,7 +40,7 @@ async fn a_client_may_send_all_its_commands_before_it_reads() {
 }
 
 #[tokio::test]
-async fn what_was_asked_for_before_the_client_closed_its_half_is_sent_to_the_end() {
+async fn replies_are_sent_in_full_after_half_close() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let large = value(1, 9_000_000);
@@ -54,7 +54,7 @@ async fn what_was_asked_for_before_the_client_closed_its_half_is_sent_to_the_end
 }
 
 #[tokio::test]
-async fn a_client_that_never_reads_is_dropped_and_what_was_kept_for_it_with_it() {
+async fn client_that_never_reads_is_disconnected() {
     let timeouts = Timeouts {
         stall: Duration::from_millis(200),
         idle: None,

@@ -1,6 +1,6 @@
-//! The requests that are sent to both servers.
+//! Requests that are sent to both the proxy and Redis.
 
-/// Requests that are answered as Redis does, one after the other.
+/// Requests that are sent in order on one connection, and whose replies must match.
 pub(super) const REQUESTS: &str = "\
 PING
 PING hello
@@ -557,8 +557,8 @@ CLIENT GETNAME
 RESET x
 QUIT";
 
-/// What is done with keys in any order; `K` stands for a key, `N` for a number or
-/// what is none, `I` for a number, `V` for a value.
+/// Command templates to run in random order. `K` stands for a key, `V` for a value, `I` for an
+/// integer, and `N` for an integer or an invalid number.
 pub(super) const ON_KEYS: &[&str] = &[
     "GET K",
     "SET K V",
@@ -623,7 +623,7 @@ pub(super) const ON_KEYS: &[&str] = &[
     "FLUSHDB",
 ];
 
-/// Scripts, with two keys and two arguments.
+/// Scripts that are called with two keys and two arguments.
 pub(super) const SCRIPTS: &[&str] = &[
     "return redis.call('set', KEYS[1], ARGV[1])",
     "return redis.call('get', KEYS[1])",
