@@ -8,7 +8,10 @@ use super::{
 };
 
 /// Requests whose replies must match those of a freshly started Redis.
+///
+/// The slow log and latency thresholds are 10 minutes, so both logs stay empty on a loaded machine.
 const REQUESTS: &str = "\
+CONFIG SET slowlog-log-slower-than 600000000
 COMMAND GETKEYSANDFLAGS SET a b
 COMMAND GETKEYSANDFLAGS SET a b GET
 COMMAND GETKEYSANDFLAGS SET a b EX 10
@@ -58,7 +61,7 @@ CONFIG SET slowlog-log-slower-than -5
 CONFIG SET slowlog-max-len 5 SLOWLOG-max-len 6
 CONFIG SET latency-monitor-threshold -1
 CONFIG SET latency-monitor-threshold 100 nosuch 1
-CONFIG SET latency-monitor-threshold 100 slowlog-max-len 7 slowlog-log-slower-than 20000
+CONFIG SET latency-monitor-threshold 600000 slowlog-max-len 7 slowlog-log-slower-than 600000001
 CONFIG GET latency-monitor-threshold
 CONFIG GET slowlog-max-len
 CONFIG SET databases 17

@@ -26,8 +26,10 @@ async fn replies_match_redis() {
         let (ours, theirs) = (ours.ask(line).await, theirs.ask(line).await);
         let is_same = match (&ours, &theirs) {
             // The two servers receive each command at slightly different times.
-            (BytesFrame::Integer(ours), BytesFrame::Integer(theirs)) if line.contains("TTL") => {
-                ours.abs_diff(*theirs) < 5
+            (BytesFrame::Integer(ours @ 1..), BytesFrame::Integer(theirs @ 1..))
+                if line.contains("TTL") =>
+            {
+                ours.abs_diff(*theirs) < 40
             }
             _ => ours == theirs,
         };

@@ -1,9 +1,11 @@
 //! Tests that `DUMP` and `RESTORE` payloads are compatible with Redis.
 
+use std::time::Instant;
+
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
-    harness::{Peer, Running, bulk, simple},
+    harness::{Peer, Running, assert_ttl, bulk, simple},
     real_redis::Redis,
 };
 
@@ -14,13 +16,12 @@ async fn hand_over(from: &mut Peer, to: &mut Peer, value: &[u8]) {
     let BytesFrame::BulkString(payload) = from.ask("DUMP k").await else {
         panic!("DUMP should return a payload");
     };
-    let restore = [b"RESTORE", &b"k"[..], b"99999", &payload, b"REPLACE"];
+    let restore = [b"RESTORE", &b"k"[..], b"100000", &payload, b"REPLACE"];
+    let start = Instant::now();
     assert_eq!(to.ask_args(&restore).await, simple("OK"));
     let found = to.ask("GET k").await;
     assert!(found == bulk(value), "{} bytes", value.len());
-    let BytesFrame::Integer(90..=100) = to.ask("TTL k").await else {
-        panic!("RESTORE should set the TTL");
-    };
+    assert_ttl(&to.ask("TTL k").await, 100, start);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Instant,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -262,6 +263,17 @@ pub(crate) fn request(args: &[&[u8]]) -> Vec<u8> {
         bytes.extend_from_slice(b"\r\n");
     }
     bytes
+}
+
+/// Asserts that `reply` is the `TTL` of a key that was set to expire in `seconds` after `since`.
+#[track_caller]
+pub(crate) fn assert_ttl(reply: &BytesFrame, seconds: i64, since: Instant) {
+    // `TTL` rounds to the nearest second.
+    let least = seconds - since.elapsed().as_secs_f64().ceil() as i64;
+    assert!(
+        matches!(reply, BytesFrame::Integer(left) if (least..=seconds).contains(left)),
+        "expected a TTL from {least} to {seconds}, got {reply:?}"
+    );
 }
 
 pub(crate) fn bulk(value: impl Into<Vec<u8>>) -> BytesFrame {

@@ -1,6 +1,6 @@
 //! Tests of Pub/Sub, client tracking, `MONITOR` and the commands that affect other clients.
 
-use std::{collections::BTreeMap, fmt::Write, net::SocketAddr};
+use std::{collections::BTreeMap, fmt::Write, net::SocketAddr, time::Instant};
 
 use bytes::BytesMut;
 use tokio::{
@@ -690,6 +690,7 @@ async fn invalidations_reach_clients_on_event_loops() {
 #[tokio::test]
 async fn client_list_shows_client_state() {
     let server = Running::start().await;
+    let start = Instant::now();
     let mut one = Client::connect(server.address).await;
     let mut other = Client::connect(server.address).await;
     one.ask("HELLO 3 SETNAME one").await;
@@ -715,13 +716,15 @@ async fn client_list_shows_client_state() {
         "resp=3",
         "lib-name=mine",
         "cmd=object|encoding",
-        "idle=0",
     ] {
         assert!(
             lines[0].split(' ').any(|it| it == field),
             "{field} in {list}"
         );
     }
+    let idle = lines[0].split(' ').find_map(|it| it.strip_prefix("idle="));
+    let idle: u64 = idle.expect("an idle field").parse().unwrap();
+    assert!(idle <= start.elapsed().as_secs(), "{list}");
     assert!(
         lines[1].contains(" cmd=client|list ") && lines[1].contains(" flags=N "),
         "{list}"

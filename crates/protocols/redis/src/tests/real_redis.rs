@@ -20,6 +20,13 @@ impl Redis {
         let version = Command::new("redis-server").arg("--version").output();
         let version = String::from_utf8(version.expect("redis-server").stdout).unwrap();
         assert!(version.contains("v=7.0."), "expected 7.0: {version}");
+        // Another process may take the port before Redis binds it.
+        let started = (0..10).find_map(|_| Self::try_start());
+        started.expect("redis-server exited before it was ready")
+    }
+
+    /// Starts `redis-server` on a port that was just free. Returns `None` if it exits instead.
+    fn try_start() -> Option<Self> {
         let port = TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
@@ -34,8 +41,8 @@ impl Redis {
             .unwrap();
         let mut output = BufReader::new(process.stdout.take().unwrap()).lines();
         let ready = output.any(|line| line.unwrap().contains("Ready to accept connections"));
-        assert!(ready, "redis-server ended");
-        Self { process, port }
+        let redis = Self { process, port };
+        ready.then_some(redis)
     }
 
     pub(super) async fn connect(&self) -> Peer {

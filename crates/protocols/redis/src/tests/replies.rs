@@ -1,9 +1,22 @@
 //! Tests of replies that cannot be compared with Redis 7.0.
 
+use std::time::Instant;
+
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::harness::{Peer, Running, bulk, error, simple};
+use super::harness::{Peer, Running, assert_ttl, bulk, error, simple};
 use crate::{acl::accounts::Accounts, server::ServerConfig};
+
+/// Sends `line` and checks the reply. A positive `TTL` may have counted down since `start`.
+async fn check_reply(peer: &mut Peer, line: &str, expected: BytesFrame, start: Instant) {
+    let reply = peer.ask(line).await;
+    match expected {
+        BytesFrame::Integer(seconds @ 1..) if line.starts_with("TTL ") => {
+            assert_ttl(&reply, seconds, start);
+        }
+        expected => assert_eq!(reply, expected, "{line}"),
+    }
+}
 
 #[tokio::test]
 async fn client_handshake_commands_are_supported() {
@@ -101,14 +114,14 @@ async fn integer_replies_of_any_length_are_framed() {
     for exponent in 3..=18 {
         let milliseconds = 10i64.pow(exponent);
         let set = format!("SET k v PX {milliseconds}");
+        let start = Instant::now();
         assert_eq!(peer.ask(&set).await, simple("OK"), "{set}");
         let BytesFrame::Integer(left) = peer.ask("PTTL k").await else {
             panic!("PTTL should return an integer");
         };
-        assert!(
-            left <= milliseconds && left > milliseconds / 10 * 9,
-            "{left}"
-        );
+        // The slack covers rounding, and the -2 for a key that expired while the process stalled.
+        let least = milliseconds - start.elapsed().as_millis() as i64 - 10;
+        assert!((least..=milliseconds).contains(&left), "{left}");
         assert_eq!(peer.ask("PING").await, simple("PONG"), "after {left}");
     }
 }
@@ -171,6 +184,7 @@ async fn conditional_set_and_delete() {
     let mut peer = server.connect().await;
     let (ok, null, number) = (simple("OK"), BytesFrame::Null, BytesFrame::Integer);
     let length = "ERR must be exactly 16 hexadecimal characters";
+    let start = Instant::now();
     for (line, expected) in [
         ("DIGEST k", null.clone()),
         ("SET k Hello IFEQ x", null.clone()),
@@ -207,7 +221,7 @@ async fn conditional_set_and_delete() {
         ("DELIFEQ k x", number(1)),
         ("EXISTS k", number(0)),
     ] {
-        assert_eq!(peer.ask(line).await, expected, "{line}");
+        check_reply(&mut peer, line, expected, start).await;
     }
 }
 
@@ -238,6 +252,7 @@ async fn msetex_sets_keys_with_one_expiry() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let number = BytesFrame::Integer;
+    let start = Instant::now();
     for (line, expected) in [
         ("MSETEX 2 a 1 b 2 EX 100 NX", number(1)),
         ("MGET a b", BytesFrame::Array(vec![bulk("1"), bulk("2")])),
@@ -265,7 +280,7 @@ async fn msetex_sets_keys_with_one_expiry() {
             BytesFrame::Array(vec![bulk("a"), bulk("b")]),
         ),
     ] {
-        assert_eq!(peer.ask(line).await, expected, "{line}");
+        check_reply(&mut peer, line, expected, start).await;
     }
 }
 

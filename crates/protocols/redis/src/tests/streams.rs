@@ -1,10 +1,12 @@
 //! Tests of streaming large values, including transfers that fail midway.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::harness::{Peer, Running, bulk, error, request, simple};
+use super::harness::{Peer, Running, assert_ttl, bulk, error, request, simple};
 use crate::{
     fixture::{Sizes, TestCache, eventually},
     value::read::{Found, Part, Read, Reading, whole},
@@ -60,11 +62,12 @@ async fn options_after_large_value_are_applied() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (old, new) = (value(200_000), value(300_000));
+    let start = Instant::now();
     assert_eq!(
         peer.ask_args(&[b"SET", b"k", &old, b"EX", b"100"]).await,
         simple("OK")
     );
-    assert_eq!(peer.ask("TTL k").await, BytesFrame::Integer(100));
+    assert_ttl(&peer.ask("TTL k").await, 100, start);
     assert_eq!(
         peer.ask_args(&[b"SET", b"k", &new, b"NX"]).await,
         BytesFrame::Null

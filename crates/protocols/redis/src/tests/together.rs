@@ -22,6 +22,7 @@ async fn answers(requests: &[Vec<&[u8]>], hot_cache: u64) -> (Vec<BytesFrame>, (
         answers.push(peer.reply().await.expect("the connection should stay open"));
     }
     peer.until_closed_after_quit().await;
+    server.until_no_clients().await;
     let figures = server.state.observer.figures();
     (answers, (figures.hits_total, figures.misses_total))
 }
@@ -144,6 +145,7 @@ async fn pipelined_commands_fail_and_count_individually() {
         assert_eq!(peer.reply().await, Some(reply));
     }
     peer.until_closed_after_quit().await;
+    server.until_no_clients().await;
     for (command, ok, errors) in [("set", 2, 0), ("getrange", 0, 1), ("get", 1, 0)] {
         let counted = (server.calls(command, "ok"), server.calls(command, "error"));
         assert_eq!(counted, (ok, errors), "{command}");

@@ -1,8 +1,10 @@
 //! Tests of transactions with concurrent clients, large values and an unavailable cache.
 
+use std::time::Instant;
+
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::harness::{Running, bulk, error, request, simple};
+use super::harness::{Running, assert_ttl, bulk, error, request, simple};
 use crate::fixture::RECOVERY;
 
 #[tokio::test]
@@ -36,6 +38,7 @@ async fn queued_large_values_are_visible_only_after_exec() {
         &[b"STRLEN", b"y"],
         &[b"GET", b"none"],
     ];
+    let start = Instant::now();
     for command in commands {
         one.ask_args(command).await;
     }
@@ -51,7 +54,7 @@ async fn queued_large_values_are_visible_only_after_exec() {
     ];
     assert_eq!(one.ask("EXEC").await, BytesFrame::Array(expected));
     assert_eq!(other.ask("GET y").await, bulk(second));
-    assert_eq!(other.ask("TTL k").await, BytesFrame::Integer(100));
+    assert_ttl(&other.ask("TTL k").await, 100, start);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use infinicache_connection::Timeouts;
+use infinicache_engine::WriteOptions;
 
 use super::harness::{Peer, Running, bulk, request, simple};
 use crate::server::ServerConfig;
@@ -64,9 +65,12 @@ async fn client_that_never_reads_is_disconnected() {
         ..ServerConfig::default()
     };
     let server = Running::start_with(config).await;
-    let mut peer = server.connect().await;
+    // Bypass the server, whose short stall timeout could also interrupt the upload.
     let large = value(1, 9_000_000);
-    assert_eq!(peer.ask_args(&[b"SET", b"k", &large]).await, simple("OK"));
+    let keyspace = &server.cache.keyspace;
+    let stored = keyspace.put(b"k", large.into(), WriteOptions::default());
+    stored.await.unwrap();
+    let mut peer = server.connect().await;
     while peer.try_send(&b"GET k\r\n".repeat(1_000)).await {}
     server.until_no_clients().await;
     assert_eq!(server.closed("stalled"), 1);
