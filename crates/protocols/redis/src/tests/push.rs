@@ -86,7 +86,7 @@ struct Clients {
 }
 
 impl Clients {
-    /// Uses up the first 1,000 client IDs, so that an ID is never mistaken for another integer reply.
+    /// Uses up the first 1,000 client IDs, so that no other integer reply looks like an ID.
     // RENAME of new
     async fn of(address: SocketAddr) -> Self {
         for _ in 0..1_000 {
