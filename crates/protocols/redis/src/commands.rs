@@ -1,4 +1,4 @@
-//! TODO
+//! Command handlers, grouped as in the Redis command reference.
 
 pub(crate) mod bits;
 pub(crate) mod connection;

@@ -5,8 +5,8 @@
 //! BITPOS key 0 | 1 [start [end [BYTE | BIT]]]
 //! ```
 //!
-//! Values as rows of bits, the highest of each byte first. Of a large value only the bytes that are
-//! asked for are read, a piece at a time.
+//! Treats values as bit arrays, most significant bit of each byte first. Only the requested bytes
+//! of a large value are read, one piece at a time.
 
 pub(crate) mod bitfield;
 pub(crate) mod bitop;
@@ -38,7 +38,7 @@ pub(crate) async fn get(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     Ok(BytesFrame::Integer(bit(byte, offset)))
 }
 
-/// Whether a value may have a bit there.
+/// Fails if `offset` is beyond both the end of the value and the 512 MiB limit for offsets.
 fn check(offset: u64, value: Option<&ObjectRef>) -> Result<(), ErrorReply> {
     let size = value.map_or(0, ObjectRef::size);
     if offset / 8 < size.max(LONGEST_BY_OFFSET) {
@@ -82,7 +82,7 @@ pub(crate) async fn set(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 pub(crate) async fn count(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
-    // Redis looks at these first, whether there is a value or not.
+    // Like Redis, validate the arguments even if the key does not exist.
     let (start, end, unit) = match &args[2..] {
         [] => (0, -1, Unit::Byte),
         [start, end, unit @ ..] if unit.len() < 2 => {
@@ -125,7 +125,7 @@ pub(crate) async fn position(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     if bits.is_empty() {
         return Ok(BytesFrame::Integer(-1));
     }
-    // What is not looked at counts as the other kind.
+    // To find a 0, search the inverted byte for a 1. The mask excludes bits outside the range.
     let mut found = None;
     each_byte(keyspace, value, bits.clone(), |at, byte| {
         let byte = if wanted == 1 {
@@ -140,7 +140,7 @@ pub(crate) async fn position(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
         ControlFlow::Break(())
     })
     .await?;
-    // Zeros follow a value, unless its end was given.
+    // Without an explicit end, the value counts as padded with zeros.
     let after = if wanted == 0 && end.is_none() {
         size as i64 * 8
     } else {
@@ -154,7 +154,7 @@ fn offset(arg: &Bytes) -> Result<u64, ErrorReply> {
     offset.ok_or(OFFSET)
 }
 
-/// The byte at `at`; 0 behind the end.
+/// Reads the byte at `at`, or returns 0 past the end of the value.
 async fn byte(keyspace: &Keyspace, value: ObjectRef, at: u64) -> Result<u8, ErrorReply> {
     if at >= value.size() {
         return Ok(0);
@@ -167,7 +167,7 @@ fn bit(byte: u8, offset: u64) -> i64 {
     i64::from(byte >> (7 - offset % 8) & 1)
 }
 
-/// What positions count.
+/// The unit of a range's start and end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Byte,
@@ -175,7 +175,7 @@ enum Unit {
 }
 
 impl Unit {
-    /// At most one argument.
+    /// Parses the optional `BYTE` or `BIT` argument.
     fn parse(arg: &[Bytes]) -> Result<Self, ErrorReply> {
         match arg.first().map(|arg| word(arg)).as_deref() {
             None | Some("BYTE") => Ok(Self::Byte),
@@ -185,8 +185,8 @@ impl Unit {
     }
 }
 
-/// The bits between two positions, both included, in a value of `size` bytes; negative ones count
-/// from its end.
+/// Converts an inclusive range in `unit` to bit offsets in a value of `size` bytes. Negative
+/// positions count from the end.
 fn bits(start: i64, end: i64, size: u64, unit: Unit) -> RangeInclusive<u64> {
     let bits_each = if unit == Unit::Byte { 8 } else { 1 };
     let total = i128::from(size) * 8 / bits_each;
@@ -196,25 +196,29 @@ fn bits(start: i64, end: i64, size: u64, unit: Unit) -> RangeInclusive<u64> {
     };
     let (start, end) = (from_end(start), from_end(end).min(total - 1));
     if start > end {
-        #[expect(clippy::reversed_empty_ranges, reason = "there are none")]
+        #[expect(
+            clippy::reversed_empty_ranges,
+            reason = "the range is meant to be empty"
+        )]
         return 1..=0;
     }
     (start * bits_each) as u64..=((end + 1) * bits_each - 1) as u64
 }
 
-/// Those bits of the byte at `at` that are among `bits`.
+/// Returns the mask of the bits of byte `at` that lie within `bits`.
 fn mask(bits: &RangeInclusive<u64>, at: u64) -> u8 {
     let before = bits.start().saturating_sub(at * 8).min(8) as u32;
     let behind = (at * 8 + 7).saturating_sub(*bits.end()).min(8) as u32;
     (0xffu32 >> before) as u8 & (0xffu32 << behind) as u8
 }
 
-/// Shows each byte that has some of `bits`, and its place, until that breaks; other bits are 0.
+/// Calls `visit` with the index and value of each byte that overlaps `bits`, until it breaks. Bits
+/// outside the range are cleared.
 async fn each_byte(
     keyspace: &Keyspace,
     value: ObjectRef,
     bits: RangeInclusive<u64>,
-    mut see: impl FnMut(u64, u8) -> ControlFlow<()>,
+    mut visit: impl FnMut(u64, u8) -> ControlFlow<()>,
 ) -> Result<(), ErrorReply> {
     if bits.is_empty() {
         return Ok(());
@@ -223,7 +227,7 @@ async fn each_byte(
     let mut at = bytes.start;
     read::each_piece(keyspace, value, bytes, |piece| {
         for byte in piece {
-            see(at, byte & mask(&bits, at))?;
+            visit(at, byte & mask(&bits, at))?;
             at += 1;
         }
         ControlFlow::Continue(())
@@ -236,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_may_count_from_the_end_and_in_bits() {
+    fn ranges_support_negative_and_bit_positions() {
         assert_eq!(bits(0, -1, 3, Unit::Byte), 0..=23);
         assert_eq!(bits(-2, -1, 3, Unit::Byte), 8..=23);
         assert_eq!(bits(5, -10, 3, Unit::Bit), 5..=14);
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn of_the_first_and_the_last_byte_only_some_bits_count() {
+    fn mask_trims_first_and_last_byte() {
         assert_eq!(mask(&(5..=14), 0), 0b0000_0111);
         assert_eq!(mask(&(5..=14), 1), 0b1111_1110);
         assert_eq!(mask(&(2..=5), 0), 0b0011_1100);

@@ -1,4 +1,4 @@
-//! Commands on the connection. The larger ones have modules of their own.
+//! Connection commands. The larger ones have their own modules.
 
 pub(crate) mod auth;
 pub(crate) mod client;
@@ -19,7 +19,7 @@ use crate::{
 /// PING [message]
 /// ```
 ///
-/// `PONG`, or the message.
+/// Returns `PONG`, or the message if there is one.
 pub(crate) fn ping(args: &[Bytes]) -> Answer {
     match args {
         [_] => Ok(BytesFrame::SimpleString("PONG".into())),
@@ -32,7 +32,7 @@ pub(crate) fn ping(args: &[Bytes]) -> Answer {
 /// ECHO message
 /// ```
 ///
-/// The message.
+/// Returns the message.
 pub(crate) fn echo(args: &[Bytes]) -> Answer {
     Ok(BytesFrame::BulkString(args[1].clone()))
 }
@@ -41,7 +41,7 @@ pub(crate) fn echo(args: &[Bytes]) -> Answer {
 /// QUIT
 /// ```
 ///
-/// `OK`, and the connection is closed.
+/// Returns `OK`. The caller closes the connection.
 pub(crate) fn quit() -> Answer {
     Ok(ok())
 }
@@ -50,13 +50,13 @@ pub(crate) fn quit() -> Answer {
 /// SELECT index
 /// ```
 ///
-/// The connection's commands are on the keys of another [database](Database).
+/// Switches the connection to another [database](Database).
 pub(crate) fn select(keyspace: &mut Keyspace, args: &[Bytes]) -> Answer {
     *keyspace = keyspace.select(database(&args[1])?);
     Ok(ok())
 }
 
-/// The database of a number.
+/// Parses a database index.
 pub(crate) fn database(index: &[u8]) -> Result<Database, ErrorReply> {
     let index = i32::try_from(integer(index)?).map_err(|_| {
         ErrorReply::text("ERR value is out of range, value must between -2147483648 and 2147483647")
@@ -69,8 +69,8 @@ pub(crate) fn database(index: &[u8]) -> Result<Database, ErrorReply> {
 /// RESET
 /// ```
 ///
-/// The connection is as it was when it was accepted: its client has to authenticate again, and has
-/// no name. What it told of its library stays.
+/// Resets the connection to its initial state: the client loses its name and must authenticate
+/// again. The library name and version from `CLIENT SETINFO` are kept.
 pub(crate) fn reset(
     state: &ServerContext,
     keyspace: &mut Keyspace,

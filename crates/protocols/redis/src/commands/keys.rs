@@ -1,4 +1,4 @@
-//! Commands on keys of any type. The larger ones have modules of their own.
+//! Generic key commands. The larger ones have their own modules.
 
 pub(crate) mod dump;
 pub(crate) mod expire;
@@ -19,7 +19,8 @@ use crate::{
     session::reply::ok,
 };
 
-/// Keys that are deleted at the same time: a client may send all that it has.
+/// The maximum number of concurrent deletions per command, which may name any number of keys.
+// RENAME AT_ONCE MAX_CONCURRENT_DELETES
 const AT_ONCE: usize = 64;
 
 /// ```text
@@ -27,8 +28,7 @@ const AT_ONCE: usize = 64;
 /// UNLINK key [key ...]
 /// ```
 ///
-/// How many of the keys there were. The memory is freed in the background
-/// either way.
+/// Returns the number of keys deleted. Both commands free the memory in the background.
 pub(crate) async fn del(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let mut deleted = 0;
     for keys in keys(&args[1..])?.chunks(AT_ONCE) {
@@ -44,8 +44,8 @@ pub(crate) async fn del(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 /// TOUCH key [key ...]
 /// ```
 ///
-/// How many of the keys there are; a key that is named twice counts twice. Only `TOUCH` counts as a
-/// use, which keeps a value from being evicted.
+/// Returns the number of keys that exist. A key named twice counts twice. Only `TOUCH` counts as an
+/// access for eviction.
 pub(crate) async fn exists(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let mut present = 0;
     for key in keys(&args[1..])? {
@@ -66,7 +66,7 @@ pub(crate) async fn touch(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 /// TYPE key
 /// ```
 ///
-/// `string`, or `none` if there is no such key.
+/// Returns `string`, or `none` if the key does not exist.
 pub(crate) async fn key_type(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let kind = match keyspace.stat(key(&args[1])?).await? {
         Some(_) => "string",
@@ -79,7 +79,7 @@ pub(crate) async fn key_type(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 /// DBSIZE
 /// ```
 ///
-/// How many keys there are.
+/// Returns the number of keys.
 pub(crate) async fn dbsize(keyspace: &Keyspace) -> Answer {
     Ok(BytesFrame::Integer(keyspace.len().await? as i64))
 }
@@ -89,8 +89,8 @@ pub(crate) async fn dbsize(keyspace: &Keyspace) -> Answer {
 /// FLUSHDB [ASYNC | SYNC]
 /// ```
 ///
-/// Removes every key, of all databases or of the one that is selected. With `ASYNC` the reply does not
-/// wait until the nodes have deleted the values.
+/// Removes every key from all databases or from the selected one. With `ASYNC`, replies without
+/// waiting for the nodes to delete the values.
 pub(crate) async fn flush(keyspace: &Keyspace, scope: ClearScope, args: &[Bytes]) -> Answer {
     match &args[1..] {
         [] => keyspace.clear(scope).await?,

@@ -8,7 +8,7 @@
 //! PUBSUB SHARDCHANNELS [pattern] | SHARDNUMSUB [channel ...]
 //! ```
 //!
-//! Each channel is confirmed by a reply of its own, with how many the client has subscribed to then.
+//! Each channel gets its own confirmation, which includes the client's subscription count.
 
 use bytes::Bytes;
 use infinicache_cache::Prefix;
@@ -87,7 +87,7 @@ fn confirmation(kind: &'static str, name: Option<&Bytes>, count: usize) -> Bytes
     ])
 }
 
-/// `PING` of a client that can only tell it from a message by its form.
+/// Runs `PING` for a RESP2 subscriber, which expects the reply in the form of a message.
 pub(crate) fn ping(args: &[Bytes]) -> Answer {
     let message = match args {
         [_] => Bytes::new(),
@@ -101,6 +101,7 @@ pub(crate) fn ping(args: &[Bytes]) -> Answer {
 }
 
 #[derive(Clone, Copy)]
+// RENAME Question PubSubSubcommand
 enum Question {
     Names(Topic),
     Counts(Topic),
@@ -122,9 +123,10 @@ const HELP: [&str; 11] = [
     "    Return the number of subscribers for the specified shard level channel(s)",
 ];
 
-/// The proxy tells a client only of the channels that the client can name.
+/// Runs `PUBSUB`. Reports only the channels under the client's `prefix`.
+// RENAME ask introspect
 fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
-    const QUESTIONS: [subcommand::Subcommand<Question>; 6] = [
+    const SUBCOMMANDS: [subcommand::Subcommand<Question>; 6] = [
         ("CHANNELS", -2, Question::Names(Topic::Channel)),
         ("NUMSUB", -2, Question::Counts(Topic::Channel)),
         ("NUMPAT", 2, Question::Patterns),
@@ -137,7 +139,7 @@ fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
         let names = channels.names(topic).into_iter();
         names.filter_map(move |name: Bytes| Some(name.slice_ref(prefix.own(&name)?)))
     };
-    Ok(match subcommand::find("pubsub", &QUESTIONS, args)? {
+    Ok(match subcommand::find("pubsub", &SUBCOMMANDS, args)? {
         Question::Names(topic) => {
             let fits = |name: &Bytes| match args.get(2) {
                 Some(pattern) => pattern::matches(pattern, name, Case::Sensitive),

@@ -1,4 +1,4 @@
-//! Commands on the server. The larger ones have modules of their own.
+//! Server commands. The larger ones have their own modules.
 
 pub(crate) mod acl;
 pub(crate) mod cluster;
@@ -22,14 +22,14 @@ use crate::{
 /// INFO [section ...]
 /// ```
 ///
-/// Lines of `name:value` in sections; see [`info::render`].
+/// Returns `name:value` lines grouped in sections; see [`info::render`].
 ///
-/// The proxy reports to a tenant only the tenant's own keys.
+/// A tenant sees only its own keys.
 pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let sections: Vec<String> = args[1..].iter().map(|arg| word(arg)).collect();
     let mut reading = state.meter.read(state.observer.figures());
     reading.figures = reading.figures.seen_by(&keyspace.keys().prefix);
-    let told = Told {
+    let report = Told {
         reading,
         commands: state.observer.statistics().figures(),
         errors: state.observer.statistics().errors(),
@@ -39,7 +39,7 @@ pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -
         run_id: &state.run_id,
         now: state.keyspace.now(),
     };
-    let text = info::render(&sections, &told);
+    let text = info::render(&sections, &report);
     Ok(BytesFrame::BulkString(text.into()))
 }
 
@@ -48,8 +48,8 @@ pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -
 /// WAIT numreplicas timeout
 /// ```
 ///
-/// The proxy has no replicas: it acknowledges a write once the members have it. So it tells a client
-/// that waits for replicas at once that there is none, whatever the time-out.
+/// Reports a master without replicas. A write is acknowledged once the members have it, so `WAIT`
+/// returns 0 immediately, regardless of the timeout.
 pub(crate) fn role() -> BytesFrame {
     BytesFrame::Array(vec![
         BytesFrame::BulkString("master".into()),
@@ -74,8 +74,8 @@ pub(crate) fn wait(args: &[Bytes]) -> Answer {
 /// LASTSAVE
 /// ```
 ///
-/// The time by which keys expire, as seconds since 1970 and microseconds. Nothing is saved: the
-/// proxy reports its start as the last save, as Redis does until it has saved.
+/// Returns the clock used for expiry, as Unix seconds and microseconds. Nothing is ever saved, so
+/// `LASTSAVE` returns the proxy's start time, as Redis does before its first save.
 pub(crate) fn time(keyspace: &Keyspace) -> BytesFrame {
     let now = keyspace.now();
     let parts = [now / 1_000, now % 1_000 * 1_000];

@@ -1,4 +1,4 @@
-//! Commands on string values. The larger ones have modules of their own.
+//! String commands. The larger ones have their own modules.
 
 pub(crate) mod comparison;
 pub(crate) mod decimal;
@@ -31,7 +31,7 @@ use crate::{
 /// GET key
 /// ```
 ///
-/// The value, or null. A value that was lost is a miss.
+/// Parses `GET`, which returns the value or null. A lost value is a miss.
 pub(crate) fn parse_get(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
     Ok(Read {
         key: key(&args[1])?,
@@ -43,8 +43,8 @@ pub(crate) fn parse_get(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
 /// GETRANGE key start end
 /// ```
 ///
-/// The bytes from `start` to `end`, both included; negative ones count from the
-/// end of the value. Only the stripes that hold them are read.
+/// Parses `GETRANGE`, which returns the bytes from `start` to `end` inclusive. Negative offsets
+/// count from the end of the value. Only the stripes that contain the range are read.
 pub(crate) fn parse_getrange(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
     let part = Part::Between(integer(&args[2])?, integer(&args[3])?);
     Ok(Read {
@@ -53,15 +53,16 @@ pub(crate) fn parse_getrange(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
     })
 }
 
-/// So many bytes that are at hand are answered at once.
+/// The maximum total size of cached values that `MGET` returns in one frame, without streaming.
+// RENAME AT_ONCE MAX_INLINE_BYTES
 const AT_ONCE: u64 = 64 << 10;
 
 /// ```text
 /// MGET key [key ...]
 /// ```
 ///
-/// The values of all keys as they were at one moment, null for those that have none. Large ones are
-/// sent one after the other.
+/// Returns an atomic snapshot of the values, with null for missing keys. Large values are streamed
+/// one after another.
 pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, ErrorReply> {
     let found = keyspace.find_all(keys(&args[1..])?).await?;
     let size: u64 = found.iter().flatten().map(ObjectRef::size).sum();
@@ -91,22 +92,22 @@ pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome,
 /// STRLEN key
 /// ```
 ///
-/// The length of the value; 0 if there is none.
+/// Returns the length of the value, or 0 if the key does not exist.
 pub(crate) async fn strlen(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let found = keyspace.find(key(&args[1])?).await?;
     let size = found.map_or(0, |found| found.size());
     Ok(BytesFrame::Integer(size as i64))
 }
 
-/// The length of a digest.
+/// The number of hexadecimal digits in a digest.
 pub(crate) const DIGEST_DIGITS: usize = 16;
 
 /// ```text
 /// DIGEST key
 /// ```
 ///
-/// The digest of a value, by which clients tell whether it is still the one that they know without
-/// reading it: its XXH3 of 64 bits, without a seed, as 16 hexadecimal digits in lower case.
+/// Returns the unseeded 64-bit XXH3 of the value as 16 lowercase hexadecimal digits. Clients use it
+/// to detect changes without fetching the value.
 pub(crate) async fn digest(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let Some(value) = keyspace.find(key(&args[1])?).await? else {
         return Ok(BytesFrame::Null);
@@ -115,7 +116,7 @@ pub(crate) async fn digest(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     Ok(BytesFrame::BulkString(digest.into()))
 }
 
-/// The digest of a value that was found.
+/// Reads `value` and computes its digest.
 pub(crate) async fn digest_of(keyspace: &Keyspace, value: ObjectRef) -> Result<String, ErrorReply> {
     let mut hasher = XxHash3_64::new();
     let all = 0..value.size();

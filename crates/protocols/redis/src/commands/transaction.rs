@@ -3,13 +3,11 @@
 //! WATCH key [key ...]    UNWATCH
 //! ```
 //!
-//! The proxy queues the commands between `MULTI` and `EXEC`, and runs them one after the other while no
-//! other client changes their keys; others see all that they change, or nothing. If a key that was
-//! watched has been changed before, none is run. Commands of which none could see what another does are
-//! run at the same time.
+//! The proxy queues the commands between `MULTI` and `EXEC` and runs them in order with their keys
+//! locked, so other clients see all of their changes or none. If a watched key has changed, no
+//! command runs. Commands that cannot observe each other's effects run concurrently.
 //!
-//! A large value is not held until then: the store receives it when it comes, and `EXEC` makes it
-//! its key's.
+//! A large value is not buffered: it is uploaded as it arrives, and `EXEC` commits it.
 
 mod queue;
 mod run;
@@ -33,7 +31,8 @@ use crate::{
     table::spec::{Spec, TransactionVerb, Verb},
 };
 
-/// Whether a command is run at once though others are queued.
+/// Returns whether a command runs immediately inside `MULTI` instead of being queued.
+// RENAME is_run_at_once bypasses_queue
 pub(crate) fn is_run_at_once(spec: &Spec) -> bool {
     let Verb::Transaction(verb) = spec.verb else {
         return matches!(spec.verb, Verb::Quit | Verb::Reset);
@@ -45,14 +44,14 @@ pub(crate) fn is_run_at_once(spec: &Spec) -> bool {
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// Fails if the connection is no longer usable.
 pub(crate) async fn queue<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     command: Command,
 ) -> Result<Flow, Error> {
     let Some(queue) = &mut session.transaction.queue else {
-        unreachable!("a command is queued after MULTI only");
+        unreachable!("commands are queued only after MULTI");
     };
     let (keyspace, connection) = (&session.keyspace, &mut session.connection);
     let had_all = command.large.is_none();
@@ -79,11 +78,11 @@ pub(crate) async fn queue<R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-/// Runs one of the commands that make a transaction.
+/// Runs `MULTI`, `EXEC`, `DISCARD`, `WATCH` or `UNWATCH`.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// Fails if the connection is no longer usable.
 pub(crate) async fn run<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,

@@ -4,11 +4,11 @@
 //! BITFIELD_RO key [GET encoding offset ...]
 //! ```
 //!
-//! Integers of any width among the bits of a value. An encoding is `i` (signed) or `u` and a number
-//! of bits; an offset is one in bits, or `#` and one in integers of that width. All of a command
-//! happens at once, and each operation sees what those before it have done.
+//! Reads and writes integers of arbitrary width at bit offsets. An encoding is `i` (signed) or `u`
+//! followed by the width in bits. An offset is in bits or, after `#`, in multiples of that width.
+//! The command is atomic, and each operation sees the effects of the previous ones.
 //!
-//! Of a large value only the bytes that hold the integers are read.
+//! Only the bytes of a large value that contain the integers are read.
 
 mod field;
 
@@ -53,7 +53,8 @@ pub(crate) async fn run_read_only(keyspace: &Keyspace, args: &[Bytes]) -> Answer
     Patched::new(keyspace, value).await?.run(&operations).await
 }
 
-/// How long a value may be that has an offset.
+/// Returns the exclusive upper bound for offsets into `value`, in bytes.
+// RENAME longest offset_limit
 fn longest(value: Option<&ObjectRef>) -> u64 {
     value.map_or(0, ObjectRef::size).max(LONGEST_BY_OFFSET)
 }
@@ -89,11 +90,12 @@ fn parse(mut args: &[Bytes], longest: u64) -> Result<Vec<(Field, FieldOperation)
     Ok(operations)
 }
 
-/// A value, and what has been written over it.
+/// A value with an overlay of modified bytes.
 struct Patched<'a> {
     keyspace: &'a Keyspace,
     value: Option<ObjectRef>,
-    /// All of it, if it is small.
+    /// The entire value, if it is small.
+    // RENAME whole contents
     whole: Option<Bytes>,
     written: BTreeMap<u64, u8>,
 }
@@ -119,7 +121,7 @@ impl<'a> Patched<'a> {
         self.value.as_ref().map_or(0, ObjectRef::size)
     }
 
-    /// Runs operations one after the other, and gives their answers.
+    /// Runs `operations` in order and returns their replies.
     async fn run(&mut self, operations: &[(Field, FieldOperation)]) -> Answer {
         let mut answers = Vec::with_capacity(operations.len());
         for (field, operation) in operations {
@@ -138,7 +140,7 @@ impl<'a> Patched<'a> {
         Ok(BytesFrame::Array(answers))
     }
 
-    /// The bytes from a place on; zeros behind the end.
+    /// Reads [`SPAN`] bytes starting at `first`, padded with zeros past the end of the value.
     async fn bytes(&self, first: u64) -> Result<[u8; SPAN], ErrorReply> {
         let size = self.size();
         let range = first.min(size)..(first + SPAN as u64).min(size);
@@ -156,8 +158,9 @@ impl<'a> Patched<'a> {
         }))
     }
 
-    /// The parts of the value that it has become, if operations have changed it. As in Redis it has
-    /// room for all that were to write, whether they did or not.
+    /// Returns the segments of the new value, or `None` if it is unchanged. As in Redis, the value
+    /// grows to cover every write operation, even one that changed nothing.
+    // RENAME changed new_segments
     fn changed(&self, operations: &[(Field, FieldOperation)]) -> Option<Vec<Segment>> {
         let before = self.size();
         let writes = operations
@@ -181,7 +184,7 @@ impl<'a> Patched<'a> {
         Some(parts)
     }
 
-    /// A range of the value that was there, and zeros behind its end.
+    /// Returns the segments for `range` of the original value, padded with zeros past its end.
     fn unwritten(&self, range: Range<u64>) -> [Segment; 2] {
         let size = self.size();
         let old = range.start.min(size)..range.end.min(size);

@@ -2,8 +2,8 @@
 //! BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]
 //! ```
 //!
-//! Combines the bits of several values into a new one, and tells how long that is. What lies behind
-//! the end of a value counts as zeros. Of large values as much is read at a time as the result takes.
+//! Combines several values bitwise, stores the result and returns its length. Shorter values are
+//! padded with zeros. Large values are read piece by piece as the result is written.
 
 use std::iter;
 
@@ -24,13 +24,13 @@ enum BitOperation {
     Or,
     Xor,
     Not,
-    /// In the first value, and in no other.
+    /// Bits set in the first value and in no other.
     Diff,
-    /// Not in the first value, but in another.
+    /// Bits set in another value but not in the first.
     Diff1,
-    /// In the first value, and in another.
+    /// Bits set in the first value and in at least one other.
     AndOr,
-    /// In one value alone.
+    /// Bits set in exactly one value.
     One,
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 impl BitOperation {
-    /// The operation of a name, if it can be done with so many values.
+    /// Parses an operation name and checks that it accepts `values` source keys.
     fn parse(name: &Bytes, values: usize) -> Result<Self, ErrorReply> {
         let name = word(name);
         let (operation, fits, values) = match name.as_str() {
@@ -78,8 +78,8 @@ impl BitOperation {
         Err(ErrorReply::quoting(text))
     }
 
-    /// Takes a byte of another value in. What is known of the bits so far are two bytes: the first
-    /// begins as that of the first value, the second as zeros.
+    /// Folds a byte of the next value into two accumulators. `known` starts as the byte of the
+    /// first value, and `others` as zero.
     fn add(self, (known, others): (&mut u8, &mut u8), byte: u8) {
         match self {
             Self::And => *known &= byte,
@@ -87,7 +87,7 @@ impl BitOperation {
             Self::Xor => *known ^= byte,
             Self::Diff => *known &= !byte,
             Self::Diff1 | Self::AndOr => *others |= byte,
-            // Those that are in one value, and those that are in more.
+            // `known` has the bits set at least once, `others` those set more than once.
             Self::One => {
                 *others |= *known & byte;
                 *known |= byte;
@@ -96,7 +96,7 @@ impl BitOperation {
         }
     }
 
-    /// The result, once all values are in.
+    /// Computes the result from the accumulators after all values have been added.
     fn finish(self, known: u8, others: u8) -> u8 {
         match self {
             Self::And | Self::Or | Self::Xor | Self::Diff => known,
@@ -108,7 +108,7 @@ impl BitOperation {
     }
 }
 
-/// The bits of several values as one value.
+/// The bitwise combination of several values, computed incrementally.
 struct Combined<'a> {
     keyspace: &'a Keyspace,
     operation: BitOperation,
@@ -118,7 +118,7 @@ struct Combined<'a> {
 }
 
 impl Combined<'_> {
-    /// The next bytes of a value, as far as it has them.
+    /// Reads the next `length` bytes of `value`, or fewer at its end.
     async fn piece(&self, value: Option<&ObjectRef>, length: usize) -> Result<Bytes, ErrorReply> {
         let Some(value) = value else {
             return Ok(Bytes::new());
@@ -155,9 +155,9 @@ impl Derived for Combined<'_> {
 mod tests {
     use super::*;
 
-    /// Bits are those of one value alone, of two, or of none.
+    /// The inputs cover every combination of three bits.
     #[test]
-    fn each_operation_gives_its_own_result_for_three_values() {
+    fn operations_combine_three_values() {
         let values = [0b1111_0000, 0b1100_1100, 0b1010_1010];
         for (name, expected) in [
             ("and", 0b1000_0000),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_names_too_few_or_too_many_values_learns_how_many_it_needs() {
+    fn wrong_source_key_count_is_rejected() {
         let refused = |name: &'static str, values| BitOperation::parse(&name.into(), values).err();
         let text = "ERR BITOP NOT must be called with a single source key.";
         assert_eq!(refused("not", 2), Some(ErrorReply::text(text)));

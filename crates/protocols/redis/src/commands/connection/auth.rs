@@ -2,7 +2,7 @@
 //! AUTH [username] password
 //! ```
 //!
-//! Without a name, the user is `default`.
+//! Authenticates the connection. The username defaults to `default`.
 
 use bytes::Bytes;
 use infinicache_cache::KeySpace;
@@ -31,7 +31,8 @@ pub(crate) fn run(state: &ServerContext, client: &mut Client, args: &[Bytes]) ->
     Ok(ok())
 }
 
-/// Lets a client in, if there is such a user and that is its password. `command` is what it called.
+/// Authenticates the client as `user` with the password `given`. A failure is recorded in the ACL
+/// log under `command`.
 pub(crate) fn check(
     state: &ServerContext,
     client: &mut Client,
@@ -49,12 +50,12 @@ pub(crate) fn check(
         );
         return Err(ErrorReply::WRONG_PASSWORD);
     };
-    let is_elsewhere = account.prefix() != client.account.prefix();
+    let changes_prefix = account.prefix() != client.account.prefix();
     let entry = state.hub.clients.get(client.id);
-    if is_elsewhere && entry.is_some_and(|it| it.has_names()) {
+    if changes_prefix && entry.is_some_and(|it| it.has_names()) {
         return Err(ErrorReply::text(
-            "ERR AUTH as a user with another prefix is not possible in a transaction, or while keys \
-             are watched or tracked, or channels subscribed to",
+            "ERR cannot AUTH as a user with a different prefix inside a transaction or while \
+             watching keys, tracking keys or subscribed to channels",
         ));
     }
     client.account = account;
@@ -62,18 +63,19 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// The client has proved that it is the user of this name. If there is none, or it is off, the client
-/// has to authenticate as any other.
+/// Logs in the user named by a verified client certificate. If that user does not exist or is
+/// disabled, the client must authenticate like any other.
 pub(crate) fn log_in_by_certificate<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     user: &str,
 ) {
     if !log_in_by_name(session, user.as_bytes()) {
-        debug!(user, "a certificate names no user");
+        debug!(user, "client certificate does not name an enabled user");
     }
 }
 
-/// The client is known to be the user of this name; whether there is one that is on.
+/// Logs in a client whose identity has already been verified. Returns false if `user` does not
+/// exist or is disabled.
 pub(crate) fn log_in_by_name<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     user: &[u8],
@@ -88,7 +90,8 @@ pub(crate) fn log_in_by_name<R: Input, W: Output>(
     true
 }
 
-/// All that a client names is behind the prefix of its user from now on.
+/// Applies the prefix of the current user to all keys and channels that the client names.
+// RENAME follow_user apply_user_prefix
 pub(crate) fn follow_user<R, W>(session: &mut RedisSession<R, W>) {
     let prefix = session.client.account.prefix();
     if *prefix == session.keyspace.keys().prefix {

@@ -11,14 +11,14 @@
 //! CLIENT NO-EVICT | NO-TOUCH ON | OFF
 //! ```
 //!
-//! What clients tell about themselves when they connect, and what those who run the server ask of
-//! them and do to them.
+//! Lets clients identify themselves, and operators inspect and control connections.
 //!
-//! - [`filter`]: which clients are meant;
-//! - [`list`]: what the proxy reports of each;
-//! - [`caching`]: how the proxy tells a client of changed keys.
+//! - [`filter`]: selects clients for `LIST` and `KILL`;
+//! - [`list`]: formats a client for `LIST` and `INFO`;
+//! - [`caching`]: configures key tracking for client-side caching.
 //!
-//! `NO-EVICT` and `NO-TOUCH` are noted and change nothing; no command blocks, so none is unblocked.
+//! `NO-EVICT` and `NO-TOUCH` are recorded but have no effect. No command blocks, so `UNBLOCK`
+//! always returns 0.
 
 mod caching;
 mod filter;
@@ -66,8 +66,8 @@ enum Action {
     Unpause,
 }
 
-/// Longest name that is kept: clients have no reason for longer ones, and each
-/// connection holds three.
+/// The maximum length of a client name, library name or library version. Each connection stores all
+/// three, and clients have no need for longer ones.
 const MAX_NAME: usize = 4096;
 
 pub(crate) fn run(
@@ -144,7 +144,7 @@ fn list_all(presence: &Presence, options: &[Bytes]) -> Answer {
     Ok(bulk(&lines))
 }
 
-/// Closes connections; that of the client itself once it has been replied to.
+/// Closes the matching connections. The caller's own is closed after the reply.
 fn kill(accounts: &Accounts, presence: &mut Presence, options: &[Bytes]) -> Answer {
     let (filter, is_one) = match options {
         [address] => (ClientFilter::from_address(address), true),
@@ -159,7 +159,7 @@ fn kill(accounts: &Accounts, presence: &mut Presence, options: &[Bytes]) -> Answ
         if is_own {
             presence.is_closing = true;
         } else {
-            client.close("another client asked for that");
+            client.close("killed by CLIENT KILL");
         }
         killed += 1;
     }
@@ -233,7 +233,7 @@ fn set_info(client: &mut Client, attribute: &Bytes, value: &Bytes) -> Result<(),
     Ok(())
 }
 
-/// Names stand in one line, separated by spaces.
+/// Validates a client name, which must fit in a space-separated line of `CLIENT LIST`.
 pub(crate) fn check_name(name: &[u8]) -> Result<(), ErrorReply> {
     if is_plain(name) {
         Ok(())
@@ -244,11 +244,13 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), ErrorReply> {
     }
 }
 
+// RENAME is_plain is_valid_name
 fn is_plain(text: &[u8]) -> bool {
     text.len() <= MAX_NAME && text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// A copy of its own, so that the connection does not hold the read buffer it came in.
+/// Copies `text`, so that storing it does not keep the read buffer alive.
+// RENAME kept detached
 pub(crate) fn kept(text: &[u8]) -> Bytes {
     Bytes::copy_from_slice(text)
 }

@@ -2,8 +2,8 @@
 //! HELLO [2 | 3 [AUTH username password] [SETNAME name]]
 //! ```
 //!
-//! What the server is, as names and values. From this reply on, replies are of
-//! the version that was asked for.
+//! Negotiates the protocol version and returns a map of server properties. The new version applies
+//! starting with this reply.
 
 use bytes::Bytes;
 use infinicache_resp::{self as resp, Protocol};
@@ -79,6 +79,7 @@ fn parse(args: &[Bytes]) -> Result<Hello<'_>, ErrorReply> {
     Ok(hello)
 }
 
+// RENAME introduction server_properties
 fn introduction(client: &Client) -> BytesFrame {
     let text = |text: &'static str| BytesFrame::BulkString(text.into());
     BytesFrame::Array(vec![

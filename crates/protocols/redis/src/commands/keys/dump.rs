@@ -3,9 +3,9 @@
 //! RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 //! ```
 //!
-//! Values in the [format of Redis](super::rdb), which takes those that are dumped here and gives
-//! those that are restored, also by its `MIGRATE`. A value of up to 1 MiB is held for it as a whole;
-//! longer ones go by `GET` and `SET`.
+//! Serializes values in the [Redis format](super::rdb), so payloads can be exchanged with Redis in
+//! both directions, including through its `MIGRATE`. The value is buffered in memory and limited to
+//! 1 MiB; use `GET` and `SET` for larger ones.
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, SetOutcome};
@@ -20,7 +20,8 @@ use crate::{
     value::read,
 };
 
-/// The longest value.
+/// The maximum size of a value, in bytes.
+// RENAME LONGEST MAX_VALUE_BYTES
 const LONGEST: usize = 1 << 20;
 
 const BUSY: ErrorReply = ErrorReply::text("BUSYKEY Target key name already exists.");
@@ -40,7 +41,7 @@ pub(crate) async fn dump(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 #[derive(Clone, Copy, Debug, Default)]
 struct RestoreOptions {
     replaces: bool,
-    /// Whether the time to live is a time.
+    /// True if the TTL is a Unix timestamp (`ABSTTL`).
     is_absolute: bool,
 }
 
@@ -59,18 +60,18 @@ pub(crate) async fn restore(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
         at if options.is_absolute => Expiry::At(at),
         ttl => Expiry::At(ttl.saturating_add(keyspace.now())),
     };
-    let terms = WriteOptions {
+    let write_options = WriteOptions {
         condition: (!options.replaces).then_some(Condition::Absent),
         expiry,
         ..WriteOptions::default()
     };
-    match keyspace.put(key, value, terms).await? {
+    match keyspace.put(key, value, write_options).await? {
         SetOutcome::Stored { .. } => Ok(ok()),
         SetOutcome::ConditionFailed { .. } => Err(BUSY),
     }
 }
 
-/// How often a value was used, and when, is checked and forgotten.
+/// Parses the options of `RESTORE`. `IDLETIME` and `FREQ` are validated and then ignored.
 fn parse(mut args: &[Bytes]) -> Result<RestoreOptions, ErrorReply> {
     let mut options = RestoreOptions::default();
     let (mut has_idle_time, mut has_frequency) = (false, false);

@@ -5,10 +5,9 @@
 //! PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]
 //! ```
 //!
-//! 1 if the time was set, 0 if there is no such key or the option forbids it:
-//! NX the key has a time already, XX it has none, GT the new time is not later,
-//! LT it is not earlier. No time counts as the latest of all. A time in the
-//! past deletes the key.
+//! Returns 1 if the expiry was set, and 0 if the key does not exist or the condition fails. `NX`
+//! requires no current expiry, `XX` an existing one, `GT` a later new expiry and `LT` an earlier
+//! one. A key without an expiry counts as expiring last. A time in the past deletes the key.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -28,7 +27,7 @@ struct Options {
 }
 
 impl Options {
-    /// Whether a key that expires at `current` may expire at `at` instead.
+    /// Returns whether the options allow changing the expiry from `current` to `at`.
     fn allow(self, current: Option<u64>, at: u64) -> bool {
         let current_or_never = current.unwrap_or(u64::MAX);
         (!self.if_unset || current.is_none())
@@ -87,7 +86,8 @@ fn parse(args: &[Bytes]) -> Result<Options, ErrorReply> {
     Ok(options)
 }
 
-/// `number` after `base` in milliseconds since 1970; what is before 1970 is long past.
+/// Returns `base` plus `number` as Unix milliseconds, or `None` on overflow. Times before 1970
+/// become 0.
 fn time(number: i64, unit: TimeUnit, base: u64) -> Option<u64> {
     let base = i64::try_from(base).ok()?;
     let at = unit.milliseconds(number)?.checked_add(base)?;
@@ -98,7 +98,7 @@ fn time(number: i64, unit: TimeUnit, base: u64) -> Option<u64> {
 /// PERSIST key
 /// ```
 ///
-/// 1 if the key would have expired and now never does, else 0.
+/// Removes the expiry of a key. Returns 1 if it had one, otherwise 0.
 pub(crate) async fn persist(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
@@ -113,8 +113,8 @@ pub(crate) async fn persist(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 /// PTTL key
 /// ```
 ///
-/// The seconds or milliseconds until a key expires: -1 if it never does, -2 if
-/// there is no such key.
+/// Returns the remaining time to live in `unit`: -1 if the key has no expiry, and -2 if it does not
+/// exist.
 pub(crate) async fn ttl(keyspace: &Keyspace, unit: TimeUnit, args: &[Bytes]) -> Answer {
     let left = match keyspace.stat(key(&args[1])?).await? {
         None => -2,

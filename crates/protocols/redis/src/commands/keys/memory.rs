@@ -3,8 +3,8 @@
 //! MEMORY STATS | DOCTOR | PURGE | MALLOC-STATS | HELP
 //! ```
 //!
-//! The proxy reports the size of a key as its own bytes and those of its value; parity comes on top.
-//! The memory of the pool is that of its nodes, which give back by themselves what they do not use.
+//! Reports memory usage. The size of a key is its length plus that of its value, excluding parity.
+//! The pool's memory is on the nodes, which release unused memory automatically.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -48,10 +48,10 @@ pub(crate) async fn run(
         MemorySubcommand::Usage => usage(keyspace, &args[2..]).await?,
         MemorySubcommand::Stats => return Ok(Reply::Map(stats(state, keyspace))),
         MemorySubcommand::Doctor => {
-            bulk("The memory of the pool is that of its nodes: `infinicache doctor` looks at it.\n")
+            bulk("Values are stored on the nodes. Run `infinicache doctor` to check them.\n")
         }
         MemorySubcommand::Purge => ok(),
-        MemorySubcommand::MallocStats => bulk("The proxy keeps no statistics of its allocator.\n"),
+        MemorySubcommand::MallocStats => bulk("Allocator statistics are not available.\n"),
         MemorySubcommand::Help => subcommand::help("MEMORY", HELP),
     };
     Ok(frame.into())

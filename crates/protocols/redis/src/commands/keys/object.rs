@@ -3,7 +3,7 @@
 //! OBJECT HELP
 //! ```
 //!
-//! What Redis would tell of how it keeps a value.
+//! Reports how Redis would store a value.
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
@@ -16,7 +16,8 @@ use crate::{
     value::read,
 };
 
-/// The longest value that Redis keeps together with what it knows of it.
+/// The maximum length of a string that Redis stores in the `embstr` encoding.
+// RENAME EMBEDDED MAX_EMBSTR_LEN
 const EMBEDDED: u64 = 44;
 
 #[derive(Clone, Copy)]

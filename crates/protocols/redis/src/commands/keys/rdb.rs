@@ -1,4 +1,4 @@
-//! RDB, the format in which Redis keeps values: as much of it as a string takes.
+//! The subset of Redis's RDB serialization format that is needed for strings.
 //!
 //! ```text
 //! 0 (a string) | string | version (2 bytes) | CRC-64 of all before (8 bytes)
@@ -9,28 +9,28 @@
 //! length:  00 and 6 bits, 01 and 14 bits, 0x80 and 4 bytes, 0x81 and 8 bytes
 //! ```
 //!
-//! Integers and the checksum are little-endian, lengths big-endian. Strings have been written like
-//! this since Redis 5, so the version is not looked at: a later one that writes them in another way
-//! is noticed by what it writes.
+//! Integers and the checksum are little-endian, lengths big-endian. The string encoding has not
+//! changed since Redis 5, so the version is ignored: an unknown encoding from a later version fails
+//! to parse.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::error_reply::ErrorReply;
 
-/// The version that is written: that of Redis 5, which all later ones take.
+/// The RDB version written. It is that of Redis 5, which all later versions accept.
 const VERSION: u16 = 9;
 
-/// The type of a string.
+/// The type tag of a string.
 const STRING: u8 = 0;
 
-/// Why a payload is refused.
+/// The reason a payload is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RdbError {
-    /// It was cut or changed.
+    /// The payload is truncated or corrupt.
     Checksum,
-    /// It is no string, or none that is written as it should be.
+    /// The payload is not a well-formed string.
     Format,
-    /// Its text is longer than may be.
+    /// The string exceeds the length limit.
     TooLong,
 }
 
@@ -40,13 +40,13 @@ impl From<RdbError> for ErrorReply {
             RdbError::Checksum => Self::text("ERR DUMP payload version or checksum are wrong"),
             RdbError::Format => Self::text("ERR Bad data format"),
             RdbError::TooLong => {
-                Self::text("ERR DUMP and RESTORE are for values of up to 1 MiB: use GET and SET")
+                Self::text("ERR DUMP and RESTORE support values up to 1 MiB: use GET and SET")
             }
         }
     }
 }
 
-/// What Redis would give for a string that is not compressed.
+/// Serializes `text` as Redis does without compression.
 pub(crate) fn write(text: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(text.len() + 20);
     payload.push(STRING);
@@ -67,7 +67,7 @@ pub(crate) fn finish(mut payload: Vec<u8>) -> Vec<u8> {
     payload
 }
 
-/// What a payload has before its version and checksum, if these are right.
+/// Verifies the checksum and returns the payload without its version and checksum.
 pub(crate) fn checked(payload: &Bytes) -> Result<Bytes, RdbError> {
     let end = payload.len().checked_sub(10).ok_or(RdbError::Checksum)?;
     let (content, mut checksum) = payload.split_at(end + 2);
@@ -77,7 +77,7 @@ pub(crate) fn checked(payload: &Bytes) -> Result<Bytes, RdbError> {
     Ok(payload.slice(..end))
 }
 
-/// The text of a string that Redis or [`write`] has written, if it is not longer than `longest`.
+/// Deserializes a string of at most `longest` bytes that Redis or [`write()`] serialized.
 pub(crate) fn read(payload: &Bytes, longest: usize) -> Result<Bytes, RdbError> {
     let mut rest = checked(payload)?;
     if rest.try_get_u8() != Ok(STRING) {
@@ -133,7 +133,7 @@ fn take(rest: &mut Bytes, length: u64) -> Result<Bytes, RdbError> {
     Ok(rest.split_to(length as usize))
 }
 
-/// A text that Redis writes as an integer.
+/// Parses `text` if Redis would encode it as an integer.
 fn integer(text: &[u8]) -> Option<i32> {
     infinicache_resp::integer(text).and_then(|number| i32::try_from(number).ok())
 }
@@ -183,9 +183,11 @@ fn read_length(rest: &mut Bytes) -> Result<u64, RdbError> {
     }
 }
 
-/// A text of `length` bytes that was compressed by LZF: literal bytes, after their number less one;
-/// and copies of what came before, after their length (three bits, of which 7 say that a byte
-/// follows) and how far back they begin.
+/// Decompresses LZF data into exactly `length` bytes, or returns `None` if it is malformed.
+///
+/// The data consists of literal runs, prefixed by their length minus one, and back references. A
+/// back reference has a length (three bits, where 7 means that another byte follows) and a
+/// distance.
 fn decompress(mut packed: &[u8], length: usize) -> Option<Bytes> {
     let mut text = Vec::with_capacity(length);
     while let Ok(control) = packed.try_get_u8() {
@@ -201,7 +203,7 @@ fn decompress(mut packed: &[u8], length: usize) -> Option<Bytes> {
             let low = usize::from(packed.try_get_u8().ok()?);
             let back = (usize::from(control & 0x1f) << 8 | low) + 1;
             let from = text.len().checked_sub(back)?;
-            // A copy may go on with what it has copied itself.
+            // A back reference may overlap its own output, so copy byte by byte.
             (from..from + copied).for_each(|at| text.push(text[at]));
         }
         if text.len() > length {
@@ -211,7 +213,7 @@ fn decompress(mut packed: &[u8], length: usize) -> Option<Bytes> {
     (text.len() == length).then(|| text.into())
 }
 
-/// The CRC-64 of Redis, by Jones: the polynomial is reflected, and nothing is inverted.
+/// Computes Redis's CRC-64 (Jones polynomial, reflected, no inversion).
 fn crc64(bytes: &[u8]) -> u64 {
     const TABLE: [u64; 256] = {
         let mut table = [0; 256];
@@ -245,25 +247,25 @@ mod tests {
 
     const LONGEST: usize = 100_000;
 
-    /// A payload with a text that is written like this.
+    /// Builds a payload around an encoded string.
     fn payload(string: &[u8]) -> Bytes {
         finish([&[STRING], string].concat()).into()
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(text in prop::collection::vec(any::<u8>(), 0..20_000)) {
+        fn strings_round_trip(text in prop::collection::vec(any::<u8>(), 0..20_000)) {
             prop_assert_eq!(read(&write(&text).into(), LONGEST), Ok(text.into()));
         }
 
         #[test]
-        fn integers_are_read_as_they_were_written(number: i64, shift in 0..64u32) {
+        fn integers_round_trip(number: i64, shift in 0..64u32) {
             let text = (number >> shift).to_string();
             prop_assert_eq!(read(&write(text.as_bytes()).into(), LONGEST), Ok(text.into()));
         }
 
         #[test]
-        fn any_bytes_are_a_text_or_refused(
+        fn arbitrary_bytes_parse_or_are_rejected(
             bytes in prop::collection::vec(any::<u8>(), 0..100),
             is_packed: bool,
         ) {
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_is_that_of_redis() {
+    fn checksum_matches_redis() {
         assert_eq!(crc64(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         let mut changed = write(b"text");
         changed[3] ^= 1;
@@ -284,8 +286,8 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_text_is_no_longer_than_it_says_and_than_it_may_be() {
-        // `ab`, and 9 bytes from 2 before.
+    fn compressed_length_is_validated() {
+        // The literal `ab`, then a back reference of length 9 and distance 2.
         let packed = |length| payload(&[0xc3, 6, length, 1, b'a', b'b', 0xe0, 0, 1]);
         assert_eq!(read(&packed(11), LONGEST), Ok("abababababa".into()));
         assert_eq!(read(&packed(10), LONGEST), Err(RdbError::Format));
@@ -294,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_string_is_refused() {
+    fn non_string_type_is_rejected() {
         let list = finish(vec![1, 1, 1, b'a']);
         assert_eq!(read(&list.into(), LONGEST), Err(RdbError::Format));
     }

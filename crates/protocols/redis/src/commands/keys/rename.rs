@@ -5,9 +5,9 @@
 //! MOVE key database
 //! ```
 //!
-//! The value is written anew under the other key, and expires when it would have: members keep the
-//! key of a value with its chunks. They have its bytes already; only where they cannot use them, or
-//! it is small, the proxy reads it and sends it again.
+//! Members store the key with each chunk, so the value is rewritten under the new key, with the
+//! same expiry. They copy the bytes locally. The proxy reads and resends the value only if it is
+//! small or the members cannot copy it.
 
 use bytes::Bytes;
 use infinicache_cache::{Database, Keyspace, ObjectRef};
@@ -61,7 +61,8 @@ pub(crate) async fn move_to(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     Ok(BytesFrame::Integer(i64::from(is_copied)))
 }
 
-/// The store with a key held, and one of another database that is to have its value.
+/// Locks `from` in the selected database and `to` in `database`. Fails if they are the same key.
+// RENAME hold_both lock_both
 async fn hold_both(
     keyspace: &Keyspace,
     from: &Bytes,
@@ -77,7 +78,7 @@ async fn hold_both(
     Ok(keyspace.hold_all(&keys).await)
 }
 
-/// Whether there is a value, and the other key is free or `replaces` its own.
+/// Copies `from` to `to`. Returns false if `from` is missing, or `to` exists without `replaces`.
 async fn copy_to(
     here: &Keyspace,
     from: &Bytes,
@@ -95,7 +96,8 @@ async fn copy_to(
     Ok(true)
 }
 
-/// The key in another database that `COPY` or `MOVE` writes, if it is in another than `here`.
+/// Returns the destination database and key of `COPY` or `MOVE`, or `None` for invalid arguments.
+// RENAME elsewhere destination
 pub(crate) fn elsewhere(here: Database, args: &[Bytes]) -> Option<(Database, Bytes)> {
     let is_copy = args[0].eq_ignore_ascii_case(b"copy");
     let there = if is_copy {
@@ -133,7 +135,7 @@ fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorRep
     Ok(options)
 }
 
-/// Makes the value of a key that of another one too.
+/// Stores `value` under `to`, with the expiry of `from`.
 async fn write(
     here: &Keyspace,
     from: &Bytes,
@@ -141,18 +143,18 @@ async fn write(
     there: &Keyspace,
     to: &Bytes,
 ) -> Result<(), ErrorReply> {
-    // One that has expired since it was found has expired there too.
+    // If the source has expired since the lookup, the copy expires immediately too.
     let info = here.stat(from).await?;
     let expires_at = info.map_or(Some(here.now()), |info| info.expires_at);
-    let terms = WriteOptions {
+    let options = WriteOptions {
         expiry: expires_at.map_or(Expiry::Never, Expiry::At),
         ..WriteOptions::default()
     };
     if let Some(upload) = there.duplicate(&value, to).await? {
-        upload.commit(&terms).await?;
+        upload.commit(&options).await?;
         return Ok(());
     }
     let parts = vec![Segment::Of(0..value.size())];
-    splice::store(there, to, Some(value), parts, terms).await?;
+    splice::store(there, to, Some(value), parts, options).await?;
     Ok(())
 }

@@ -4,8 +4,8 @@
 //! RANDOMKEY
 //! ```
 //!
-//! `SCAN` gives some keys and the cursor to go on with, which is 0 at the end. As in Redis, a client
-//! that goes on until then gets each key that has had a value all the time, perhaps twice.
+//! `SCAN` returns a batch of keys and the next cursor, which is 0 at the end. As in Redis, a full
+//! iteration returns every key that existed throughout, possibly more than once.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -18,16 +18,18 @@ use crate::{
     pattern::{Case, matches},
 };
 
-/// Keys that are looked at in one go.
+/// The number of keys that `KEYS` scans before it yields.
+// RENAME SOME BATCH_SIZE
 const SOME: usize = 1_000;
 
-/// Clients that ask for all keys do so one after the other, as an answer may take much memory until
-/// it is known how much.
+/// Serializes `KEYS` commands, because a reply can use a lot of memory before its size is known.
+// RENAME IN_TURN KEYS_LOCK
 static IN_TURN: Mutex<()> = Mutex::const_new(());
 
 struct ScanOptions<'a> {
     pattern: &'a [u8],
     count: usize,
+    // RENAME is_of_strings includes_strings
     is_of_strings: bool,
 }
 
@@ -52,10 +54,10 @@ pub(crate) async fn keys(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
             break;
         }
         cursor = next;
-        // Others have their turn, however many keys there are.
+        // Do not starve other tasks when there are many keys.
         tokio::task::yield_now().await;
     }
-    // One that was replaced meanwhile may have been met twice.
+    // A key that was overwritten during the scan may appear twice.
     found.sort_unstable();
     found.dedup();
     Ok(array(found))
@@ -66,6 +68,7 @@ pub(crate) async fn random(keyspace: &Keyspace) -> Answer {
     Ok(key.map_or(BytesFrame::Null, BytesFrame::BulkString))
 }
 
+// RENAME fits is_match
 fn fits(pattern: &[u8], key: &[u8]) -> bool {
     pattern == b"*" || matches(pattern, key, Case::Sensitive)
 }

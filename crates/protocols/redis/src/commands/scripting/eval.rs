@@ -7,7 +7,7 @@
 //! first use, and keeps all locks until it ends. `script::key_use` decides which
 //! scripts run concurrently.
 //!
-//! A script has a thread of its own, which has the client's task run its commands.
+//! Each script runs on its own thread and sends its commands to the client's task for execution.
 
 mod run;
 

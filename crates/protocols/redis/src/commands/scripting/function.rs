@@ -7,8 +7,8 @@
 //! FUNCTION LOAD [REPLACE] code
 //! ```
 //!
-//! There are no functions, and none can be loaded: scripts are run by `EVAL`. Tools that copy or
-//! describe a server learn here that it has none, as they do from a Redis without functions.
+//! Functions are not supported; use `EVAL`. These subcommands reply like a Redis server without
+//! functions, so that tools that copy or inspect a server still work.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
@@ -22,7 +22,7 @@ use crate::{
 };
 
 const NO_FUNCTIONS: ErrorReply =
-    ErrorReply::text("ERR functions cannot be loaded: scripts are run by EVAL");
+    ErrorReply::text("ERR functions are not supported: use EVAL to run scripts");
 
 #[derive(Clone, Copy)]
 enum FunctionSubcommand {
@@ -104,7 +104,7 @@ fn flush(args: &[Bytes]) -> Answer {
     }
 }
 
-/// Takes what a server without functions has dumped.
+/// Runs `FUNCTION RESTORE`, which accepts only a dump that contains no functions.
 fn restore(args: &[Bytes]) -> Answer {
     match &args[3..] {
         [] => {}

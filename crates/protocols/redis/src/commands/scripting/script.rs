@@ -2,7 +2,7 @@
 //! SCRIPT LOAD script | EXISTS digest [digest ...] | FLUSH [ASYNC | SYNC] | KILL | HELP
 //! ```
 //!
-//! Manages the [library]: the scripts that can be called by their digest, and those that are running.
+//! Manages the [library] of cached and running scripts.
 
 mod key_use;
 pub(crate) mod library;
@@ -32,7 +32,7 @@ enum ScriptSubcommand {
     Help,
 }
 
-/// Makes the sessions of the client's user load `script` at the next leader.
+/// Records `script` so that the sessions of the client's user reload it at the next leader.
 pub(crate) fn preserve(state: &ServerContext, client: &Client, script: &Script) {
     if state.scripts.preserved.add(client.account.name(), script) {
         state.hub.announce_change();
@@ -82,7 +82,7 @@ pub(crate) async fn run(state: &ServerContext, client: &Client, args: &[Bytes]) 
         ScriptSubcommand::Debug => {
             let mode = excerpt(&args[2], 128);
             return Err(ErrorReply::quoting(format!(
-                "ERR there is no debugger for scripts ({mode})"
+                "ERR SCRIPT DEBUG is not supported ({mode})"
             )));
         }
         ScriptSubcommand::Help => return Ok(subcommand::help("SCRIPT", HELP)),
@@ -90,7 +90,7 @@ pub(crate) async fn run(state: &ServerContext, client: &Client, args: &[Bytes]) 
     Ok(ok())
 }
 
-/// Checks the syntax of a script on a thread of its own, because that can take a second.
+/// Checks the syntax of a script on a separate thread, because that can take a second.
 async fn compile(scripts: &Scripts, script: Script) -> Result<(), ErrorReply> {
     let slot = time::timeout(LONGEST_WAIT, scripts.slots.clone().acquire_owned()).await;
     let slot = slot.map_err(|_| BUSY)?;

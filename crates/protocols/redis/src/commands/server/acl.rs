@@ -9,7 +9,7 @@
 //! ACL LOG [count | RESET]
 //! ```
 //!
-//! Who may do what. The rules are those of [`access`](crate::acl).
+//! Manages users and their permissions. See [`acl`] for the rules.
 
 use bytes::Bytes;
 use infinicache_host::{random, task};
@@ -49,11 +49,14 @@ enum AclSubcommand {
     Help,
 }
 
-/// How many entries of the log the proxy returns if the client names no count.
+/// The default number of entries that `ACL LOG` returns.
+// RENAME ENTRIES DEFAULT_LOG_ENTRIES
 const ENTRIES: usize = 10;
 
-/// Bits of the longest password that is made, and of one whose length is not given.
+/// The maximum and default sizes of a generated password, in bits.
+// RENAME MOST_BITS MAX_BITS
 const MOST_BITS: i64 = 4096;
+// RENAME BITS DEFAULT_BITS
 const BITS: i64 = 256;
 
 pub(crate) async fn run(
@@ -142,7 +145,7 @@ fn bytes(text: Vec<u8>) -> BytesFrame {
     BytesFrame::BulkString(text.into())
 }
 
-/// What `GETUSER` tells, as names and values.
+/// Returns the fields of the `ACL GETUSER` reply.
 fn describe(user: &User) -> BytesFrame {
     let passwords = user.passwords().map(|digits| bulk(&digits));
     let mut fields = vec![
@@ -201,11 +204,13 @@ fn password(args: &[Bytes]) -> Answer {
     }
     let digits = bits.unsigned_abs().div_ceil(4) as usize;
     let mut random = vec![0; digits.div_ceil(2)];
-    random::fill(&mut random).map_err(|_| ErrorReply::text("ERR no source of random numbers"))?;
+    random::fill(&mut random)
+        .map_err(|_| ErrorReply::text("ERR failed to generate random bytes"))?;
     Ok(bulk(&hexadecimal(&random)[..digits]))
 }
 
-/// Tells whether a user might call a command.
+/// Runs `ACL DRYRUN`, which checks whether a user may call a command.
+// RENAME try_out dry_run
 fn try_out(state: &ServerContext, args: &[Bytes]) -> Answer {
     let (name, call) = (&args[2], &args[3..]);
     let user = state.accounts().user(name).ok_or_else(|| {
@@ -241,6 +246,7 @@ fn log(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     Ok(Reply::Maps(entries.map(|it| tell(it, now)).collect()))
 }
 
+// RENAME tell log_entry
 fn tell(denial: Denial, now_ms: u64) -> BytesFrame {
     let age = now_ms.saturating_sub(denial.updated_ms) as f64 / 1000.0;
     let number = |number: u64| BytesFrame::Integer(number as i64);
@@ -283,6 +289,7 @@ async fn on_disk(work: impl FnOnce() -> Result<(), ErrorReply> + Send + 'static)
     Ok(ok())
 }
 
+// RENAME not_loaded load_error
 fn not_loaded(error: String) -> ErrorReply {
     ErrorReply::quoting(format!(
         "ERR {error}. WARNING: ACL errors detected, no change to the previously active ACL rules \
@@ -290,6 +297,7 @@ fn not_loaded(error: String) -> ErrorReply {
     ))
 }
 
+// RENAME not_saved save_error
 fn not_saved(error: std::io::Error) -> ErrorReply {
     ErrorReply::quoting(format!(
         "ERR There was an error trying to save the ACLs: {error}"

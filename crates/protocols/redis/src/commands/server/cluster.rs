@@ -3,8 +3,8 @@
 //! CLUSTER KEYSLOT key
 //! ```
 //!
-//! The proxy answers a client that expects a cluster as one of a single shard, which has all slots,
-//! at the address to which the client is connected.
+//! For cluster clients, the proxy presents itself as a single shard that owns all slots, at the
+//! address the client connected to.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
@@ -16,10 +16,10 @@ use crate::{
     table::subcommand,
 };
 
-/// Slots of a cluster.
+/// The number of hash slots in a Redis cluster.
 const SLOTS: u16 = 16_384;
 
-/// The only node.
+/// The ID of the only cluster node.
 const ID: &str = "0000000000000000000000000000000000000001";
 
 #[derive(Clone, Copy)]
@@ -95,7 +95,7 @@ fn array<const N: usize>(frames: [BytesFrame; N]) -> BytesFrame {
     BytesFrame::Array(frames.into())
 }
 
-/// The slot of a key: that of what stands between the first braces, if anything does.
+/// Returns the hash slot of a key. If it has a non-empty `{hash tag}`, only the tag is hashed.
 fn slot(key: &[u8]) -> u16 {
     let tag = || {
         let (_, rest) = split_at(key, b'{')?;
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_those_of_redis() {
+    fn slots_match_redis() {
         for (key, expected) in [
             (&b"123456789"[..], 12_739),
             (b"foo", 12_182),

@@ -4,10 +4,10 @@
 //! CONFIG RESETSTAT | REWRITE | HELP
 //! ```
 //!
-//! The parameters of Redis that clients ask for, by name or by pattern; others there are none.
-//! Clients can set how many bytes values may have together, what is logged of slow commands, and
-//! which events of keys are published. All others are set when the proxy is started: the proxy refuses
-//! another value with Redis's error.
+//! Exposes the Redis parameters that clients commonly query, by name or by pattern. Clients can set
+//! `maxmemory`, the slow log and latency settings, keyspace notifications and the encoding
+//! thresholds. All other parameters are fixed at startup, and a different value is rejected with
+//! Redis's error.
 
 mod parameters;
 
@@ -82,7 +82,7 @@ fn get(state: &ServerContext, patterns: &[Bytes]) -> BytesFrame {
     BytesFrame::Array(wanted)
 }
 
-/// Sets all parameters in `args`, or none. Returns the name and the new value of each that can change.
+/// Sets all parameters in `args`, or none. Returns the name and new value of each mutable one.
 pub(crate) fn set(state: &ServerContext, args: &[Bytes]) -> Result<Settings, ErrorReply> {
     let parameters = parameters::all(state);
     if !args.len().is_multiple_of(2) {
@@ -107,10 +107,11 @@ pub(crate) fn set(state: &ServerContext, args: &[Bytes]) -> Result<Settings, Err
         }
         named.push((parameter, pair));
     }
-    for is_asked in [true, false] {
+    // Validate every value before applying any.
+    for dry_run in [true, false] {
         for (parameter, pair) in &named {
             if let Some(setting) = &parameter.setting {
-                let set = setting.set(&pair[1], is_asked);
+                let set = setting.set(&pair[1], dry_run);
                 set.map_err(|why| failed(&pair[0], &why))?;
             }
         }
@@ -127,14 +128,14 @@ pub(crate) fn set(state: &ServerContext, args: &[Bytes]) -> Result<Settings, Err
 }
 
 impl Setting<'_> {
-    /// Sets it, unless it is only asked whether it can be that; or says why not.
-    fn set(&self, value: &[u8], is_asked: bool) -> Result<(), String> {
+    /// Validates `value` and, unless `dry_run` is set, applies it. Returns the reason on failure.
+    fn set(&self, value: &[u8], dry_run: bool) -> Result<(), String> {
         let (number, least, most) = match *self {
             Self::Number(number, least, most) => (number, least, most),
-            Self::KeyEvents(events) => return events.set(value, is_asked),
+            Self::KeyEvents(events) => return events.set(value, dry_run),
             Self::Memory(observer) => {
                 let bytes = memory(value).ok_or("argument must be a memory value")?;
-                if !is_asked {
+                if !dry_run {
                     observer.limit_memory(bytes);
                 }
                 return Ok(());
@@ -147,14 +148,14 @@ impl Setting<'_> {
                 "argument must be between {least} and {most} inclusive"
             ));
         }
-        if !is_asked {
+        if !dry_run {
             number.store(parsed, Relaxed);
         }
         Ok(())
     }
 }
 
-/// Bytes, as Redis's configuration has them: `100mb` are 100 MiB, `100m` 100,000,000 bytes.
+/// Parses a size in Redis's syntax: `100mb` is 100 MiB and `100m` is 100,000,000 bytes.
 fn memory(value: &[u8]) -> Option<u64> {
     let digits = value
         .iter()

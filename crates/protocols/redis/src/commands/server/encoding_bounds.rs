@@ -1,9 +1,9 @@
-//! Parameters of Redis for types that the cache does not have.
+//! Redis parameters for data types that the cache does not support.
 
 use std::sync::atomic::AtomicI64;
 
-/// From which size on Redis encodes lists and the like in another way. The cache has none of them: it
-/// keeps what is set, for scripts that set up any Redis.
+/// The sizes at which Redis switches the encoding of lists and other collections. They have no
+/// effect here, and are stored only so that generic Redis setup scripts work.
 #[derive(Debug)]
 pub(crate) struct EncodingBounds([(&'static str, AtomicI64); 10]);
 

@@ -1,8 +1,9 @@
 //! Carries the effects of `CONFIG SET`, `ACL SETUSER` and `ACL DELUSER` to the next leader.
 //!
-//! They become part of the description of every session behind a front or a follower, and the first
-//! session that is restored applies them. A session that cannot have them is closed. So no client stays
-//! connected to a cache that has forgotten them, and nothing has to be stored while the cache sleeps.
+//! The changes become part of the description of every session behind a front or a follower, and
+//! the first restored session applies them. A session that cannot carry them is closed. So no
+//! client stays connected to a cache that has lost them, and nothing must be stored during
+//! hibernation.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,13 +29,13 @@ pub(crate) struct RuntimeChanges {
 
 #[derive(Debug, Default)]
 struct Changes {
-    /// When each parameter was set, and to what.
+    /// The time of the last change to each parameter, and its value.
     settings: BTreeMap<&'static str, (u64, String)>,
-    /// When each user was changed.
+    /// The time of the last change to each user.
     users: BTreeMap<Bytes, u64>,
     /// The time of the latest change.
     latest: u64,
-    /// The commands as of a number of announced changes.
+    /// The cached commands, with the hub's change count at the time they were encoded.
     encoded: Option<(u64, RestoreCommands)>,
 }
 
@@ -47,7 +48,7 @@ pub(crate) struct RestoreCommands {
 }
 
 impl Changes {
-    /// Returns a time for a change that is later than all before.
+    /// Returns a timestamp that is later than that of every previous change.
     fn next_time(&self, now_ms: u64) -> u64 {
         now_ms.max(self.latest.saturating_add(1))
     }
@@ -89,8 +90,8 @@ impl RuntimeChanges {
         self.hub.announce_change();
     }
 
-    /// Calls `set` for a parameter that was set `at` an earlier leader, unless it has that value or a
-    /// later one. Returns whether it has one now.
+    /// Calls `set` for a parameter that a previous leader changed at time `at`, unless that change
+    /// or a later one is already applied. Returns false if `set` fails.
     pub(crate) fn restore_setting(
         &self,
         at: u64,
@@ -110,10 +111,11 @@ impl RuntimeChanges {
         true
     }
 
-    /// Applies a user that was changed `at` an earlier leader. Returns whether this proxy now has that
-    /// user or a later one.
+    /// Applies a change to a user that a previous leader made at time `at`. Returns whether that
+    /// change or a later one is now applied.
     ///
-    /// Refuses if the ACL or password file has changed since: reloading it would have replaced the user.
+    /// Refuses if the ACL or password file has changed since, as a reload would have replaced the
+    /// user.
     pub(crate) fn restore_user(
         &self,
         accounts: &Accounts,

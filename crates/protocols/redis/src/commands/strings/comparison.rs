@@ -3,11 +3,10 @@
 //! DELIFEQ key value
 //! ```
 //!
-//! Comparisons: what must hold of the bytes of a value before it is removed, or replaced by a `SET`
-//! with the same options. So of several clients that know a value, one alone changes it.
+//! Compare-and-delete, and the same conditions for `SET`. Of several clients that expect the same
+//! value, only one succeeds in changing it.
 //!
-//! Of a key without a value nothing is equal: a `SET` stores with `IFNE` and `IFDNE` then, and
-//! nothing is removed.
+//! A missing key equals nothing: `SET` succeeds with `IFNE` and `IFDNE`, and nothing is deleted.
 
 use std::{mem, ops::ControlFlow};
 
@@ -22,15 +21,16 @@ use crate::{
     value::read,
 };
 
-/// What must hold of a value.
+/// A condition on the current value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Comparison {
-    /// Whether it shall be equal, or shall not.
+    /// True if the condition requires equality, false if it requires inequality.
     is_equal: bool,
     with: With,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME With Operand
 enum With {
     Value(Bytes),
     Digest(Bytes),
@@ -72,6 +72,7 @@ pub(crate) async fn delete_if_equal(keyspace: &Keyspace, args: &[Bytes]) -> Answ
 }
 
 impl Comparison {
+    // RENAME named parse
     fn named(option: &[u8], with: &Bytes) -> Option<Self> {
         let with = with.clone();
         let (is_equal, with) = match word(option).as_str() {
@@ -84,11 +85,12 @@ impl Comparison {
         Some(Self { is_equal, with })
     }
 
-    /// The comparison among the options of a `SET`, and the other options.
+    /// Splits the options of a `SET` into the comparison and the remaining options.
     ///
     /// # Errors
     ///
-    /// If there are several that differ in kind.
+    /// Returns a syntax error if there are comparisons of different kinds.
+    // RENAME among extract
     pub(crate) fn among(options: &[Bytes]) -> Result<(Option<Self>, Vec<Bytes>), ErrorReply> {
         let (mut comparison, mut others) = (None::<Self>, Vec::new());
         let mut rest = options;
@@ -104,7 +106,7 @@ impl Comparison {
                 (comparison, rest) = (Some(found), &following[1..]);
                 continue;
             }
-            // What follows such an option is its number, whatever it reads like.
+            // The argument after an expiry option is its value, even if it looks like an option.
             let is_time = ["EX", "PX", "EXAT", "PXAT"].contains(&word(option).as_str());
             let taken = if is_time { 2 } else { 1 }.min(rest.len());
             others.extend_from_slice(&rest[..taken]);
@@ -113,22 +115,23 @@ impl Comparison {
         Ok((comparison, others))
     }
 
+    // RENAME is_like is_same_kind
     fn is_like(&self, other: &Self) -> bool {
         let kind = |it: &Self| (it.is_equal, mem::discriminant(&it.with));
         kind(self) == kind(other)
     }
 
-    /// How long it is what the value is compared with.
+    /// Returns the length of the operand in bytes.
     pub(crate) fn length(&self) -> usize {
         let (With::Value(with) | With::Digest(with)) = &self.with;
         with.len()
     }
 
-    /// Whether it holds of the value of a key.
+    /// Returns whether the condition holds for `value`.
     ///
     /// # Errors
     ///
-    /// If the value cannot be read, or the digest is none.
+    /// Fails if the value cannot be read or the digest has the wrong length.
     pub(crate) async fn holds(
         self,
         keyspace: &Keyspace,
@@ -153,7 +156,8 @@ impl Comparison {
     }
 }
 
-/// Whether a value consists of these bytes.
+/// Returns whether `value` equals `bytes`.
+// RENAME is value_equals
 async fn is(keyspace: &Keyspace, value: ObjectRef, bytes: &[u8]) -> Result<bool, ErrorReply> {
     let size = value.size();
     if size != bytes.len() as u64 {
@@ -176,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comparison_is_found_among_the_options_of_a_set() {
+    fn comparison_is_extracted_from_set_options() {
         let among = |line: &str| {
             let options: Vec<Bytes> = line.split(' ').map(|it| it.to_owned().into()).collect();
             let (comparison, others) = Comparison::among(&options)?;
@@ -189,7 +193,7 @@ mod tests {
             ("EX 10 IFEQ NX", equal("Value(b\"NX\")"), "EX 10"),
             ("IFEQ a IFEQ b", equal("Value(b\"b\")"), ""),
             ("NX IFDEQ a XX", equal("Digest(b\"a\")"), "NX XX"),
-            // Without what they need, they are none of the options of a SET.
+            // Without an operand, or as the argument of `EX`, `IFEQ` is not a comparison.
             ("IFEQ", None, "IFEQ"),
             ("EX IFEQ a", None, "EX IFEQ a"),
         ] {

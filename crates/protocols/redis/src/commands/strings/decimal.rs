@@ -1,31 +1,32 @@
-//! Sums of decimal numbers, as `INCRBYFLOAT` writes them.
+//! Decimal addition and formatting for `INCRBYFLOAT`.
 //!
-//! They are exact to 17 digits behind the point, which is what Redis shows. Where its machine has
-//! long doubles of 128 bits the texts are the same; those of 80 bits add noise to the last digits
-//! of numbers above a hundred.
+//! Sums are exact to 17 decimal places, the precision that Redis prints. The output matches Redis
+//! on machines with 128-bit long doubles. With 80-bit ones, Redis has rounding noise in the last
+//! digits of numbers above 100.
 
-/// Digits behind the point.
+/// The number of decimal places.
 const DIGITS: u32 = 17;
 
 /// One, in units of the last digit.
 const ONE: i128 = 10i128.pow(DIGITS);
 
-/// The longest text that Redis takes for a number.
+/// Redis's limit on the length of a number, in bytes (exclusive).
+// RENAME LONGEST MAX_LEN
 pub(crate) const LONGEST: usize = 5 * 1024;
 
-/// A number.
+/// A fixed-point number with a floating-point fallback.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Decimal {
-    /// In units of the last digit.
+    /// A multiple of 10^-17.
     Exact(i128),
-    /// One that is too large for that.
+    /// A number too large for `Exact`.
     Rounded(f64),
 }
 
 impl Decimal {
     pub(crate) const ZERO: Self = Self::Exact(0);
 
-    /// The number that a text is.
+    /// Parses a number. Returns `None` if `text` is invalid, too long or NaN.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let text = str::from_utf8(text).ok().filter(|it| it.len() < LONGEST)?;
         let rounded: f64 = text.parse().ok()?;
@@ -35,7 +36,7 @@ impl Decimal {
         Some(exact(text).map_or(Self::Rounded(rounded), Self::Exact))
     }
 
-    /// The sum of two numbers; `None` if it is infinite, or none.
+    /// Returns the sum, or `None` if it is infinite or NaN.
     pub(crate) fn plus(self, other: Self) -> Option<Self> {
         if let (Self::Exact(one), Self::Exact(other)) = (self, other)
             && let Some(sum) = one.checked_add(other)
@@ -72,8 +73,7 @@ impl std::fmt::Display for Decimal {
     }
 }
 
-/// A number as so many units of the last digit, if that many can be told. What is behind it is
-/// rounded.
+/// Parses `text` as a multiple of 10^-17, rounding further digits. Returns `None` on overflow.
 fn exact(text: &str) -> Option<i128> {
     let (mantissa, exponent) = match text.find(['e', 'E']) {
         Some(at) => (&text[..at], text[at + 1..].parse::<i32>().ok()?),
@@ -86,19 +86,19 @@ fn exact(text: &str) -> Option<i128> {
         .bytes()
         .chain(part.bytes())
         .map(|digit| digit.checked_sub(b'0').filter(|it| *it <= 9));
-    // So many digits count: those before the point, and `DIGITS` behind it.
-    let told = i64::try_from(whole.len()).ok()? + i64::from(exponent) + i64::from(DIGITS);
+    // Keep the digits before the point and `DIGITS` digits after it.
+    let significant = i64::try_from(whole.len()).ok()? + i64::from(exponent) + i64::from(DIGITS);
     let (mut units, mut count) = (0i128, 0i64);
     for digit in digits {
         let digit = i128::from(digit?);
-        if count < told {
+        if count < significant {
             units = units.checked_mul(10)?.checked_add(digit)?;
-        } else if count == told && digit >= 5 {
+        } else if count == significant && digit >= 5 {
             units += 1;
         }
         count += 1;
     }
-    for _ in count..told {
+    for _ in count..significant {
         if units == 0 {
             break;
         }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_what_one_would_write() {
+    fn sums_have_no_rounding_noise() {
         for (one, other, expected) in [
             ("10.50", "0.1", "10.6"),
             ("5.0e3", "2.0e2", "5200"),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_or_endless_has_no_sum() {
+    fn invalid_or_infinite_numbers_have_no_sum() {
         for (one, other) in [
             ("", "1"),
             (" 1", "1"),

@@ -3,9 +3,9 @@
 //! SETRANGE key offset value
 //! ```
 //!
-//! The length of the value after it. What lies between its old end and the offset becomes zeros, but
-//! only values of up to 512 MiB are made so, as in Redis; when it expires stays as it is. A small
-//! value is rewritten. For a large one the store usually writes only the new bytes.
+//! Both return the new length and keep the expiry. A gap between the old end and the offset is
+//! filled with zeros; as in Redis, `SETRANGE` cannot grow a value beyond 512 MiB. A small value is
+//! rewritten. For a large one, the cache usually writes only the new bytes.
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
@@ -20,7 +20,9 @@ use crate::{
     },
 };
 
-/// The longest value that an offset makes: a few bytes of a client would take any number of a pool.
+/// The maximum size to which an offset can grow a value. Without it, a tiny request could consume
+/// any amount of the pool's memory.
+// RENAME LONGEST_BY_OFFSET MAX_SIZE_BY_OFFSET
 pub(crate) const LONGEST_BY_OFFSET: u64 = 512 << 20;
 
 pub(crate) async fn append(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
@@ -53,7 +55,7 @@ pub(crate) async fn set_range(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     write(&keyspace, key, value, offset, bytes).await
 }
 
-/// Writes `bytes` over the value of a key that is held, beginning at `offset`.
+/// Overwrites the value of `key` with `bytes` at `offset`. The caller must hold the key's lock.
 pub(crate) async fn write(
     keyspace: &Keyspace,
     key: &Bytes,

@@ -3,8 +3,8 @@
 //! GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]
 //! ```
 //!
-//! The value, which is removed, or expires as told. A large one is read after that: who has found a
-//! value can read it.
+//! Returns the value and deletes the key or changes its expiry. A large value is read after the
+//! change, which is safe because the reference from the lookup keeps it readable.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -30,7 +30,7 @@ pub(crate) async fn get_and_delete(
     Ok(outcome)
 }
 
-/// What becomes of the time when a key expires.
+/// The change that `GETEX` makes to a key's expiry.
 #[derive(Clone, Copy)]
 enum ExpiryChange<'a> {
     Keep,

@@ -3,8 +3,7 @@
 //! DECR key            DECRBY key decrement
 //! ```
 //!
-//! The number that the value has become. A key without a value counts as 0; when it expires stays
-//! as it is.
+//! Returns the new number. A missing key counts as 0, and an existing expiry is kept.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -60,7 +59,7 @@ pub(crate) async fn run_float(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     Ok(BytesFrame::BulkString(text))
 }
 
-/// The value of a key, if it has one; `Some(None)` if that is longer than it may be.
+/// Reads the value of `key`. Returns `None` if it is missing, `Some(None)` if it is too long.
 async fn current(
     keyspace: &Keyspace,
     key: &Bytes,

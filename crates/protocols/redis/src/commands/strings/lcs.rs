@@ -2,9 +2,9 @@
 //! LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
 //! ```
 //!
-//! The longest common subsequence of two values: itself, its length, or where its parts are in
-//! both. As in Redis, the two lengths multiplied may be 2^27; of what it takes to find it, a bit a
-//! pair of bytes is kept.
+//! Returns the longest common subsequence of two values, its length, or the positions of its
+//! matches. As in Redis, the product of the two lengths is limited to 2^27. The backtracking table
+//! takes one bit per pair of bytes.
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
@@ -19,10 +19,12 @@ use crate::{
     value::read,
 };
 
-/// Pairs of bytes that may be compared: as many as Redis has room for.
+/// The maximum number of byte pairs to compare, as in Redis.
+// RENAME MOST_PAIRS MAX_PAIRS
 const MOST_PAIRS: u64 = 1 << 27;
 
-/// Computations at a time: each keeps a core busy, and takes up to 16 MiB.
+/// Limits concurrent computations. Each occupies a core and up to 16 MiB.
+// RENAME TURNS PERMITS
 static TURNS: Semaphore = Semaphore::const_new(2);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,7 +56,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Reply, Er
     let _turn = TURNS.acquire().await;
     let work = move || Common::of(&values[0], &values[1]).answer(options);
     let answer = task::spawn_blocking(work).await;
-    answer.map_err(|_| ErrorReply::text("ERR the computation was given up"))
+    answer.map_err(|_| ErrorReply::text("ERR LCS computation was aborted"))
 }
 
 fn parse(mut args: &[Bytes]) -> Result<LcsOptions, ErrorReply> {
@@ -80,11 +82,11 @@ fn parse(mut args: &[Bytes]) -> Result<LcsOptions, ErrorReply> {
     Ok(options)
 }
 
-/// What two texts have in common.
+/// The longest common subsequence of two strings.
 #[derive(Debug, Default, PartialEq)]
 struct Common {
     text: Vec<u8>,
-    /// Where a part of it is in both texts: its first bytes, and its length. The last part first.
+    /// The contiguous matches, last first: the offset in each string, and the length.
     parts: Vec<(usize, usize, usize)>,
 }
 
@@ -146,11 +148,11 @@ impl Common {
     }
 }
 
-/// Of each pair of their bytes, whether the texts have more in common that end before the first of
-/// the two than those that end before the second.
+/// Builds the backtracking table. Bit `(i, j)` is set if dropping `one[i]` leaves a longer common
+/// subsequence than dropping `other[j]`.
 fn longer_above(one: &[u8], other: &[u8]) -> Bits {
     let mut bits = Bits::new(one.len() * other.len());
-    // How much the texts have in common up to each byte of the second.
+    // The previous row: the subsequence length for each prefix of `other`.
     let mut above = vec![0u32; other.len() + 1];
     let mut row = above.clone();
     for (i, byte) in one.iter().enumerate() {
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_two_texts_have_in_common_is_found_with_its_places() {
+    fn finds_subsequence_and_match_positions() {
         let common = Common::of(b"ohmytext", b"mynewtext");
         assert_eq!(common.text, b"mytext");
         assert_eq!(common.parts, [(4, 5, 4), (2, 0, 2)]);

@@ -5,10 +5,10 @@
 //!     [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
 //! ```
 //!
-//! Sets all keys; or none, with `MSETNX` and NX if one has a value, with XX if one has none. Others
-//! see all of it or nothing, unless a value cannot be stored: those before it are set then, and the
-//! answer is an error. Large values are streamed into the store as they arrive, and all become
-//! current at the end.
+//! Sets all keys, or none if the condition fails: `MSETNX` and `NX` require that no key exists, and
+//! `XX` that all do. The change is atomic unless a value cannot be stored, in which case the values
+//! already stored remain and the reply is an error. Large values are streamed into the cache as
+//! they arrive, and all are committed at the end.
 
 use std::iter;
 
@@ -35,20 +35,22 @@ use crate::{
     value::body::Body,
 };
 
-/// Values that are stored at once.
+/// The maximum number of values stored concurrently.
+// RENAME MOST MAX_CONCURRENT
 const MOST: usize = 32;
 
-/// Bytes of small values that a long command keeps in memory, so that a repeated key costs no upload.
+/// The maximum bytes of small values that a long command buffers, so repeated keys cost no upload.
+// RENAME MOST_KEPT MAX_BUFFERED_BYTES
 const MOST_KEPT: usize = 8 << 20;
 
-/// The last value of a key.
+/// The latest value received for a key, not yet committed.
 enum Pending {
     Kept(Bytes),
     Uploaded(Upload<Cache>),
 }
 
 impl MSetForm {
-    /// Where the first key is among the arguments.
+    /// Returns the argument index of the first key.
     fn first(self) -> usize {
         match self {
             Self::Options => 2,
@@ -56,7 +58,8 @@ impl MSetForm {
         }
     }
 
-    /// How many keys there are, by the arguments that are here, of `count`.
+    /// Returns the number of keys in a command of `count` arguments, of which `args` have been
+    /// read.
     fn keys(self, name: &str, args: &[Bytes], count: usize) -> Result<usize, ErrorReply> {
         if self != Self::Options {
             let is_odd = !count.is_multiple_of(2);
@@ -74,7 +77,8 @@ impl MSetForm {
         Ok(keys)
     }
 
-    /// Under which terms values are stored, by what stands behind them.
+    /// Parses the options that follow the key-value pairs.
+    // RENAME terms write_options
     fn terms(self, name: &str, options: &[Bytes], now: u64) -> Result<WriteOptions, ErrorReply> {
         let terms = WriteOptions::parse(options).and_then(|terms| dated(terms, now));
         let mut terms = terms.map_err(|error| match error {
@@ -102,7 +106,7 @@ pub(crate) async fn run(keyspace: &Keyspace, name: &str, form: MSetForm, args: &
     let count = form.keys(name, args, args.len())?;
     let (pairs, options) = args[form.first()..].split_at(count * 2);
     let terms = form.terms(name, options, keyspace.now())?;
-    // Of a key that comes twice the last value counts.
+    // If a key is repeated, the last value wins.
     let mut values = HashMap::default();
     for pair in pairs.chunks_exact(2) {
         values.insert(key(&pair[0])?.clone(), Pending::Kept(pair[1].clone()));
@@ -138,7 +142,9 @@ async fn store_all(
     Ok(true)
 }
 
-/// The terms without their condition, if that holds of all keys, and each may be changed.
+/// Checks that all keys may be written and satisfy the condition. Returns the write options without
+/// the condition, or `None` if it fails.
+// RENAME met check_condition
 async fn met(
     keyspace: &Keyspace,
     keys: &[Bytes],
@@ -162,7 +168,7 @@ async fn met(
     }))
 }
 
-/// The values of a command that is too long to be read at once.
+/// The values of a command that is too long to buffer.
 struct Values {
     by_key: HashMap<Bytes, Pending>,
     /// Pairs that were received, including repeated keys, and the bytes of their values.
@@ -210,7 +216,7 @@ fn kept_cost(key: &[u8], value: &[u8]) -> usize {
     2 * ITEM_COST + key.len() + value.len()
 }
 
-/// Values that have been received, and that are not their keys' yet.
+/// The received but uncommitted values of an `MSET`.
 pub(crate) struct ReceivedMSet {
     values: Values,
     terms: WriteOptions,
@@ -218,12 +224,12 @@ pub(crate) struct ReceivedMSet {
 }
 
 impl ReceivedMSet {
-    /// Their keys.
+    /// Returns the keys.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.values.by_key.keys()
     }
 
-    /// What is called, without the values and the options.
+    /// Reconstructs the command for ACL checks, with empty values and without options.
     pub(crate) fn call(&self, name: &'static str) -> Vec<Bytes> {
         let count = self.values.by_key.len().to_string();
         let count = (self.form == MSetForm::Options).then(|| Bytes::from(count));
@@ -231,7 +237,7 @@ impl ReceivedMSet {
         iter::once(name.into()).chain(count).chain(pairs).collect()
     }
 
-    /// Makes them the values of their keys, whose locks `store` may hold.
+    /// Commits the values. `keyspace` may already hold the locks of their keys.
     pub(crate) async fn commit(self, keyspace: &Keyspace) -> Outcome {
         let stored = store_all(keyspace, self.values.by_key, self.terms).await;
         let answer = stored.map(|is_stored| self.form.answer(is_stored).into());
@@ -242,11 +248,11 @@ impl ReceivedMSet {
     }
 }
 
-/// Takes in values of which some are still in the socket; or tells why not.
+/// Receives the values that are still in the socket. The inner error is the reply to send.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// Fails if the connection is no longer usable.
 pub(crate) async fn receive<R: Input, W: Output>(
     keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
@@ -261,7 +267,7 @@ pub(crate) async fn receive<R: Input, W: Output>(
         },
         Err(refused) => refused,
     };
-    // If it was the connection that failed, this says so.
+    // If the failure came from the connection, this returns that error.
     connection.discard_rest().await?;
     Ok(Err(refused))
 }
@@ -274,19 +280,19 @@ async fn receive_all<R: Input, W: Output>(
     command: Command,
     keys: usize,
 ) -> Result<Result<ReceivedMSet, ErrorReply>, Error> {
-    // As with `SET`: what follows the values is most likely a time.
+    // As with `SET`, two trailing arguments are most likely an expiry.
     let is_blind = match form {
         MSetForm::Options => matches!(command.count - 2 - keys * 2, 0 | 2),
         _ => form == MSetForm::Always,
     };
     let (mut values, memory) = (Values::new(), connection.limits().memory.clone());
     let mut args = command.args.into_iter();
-    // What stands before the first key.
+    // Skip the arguments before the first key.
     args.by_ref().take(form.first()).for_each(drop);
     let (mut large, mut reference) = (command.large, command.reference);
     loop {
-        // The key whose value is the large argument, if that is not a key.
-        let mut of_large = None;
+        // The key of the pending large value; `None` if the large argument is not a value.
+        let mut large_value_key = None;
         while values.count < keys
             && let Some(arg) = args.next()
         {
@@ -294,7 +300,7 @@ async fn receive_all<R: Input, W: Output>(
                 return Ok(Err(refused));
             }
             let Some(value) = args.next() else {
-                of_large = Some(arg);
+                large_value_key = Some(arg);
                 break;
             };
             let size = value.len() as u64;
@@ -319,7 +325,7 @@ async fn receive_all<R: Input, W: Output>(
                     form,
                 }));
         };
-        let Some(of_large) = of_large else {
+        let Some(large_value_key) = large_value_key else {
             if values.count == keys {
                 return Ok(Err(ErrorReply::SYNTAX));
             }
@@ -338,12 +344,15 @@ async fn receive_all<R: Input, W: Output>(
             continue;
         };
         let source = Body::new(connection.value(), reference.as_ref());
-        match keyspace.upload(&of_large, length, is_blind, source).await {
-            Ok(upload) => values.insert(&of_large, Pending::Uploaded(upload), length),
+        match keyspace
+            .upload(&large_value_key, length, is_blind, source)
+            .await
+        {
+            Ok(upload) => values.insert(&large_value_key, Pending::Uploaded(upload), length),
             Err(error) => return Ok(Err(error.into())),
         }
         let rest = connection.rest().await?;
-        // What follows a large value begins with a key again, or an option.
+        // A large value is followed by another key or by an option.
         args = rest.args.into_iter();
         (large, reference) = (rest.large, rest.reference);
     }

@@ -7,17 +7,15 @@
 //! GETSET key value
 //! ```
 //!
-//! `OK` if the value was stored, null if NX (there is no such key) or XX (there
-//! is one) did not hold, or a [comparison](super::comparison) with the value before; with GET, that
-//! value, or null, either way. The older commands are `SET` with an option, and `SETNX` is answered
-//! with 1 or 0.
+//! Returns `OK` if the value was stored, and null if `NX` (the key is missing), `XX` (it exists) or
+//! a [comparison](super::comparison) failed. With `GET`, returns the previous value or null in both
+//! cases. The older commands are `SET` with one option, except that `SETNX` returns 1 or 0.
 //!
-//! A value that comes with its command is handed to the store with its terms.
-//! A large value is streamed into the store as it arrives. The options of a `SET` follow
-//! it, so it is known only then whether it may be stored: until it is committed
-//! it can be given up. Whether it is a blind write, which asks nothing of the
-//! value before, is taken from the number of arguments: none follow, or the two
-//! that are most likely a time.
+//! A buffered value is passed to the cache together with its write options. A large value is
+//! streamed into the cache as it arrives. The options of `SET` come after the value, so the upload
+//! is committed or aborted only once they have been read. Whether the write is blind (independent
+//! of the previous value) is guessed from the argument count: either no options follow, or two
+//! arguments that are most likely an expiry.
 
 use bytes::Bytes;
 use infinicache_cache::{Cache, Keyspace, SetOutcome};
@@ -37,7 +35,7 @@ use crate::{
 
 const OK: Bytes = Bytes::from_static(b"OK");
 
-/// A command whose value has come with it.
+/// A `SET` or one of its variants, with the value in memory.
 pub(crate) struct Set<'a> {
     key: &'a Bytes,
     value: &'a Bytes,
@@ -46,7 +44,7 @@ pub(crate) struct Set<'a> {
 }
 
 impl SetForm {
-    /// Where the value is among the arguments.
+    /// Returns the argument index of the value.
     fn value_at(self) -> usize {
         match self {
             Self::Timed(_) => 3,
@@ -54,7 +52,8 @@ impl SetForm {
         }
     }
 
-    /// The terms of what stands before the value; a `SET` has its own behind it.
+    /// Returns the write options implied by the command and the arguments before its value.
+    // RENAME terms write_options
     fn terms(self, name: &str, args: &[Bytes], now: u64) -> Result<WriteOptions, ErrorReply> {
         let mut terms = WriteOptions::default();
         match self {
@@ -70,7 +69,7 @@ impl SetForm {
     }
 }
 
-/// `name` is the command's.
+/// Parses a fully buffered command. `name` is the command name for error messages.
 pub(crate) fn parse<'a>(
     name: &str,
     form: SetForm,
@@ -91,7 +90,7 @@ pub(crate) fn parse<'a>(
 }
 
 impl Set<'_> {
-    /// Has the store receive the value, to be made its key's later.
+    /// Uploads the value without committing it.
     pub(crate) async fn send(self, keyspace: &Keyspace) -> Result<ReceivedSet, ErrorReply> {
         let (size, is_blind) = (self.value.len() as u64, self.options.are_blind());
         let source = self.value.clone();
@@ -104,12 +103,12 @@ impl Set<'_> {
         })
     }
 
-    /// The value, if it takes the place of any other.
+    /// Returns the value if the write is independent of the previous value.
     pub(crate) fn blind_value(&self) -> Option<&Bytes> {
         self.options.are_blind().then_some(self.value)
     }
 
-    /// How long the value is.
+    /// Returns the length of the value in bytes.
     pub(crate) fn length(&self) -> usize {
         self.value.len()
     }
@@ -126,8 +125,8 @@ impl Set<'_> {
 }
 
 impl Set<'_> {
-    /// Stores the value if the one before is as it has to be, and answers with that if it is asked
-    /// for. It is read first if it is small: if it cannot be, nothing changes.
+    /// Stores the value if the conditions hold, and returns the previous value if requested. A
+    /// small previous value is read first, so nothing changes if that read fails.
     async fn swap(self, keyspace: &Keyspace) -> Result<Outcome, ErrorReply> {
         let held = keyspace.hold(std::slice::from_ref(self.key)).await;
         let found = held.find(self.key).await?;
@@ -154,7 +153,7 @@ impl Set<'_> {
     }
 }
 
-/// A value that the store has received, and that is not its key's yet.
+/// An uploaded but uncommitted value.
 pub(crate) struct ReceivedSet {
     pub(crate) key: Bytes,
     upload: Upload<Cache>,
@@ -164,13 +163,14 @@ pub(crate) struct ReceivedSet {
 }
 
 impl ReceivedSet {
-    /// Bytes of arguments that are held here until it is committed.
+    /// Returns the bytes of arguments that stay in memory until the commit.
+    // RENAME held buffered_bytes
     pub(crate) fn held(&self) -> usize {
         let comparison = self.options.comparison.as_ref();
         self.key.len() + comparison.map_or(0, Comparison::length)
     }
 
-    /// What is called, without the value and the options that do not matter to rules.
+    /// Reconstructs the command for ACL checks, without the value and irrelevant options.
     pub(crate) fn call(&self, name: &'static str) -> Vec<Bytes> {
         let mut call = vec![name.into(), self.key.clone(), Bytes::new()];
         if self.options.terms.previous || self.options.comparison.is_some() {
@@ -179,7 +179,7 @@ impl ReceivedSet {
         call
     }
 
-    /// Makes it the value of its key, whose lock `store` may hold.
+    /// Commits the value. `keyspace` may already hold the lock of its key.
     pub(crate) async fn commit(self, keyspace: &Keyspace) -> Outcome {
         let (size, previous, form) = (self.size, self.options.terms.previous, self.form);
         outcome(keyspace, self.store(keyspace).await, size, previous, form)
@@ -199,17 +199,17 @@ impl ReceivedSet {
     }
 }
 
-/// Whether it is the value of a command that is still in the socket, or an argument before it, and
-/// not an option.
+/// Returns whether the large argument still in the socket is the value or precedes it, as opposed
+/// to being an option.
 pub(crate) fn is_value_large(form: SetForm, command: &Command) -> bool {
     command.large.is_some() && command.args.len() <= form.value_at()
 }
 
-/// Takes in a value that is still in the socket; or tells why not.
+/// Receives a value that is still in the socket. The inner error is the reply to send.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// Fails if the connection is no longer usable.
 pub(crate) async fn receive<R: Input, W: Output>(
     keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
@@ -232,7 +232,7 @@ pub(crate) async fn receive<R: Input, W: Output>(
     Ok(Err(refused))
 }
 
-/// Takes a value from the socket, and then the options of a `SET`.
+/// Uploads the value from the socket, then reads the options that follow it.
 async fn upload<R: Input, W: Output>(
     keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
@@ -252,7 +252,7 @@ async fn upload<R: Input, W: Output>(
     {
         Ok(upload) => upload,
         Err(error) => {
-            // If it was the connection that failed, this says so.
+            // If the failure came from the connection, this returns that error.
             connection.discard_rest().await?;
             return Ok(Err(error.into()));
         }
@@ -274,7 +274,7 @@ async fn upload<R: Input, W: Output>(
     }))
 }
 
-/// What is answered: with `previous`, the value before, either way.
+/// Builds the reply. With `previous`, it is the old value, even if the condition failed.
 fn outcome(
     keyspace: &Keyspace,
     stored: Result<SetOutcome, impl Into<ErrorReply>>,

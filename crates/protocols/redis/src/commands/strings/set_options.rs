@@ -1,4 +1,4 @@
-//! What follows the value of a `SET`.
+//! Parses the options of `SET`.
 
 use bytes::Bytes;
 use infinicache_engine::{Expiry, WriteOptions};
@@ -7,11 +7,11 @@ use infinicache_wire::write_options::WriteOptionsError;
 use super::comparison::Comparison;
 use crate::error_reply::ErrorReply;
 
-/// What follows the value of a `SET`.
+/// The options that follow the value of a `SET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SetOptions {
     pub(crate) terms: WriteOptions,
-    /// What must hold of the value before, besides the terms.
+    /// An additional condition on the previous value.
     pub(crate) comparison: Option<Comparison>,
 }
 
@@ -27,7 +27,7 @@ impl From<WriteOptions> for SetOptions {
 impl SetOptions {
     pub(crate) fn parse(args: &[Bytes], now: u64) -> Result<Self, ErrorReply> {
         let (terms, comparison) = match WriteOptions::parse(args) {
-            // A comparison is none of the terms.
+            // `WriteOptions` does not know comparisons: extract them and parse again.
             Err(WriteOptionsError::Syntax) => {
                 let (comparison, others) = Comparison::among(args)?;
                 (WriteOptions::parse(&others)?, comparison)
@@ -41,17 +41,18 @@ impl SetOptions {
         Ok(Self { terms, comparison })
     }
 
-    /// Whether they ask nothing of the value that the key has.
+    /// Returns whether the write is independent of the previous value.
     pub(crate) fn are_blind(&self) -> bool {
         self.terms.is_blind() && self.comparison.is_none()
     }
 }
 
-/// The same terms with a time instead of a time to live that begins `now`.
+/// Converts a time to live into an absolute expiry, counted from `now`.
+// RENAME dated with_absolute_expiry
 pub(crate) fn dated(mut terms: WriteOptions, now: u64) -> Result<WriteOptions, WriteOptionsError> {
     if let Expiry::After(ttl_ms) = terms.expiry {
         let at = now.checked_add(ttl_ms);
-        // As of Redis, whose numbers are signed.
+        // Redis stores times as signed integers.
         let at = at.filter(|&at| i64::try_from(at).is_ok());
         terms.expiry = Expiry::At(at.ok_or(WriteOptionsError::ExpireTime)?);
     }
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_absolute() {
+    fn expiry_is_made_absolute() {
         for (line, at) in [
             ("EX 10", 1_010_000),
             ("px 10", 1_000_010),
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_redis_cannot_tell_is_refused() {
+    fn expiry_beyond_i64_is_rejected() {
         let longest = WriteOptions {
             expiry: Expiry::After(i64::MAX as u64),
             ..WriteOptions::default()

@@ -1,4 +1,4 @@
-//! Commands that wait for `EXEC`.
+//! Queues commands until `EXEC`.
 
 use std::{borrow::Cow, iter};
 
@@ -17,23 +17,26 @@ use crate::{
     table::spec::{Spec, ValueVerb, Verb},
 };
 
-/// Once the arguments that are held take so many bytes, the store receives the values that come.
+/// The queue size in bytes from which further values are uploaded instead of buffered.
+// RENAME HELD UPLOAD_THRESHOLD
 const HELD: usize = 1 << 20;
 
-/// The shortest value that the store receives then.
+/// The size of the smallest value that is uploaded once the queue reaches that threshold.
+// RENAME WORTH_SENDING MIN_UPLOAD_BYTES
 const WORTH_SENDING: usize = 4 << 10;
 
-/// What a value takes in this process that the store has received.
+/// The memory that an uploaded value uses in this process, in bytes.
+// RENAME SENT_COST UPLOAD_COST
 const SENT_COST: usize = 4 << 10;
 
-/// Commands that wait for `EXEC`.
+/// The commands waiting for `EXEC`.
 #[derive(Default)]
 pub(super) struct CommandQueue {
     pub(super) commands: Vec<Queued>,
-    /// Bytes that they take.
+    /// The memory used by `commands`, in bytes.
     bytes: usize,
     claim: MemoryClaim,
-    /// Whether one was refused that should be among them.
+    /// True if a command was rejected while queuing, so `EXEC` will fail.
     pub(super) is_refused: bool,
 }
 
@@ -45,13 +48,13 @@ pub(super) struct Queued {
 
 pub(super) enum QueuedArguments {
     Held(Vec<Bytes>),
-    /// A value that the store has received.
+    /// An uploaded but uncommitted value.
     Set(Box<ReceivedSet>),
     MSet(ReceivedMSet),
 }
 
 impl QueuedArguments {
-    /// Bytes that they take in this process.
+    /// Returns the memory used in this process, in bytes.
     fn cost(&self) -> usize {
         match self {
             Self::Held(args) => args.iter().map(|arg| ITEM_COST + arg.len()).sum(),
@@ -60,7 +63,8 @@ impl QueuedArguments {
         }
     }
 
-    /// What monitors are shown of them.
+    /// Returns the arguments to show to `MONITOR` clients.
+    // RENAME seen for_monitors
     pub(super) fn seen(&self, spec: &Spec) -> Vec<Bytes> {
         let name = Bytes::from(spec.name);
         match self {
@@ -72,7 +76,7 @@ impl QueuedArguments {
 }
 
 impl Queued {
-    /// What is called, but for values that the store has received.
+    /// Returns the command's arguments, without uploaded values.
     pub(super) fn call(&self) -> Cow<'_, [Bytes]> {
         let name = self.spec.name;
         match &self.arguments {
@@ -82,7 +86,7 @@ impl Queued {
         }
     }
 
-    /// The keys that it names, in `database`, which is another for those after a `SELECT`.
+    /// Appends the command's keys in `database` to `keys`. A `SELECT` updates `database`.
     pub(super) fn keys(&self, database: &mut Database, keys: &mut Vec<(Database, Bytes)>) {
         let here = *database;
         let mut name = |key: &Bytes| keys.push((here, key.clone()));
@@ -99,11 +103,12 @@ impl Queued {
 }
 
 impl CommandQueue {
-    /// Receives a command, or tells why not; `None` if `EXEC` will be refused anyway.
+    /// Receives a command, or returns `None` if `EXEC` will fail anyway. The inner error is the
+    /// reply to send.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on.
+    /// Fails if the connection is no longer usable.
     pub(super) async fn receive<R: Input, W: Output>(
         &mut self,
         keyspace: &Keyspace,
@@ -150,7 +155,7 @@ impl CommandQueue {
         Ok(())
     }
 
-    /// `EXEC` will be refused: nothing has to be kept for it.
+    /// Marks the transaction as failed and drops the queued commands.
     pub(super) fn refuse(&mut self) {
         *self = Self {
             is_refused: true,
@@ -159,14 +164,15 @@ impl CommandQueue {
     }
 }
 
-/// Keeps arguments until `EXEC`; or has the store receive the value, if many are kept.
+/// Buffers the arguments until `EXEC`, or uploads a `SET` value if the queue is already large.
+// RENAME hold buffer_or_upload
 async fn hold(
     keyspace: &Keyspace,
     spec: &Spec,
     args: Vec<Bytes>,
-    are_many: bool,
+    is_queue_large: bool,
 ) -> Result<QueuedArguments, ErrorReply> {
-    if are_many
+    if is_queue_large
         && let Verb::Values(ValueVerb::Set(form)) = spec.verb
         && let Ok(set) = set::parse(spec.name, form, &args, keyspace.now())
         && set.length() >= WORTH_SENDING

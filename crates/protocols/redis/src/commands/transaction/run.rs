@@ -1,4 +1,4 @@
-//! `EXEC`: runs what was queued.
+//! Implements `EXEC`, which runs the queued commands.
 
 use std::mem;
 
@@ -30,11 +30,11 @@ use crate::{
     table::spec::{PubSubVerb, Spec, Topic, ValueVerb, Verb},
 };
 
-/// Runs the commands that were queued, and replies with what each is answered with.
+/// Runs the queued commands and sends the array of their replies.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// Fails if the connection is no longer usable.
 pub(super) async fn exec<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     name: &'static str,
@@ -45,7 +45,7 @@ pub(super) async fn exec<R: Input, W: Output>(
         return Ok(Flow::Continue);
     };
     let watched = mem::take(&mut session.transaction.watched);
-    // What `CLIENT REPLY` says among them is for what comes after.
+    // A queued `CLIENT REPLY` takes effect only after the reply to `EXEC`.
     let mode = session.presence.replies;
     let ran = if queue.is_refused {
         Err(ErrorReply::text(
@@ -65,7 +65,7 @@ pub(super) async fn exec<R: Input, W: Output>(
     answered
 }
 
-/// Whether values may take more memory after some commands.
+/// Returns whether any of `commands` may increase memory usage.
 fn takes_memory(commands: &[Queued]) -> bool {
     let mut flags = commands.iter().flat_map(|queued| queued.spec.flags);
     flags.any(|flag| *flag == "denyoom")
@@ -99,16 +99,16 @@ async fn answer<R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-/// What commands were answered with.
+/// The results of a transaction's commands.
 struct Outcomes {
     all: Vec<(&'static str, Outcome)>,
-    /// Bytes that they take.
+    /// The memory used by `all`, in bytes.
     bytes: usize,
     claim: MemoryClaim,
 }
 
 impl Outcomes {
-    /// Adds one; if there is no memory for it, it is that.
+    /// Appends `outcome`, or an error in its place if there is no memory for it.
     fn push(&mut self, name: &'static str, outcome: Outcome, memory: &ClientMemory) {
         let bytes = self.bytes + outcome.bytes();
         if self.claim.grow_to(memory, bytes) {
@@ -121,7 +121,7 @@ impl Outcomes {
     }
 }
 
-/// What the commands are answered with; `None` if a key that was watched has been changed.
+/// Locks the keys and runs the commands. Returns `None` if a watched key has changed.
 async fn run<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     commands: Vec<Queued>,
@@ -155,7 +155,8 @@ async fn run<R: Input, W: Output>(
     Ok(outcomes)
 }
 
-/// Runs commands on the session's store, which holds their keys.
+/// Runs `commands` on the session's keyspace, which must hold the locks of their keys.
+// RENAME run_held run_locked
 async fn run_held<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     commands: Vec<Queued>,
@@ -168,7 +169,7 @@ async fn run_held<R: Input, W: Output>(
     };
     let mut commands = commands.into_iter().peekable();
     while let Some(first) = commands.next() {
-        // Rules may have changed since it was queued.
+        // The ACL rules may have changed since the command was queued.
         let (state, client) = (&session.state, &session.client);
         let checked = admission::enforce(state, client, first.spec, &first.call(), Caller::Exec);
         if let Err(refused) = checked {
@@ -203,7 +204,7 @@ async fn run_held<R: Input, W: Output>(
     outcomes
 }
 
-/// Runs a command that others may want to hear of.
+/// Runs one command, with key tracking, keyspace notifications and `MONITOR` output.
 async fn run_one<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: Queued) -> Outcome {
     let is_seen = session.presence.hub.monitors.are_some();
     let seen = is_seen.then(|| queued.arguments.seen(queued.spec));
@@ -254,13 +255,16 @@ async fn perform<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: 
 }
 
 impl Queued {
-    /// Whether it can be run at the same time as those of a batch, which takes it then.
+    /// Adds the command to `batch` if it can run concurrently with it. Returns whether it was
+    /// added.
+    // RENAME joins try_join
     fn joins(&self, batch: &mut Batch) -> bool {
         let on_values = self.on_values();
         on_values.is_some_and(|(spec, _, args)| batch.takes(spec, args))
     }
 
-    /// What is run on which arguments, if it needs nothing but the store.
+    /// Returns the spec, verb and arguments if the command needs only the keyspace.
+    // RENAME on_values as_value_command
     fn on_values(&self) -> Option<(&Spec, ValueVerb, &[Bytes])> {
         match (&self.arguments, self.spec.verb) {
             (QueuedArguments::Held(args), Verb::Values(verb)) => Some((self.spec, verb, args)),

@@ -1,4 +1,4 @@
-//! What a connection has begun with `MULTI` and `WATCH`.
+//! Tracks the transaction state of a connection.
 
 use std::borrow::Cow;
 
@@ -8,26 +8,26 @@ use infinicache_cache::Database;
 use super::{queue::CommandQueue, watched::WatchedKeys};
 use crate::{acl::denials::Context, table::spec::Spec};
 
-/// What a connection has begun with `MULTI` and `WATCH`.
+/// The state that `MULTI` and `WATCH` create on a connection.
 #[derive(Default)]
 pub(crate) struct Transaction {
-    /// Those that wait for `EXEC`, after `MULTI`.
+    /// The commands waiting for `EXEC`; `None` outside `MULTI`.
     pub(super) queue: Option<CommandQueue>,
     pub(super) watched: WatchedKeys,
 }
 
 impl Transaction {
-    /// Whether commands are queued.
+    /// Returns whether the connection is inside `MULTI`.
     pub(crate) fn is_begun(&self) -> bool {
         self.queue.is_some()
     }
 
-    /// Whether a command was refused that should be among them: the queue is empty then.
+    /// Returns whether a command was rejected while queuing. The queue is empty in that case.
     pub(crate) fn is_refused(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.is_refused)
     }
 
-    /// From where commands are called now.
+    /// Returns the context in which commands are currently called.
     pub(crate) fn context(&self) -> Context {
         if self.is_begun() {
             Context::Transaction
@@ -36,44 +36,46 @@ impl Transaction {
         }
     }
 
-    /// How many commands are queued, if any may be.
+    /// Returns the number of queued commands, or `None` outside `MULTI`.
     pub(crate) fn queued(&self) -> Option<usize> {
         self.queue.as_ref().map(|queue| queue.commands.len())
     }
 
-    /// How many keys are watched.
+    /// Returns the number of watched keys.
     pub(crate) fn watched(&self) -> usize {
         self.watched.len()
     }
 
-    /// Whether others may see what the queued commands do.
+    /// Returns whether any queued command has effects that other clients can observe.
+    // RENAME changes_others has_visible_effects
     pub(crate) fn changes_others(&self) -> bool {
         let mut queued = self.queue.iter().flat_map(|queue| &queue.commands);
         queued.any(|queued| queued.spec.changes_others())
     }
 
-    /// What the queued commands call, but for values that the store has received.
+    /// Returns the queued commands and their arguments, without uploaded values.
     pub(crate) fn calls(&self) -> impl Iterator<Item = (&Spec, Cow<'_, [Bytes]>)> {
         let queued = self.queue.iter().flat_map(|queue| &queue.commands);
         queued.map(|queued| (queued.spec, queued.call()))
     }
 
-    /// What lets another proxy go on watching: see [`WatchedKeys::stamps`].
+    /// Returns the stamps that let another proxy resume the watches; see [`WatchedKeys::stamps`].
     pub(crate) fn stamps(&self, here: Database) -> Option<Vec<(&Bytes, String)>> {
         self.watched.stamps(here)
     }
 
-    /// Another proxy has watched a key since this stamp.
+    /// Resumes a watch that another proxy began at `stamp`.
     pub(crate) fn continue_from(&mut self, place: &(Database, Bytes), stamp: &[u8]) {
         self.watched.continue_from(place, stamp);
     }
 
-    /// For a while, no proxy has looked whether the watched keys changed.
+    /// Records that changes to the watched keys may have been missed, so `EXEC` will abort.
+    // RENAME miss mark_missed
     pub(crate) fn miss(&mut self) {
         self.watched.is_missed = true;
     }
 
-    /// A command is refused before it is queued: so is `EXEC`.
+    /// Records that a command was rejected while queuing, so `EXEC` will fail.
     pub(crate) fn refuse(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.refuse();

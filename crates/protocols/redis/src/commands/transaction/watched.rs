@@ -1,4 +1,4 @@
-//! Keys that `EXEC` wants to be unchanged.
+//! Tracks the keys that must be unchanged for `EXEC` to run.
 
 use bytes::Bytes;
 use infinicache_cache::{Database, KeyWatch, Keyspace};
@@ -7,32 +7,33 @@ use infinicache_resp::{ClientMemory, MemoryClaim};
 
 use crate::error_reply::ErrorReply;
 
-/// What a key takes besides its bytes, of which there are three copies.
+/// The memory overhead of a watch, in addition to three copies of its key.
 const KEY_COST: usize = 300;
 
-/// Watches that take no more than this outlive their proxy: some fifty.
+/// The maximum memory of watches that survive a failover, in bytes: about 50 keys.
+// RENAME STAMPED MAX_STAMPED_BYTES
 const STAMPED: usize = 20_000;
 
 /// The keys that a connection watches.
 #[derive(Default)]
 pub(super) struct WatchedKeys {
     watches: HashMap<(Database, Bytes), KeyWatch>,
-    /// What they take.
+    /// The memory used by `watches`, in bytes.
     bytes: usize,
     claim: MemoryClaim,
-    /// Whether changes may have been missed.
+    /// True if changes may have been missed.
     pub(super) is_missed: bool,
 }
 
 impl WatchedKeys {
-    /// Watches a key of the store, if there is memory for it.
+    /// Starts watching `key`. Fails if there is no memory for the watch.
     pub(super) async fn watch(
         &mut self,
         keyspace: &Keyspace,
         key: &[u8],
         memory: &ClientMemory,
     ) -> Result<(), ErrorReply> {
-        // A copy of its own, or the key would hold the read buffer that it came in.
+        // Copy the key so that it does not keep the read buffer alive.
         let place = (keyspace.database(), Bytes::copy_from_slice(key));
         if self.watches.contains_key(&place) {
             return Ok(());
@@ -46,17 +47,18 @@ impl WatchedKeys {
         Ok(())
     }
 
-    /// How many there are; one at least if changes may have been missed.
+    /// Returns the number of watched keys, or at least 1 if changes may have been missed.
     pub(super) fn len(&self) -> usize {
         self.watches.len().max(usize::from(self.is_missed))
     }
 
-    /// The keys, each with its database.
+    /// Returns each key with its database.
     pub(super) fn keys(&self) -> impl Iterator<Item = (Database, Bytes)> {
         self.watches.keys().cloned()
     }
 
-    /// Each key with its [stamp](KeyWatch::stamp), if all are unchanged, of this database, and few.
+    /// Returns each key with its [stamp](KeyWatch::stamp), or `None` if there are too many, or one
+    /// has changed or is not in database `here`.
     pub(super) fn stamps(&self, here: Database) -> Option<Vec<(&Bytes, String)>> {
         if self.bytes > STAMPED || self.are_changed() {
             return None;
@@ -69,13 +71,13 @@ impl WatchedKeys {
             .collect()
     }
 
-    /// An earlier run has watched a key since this stamp.
+    /// Resumes a watch that a previous leader began at `stamp`.
     pub(super) fn continue_from(&mut self, place: &(Database, Bytes), stamp: &[u8]) {
         let watch = self.watches.get(place).zip(str::from_utf8(stamp).ok());
         self.is_missed |= !watch.is_some_and(|(watch, stamp)| watch.continues(stamp));
     }
 
-    /// Whether one of them has been changed.
+    /// Returns whether any watched key has changed, or may have.
     pub(super) fn are_changed(&self) -> bool {
         self.is_missed || self.watches.values().any(KeyWatch::is_changed)
     }

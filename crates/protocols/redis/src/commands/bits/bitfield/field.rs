@@ -1,4 +1,4 @@
-//! Integers among bits, and what is done with them.
+//! Integer fields at bit offsets, and the `BITFIELD` operations on them.
 
 use bytes::Bytes;
 
@@ -8,15 +8,15 @@ use crate::{
     error_reply::ErrorReply,
 };
 
-/// An integer of 64 bits lies in so many bytes.
+/// The number of bytes that an unaligned 64-bit integer can span.
 pub(super) const SPAN: usize = 9;
 
-/// Where an integer is, and how it is written.
+/// The position and encoding of an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Field {
     is_signed: bool,
     bits: u32,
-    /// Of its first bit.
+    /// The offset of the first bit.
     offset: u64,
 }
 
@@ -27,7 +27,7 @@ pub(super) enum FieldOperation {
     Increment(i64, Overflow),
 }
 
-/// What becomes of a number that a field has no room for.
+/// The behavior when a number does not fit in its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overflow {
     Wrap,
@@ -51,11 +51,12 @@ impl FieldOperation {
         self != Self::Get
     }
 
-    /// What a field becomes that is `before`, and what is answered.
+    /// Applies the operation to a field that contains `before`. Returns the new value and the
+    /// reply.
     pub(super) fn apply(self, field: Field, before: i128) -> (i128, Option<i128>) {
         let (wanted, overflow) = match self {
             Self::Get => return (before, Some(before)),
-            // As Redis takes it: a negative number is a large one without a sign.
+            // As in Redis, a negative number is reinterpreted as a large unsigned one.
             Self::Set(number, overflow) if !field.is_signed => {
                 (i128::from(number as u64), overflow)
             }
@@ -109,7 +110,7 @@ impl Field {
         })
     }
 
-    /// The least and the greatest number that it has room for.
+    /// Returns the minimum and maximum values of the field.
     fn limits(self) -> (i128, i128) {
         if self.is_signed {
             let half = 1 << (self.bits - 1);
@@ -119,7 +120,7 @@ impl Field {
         }
     }
 
-    /// Of a number as much as it has room for.
+    /// Truncates `number` to the field's width, with sign extension if the field is signed.
     fn wrapped(self, number: i128) -> i128 {
         let unused = i128::BITS - self.bits;
         if self.is_signed {
@@ -129,22 +130,23 @@ impl Field {
         }
     }
 
-    /// The byte that has its first bit.
+    /// Returns the index of the byte that contains the first bit.
     pub(super) fn first_byte(self) -> u64 {
         self.offset / 8
     }
 
-    /// How long a value has to be that it lies in.
+    /// Returns the minimum length in bytes of a value that contains the field.
     pub(super) fn end(self) -> u64 {
         (self.offset + u64::from(self.bits)).div_ceil(8)
     }
 
-    /// How many bits of the bytes in which it lies come after it.
+    /// Returns the number of bits that follow the field within its [`SPAN`] bytes.
+    // RENAME behind trailing_bits
     fn behind(self) -> u32 {
         SPAN as u32 * 8 - self.bits - (self.offset % 8) as u32
     }
 
-    /// The number that is in the bytes in which it lies.
+    /// Extracts the field from `bytes`, which start at its first byte.
     pub(super) fn read(self, bytes: [u8; SPAN]) -> i128 {
         let all = bytes
             .iter()
@@ -152,7 +154,7 @@ impl Field {
         self.wrapped((all >> self.behind()) as i128)
     }
 
-    /// The same bytes with another number in it.
+    /// Returns `bytes` with the field set to `number`.
     pub(super) fn write(self, bytes: [u8; SPAN], number: i128) -> [u8; SPAN] {
         let mask = ((1u128 << self.bits) - 1) << self.behind();
         let number = (number as u128) << self.behind() & mask;
@@ -177,7 +179,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_number_is_read_as_it_was_written_and_nothing_beside_it_changes(
+        fn write_round_trips_and_preserves_other_bits(
             bytes: [u8; SPAN],
             number: i64,
             is_signed: bool,
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_field_has_no_room_for_wraps_or_stops_or_is_refused() {
+    fn overflow_wraps_saturates_or_fails() {
         use FieldOperation::{Increment, Set};
         use Overflow::{Fail, Saturate, Wrap};
         let (signed, unsigned) = (field("i8", 0), field("u8", 0));

@@ -4,8 +4,8 @@
 //! CLIENT GETREDIR | TRACKINGINFO
 //! ```
 //!
-//! How the proxy tells a client of changed keys, so that the client can cache their values;
-//! [`Tracking`] has the options.
+//! Configures the invalidation messages that let a client cache values. See [`Tracking`] for the
+//! options.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -32,7 +32,8 @@ pub(super) fn track(presence: &mut Presence, args: &[Bytes]) -> Answer {
     Ok(ok())
 }
 
-/// What a client says of its next command.
+/// Runs `CLIENT CACHING`, which opts the next command in to or out of tracking.
+// RENAME announce set_caching
 pub(super) fn announce(presence: &mut Presence, arg: &Bytes) -> Answer {
     let mode = presence.tracking.as_ref().map(|tracking| tracking.mode);
     let refused = match (mode, word(arg).as_str()) {
@@ -53,8 +54,8 @@ pub(super) fn announce(presence: &mut Presence, arg: &Bytes) -> Answer {
     Err(ErrorReply::text(refused))
 }
 
-/// The id of the client that hears of keys instead of this one: 0 if this one hears of them itself, -1
-/// if it tracks no keys.
+/// Returns the ID of the client that invalidations are redirected to: 0 without redirection, and -1
+/// if tracking is off.
 pub(super) fn redirect(tracking: Option<&Tracking>) -> i64 {
     tracking.map_or(-1, |tracking| {
         tracking.redirect.map_or(0, |client| client as i64)
@@ -64,13 +65,13 @@ pub(super) fn redirect(tracking: Option<&Tracking>) -> i64 {
 pub(super) fn describe(presence: &Presence) -> BytesFrame {
     let (mut flags, mut prefixes) = (vec!["off"], Vec::new());
     if let Some(tracking) = &presence.tracking {
-        let is_told = presence.is_caching_told;
+        let is_overridden = presence.is_caching_told;
         flags = match tracking.mode {
             TrackingMode::Read => vec!["on"],
             TrackingMode::Broadcast => vec!["on", "bcast"],
-            TrackingMode::OptIn if is_told => vec!["on", "optin", "caching-yes"],
+            TrackingMode::OptIn if is_overridden => vec!["on", "optin", "caching-yes"],
             TrackingMode::OptIn => vec!["on", "optin"],
-            TrackingMode::OptOut if is_told => vec!["on", "optout", "caching-no"],
+            TrackingMode::OptOut if is_overridden => vec!["on", "optout", "caching-no"],
             TrackingMode::OptOut => vec!["on", "optout"],
         };
         flags.extend(tracking.skips_own.then_some("noloop"));

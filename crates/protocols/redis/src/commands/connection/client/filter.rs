@@ -5,7 +5,7 @@
 //!              MAXAGE seconds | SKIPME yes | no] ...
 //! ```
 //!
-//! Which clients are meant.
+//! Parses and evaluates the filters that select clients.
 
 use bytes::Bytes;
 use infinicache_host::clock;
@@ -17,7 +17,7 @@ use crate::{
     notify::clients::ClientEntry,
 };
 
-/// Which clients are meant: those that fit all that is given.
+/// A set of conditions that a client must all satisfy.
 #[derive(Debug)]
 pub(super) struct ClientFilter {
     ids: Option<Vec<u64>>,
@@ -25,12 +25,12 @@ pub(super) struct ClientFilter {
     peer: Option<Bytes>,
     local: Option<Bytes>,
     user: Option<Bytes>,
-    /// Connected for at least so many seconds.
+    /// The minimum age of the connection, in seconds.
     age: Option<u64>,
     pub(super) skips_own: bool,
 }
 
-/// What clients are connected for. There are no replicas here.
+/// The `TYPE` of a client. No client is of type `Replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientKind {
     Normal,
@@ -53,7 +53,8 @@ impl Default for ClientFilter {
 }
 
 impl ClientFilter {
-    /// The options of `CLIENT LIST`.
+    /// Parses the options of `CLIENT LIST`.
+    // RENAME listed parse_list
     pub(super) fn listed(options: &[Bytes]) -> Result<Self, ErrorReply> {
         let mut filter = Self::default();
         match options {
@@ -73,7 +74,7 @@ impl ClientFilter {
         Ok(filter)
     }
 
-    /// All that connected from an address.
+    /// Returns a filter for the clients that connected from `address`, including the caller.
     pub(super) fn from_address(address: &Bytes) -> Self {
         Self {
             peer: Some(address.clone()),
@@ -82,7 +83,8 @@ impl ClientFilter {
         }
     }
 
-    /// The options of `CLIENT KILL`.
+    /// Parses the options of `CLIENT KILL`.
+    // RENAME killed parse_kill
     pub(super) fn killed(accounts: &Accounts, options: &[Bytes]) -> Result<Self, ErrorReply> {
         let mut filter = Self::default();
         for option in options.chunks(2) {
@@ -122,6 +124,7 @@ impl ClientFilter {
         Ok(filter)
     }
 
+    // RENAME fits matches
     pub(super) fn fits(&self, client: &ClientEntry) -> bool {
         let is = |wanted: &Option<Bytes>, address: &str| {
             wanted

@@ -1,4 +1,4 @@
-//! What `CLIENT HELP` tells.
+//! The text of `CLIENT HELP`.
 
 pub(super) const LINES: &[&str] = &[
     "CACHING (YES|NO)",

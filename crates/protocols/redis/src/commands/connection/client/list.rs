@@ -1,4 +1,4 @@
-//! What the proxy reports of a client: a line of names and values.
+//! Formats a client for `CLIENT LIST` and `CLIENT INFO`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,7 +11,7 @@ use crate::{
     table::COMMANDS,
 };
 
-/// What the proxy reports of a client, as a line.
+/// Formats `client` as a line of `name=value` pairs.
 pub(crate) fn line(client: &ClientEntry) -> String {
     let (age, idle) = client.ages(clock::now());
     let [channels, patterns, shard_channels] =
@@ -19,7 +19,7 @@ pub(crate) fn line(client: &ClientEntry) -> String {
     let (flags, command) = (flags(client), last_command(client));
     let about = client.about().clone();
     let waiting = client.inbox.bytes();
-    // What is not counted for each client; some clients insist on numbers.
+    // These fields are not tracked per client, but some libraries require numbers.
     let none = "0".to_owned();
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     [
@@ -63,7 +63,7 @@ pub(crate) fn line(client: &ClientEntry) -> String {
         + "\n"
 }
 
-/// One letter for each thing that is special about a client, or `N`.
+/// Returns one letter for each flag that is set, or `N` if none is.
 fn flags(client: &ClientEntry) -> String {
     let about = client.about();
     let tracking = about.tracking.as_ref();

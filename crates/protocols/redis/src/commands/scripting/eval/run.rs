@@ -1,13 +1,13 @@
-//! One run of a script.
+//! Executes one invocation of a script.
 //!
-//! The script takes a thread of its own, as it may compute for long. Each of its commands is a
-//! question to the task of its client, which has the store:
+//! The script runs on its own thread because it may compute for a long time. It sends each command
+//! to the client's task, which owns the keyspace:
 //!
 //! ```text
 //! task    ─ script ─▶ thread
-//!         ◀─ command ─       as often as it calls
+//!         ◀─ command ─       once per call
 //!          ─ reply ──▶
-//!         ◀─ answer ──
+//!         ◀─ result ──
 //! ```
 
 use std::{
@@ -44,33 +44,36 @@ use crate::{
     value::{read, read::Reading},
 };
 
-/// How long a script may take, with its commands: others wait for its keys.
+/// The time limit for a script, including its commands. Other clients wait for its keys.
+// RENAME LONGEST TIME_LIMIT
 const LONGEST: Duration = Duration::from_secs(5);
 
 const TOO_LONG: &str = "ERR Error running script: it took longer than 5 seconds.";
 
-/// Bytes that the locks of a script's undeclared keys may take, and what one takes besides its key.
+/// The memory limit for the locks on a script's undeclared keys, and the overhead per lock.
 const LOCK_MEMORY: usize = 64 << 20;
 const LOCK_OVERHEAD: usize = 256;
 
-/// The longest value that a script can read.
+/// The size of the largest value that a script can read.
+// RENAME LONGEST_VALUE MAX_VALUE_BYTES
 const LONGEST_VALUE: u64 = 16 << 20;
 
-/// What a script asks, and where the answer goes.
+/// A request from a script, and the channel for its reply.
+// RENAME ScriptQuestion ScriptRequest
 type ScriptQuestion = (HostRequest, oneshot::Sender<BytesFrame>);
 
-/// A script with what it is run on.
+/// A script with its keys and arguments.
 pub(super) struct Invocation<'a> {
     pub(super) script: Script,
     pub(super) is_read_only: bool,
-    /// Whether its commands may store more.
+    /// True if the script may run `denyoom` commands.
     pub(super) may_take_memory: bool,
     pub(super) keys: &'a [Bytes],
     pub(super) args: &'a [Bytes],
 }
 
 impl Invocation<'_> {
-    /// Runs it while no other client changes its keys.
+    /// Runs the script with its keys locked.
     pub(super) async fn run(self, call: Call<'_>) -> Answer {
         let Call {
             state,
@@ -99,7 +102,7 @@ impl Invocation<'_> {
         };
         let deadline = clock::now() + LONGEST;
         let running = state.scripts.begin();
-        // If this is given up, so is the script.
+        // Stop the script if this future is dropped.
         let _guard = StopOnDrop(running.stop.clone());
         let (asking, mut asked) = mpsc::channel::<ScriptQuestion>(1);
         let (stop, keys, args) = (running.stop.clone(), self.keys.to_vec(), self.args.to_vec());
@@ -144,16 +147,17 @@ impl Invocation<'_> {
     }
 }
 
-/// Ends a script whose client waits for it no more.
+/// A guard that stops a script when its client no longer waits for it.
 struct StopOnDrop(Stop);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.now("ERR nobody waits for the script");
+        self.0
+            .now("ERR script canceled: its client is no longer waiting");
     }
 }
 
-/// Asks the client's task. It is called on the script's thread.
+/// Sends a request from the script's thread to the client's task, and blocks for the reply.
 fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: HostRequest) -> BytesFrame {
     let (sender, reply) = oneshot::channel();
     let is_asked = asking.blocking_send((question, sender)).is_ok();
@@ -161,7 +165,7 @@ fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: HostRequest) -> BytesFra
     reply.unwrap_or_else(|| BytesFrame::Error("ERR the script has ended".into()))
 }
 
-/// Runs the commands of a script.
+/// The executor of a script's commands.
 struct Commands<'a> {
     state: &'a ServerContext,
     client: Client,
@@ -199,7 +203,7 @@ impl Commands<'_> {
         })
     }
 
-    /// Whether the client of the script may run a command.
+    /// Implements `redis.acl_check_cmd`: returns whether the client may run the command.
     fn may_run(&self, args: &[Bytes]) -> BytesFrame {
         if Demand::of(args).is_none() {
             let text = "ERR Invalid command passed to redis.acl_check_cmd()";
@@ -208,7 +212,7 @@ impl Commands<'_> {
         BytesFrame::Integer(self.client.account.may(args).is_ok().into())
     }
 
-    /// The command that is called, if a script may call it.
+    /// Looks up the command in `args` and checks that the script may call it.
     fn find(&self, args: &[Bytes]) -> Result<&'static Spec, ErrorReply> {
         let spec = args.first().and_then(|name| table::find(name));
         let spec = spec.ok_or(ErrorReply::text(
@@ -252,7 +256,7 @@ impl Commands<'_> {
         self.lock_memory += bytes;
         if self.lock_memory > LOCK_MEMORY {
             return Err(ErrorReply::text(
-                "ERR the script uses too many undeclared keys: their locks may take 64 MiB",
+                "ERR the script uses too many undeclared keys: their locks exceed 64 MiB",
             ));
         }
         keyspace.isolate_more(&keys).await;
@@ -293,7 +297,8 @@ impl Commands<'_> {
     }
 }
 
-/// Reads what a command is answered with, which a script has to hold.
+/// Reads a command's reply entirely into memory, because a script cannot stream it.
+// RENAME whole buffer_reply
 async fn whole(keyspace: &Keyspace, value: ToSend) -> Answer {
     const TOO_LARGE: ErrorReply = ErrorReply::text("ERR the value is too large for a script");
     if value.held() > LONGEST_VALUE {

@@ -1,9 +1,10 @@
 //! Decides from a script's text whether it may run concurrently with other scripts.
 //!
-//! Two scripts that lock keys while they run can deadlock, and a script that has written cannot be rolled
-//! back. So scripts take turns, unless every key in every `redis.call` is visibly `KEYS[n]`, or a local
-//! name for it. Anything that this check does not understand counts as an undeclared key. A script written
-//! to deceive it still locks each key that it uses, and its time limit ends a deadlock.
+//! Two scripts that lock keys while they run can deadlock, and a script's writes cannot be rolled
+//! back. So scripts run one at a time, unless every key in every `redis.call` is literally
+//! `KEYS[n]` or a local alias of it. Anything that this check does not understand counts as an
+//! undeclared key. A script written to deceive it still locks each key it uses, and its time limit
+//! ends a deadlock.
 
 use infinicache_cache::ScriptTurn;
 
@@ -14,7 +15,8 @@ use crate::{
 
 type Token<'a> = &'a [u8];
 
-/// The longest script that is examined.
+/// The maximum length of a script that is analyzed. Longer scripts run exclusively.
+// RENAME LONGEST MAX_SCRIPT_BYTES
 const LONGEST: usize = 16 << 10;
 
 /// Returns the turn that a script needs.
@@ -27,8 +29,8 @@ pub(super) fn turn(text: &[u8]) -> ScriptTurn {
     }
 }
 
-/// Splits Lua into words, strings and operators, without comments. Returns `None` for a long bracket or
-/// an unterminated string.
+/// Splits Lua into words, strings and operators, without comments. Returns `None` for a long
+/// bracket or an unterminated string.
 fn tokens(mut text: &[u8]) -> Option<Vec<Token<'_>>> {
     let mut tokens = Vec::new();
     loop {
@@ -150,14 +152,14 @@ mod tests {
     ];
 
     #[test]
-    fn scripts_with_visibly_declared_keys_run_concurrently() {
+    fn declared_keys_allow_concurrency() {
         for text in CONCURRENT {
             assert_eq!(turn(text.as_bytes()), ScriptTurn::Concurrent, "{text}");
         }
     }
 
     #[test]
-    fn any_other_script_takes_turns() {
+    fn other_scripts_run_exclusively() {
         for text in [
             "redis.call('incr', KEYS[1]) redis.call('incr', ARGV[1])",
             "redis.call('get', KEYS[1] .. ':count')",
@@ -184,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_prefix_of_a_script_hides_a_later_undeclared_key(
+        fn no_prefix_hides_an_undeclared_key(
             text in prop::sample::select(&CONCURRENT[..]),
             cut in any::<prop::sample::Index>(),
         ) {

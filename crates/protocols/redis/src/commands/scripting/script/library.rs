@@ -1,4 +1,4 @@
-//! The scripts that clients can call by their digest, and those that are running.
+//! Caches scripts by digest and tracks the running ones.
 
 use std::{
     sync::{
@@ -18,21 +18,23 @@ use tokio::sync::Semaphore;
 use super::{key_use, preserved::PreservedScripts};
 use crate::error_reply::ErrorReply;
 
-/// Bytes that scripts take whose text is kept. Those that are called least are forgotten first, and
-/// their clients send them again.
+/// The capacity of the script cache, in bytes. The least used scripts are evicted first, and their
+/// clients resend them.
 const MEMORY: u64 = 16 << 20;
 
-/// What a script takes besides its text.
+/// The memory overhead of a cached script, in bytes.
 const OVERHEAD: u64 = 200;
 
-/// Scripts that run at once: each may take 64 MiB, and a thread.
+/// The maximum number of concurrent scripts. Each uses a thread and up to 64 MiB.
+// RENAME AT_ONCE MAX_CONCURRENT
 const AT_ONCE: usize = 8;
 
-/// How long a script waits for its turn, its declared keys and a thread, and its error after that.
+/// The time a script waits for its turn, its declared keys and a thread before it gets [`BUSY`].
+// RENAME LONGEST_WAIT MAX_WAIT
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(30);
 pub(crate) const BUSY: ErrorReply = ErrorReply::text("BUSY too many scripts are running");
 
-/// All that is known of scripts.
+/// The cached, preserved and running scripts.
 #[derive(Debug)]
 pub(crate) struct Scripts {
     texts: Cache<Digest, (Bytes, ScriptTurn), Weight>,
@@ -45,7 +47,7 @@ pub(crate) struct Scripts {
 #[derive(Debug, Default)]
 pub(crate) struct Running {
     pub(crate) stop: Stop,
-    /// Whether it has changed anything: then it is not ended by a client.
+    /// True once the script has called a write command. `SCRIPT KILL` cannot stop it after that.
     pub(crate) has_written: AtomicBool,
 }
 
@@ -70,7 +72,7 @@ impl Default for Scripts {
 }
 
 impl Scripts {
-    /// The script of a digest, if its text is known.
+    /// Returns the cached script with this digest.
     pub(crate) fn get(&self, digest: Digest) -> Option<Script> {
         let (text, _) = self.texts.get(&digest)?;
         Some(Script { text, digest })
@@ -82,27 +84,30 @@ impl Scripts {
         kept.map_or_else(|| key_use::turn(&script.text), |(_, turn)| turn)
     }
 
-    /// Remembers a script.
+    /// Adds a script to the cache.
+    // RENAME keep insert
     pub(crate) fn keep(&self, script: &Script) {
         if self.texts.get(&script.digest).is_none() {
-            // A copy of its own, or the text would hold the read buffer that it came in.
+            // Copy the text so that it does not keep the read buffer alive.
             let text = Bytes::copy_from_slice(&script.text);
             self.texts
                 .insert(script.digest, (text, key_use::turn(&script.text)));
         }
     }
 
-    /// How many are remembered, and the bytes that they take.
+    /// Returns the number of cached scripts and their size in bytes.
+    // RENAME kept usage
     pub(crate) fn kept(&self) -> (usize, u64) {
         (self.texts.len(), self.texts.weight())
     }
 
+    // RENAME forget_all clear
     pub(crate) fn forget_all(&self) {
         self.texts.clear();
         self.preserved.clear();
     }
 
-    /// A script begins to run; it is known for as long as the answer lives.
+    /// Registers a running script until the returned handle is dropped.
     pub(crate) fn begin(&self) -> Arc<Running> {
         let running = Arc::default();
         let mut all = self.running();
@@ -111,11 +116,11 @@ impl Scripts {
         running
     }
 
-    /// Ends the scripts that run, but for those that have changed something.
+    /// Stops all running scripts that have not written.
     ///
     /// # Errors
     ///
-    /// What the client is answered if there are none.
+    /// Returns `NOTBUSY` if no script is running, and `UNKILLABLE` if all have written.
     pub(crate) fn kill(&self) -> Result<(), ErrorReply> {
         let all: Vec<_> = self.running().iter().filter_map(Weak::upgrade).collect();
         let has_written = |it: &Arc<Running>| it.has_written.load(Relaxed);
@@ -127,7 +132,7 @@ impl Scripts {
         if all.iter().all(has_written) {
             return Err(ErrorReply::text(
                 "UNKILLABLE Sorry the script already executed write commands against the dataset. \
-                 It ends by itself once its time is up.",
+                 It will be stopped when it reaches its time limit.",
             ));
         }
         for running in all.iter().filter(|it| !has_written(it)) {
@@ -139,7 +144,6 @@ impl Scripts {
     }
 
     fn running(&self) -> MutexGuard<'_, Vec<Weak<Running>>> {
-        // A list is whole between any two statements.
         self.running.lock()
     }
 }

@@ -1,7 +1,8 @@
-//! The scripts that each user calls by digest, which its sessions load again after a failover.
+//! Records the scripts that each user calls by digest, so its sessions reload them after a
+//! failover.
 //!
-//! They are kept by user because a front can read the description of its session, and must not learn the
-//! scripts of other users.
+//! They are stored per user because a front can read the description of its session, and must not
+//! learn the scripts of other users.
 
 use bytes::{Bytes, BytesMut};
 use infinicache_host::hash::HashMap;
@@ -9,7 +10,8 @@ use infinicache_resp::request;
 use infinicache_script::{Digest, Script};
 use parking_lot::{Mutex, MutexGuard};
 
-/// Bytes of scripts that a session can carry: half of its description.
+/// The maximum size of a session's scripts: half the limit for its description.
+// RENAME MOST MAX_BYTES
 const MOST: usize = 32 << 10;
 
 /// The preserved scripts of all users. The value is `None` for a user who has too many.
@@ -19,7 +21,7 @@ pub(crate) struct PreservedScripts(Mutex<HashMap<Bytes, Option<UserScripts>>>);
 #[derive(Debug, Default)]
 struct UserScripts {
     digests: Vec<Digest>,
-    /// A `SCRIPT LOAD` for each.
+    /// One encoded `SCRIPT LOAD` per script.
     commands: Bytes,
 }
 

@@ -1,4 +1,4 @@
-//! The parameters of Redis that clients ask for.
+//! The Redis parameters that `CONFIG` exposes.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering::Relaxed},
@@ -14,28 +14,28 @@ use crate::{
     stats::{observer::RedisObserver, slow_log},
 };
 
-/// A parameter with what it is now.
+/// A parameter and its current value.
 pub(super) struct Parameter<'a> {
     pub(super) name: &'static str,
     pub(super) value: String,
     pub(super) setting: Option<Setting<'a>>,
 }
 
-/// What a client may change.
+/// The target of a parameter that `CONFIG SET` can change.
 #[derive(Clone, Copy)]
 pub(super) enum Setting<'a> {
-    /// A number between two others, both included.
+    /// An integer with its inclusive minimum and maximum.
     Number(&'a AtomicI64, i64, i64),
     KeyEvents(&'a KeyEvents),
-    /// How many bytes values may have together.
+    /// The limit on the total size of values (`maxmemory`).
     Memory(&'a RedisObserver),
 }
 
-/// All there are, by name.
+/// Returns all parameters.
 pub(super) fn all(state: &ServerContext) -> Vec<Parameter<'_>> {
     let figures = state.observer.figures();
     let limits = figures.limits;
-    // Of a part of a second, which Redis does not know, a client had better hear as of a whole one.
+    // Redis uses whole seconds. Round up, because 0 would mean disabled.
     let seconds = |time: Duration| time.as_millis().div_ceil(1000).to_string();
     let fixed = [
         ("appendonly", "no".to_owned()),
