@@ -54,7 +54,7 @@ pub(crate) fn check(
     let entry = state.hub.clients.get(client.id);
     if changes_prefix && entry.is_some_and(|it| it.has_names()) {
         return Err(ErrorReply::text(
-            "ERR cannot AUTH as a user with a different prefix inside a transaction or while \
+            "ERR cannot AUTH as a user with another prefix inside a transaction or while \
              watching keys, tracking keys or subscribed to channels",
         ));
     }
