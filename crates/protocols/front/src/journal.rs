@@ -28,7 +28,7 @@ const OVERHEAD: usize = 64;
 
 /// The reply to a command that a lost leader may have run and that cannot be replayed.
 pub(crate) const IN_DOUBT: &str =
-    "INDOUBT the proxy was lost before it answered: the command may have been done, or not";
+    "INDOUBT the leader was lost before it replied; the command may or may not have run";
 
 /// The reply to a command that has not run and cannot be replayed.
 pub(crate) const NOT_RUN: &str =

@@ -1,14 +1,15 @@
-//! Reading arguments.
+//! Parses and validates command arguments.
 
 use bytes::Bytes;
 use infinicache_resp as resp;
 
 use super::error_reply::ErrorReply;
 
-/// Longest key: with each chunk of its value the node keeps it in a label, which has to fit a frame.
+/// Maximum key length in bytes. Nodes store the key in the label of each chunk, and a label must
+/// fit in a frame.
 pub(crate) const MAX_KEY: usize = 255 << 10;
 
-/// An argument as a key.
+/// Returns `arg` if it is short enough to be a key.
 pub(crate) fn key(arg: &Bytes) -> Result<&Bytes, ErrorReply> {
     match arg.len() {
         0..=MAX_KEY => Ok(arg),
@@ -16,13 +17,13 @@ pub(crate) fn key(arg: &Bytes) -> Result<&Bytes, ErrorReply> {
     }
 }
 
-/// All of `args` as keys.
+/// Returns `args` if all of them are short enough to be keys.
 pub(crate) fn keys(args: &[Bytes]) -> Result<&[Bytes], ErrorReply> {
     args.iter().try_for_each(|arg| key(arg).map(drop))?;
     Ok(args)
 }
 
-/// The keys that the arguments of an `EVAL` declare, and those behind them.
+/// Splits the arguments of `EVAL` into the declared keys and the arguments that follow them.
 pub(crate) fn declared_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), ErrorReply> {
     let count = integer(&args[2])?;
     let Ok(count) = usize::try_from(count) else {
@@ -33,20 +34,21 @@ pub(crate) fn declared_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Erro
     ))
 }
 
-/// The longest text of an integer, with its sign.
+/// Maximum length of an integer in decimal, including its sign.
+// RENAME LONGEST_INTEGER MAX_INTEGER_LEN
 pub(crate) const LONGEST_INTEGER: u64 = 20;
 
-/// An argument as an integer.
+/// Parses an argument as an integer.
 pub(crate) fn integer(arg: &[u8]) -> Result<i64, ErrorReply> {
     resp::integer(arg).ok_or(ErrorReply::NOT_AN_INTEGER)
 }
 
-/// An argument as a word: upper case, empty if it is none.
+/// Returns an argument in upper case, for matching keywords. Returns `""` if it is not UTF-8.
 pub(crate) fn word(arg: &[u8]) -> String {
     str::from_utf8(arg).unwrap_or_default().to_ascii_uppercase()
 }
 
-/// Whether an argument is `ON`, or `OFF`.
+/// Parses `ON` as true and `OFF` as false.
 pub(crate) fn switch(arg: &[u8]) -> Result<bool, ErrorReply> {
     match word(arg).as_str() {
         "ON" => Ok(true),
@@ -55,13 +57,13 @@ pub(crate) fn switch(arg: &[u8]) -> Result<bool, ErrorReply> {
     }
 }
 
-/// An argument as text for an error message, cut as Redis does.
+/// Returns at most `length` bytes of an argument as text, for an error message.
 pub(crate) fn excerpt(arg: &[u8], length: usize) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(length)]).into_owned()
 }
 
-/// A time at which something expires, in milliseconds since 1970: one that is given has to be later
-/// than 1970, and a time to live more than nothing. `name` is the command's.
+/// Parses an expire time or a TTL, and returns the expire time in Unix milliseconds. The number
+/// must be positive. `name` is the command name for the error reply.
 pub(crate) fn positive_time(
     name: &str,
     number: &[u8],
@@ -80,7 +82,7 @@ pub(crate) fn positive_time(
         .ok_or_else(|| ErrorReply::expire_time(name))
 }
 
-/// In what a duration or a time is given.
+/// The unit of a duration or timestamp argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeUnit {
     Seconds,
@@ -88,7 +90,7 @@ pub(crate) enum TimeUnit {
 }
 
 impl TimeUnit {
-    /// `number` of these in milliseconds, unless that overflows.
+    /// Converts `number` from this unit to milliseconds. Returns `None` on overflow.
     pub(crate) fn milliseconds(self, number: i64) -> Option<i64> {
         match self {
             Self::Seconds => number.checked_mul(1000),
@@ -97,7 +99,7 @@ impl TimeUnit {
     }
 }
 
-/// From when the time is counted.
+/// The origin of a time argument: now for a TTL, or the Unix epoch for a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Since {
     Now,
@@ -113,8 +115,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_key_fits_a_label() {
-        // With the mark of its database, and what a tenant does not see of it.
+    fn longest_key_fits_in_a_label() {
+        // The stored key also has a database marker and a tenant prefix.
         let longest = [0; MAX_KEY + 2 + Prefix::LONGEST];
         assert!(label::length(&longest) <= MAX_LABEL);
     }

@@ -1,14 +1,14 @@
-//! Takes a command from its name to its handler.
+//! Routes a command to its handler.
 //!
-//! [`dispatch`] is the entry for every client. It calls [`execute`], directly or, for a front,
-//! through [`turn`]. That applies the [`admission`] checks and routes the command:
+//! [`dispatch`] is the entry point for every client. It calls [`execute`], directly or, for a
+//! front, through [`turn`]. `execute` applies the [`admission`] checks and routes the command:
 //!
 //! - commands on keys go to [`pipeline`], which runs `GET` and `SET` itself and finds the handlers
 //!   of the others in [`values`];
 //! - commands on the connection or the server go to [`call`];
 //! - commands after `MULTI` go to [`transaction`].
 //!
-//! [`dispatch_cached`] is a shortcut for reads that need no node.
+//! [`dispatch_cached`] is a fast path for reads that need no node.
 
 pub(crate) mod admission;
 pub(crate) mod batch;
@@ -54,8 +54,8 @@ pub(crate) async fn dispatch<R: Input, W: Output>(
     }
 }
 
-/// Answers a command from the proxy's memory if possible, and returns whether it did. Otherwise the
-/// caller must pass the command to [`dispatch`].
+/// Serves a command from the proxy's memory if possible, and returns whether it did. If it did not,
+/// the caller must pass the command to [`dispatch`].
 pub(crate) fn dispatch_cached<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: &Command,
@@ -100,7 +100,7 @@ pub(crate) async fn execute<R: Input, W: Output>(
         },
         (spec, admitted) => {
             session.transaction.refuse();
-            // What was before is to be seen in the metrics.
+            // Make earlier commands visible in the metrics.
             session.tell();
             let flow = match admitted {
                 Ok(()) => reject_unknown(session, command).await,
@@ -109,12 +109,12 @@ pub(crate) async fn execute<R: Input, W: Output>(
             report(session, spec.map_or("unknown", |spec| spec.name), flow)
         }
     };
-    let is_of_client = spec.is_some_and(|spec| spec.verb == Verb::Client);
-    let is_next_to_come = is_of_client || session.transaction.is_begun();
-    session.presence.end_command(is_next_to_come);
+    let is_client_command = spec.is_some_and(|spec| spec.verb == Verb::Client);
+    let keeps_caching_flag = is_client_command || session.transaction.is_begun();
+    session.presence.end_command(keeps_caching_flag);
     match flow {
         Ok(Flow::Continue | Flow::Immediate) if session.presence.is_closing => Ok(Flow::Close),
-        // An event loop would give it back at once.
+        // An event loop would hand this session back immediately.
         Ok(Flow::Immediate) if !session.presence.is_plain() => Ok(Flow::Continue),
         flow => flow,
     }
@@ -132,18 +132,18 @@ async fn route<R: Input, W: Output>(
         return flow;
     }
     session.presence.track_reads(spec, &command.args);
-    let is_seen = session.presence.hub.monitors.are_some();
-    let mut seen = is_seen.then(|| command.args.clone());
-    // Its own commands come after it.
+    let is_monitored = session.presence.hub.monitors.are_some();
+    let mut monitored = is_monitored.then(|| command.args.clone());
+    // Monitors must see a script before the commands that it calls.
     if matches!(spec.verb, Verb::Eval(_))
-        && let Some(args) = seen.take()
+        && let Some(args) = monitored.take()
     {
         session.show(&args);
     }
     let span = debug_span!("command", command = spec.name);
     let flow = match spec.verb {
         Verb::Values(verb) => {
-            // Pinned first: a large future would be copied into the one with the span.
+            // Pin first, or this large future would be copied into the instrumented one.
             let running = pin!(pipeline::run_with_followers(session, spec, verb, command));
             running.instrument(span).await
         }
@@ -155,7 +155,7 @@ async fn route<R: Input, W: Output>(
             flow
         }
         _ => {
-            // What was before is to be seen in the metrics.
+            // Make earlier commands visible in the metrics, which this command may read.
             session.tell();
             let name = name(spec, &command.args);
             let flow = run_session_command(session, spec, command)
@@ -164,19 +164,19 @@ async fn route<R: Input, W: Output>(
             report(session, name, flow)
         }
     };
-    if let Some(args) = seen {
+    if let Some(args) = monitored {
         session.show(&args);
     }
     flow
 }
 
-/// A command's name; that of a subcommand is like `client|id`.
+/// Returns a command's name, or a name such as `client|id` for a subcommand.
 fn name(spec: &Spec, args: &[Bytes]) -> &'static str {
     let called = spec.is_container().then(|| acl::name(args));
     called.flatten().unwrap_or(spec.name)
 }
 
-/// Reports a command that was answered, or has ended the connection.
+/// Records a finished command in the metrics. It counts as an error if it ended the connection.
 fn report<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     name: &'static str,
@@ -189,7 +189,7 @@ fn report<R: Input, W: Output>(
     flow
 }
 
-/// Runs a command on the connection or the server, if all its arguments can be held.
+/// Runs a command on the connection or the server, or rejects it if its arguments are too large.
 async fn run_session_command<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
@@ -217,7 +217,7 @@ async fn run_session_command<R: Input, W: Output>(
         Verb::Reset | Verb::PubSub(PubSubVerb::Unsubscribe(_))
     );
     if is_unsubscribed {
-        // What was published until then comes before the reply.
+        // Messages published before the unsubscribe must precede its reply.
         let inbox = &session.presence.client.inbox;
         inbox.take_all(session.connection.replies(), true);
     }
@@ -236,8 +236,8 @@ async fn reject_unknown<R: Input, W: Output>(
     let Some((name, args)) = command.args.split_first() else {
         return reject(session, &command, ErrorReply::ARGUMENTS_TOO_LONG).await;
     };
-    // A browser that was made to send HTTP here: as Redis does, hang up before
-    // what it sends next is taken for commands.
+    // A browser may have been tricked into sending HTTP to this port. Like Redis, disconnect before
+    // the request body is run as commands.
     if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
         session.result = CommandResult::Error;
         return Ok(Flow::HangUp);
@@ -259,13 +259,14 @@ async fn reject_unknown<R: Input, W: Output>(
     reject(session, &command, refused).await
 }
 
-/// What Redis shows of an argument: it ends at its first zero byte.
+/// Truncates an argument as Redis does in errors: at `length` bytes or at the first NUL byte.
+// RENAME shown truncate_for_error
 fn shown(arg: &[u8], length: usize) -> &[u8] {
     let arg = &arg[..arg.len().min(length)];
     arg.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
-/// Refuses a command of which a part may not have been read.
+/// Rejects a command, and discards any part of it that is still in the socket.
 async fn reject<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: &Command,

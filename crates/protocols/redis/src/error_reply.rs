@@ -1,5 +1,5 @@
-//! Error replies. The texts are those of Redis where Redis has one: clients,
-//! and people who search for them, know them.
+//! Error replies. Where Redis has an equivalent error, the text is identical, because clients match
+//! on it and users search for it.
 
 use std::borrow::Cow;
 
@@ -8,10 +8,10 @@ use infinicache_engine::Error;
 use infinicache_wire::write_options::WriteOptionsError;
 use redis_protocol::resp2::types::BytesFrame;
 
-/// A command's reply.
+/// The reply to a command: a frame or an error.
 pub(crate) type Answer = Result<BytesFrame, ErrorReply>;
 
-/// Why a command was not done: the text of its error reply.
+/// The text of an error reply, including its prefix, such as `ERR`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ErrorReply(Cow<'static, [u8]>);
 
@@ -22,44 +22,50 @@ impl ErrorReply {
     pub(crate) const KEY_TOO_LONG: Self =
         Self::text("ERR key exceeds maximum allowed size (261120 bytes)");
     pub(crate) const ARGUMENTS_TOO_LONG: Self =
-        Self::text("ERR arguments take more memory than there is for queries of clients");
+        Self::text("ERR arguments exceed the memory available for client queries");
     pub(crate) const REPLY_TOO_LONG: Self =
-        Self::text("ERR the reply takes more memory than there is for replies to clients");
+        Self::text("ERR reply exceeds the memory available for client replies");
+    // The simulation's `refusal` matches on the texts of `LOADING` and `NO_LEASE`.
     pub(crate) const LOADING: Self =
-        Self::text("LOADING infinicache is asking its nodes what they hold");
+        Self::text("LOADING infinicache is recovering its keys from the nodes");
     pub(crate) const OUT_OF_MEMORY: Self =
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
-    pub(crate) const OUT_OF_TOUCH: Self =
-        Self::text("TRYAGAIN too few nodes answer to know whether this proxy leads");
+    // RENAME OUT_OF_TOUCH NO_LEASE
+    pub(crate) const OUT_OF_TOUCH: Self = Self::text(
+        "TRYAGAIN too few nodes are responding to confirm that this proxy is the leader",
+    );
+    // RENAME UNKNOWN_CLIENT NO_AUTH
     pub(crate) const UNKNOWN_CLIENT: Self = Self::text("NOAUTH Authentication required.");
     pub(crate) const WRONG_PASSWORD: Self =
         Self::text("WRONGPASS invalid username-password pair or user is disabled.");
 
-    /// An error with a fixed text.
+    /// Creates an error with a fixed text.
     pub(crate) const fn text(text: &'static str) -> Self {
         Self(Cow::Borrowed(text.as_bytes()))
     }
 
-    /// An error whose text quotes the peer: line ends in it must not end the reply.
+    /// Creates an error whose text may include client input. Replaces CR and LF with spaces, so
+    /// that they cannot end the reply early.
     pub(crate) fn quoting(text: impl Into<Vec<u8>>) -> Self {
         let mut text = text.into();
-        let ends = text.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n'));
-        ends.for_each(|byte| *byte = b' ');
+        let newlines = text.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n'));
+        newlines.for_each(|byte| *byte = b' ');
         Self(Cow::Owned(text))
     }
 
-    /// `name` may be that of a subcommand, as in `client|id`.
+    /// Returns the wrong-arity error for `name`, which may be a subcommand such as `client|id`.
     pub(crate) fn arity(name: &str) -> Self {
         Self::quoting(format!(
             "ERR wrong number of arguments for '{name}' command"
         ))
     }
 
+    /// Returns the error for an invalid expire time in the command `name`.
     pub(crate) fn expire_time(name: &str) -> Self {
         Self::quoting(format!("ERR invalid expire time in '{name}' command"))
     }
 
-    /// The text of the reply: what it quotes may be any bytes.
+    /// Returns the text of the reply, which is not necessarily UTF-8.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -74,7 +80,7 @@ impl From<Closed> for ErrorReply {
     }
 }
 
-/// As of `SET`, whose options they are.
+/// Write options are the options of `SET`, so they get the errors of `SET`.
 impl From<WriteOptionsError> for ErrorReply {
     fn from(error: WriteOptionsError) -> Self {
         match error {
@@ -85,9 +91,13 @@ impl From<WriteOptionsError> for ErrorReply {
     }
 }
 
-/// What the first word tells a client: `OOM` there is no room, `LOST` the value
-/// is gone, `TRYAGAIN` the same request may succeed later, `NOWRITE` the write was
-/// given up, `ERR` it will not succeed.
+/// The prefix classifies the error for clients:
+///
+/// - `OOM`: there is not enough free space.
+/// - `LOST`: the value is lost.
+/// - `TRYAGAIN`: the same request may succeed later.
+/// - `NOWRITE`: the write was aborted.
+/// - `ERR`: retrying will not help.
 impl From<Error> for ErrorReply {
     fn from(error: Error) -> Self {
         match error {

@@ -23,7 +23,7 @@ use crate::{
     stats::info::ClientLimits,
 };
 
-/// The pool's secret.
+/// The pool secret.
 pub(crate) const SECRET: &str = "the secret of the pool";
 
 /// A timeout that no test reaches, even on a machine that stalls.
@@ -161,7 +161,7 @@ pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) 
     assert!(waited.is_ok(), "timed out waiting until {what}");
 }
 
-/// Returns the pool's secret.
+/// Returns the pool secret.
 pub(crate) fn secret() -> Secret {
     Secret::new(SECRET.as_bytes()).unwrap()
 }

@@ -1,17 +1,19 @@
+//! Serves sessions that a front forwards for its clients.
+//!
 //! ```text
 //! IC.FRONT address
 //! ```
 //!
-//! What follows are the commands of a client that has connected to a front from that address; the
-//! front says by [references](infinicache_wire::front) where long values are, and the proxy answers in
-//! the same way. The client is as unknown as if it had connected here, unless its session is restored
-//! before.
+//! After this command, the connection carries the commands of a client that connected to the front
+//! from `address`. Both sides replace large values with [references](infinicache_wire::front). The
+//! client starts unauthenticated, like a direct one, unless the front first restores its session.
 //!
-//! - [`turn`]: one command, with what a front asks for besides; [`again`]: whether one may be run that
-//!   another proxy was sent; [`ahead`]: what those behind it may have changed;
-//! - [`link`]: what the proxy tells the front between replies; [`description`]: how the session can be
-//!   restored;
-//! - [`peer`]: a front that knows the pool's secret.
+//! - [`turn`]: runs one command, and handles the front's own commands.
+//! - [`again`]: decides whether a command that was sent to a previous leader can be replayed.
+//! - [`ahead`]: tracks what later replayed commands may already have changed.
+//! - [`link`]: sends marks to the front between replies.
+//! - [`description`]: builds the commands that restore the session.
+//! - [`peer`]: authenticates a front that knows the pool secret.
 
 mod again;
 mod ahead;
@@ -33,7 +35,8 @@ use super::{
 };
 use crate::commands::connection;
 
-/// The longest address of a client that the proxy takes from a front.
+/// Maximum length in bytes of a client address from a front. Longer ones are truncated.
+// RENAME LONGEST MAX_ADDRESS_LEN
 const LONGEST: usize = 128;
 
 /// Runs `IC.FRONT`: resets the session and hands it to a front.
@@ -42,7 +45,9 @@ pub(crate) fn attach_front<R: Input, W: Output>(
     args: &[Bytes],
 ) -> Answer {
     if session.front.is_some() {
-        return Err(ErrorReply::text("ERR a front speaks here already"));
+        return Err(ErrorReply::text(
+            "ERR a front is already attached to this connection",
+        ));
     }
     let link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
     connection::reset(&session.state, &mut session.keyspace, &mut session.client);
@@ -57,26 +62,29 @@ pub(crate) fn attach_front<R: Input, W: Output>(
     ))
 }
 
-/// The proxy serves this connection only once the other side proves that it knows the pool's secret.
+/// Requires the other side to prove that it knows the pool secret before it is served.
 pub(crate) fn expect_peer<R, W>(session: &mut RedisSession<R, W>) {
     session.proof.is_needed = true;
 }
 
-/// Whether the other side has proved that it knows the pool's secret.
+/// Returns whether the other side has proved that it knows the pool secret.
+// RENAME is_of_peer is_proven_peer
 pub(crate) fn is_of_peer<R, W>(session: &RedisSession<R, W>) -> bool {
     session.proof.is_given
 }
 
-/// A client that has yet to say who it is may send little; the proxy tells its front, if it has one.
+/// Limits the request size while the client is unauthenticated, here and in its front, if any.
+// RENAME limit_unknown limit_unauthenticated
 pub(crate) fn limit_unknown<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
-    let is_known = session.is_known() && !session.proof.is_missing();
-    session.connection.limits().is_unauthenticated = !is_known;
+    let is_authenticated = session.is_known() && !session.proof.is_missing();
+    session.connection.limits().is_unauthenticated = !is_authenticated;
     if let Some(front) = &mut session.front {
-        front.know(is_known);
+        front.know(is_authenticated);
     }
 }
 
-/// Gives up what the client's front has sent for commands that were refused.
+/// Aborts the writes that the client's front uploaded for commands that were rejected.
+// RENAME give_up_refused abort_rejected_writes
 pub(crate) fn give_up_refused<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     for reference in session.connection.take_discarded_references() {
         if let Some(WriteReference { write, .. }) = WriteReference::parse(&reference) {

@@ -1,4 +1,4 @@
-//! What the proxy reads of bytes from outside, as the fuzz targets see it.
+//! Entry points for the fuzz targets, covering the code that parses untrusted input.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,14 +21,14 @@ use super::{
 };
 use crate::{acl::acl_text::AclText, commands::keys::rdb, dispatch::dispatch};
 
-/// How long a session may take: a script may go on for ever, and a pause last as long.
-const LONGEST: Duration = Duration::from_millis(500);
+/// The time limit for a session, because a script or a pause can last forever.
+const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Bytes that may be sent to a client that does not read.
-const MOST: usize = 64 << 20;
+/// Maximum bytes buffered for the client, which does not read until the session ends.
+const MAX_OUTPUT_BYTES: usize = 64 << 20;
 
-/// The number of sessions after which the cache is replaced. Each session leaves a little behind,
-/// but a cache for each one would use up the machine's ports.
+/// The number of sessions after which the cache is replaced. Each session leaves some state behind,
+/// but a new cache for each one would exhaust the machine's ports.
 const SESSIONS_PER_CACHE: usize = 1_000;
 
 /// The cache that consecutive sessions share.
@@ -64,12 +64,12 @@ pub fn session(request: &[u8]) -> Vec<u8> {
     shared.sessions += 1;
     let cache = &shared.cache;
     let (sent, is_reset) = shared.runtime.block_on(async {
-        let (ours, mut theirs) = duplex(MOST);
-        let _ = time::timeout(LONGEST, serve(cache, request, ours)).await;
+        let (ours, mut theirs) = duplex(MAX_OUTPUT_BYTES);
+        let _ = time::timeout(TIMEOUT, serve(cache, request, ours)).await;
         let mut sent = Vec::new();
-        let _ = time::timeout(LONGEST, theirs.read_to_end(&mut sent)).await;
+        let _ = time::timeout(TIMEOUT, theirs.read_to_end(&mut sent)).await;
         cache.cache.set_memory_limit(None);
-        let cleared = time::timeout(LONGEST, cache.keyspace.clear(ClearScope::All)).await;
+        let cleared = time::timeout(TIMEOUT, cache.keyspace.clear(ClearScope::All)).await;
         (sent, matches!(cleared, Ok(Ok(()))))
     });
     if is_reset {
@@ -81,7 +81,7 @@ pub fn session(request: &[u8]) -> Vec<u8> {
 async fn serve(cache: &TestCache, request: &[u8], client: DuplexStream) {
     let state = ServerContext::new(cache.cache.clone(), cache.server_settings());
     let timeouts = Timeouts {
-        stall: LONGEST,
+        stall: TIMEOUT,
         idle: None,
     };
     let connection = Connection::new(request, client, timeouts);
@@ -109,28 +109,28 @@ async fn commands(session: &mut RedisSession<&[u8], DuplexStream>) -> Result<(),
     }
 }
 
-/// Reads a file of users, and writes them as they are kept.
+/// Parses an ACL file and returns its users in canonical form, or `None` if it is invalid.
 pub fn users(text: &[u8]) -> Option<Vec<u8>> {
     let users = AclText::parse(text).ok()?.users;
     Some(users.lines().collect::<Vec<_>>().join(&b'\n'))
 }
 
-/// What `DUMP` gives for a text.
+/// Returns the `DUMP` payload for a value.
 pub fn dump(text: &[u8]) -> Vec<u8> {
     rdb::write(text)
 }
 
-/// The text that `RESTORE` finds in a payload, if it is not longer than `longest`.
+/// Decodes a `RESTORE` payload. Returns `None` if it is invalid or exceeds `longest` bytes.
 pub fn restore(payload: Vec<u8>, longest: usize) -> Option<Bytes> {
     rdb::read(&payload.into(), longest).ok()
 }
 
-/// Adds to a payload what proves that it is whole.
+/// Appends the version and checksum trailer to a payload.
 pub fn seal(payload: &[u8]) -> Vec<u8> {
     rdb::finish(payload.to_vec())
 }
 
-/// Whether a text fits a pattern of `KEYS`.
+/// Returns whether `text` matches a `KEYS` pattern.
 pub fn fits(pattern: &[u8], text: &[u8]) -> bool {
     pattern::matches(pattern, text, Case::Sensitive)
 }

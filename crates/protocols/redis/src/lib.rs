@@ -1,21 +1,47 @@
 //! The Redis server of a proxy. It runs commands on the cache's
-//! [`Keyspace`](infinicache_cache::Keyspace), and knows nothing of placement, repair or leadership.
+//! [`Keyspace`](infinicache_cache::Keyspace), and knows nothing about placement, repair or leader
+//! election.
 //!
-//! A failed command gets an error reply, and the connection stays open. Only a broken stream or a
-//! reply that cannot be completed closes it.
+//! # The life of a command
 //!
-//! Modules, in reading order:
+//! 1. `server` accepts a connection and creates a `session` for it, which reads the next command.
+//!    A large argument stays in the socket until the handler streams it to the nodes.
+//! 2. `dispatch` looks the command up in `table`. It checks the arity, authentication and ACL
+//!    rules, and that the cache is serving requests. After `MULTI`, it queues the command for
+//!    `EXEC`.
+//! 3. A handler in `commands` runs the command. Independent commands of a pipeline run
+//!    concurrently.
+//! 4. The session sends the replies in order, streaming large values, and reports each command to
+//!    `stats`.
 //!
-//! - `server`: accepts connections and drains them; `session`: the state of one connection;
-//! - `dispatch`: admits a command and calls its handler; `table`: the metadata of all commands;
-//! - `commands`: the handlers, by family; `arguments`, `pattern`, `error_reply`: their helpers;
-//! - `value`: reads and writes values as streams;
-//! - `acl`: users and permissions; `options`: their flags, and those of TLS;
-//! - `notify`: Pub/Sub, key tracking and monitors; `stats`: metrics, `INFO` and the slow log;
-//! - `forwarded`: sessions that come through a front; `native`: the commands of smart clients.
+//! A failed command gets an error reply, and the connection stays open. A protocol error, or a
+//! failure in the middle of a reply, closes it.
 //!
-//! To add a command, write its handler in `commands`, and add its row and verb to `table`. Call the
-//! handler from `dispatch::values` if it needs only the keyspace, and from `dispatch::call` otherwise.
+//! # Adding a command
+//!
+//! 1. Write its handler in `commands`.
+//! 2. Add a `ValueVerb` to `table::spec` if it needs only the keyspace, or else a `Verb`.
+//! 3. Add its row to `table`, which drives dispatch, ACL checks, `COMMAND` and the command
+//!    reference.
+//! 4. Call the handler from `dispatch::values` for a `ValueVerb`, or from `dispatch::call`.
+//! 5. If its row does not describe all its effects, check that `forwarded::again` does not replay
+//!    it unsafely after a failover.
+//!
+//! # Modules, in reading order
+//!
+//! - `server`: accepts connections, and drains them on shutdown.
+//! - `session`: the state and the replies of one connection.
+//! - `table`: the metadata of all commands.
+//! - `dispatch`: admits a command and calls its handler.
+//! - `commands`: the handlers, by family.
+//! - `arguments`, `pattern`, `error_reply`: argument parsing, glob matching and error replies.
+//! - `value`: reads and writes values as streams.
+//! - `acl`: users and permissions.
+//! - `options`: the command-line flags for access control and TLS.
+//! - `notify`: Pub/Sub, key tracking and monitors.
+//! - `stats`: metrics, `INFO` and the slow log.
+//! - `forwarded`: sessions that come through a front, and their replay after a failover.
+//! - `native`: the `IC.*` commands of smart clients, and the relay.
 #![forbid(unsafe_code)]
 
 mod acl;

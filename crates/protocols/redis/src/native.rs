@@ -1,4 +1,7 @@
-//! TODO
+//! Serves smart clients, which erasure-code values and transfer the chunks themselves.
+//!
+//! [`command`] parses their `IC.*` commands, [`control`] runs them, and [`relay`] forwards their
+//! frames to the nodes.
 
 pub(crate) mod command;
 pub(crate) mod control;

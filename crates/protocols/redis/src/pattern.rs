@@ -1,20 +1,20 @@
-//! Patterns of names, as `KEYS` has them.
+//! Matches glob-style patterns, as used by `KEYS`.
 //!
 //! ```text
 //! *  any bytes    ?  one byte    [abc]  [^a]  [a-z]  one of these    \x  x itself
 //! ```
 
-/// Whether a match tells upper from lower case.
+/// The case sensitivity of a match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Case {
     Sensitive,
     Insensitive,
 }
 
-/// Whether `text` fits `pattern`, by the rules of Redis.
+/// Returns whether `text` matches `pattern`, following the rules of Redis.
 ///
-/// Only the last `*` is ever gone back to, so a hostile pattern costs no more
-/// than its length times that of the text.
+/// Backtracks only to the last `*`, so even a malicious pattern costs at most its length times the
+/// length of the text.
 pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
@@ -40,7 +40,8 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     pattern[at..].iter().all(|&byte| byte == b'*')
 }
 
-/// Where the pattern goes on, if what stands at `at` fits `byte`.
+/// Matches `byte` against the pattern element at `at`. On a match, returns the next position.
+// RENAME one match_element
 fn one(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
     let is = |other: u8| match case {
         Case::Sensitive => other == byte,
@@ -58,18 +59,19 @@ fn one(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
     }
 }
 
-/// Whether `byte` is one of those that are listed from `at` on, and where the list ends.
+/// Returns whether `byte` matches the character class that starts at `at`, and the class's end.
+// RENAME one_of match_class
 fn one_of(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) {
     let folded = |byte: u8| match case {
         Case::Sensitive => byte,
         Case::Insensitive => byte.to_ascii_lowercase(),
     };
-    let is_others = pattern.get(at) == Some(&b'^');
-    at += usize::from(is_others);
+    let is_negated = pattern.get(at) == Some(&b'^');
+    at += usize::from(is_negated);
     let mut found = false;
     let end = loop {
         match &pattern[at.min(pattern.len())..] {
-            // A list that is not closed ends with the pattern.
+            // An unclosed class ends with the pattern.
             [] => break pattern.len(),
             [b'\\', escaped, ..] => {
                 found |= *escaped == byte;
@@ -87,7 +89,7 @@ fn one_of(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) 
             }
         }
     };
-    (found != is_others, end)
+    (found != is_negated, end)
 }
 
 #[cfg(test)]
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_as_those_of_redis() {
+    fn patterns_match_like_redis() {
         for (pattern, text, expected) in [
             ("save", "save", true),
             ("SAVE", "save", false),
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_pattern_costs_little() {
+    fn malicious_pattern_is_matched_quickly() {
         let pattern = b"*a".repeat(10_000);
         assert!(!matches(&pattern, &[b'a'; 9_999], Case::Sensitive));
     }

@@ -1,5 +1,5 @@
-//! The Redis port: accepts connections, runs one task for each, here or on a
-//! [`event_loop`], drains on shutdown.
+//! Accepts Redis connections and drains them on shutdown. Each connection runs in its own task, on
+//! the worker threads or on an [`event_loop`].
 
 mod draining;
 mod event_loop;
@@ -40,16 +40,16 @@ use crate::{
     stats::{info::ClientLimits, metrics::Metrics, observer::RedisObserver, slow_log::SlowLog},
 };
 
-/// Limits of the server.
+/// Connection limits and timeouts of a [`Server`].
 #[derive(Clone, Copy, Debug)]
 pub struct ServerConfig {
-    /// How many connections may be open at once.
+    /// Maximum number of open connections.
     pub max_connections: usize,
     /// How long a client may stall or be idle.
     pub timeouts: Timeouts,
     /// How long open connections may take to finish once shutdown begins.
     pub drain_timeout: Duration,
-    /// Whether other proxies connect for their clients, also meanwhile.
+    /// True if other proxies forward their clients to this one, including while it drains.
     pub has_peers: bool,
 }
 
@@ -79,7 +79,7 @@ pub struct ServerSettings {
     pub accounts: Accounts,
     /// The file that the users are stored in, if any.
     pub acl_file: Option<AclFile>,
-    /// The pool's secret. A front that knows it may act for any user.
+    /// The pool secret. A front that knows it may act for any user.
     pub secret: Secret,
     /// The metrics to update.
     pub metrics: Arc<Metrics>,
@@ -99,9 +99,9 @@ pub struct Server {
     shedder: Shedder,
     client_memory: ClientMemory,
     turns: Turns,
-    /// Connections shall end between two commands.
+    /// Signals connections to close between two commands.
     draining: Draining,
-    /// Connections shall end now.
+    /// Signals connections to close immediately.
     abandoned: CancellationToken,
 }
 
@@ -125,20 +125,21 @@ impl Server {
         }
     }
 
-    /// Serves `entrances` until `shutdown` completes, then drains.
+    /// Serves `listeners` until `shutdown` completes, then drains.
     ///
     /// A draining server accepts no more clients, and closes each connection once the commands
     /// received on it are answered. Peers are closed last, because they depend on this proxy.
-    /// `answered` runs as soon as all commands are answered; connections take a second more to close.
+    /// `answered` runs as soon as all commands are answered; connections take a second more to
+    /// close.
     pub async fn serve(
         self,
-        entrances: Vec<ClientListener>,
+        listeners: Vec<ClientListener>,
         shutdown: impl Future,
         answered: impl Future,
     ) {
         let connections = TaskTracker::new();
         let slots = Arc::new(Semaphore::new(self.config.max_connections));
-        let accepting = entrances
+        let accepting = listeners
             .iter()
             .map(|it| accept(it, &slots, &self, &connections));
 
@@ -149,14 +150,15 @@ impl Server {
             () = self.pass_on_shed_requests() => {}
         }
 
-        // Close the ports first, so that clients find another replica. That has to reach this one.
-        let mut plain = entrances.into_iter().filter(|it| it.tls.is_none());
+        // Close the ports first, so that clients reconnect to another replica. One plaintext port
+        // stays open for peers, because that replica forwards its clients to this one.
+        let mut plain = listeners.into_iter().filter(|it| it.tls.is_none());
         let for_peers = plain.next().filter(|_| self.config.has_peers);
         drop(plain);
         let accepting_peers = async {
-            if let Some(mut entrance) = for_peers {
-                entrance.is_for_peers = true;
-                accept(&entrance, &slots, &self, &connections).await;
+            if let Some(mut listener) = for_peers {
+                listener.is_for_peers = true;
+                accept(&listener, &slots, &self, &connections).await;
             }
             pending().await
         };
@@ -175,14 +177,14 @@ impl Server {
     /// Wakes idle connections whenever some of them should close.
     async fn pass_on_shed_requests(&self) {
         let mut requests = self.shedder.requests();
-        // The sender is ours, so this never ends.
+        // The shedder owns the sender, so this loop never ends.
         while requests.changed().await.is_ok() {
             self.state.call_all();
         }
     }
 
-    /// Returns once no connection runs commands any more: clients end first, and peers, which it is
-    /// `accepting` until then, last.
+    /// Waits until no connection is running commands. Drains clients first and then peers. Polls
+    /// `accepting`, which accepts new peers, until the clients are drained.
     async fn drain(&self, accepting: impl Future<Output = Infallible>) {
         let (draining, timeout) = (&self.draining, self.config.drain_timeout);
         draining.clients.cancel();
@@ -204,17 +206,16 @@ impl Server {
 }
 
 async fn accept(
-    entrance: &ClientListener,
+    listener: &ClientListener,
     slots: &Arc<Semaphore>,
     server: &Server,
     connections: &TaskTracker,
 ) {
     loop {
-        let (stream, peer) = entrance.accept().await;
-        // A Redis client expects an error when there are too many, so it is not
-        // left waiting in the backlog.
+        let (stream, peer) = listener.accept().await;
+        // At the connection limit, Redis clients expect an error, not a wait in the listen backlog.
         let Ok(slot) = slots.clone().try_acquire_owned() else {
-            if entrance.tls.is_none() {
+            if listener.tls.is_none() {
                 let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
             }
             server.state.observer.connection_refused();
@@ -222,8 +223,8 @@ async fn accept(
             continue;
         };
 
-        // Not the port, which closes while clients are served.
-        let (tls, is_for_peers) = (entrance.tls.clone(), entrance.is_for_peers);
+        // The task must not hold the listener, which closes while connections are still served.
+        let (tls, is_for_peers) = (listener.tls.clone(), listener.is_for_peers);
         let server = server.clone();
         let span = info_span!("connection", %peer);
         let connection = async move {
@@ -238,7 +239,8 @@ async fn accept(
     }
 }
 
-/// An open connection, counted for as long as this lives.
+/// A guard that counts a connection as open until it is dropped.
+// RENAME Open OpenConnection
 struct Open(Arc<RedisObserver>);
 
 impl Open {
@@ -261,8 +263,7 @@ async fn serve_one(
     server: Server,
     end: CancellationToken,
 ) -> Result<(), Error> {
-    // Replies are gathered before they are written, so nothing is gained by
-    // the kernel's gathering them again.
+    // Replies are already batched, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     let (peer, local) = infinicache_socket::addresses(&stream)?;
     let ClientStream {
@@ -285,7 +286,7 @@ async fn serve_one(
         place.is_of_peer();
     }
     if place.end().is_cancelled() {
-        // It was not there yet when all were called.
+        // Draining began before this session was registered, so it missed the wakeup.
         server.state.call_all();
     }
     let mut slot = Some(server.shedder.enter());
@@ -317,11 +318,11 @@ async fn serve_one(
                 () = server.relay.take_over(parts, place.end().clone()) => {}
             }
         }
-        // The proxy sends this peer nothing more, not even answers to earlier commands.
+        // Send nothing more, not even the replies to earlier commands.
         Ok(Flow::HangUp) => {}
         Ok(flow) => {
             turn::leave(&mut session, flow != Flow::Away);
-            // It has left for others, whenever the client notices.
+            // Unregister now, because closing waits for the client.
             drop((session.presence, place));
             session.connection.close().await;
         }
@@ -339,15 +340,15 @@ async fn serve_one(
     Ok(())
 }
 
-/// Runs commands until the connection is to be closed or taken over, or suits an event loop.
+/// Runs commands until the connection should close, be taken over or move to an event loop.
 ///
-/// Draining is observed only when no whole command is left to answer.
+/// Draining takes effect only when no complete command is waiting.
 async fn commands<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     place: &mut ConnectionPlace,
     slot: &mut Option<ClientSlot>,
 ) -> Result<Flow, Error> {
-    let (mut finds_at_hand, mut suits_event_loop) = (Habit::default(), Habit::default());
+    let (mut cached_streak, mut suits_event_loop) = (Habit::default(), Habit::default());
     forwarded::limit_unknown(session);
     let mut in_use = None;
     loop {
@@ -377,10 +378,10 @@ async fn commands<R: Input, W: Output>(
             Next::End if draining.is_cancelled() => return Ok(Flow::Away),
             Next::End => return Ok(Flow::Close),
         };
-        // A pipeline stays here, but is answered as an event loop would answer it.
-        let is_likely = finds_at_hand.is_settled() && !session.is_behind();
+        // A pipelining client stays on the workers, but uses the same fast path as an event loop.
+        let is_likely_cached = cached_streak.is_settled() && !session.is_behind();
         let mut flow = Flow::Immediate;
-        if !(is_likely && dispatch_cached(session, &command)) {
+        if !(is_likely_cached && dispatch_cached(session, &command)) {
             flow = dispatch(session, command).await?;
             forwarded::give_up_refused(session);
             forwarded::limit_unknown(session);
@@ -388,7 +389,7 @@ async fn commands<R: Input, W: Output>(
         if !matches!(flow, Flow::Continue | Flow::Immediate) {
             return Ok(flow);
         }
-        finds_at_hand.was(flow == Flow::Immediate);
+        cached_streak.was(flow == Flow::Immediate);
         let is_alone = is_first && !session.connection.is_ready() && !session.is_behind();
         if suits_event_loop.was(is_alone && flow == Flow::Immediate) {
             return Ok(Flow::Immediate);

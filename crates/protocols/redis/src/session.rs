@@ -42,7 +42,7 @@ use crate::{
     stats::record::{CommandRecord, CommandResult},
 };
 
-/// What a client told about itself, and what `CLIENT` tells about it.
+/// A client's identity and settings, as reported by `CLIENT`.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) id: u64,
@@ -55,16 +55,18 @@ pub(crate) struct Client {
     pub(crate) name: Bytes,
     pub(crate) library: Bytes,
     pub(crate) library_version: Bytes,
-    /// The user that it is.
+    /// The user that the client is logged in as.
     pub(crate) account: Arc<Account>,
-    /// Whether it has authenticated, or did not need to when it came.
+    /// True if the client has authenticated, or needed no password when it connected.
+    // RENAME is_known is_authenticated
     pub(crate) is_known: bool,
-    /// From where the command is called that is being run.
+    /// The context of the running command, for `ACL LOG`.
     pub(crate) context: Context,
 }
 
 impl Client {
-    /// Whether it may ask for anything.
+    /// Returns whether the client has authenticated, or the default user needs no password.
+    // RENAME is_known is_authenticated
     pub(crate) fn is_known(&self, accounts: &Accounts) -> bool {
         self.is_known || accounts.default_account().needs_no_password()
     }
@@ -73,50 +75,51 @@ impl Client {
 /// One client's connection.
 pub(crate) struct RedisSession<R, W> {
     pub(crate) state: Arc<ServerContext>,
-    /// With the database that the client has selected.
+    /// The keyspace, with the client's selected database.
     pub(crate) keyspace: Keyspace,
     pub(crate) connection: Connection<R, W>,
-    /// Replies that the client does not read yet; those that are queued come after them.
+    /// Replies that the client is slow to read. Queued replies are sent after them.
     backlog: Option<Backlog<W>>,
-    /// What the replies take that are queued, if that is much.
+    /// The memory reserved for queued replies, if they are large.
     queued: MemoryClaim,
     pub(crate) client: Client,
     pub(crate) presence: Presence,
-    /// What it has opened, if it is a smart client's.
+    /// The open writes and leases of a smart client.
     pub(crate) owned: ConnectionResources,
     pub(crate) transaction: Transaction,
-    /// The front that speaks for the client, if one does.
+    /// The front that forwards the client's commands, if any.
     pub(crate) front: Option<Box<FrontLink>>,
-    /// Whether the peer knows the pool's secret.
+    /// The peer's proof that it knows the pool secret.
     pub(crate) proof: Proof,
-    /// The number of [changes](Hub::changes) at which its permissions were last checked.
+    /// The value of [`Hub::changes`](crate::notify::Hub::changes) at the last permission check.
     pub(crate) checked_at: u64,
-    /// How the command that is being run was answered.
+    /// The result of the current command.
     pub(crate) result: CommandResult,
-    /// Bytes of values that went in and out with it.
+    /// Value bytes that the current command received and sent.
     pub(crate) moved: u64,
-    /// Whether it found a value, if it was to read one.
+    /// True for a hit, false for a miss, and `None` if the current command is not a read.
     pub(crate) hit: Option<bool>,
-    /// Since when it is run.
+    /// The start time of the current command.
     pub(crate) begun: Instant,
-    /// How long it took until its answer was known.
+    /// The time that the last command took until its reply was known.
     elapsed: Duration,
-    /// What was not reported yet.
+    /// Finished commands that have not been flushed to the metrics yet.
     answered: Vec<CommandRecord>,
 }
 
-/// What a connection does next.
+/// The next action of a connection.
 pub(crate) enum Next {
-    /// It runs a command, which may not have been received together with the one before.
+    /// Run a command. The flag is true if the session had to wait for it, and false if pipelined.
     Command(Command, bool),
-    /// It looks what there is to be sent besides replies.
+    /// Check for push messages to send.
     Messages,
-    /// It ends.
+    /// Close the connection.
     End,
 }
 
 impl<R, W> RedisSession<R, W> {
-    /// Whether the client may ask for anything.
+    /// Returns whether the client has authenticated, or the default user needs no password.
+    // RENAME is_known is_authenticated
     pub(crate) fn is_known(&self) -> bool {
         self.client.is_known(self.state.accounts())
     }
@@ -171,11 +174,12 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         }
     }
 
-    /// The same, once `adopt` has made other halves of the socket's.
+    /// Replaces the halves of the socket using `adopt`, to move the session to another runtime.
     ///
     /// # Errors
     ///
-    /// Those of `adopt`.
+    /// Fails if `adopt` fails.
+    // RENAME adopted map_socket
     pub(crate) fn adopted(
         self,
         adopt: impl FnOnce(R, W) -> io::Result<(R, W)>,
@@ -184,13 +188,13 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         Ok(Self { connection, ..self })
     }
 
-    /// Waits for what is to be done next. The session ends between two commands, when `draining`.
+    /// Waits for the next action. Once `draining` is canceled, a wakeup ends the session.
     pub(crate) async fn next(&mut self, draining: &CancellationToken) -> Result<Next, Error> {
         self.check_permissions();
         if self.presence.is_closing {
             return Ok(Next::End);
         }
-        // What there was before a command comes before its reply.
+        // Messages that arrived before a command are sent before its reply.
         if let Some(command) = self.connection.ready() {
             self.take_messages();
             return Ok(Next::Command(command, false));
@@ -208,9 +212,10 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         })
     }
 
-    /// Waits for a command. Without one, whether others have called the session, which else ends.
+    /// Waits for a command. If there is none, the flag is true if the session was woken, and false
+    /// if the connection has ended.
     async fn wait(&mut self) -> Result<(Option<Command>, bool), Error> {
-        let mut is_called = false;
+        let mut is_woken = false;
         let command = loop {
             let (backlog, inbox) = (&self.backlog, &self.presence.client.inbox);
             let failed = async {
@@ -228,23 +233,23 @@ impl<R: Input, W: Output> RedisSession<R, W> {
                     _ => inbox.called().await,
                 }
             };
-            // Pinned first: each future that holds them would copy them, for each command.
+            // Pin first, or each enclosing future would copy them for every command.
             let (called, failed) = (pin!(called), pin!(failed));
             let stop = async {
                 let ended = select(called, failed).await;
-                is_called = matches!(ended, Either::Left(_));
+                is_woken = matches!(ended, Either::Left(_));
             };
             match self.connection.next_command(stop).await {
-                // It is being sent what it has asked for.
+                // Not idle: replies are still being sent.
                 Err(Error::Idle(_)) if self.is_sending() => {}
-                // It waits for what others do.
+                // Not idle: subscribers and monitors only wait for messages.
                 Err(Error::Idle(_)) if self.presence.listens() => {}
-                // It may have a write open, and send its units over other connections.
+                // Not idle: a smart client may be transferring units over other connections.
                 Err(Error::Idle(_)) if !self.owned.is_nothing() => {}
                 next => break next?,
             }
         };
-        Ok((command, is_called))
+        Ok((command, is_woken))
     }
 
     /// Returns whether a task is sending replies that the client is slow to read.
@@ -252,7 +257,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         self.backlog.as_ref().is_some_and(Backlog::is_sending)
     }
 
-    /// Returns whether the client would lose nothing by reconnecting, besides its handshake.
+    /// Returns whether the client would lose nothing but its handshake by reconnecting.
     pub(crate) fn is_stateless(&mut self) -> bool {
         self.front.is_none()
             && !self.is_behind()
@@ -264,12 +269,14 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             && self.keyspace.database() == infinicache_cache::Database::default()
     }
 
-    /// Whether the client has yet to be sent replies that it does not read.
+    /// Returns whether the client has a backlog of unread replies.
     pub(crate) fn is_behind(&self) -> bool {
         self.backlog.is_some()
     }
 
-    /// Others see what the client has told of itself, and what it has begun.
+    /// Publishes the client's settings and transaction state, for `CLIENT LIST` on other
+    /// connections.
+    // RENAME introduce publish_attributes
     pub(crate) fn introduce(&self) {
         let mut about = self.presence.client.about();
         about.name.clone_from(&self.client.name);
@@ -283,7 +290,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         about.watched = self.transaction.watched();
     }
 
-    /// Monitors are shown a command that was run.
+    /// Sends an executed command to all monitors.
+    // RENAME show feed_monitors
     pub(crate) fn show(&self, args: &[Bytes]) {
         self.presence.show(&SeenCommand {
             database: self.keyspace.database(),

@@ -377,8 +377,8 @@ async fn over_library(library: &Client, command: Invocation) -> Result<Completio
 fn refusal(text: &str, otherwise: Completion) -> Completion {
     // These fragments must match the proxy's error texts, or the checker becomes more lenient.
     let says_so = [
-        "asking its nodes what they hold",
-        "to know whether this proxy leads",
+        "recovering its keys from the nodes",
+        "to confirm that this proxy is the leader",
         "OOM",
         "the key is unchanged",
     ];

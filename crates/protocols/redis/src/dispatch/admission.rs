@@ -1,8 +1,8 @@
 //! Decides whether a command may run.
 //!
 //! [`admit`] is the only check of authentication and ACL rules, and every path calls it. Fast paths
-//! call it directly and leave a rejected command to the ordinary path. That path calls [`enforce`],
-//! which also records the rejection and words the error.
+//! call it directly and leave a rejected command to the regular path. That path calls [`enforce`],
+//! which also records the rejection and builds the error reply.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -27,8 +27,8 @@ const LEASE_WAIT: Duration = Duration::from_secs(1);
 /// The interval between checks of the lease.
 const LEASE_POLL: Duration = Duration::from_millis(20);
 
-/// Waits briefly for the cache to serve requests. Most members may just have left, and the others
-/// may be about to renew the lease.
+/// Waits briefly for the cache to serve requests if the lease has expired. A majority of the
+/// members may just have left, and the remaining ones may be about to renew it.
 pub(crate) async fn until_open(keyspace: &Keyspace) -> Result<(), ErrorReply> {
     let mut deadline = None;
     loop {
@@ -126,12 +126,12 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     spec: &'static Spec,
     command: &Command,
 ) -> Result<Result<(), ErrorReply>, Error> {
-    // Before the checks: `ACL LOG` shows the command that was refused.
+    // Before the checks, so that the client info in `ACL LOG` names the denied command.
     session.presence.note(spec, &command.args);
     if let Err(refused) = check_call(session, spec, command) {
         return Ok(Err(refused));
     }
-    // A front that begins to speak asks for nothing yet, and takes silence for a failure.
+    // `IC.FRONT` is never paused: it accesses no data, and the front treats a timeout as a failure.
     if session.presence.hub.pause.is_on() && spec.verb != Verb::Front {
         let hub = session.presence.hub.clone();
         let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
@@ -139,7 +139,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
             spec.changes_others() || is_exec && session.transaction.changes_others();
         session.send_all_replies().await?;
         hub.pause.pass(changes_others).await;
-        // The user may have lost the permission meanwhile.
+        // The permission may have been revoked during the pause.
         if let Err(refused) = check_call(session, spec, command) {
             return Ok(Err(refused));
         }
@@ -149,7 +149,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     {
         return Ok(Err(refused));
     }
-    // As Redis has it, what waits for `EXEC` takes memory too.
+    // As in Redis, queuing a command for `EXEC` counts as using memory.
     let takes_memory = || {
         let is_queued = session.transaction.is_begun() && !transaction::is_run_at_once(spec);
         is_queued || spec.flags.contains(&"denyoom")
@@ -219,7 +219,8 @@ fn denied_since_queued(denied: Denied) -> String {
     )
 }
 
-/// Notes for `ACL LOG` what a client was refused as `user`.
+/// Records in `ACL LOG` and the metrics that a client was denied `object` as `user`.
+// RENAME note record_denial
 pub(crate) fn note(
     state: &ServerContext,
     client: &Client,
@@ -240,7 +241,7 @@ pub(crate) fn note(
     denials.add(refused, line, state.keyspace.now());
 }
 
-/// How the proxy tells a client what it may not do.
+/// Returns the denial message for the client itself, which does not name the key or channel.
 fn summary(client: &Client, args: &[Bytes], denied: Denied) -> Cow<'static, [u8]> {
     match denied {
         Denied::Command => may_not_run(client.account.name(), name(args)).into(),
@@ -249,7 +250,7 @@ fn summary(client: &Client, args: &[Bytes], denied: Denied) -> Cow<'static, [u8]
     }
 }
 
-/// How the proxy tells an administrator what a user may not do.
+/// Returns the detailed denial message for an administrator, which names the key or channel.
 pub(crate) fn explain(user: &[u8], args: &[Bytes], denied: Denied) -> Vec<u8> {
     let (what, object) = match denied {
         Denied::Command => return may_not_run(user, name(args)),

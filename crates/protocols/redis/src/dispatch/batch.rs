@@ -1,30 +1,33 @@
-//! Commands that are run at the same time, as none could see what another does.
+//! Groups commands that can run concurrently because none can observe the effects of another.
 
 use bytes::Bytes;
 use infinicache_host::hash::HashMap;
 
 use crate::table::spec::Spec;
 
-/// Commands that are run at once.
+/// Maximum number of commands in a batch.
+// RENAME MOST MAX_COMMANDS
 const MOST: usize = 64;
 
-/// Which keys the commands of a batch name.
+/// The keys that the commands of a batch access.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// And whether they write them.
+    /// Maps each key to whether a command writes it.
     named: HashMap<Bytes, bool>,
     count: usize,
 }
 
 impl Batch {
-    /// Takes in another command, if it names keys and can be run at the same time as those before.
+    /// Adds a command if it names keys, does not conflict with earlier commands, and the batch is
+    /// not full. Returns whether it was added.
+    // RENAME takes try_add
     pub(crate) fn takes(&mut self, spec: &Spec, args: &[Bytes]) -> bool {
-        let is_seen = |key| {
+        let conflicts = |key| {
             let written = self.named.get(key);
             written.is_some_and(|&written| written || spec.writes())
         };
         let mut keys = spec.keys.among(args).peekable();
-        if self.count == MOST || keys.peek().is_none() || keys.any(is_seen) {
+        if self.count == MOST || keys.peek().is_none() || keys.any(conflicts) {
             return false;
         }
         for key in spec.keys.among(args) {
@@ -41,7 +44,7 @@ mod tests {
     use crate::table;
 
     #[test]
-    fn a_batch_takes_what_none_of_its_commands_writes() {
+    fn batch_rejects_conflicting_commands() {
         let mut batch = Batch::default();
         let mut takes = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
@@ -49,7 +52,7 @@ mod tests {
         };
         assert!(takes("GET a") && takes("GET a") && takes("SET b 1") && takes("MGET a c"));
         assert!(!takes("SET a 1") && !takes("GET b") && !takes("MSET d 1 b 2"));
-        assert!(!takes("DBSIZE"), "what names no key may see all");
+        assert!(!takes("DBSIZE"), "a keyless command may read any key");
         assert!(takes("SET d 1"));
     }
 }

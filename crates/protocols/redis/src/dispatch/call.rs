@@ -1,4 +1,4 @@
-//! The commands on the connection and the server.
+//! Calls the handlers of commands on the connection and the server.
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace};
@@ -55,13 +55,13 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
         }
         _ => call.call_handler(verb).await,
     };
-    // It may be another by now, whatever the answer is.
+    // The user may have changed even if the command failed.
     auth::follow_user(session);
     session.connection.replies().protocol = session.client.protocol;
     answer
 }
 
-/// A command that is called, and what it may act on.
+/// A command's arguments, and the session state that its handler may use.
 pub(crate) struct Call<'a> {
     pub(crate) state: &'a ServerContext,
     pub(crate) keyspace: &'a mut Keyspace,
@@ -83,8 +83,8 @@ impl Call<'_> {
             args,
         } = self;
         let reply = match verb {
-            Verb::Values(_) => unreachable!("the pipeline runs these"),
-            Verb::Eval(_) => unreachable!("no script runs another"),
+            Verb::Values(_) => unreachable!("value commands run in the pipeline"),
+            Verb::Eval(_) => unreachable!("scripts cannot call scripts"),
             Verb::Accept => connection::quit()?.into(),
             Verb::Acl => acl::run(state, client, args).await?,
             Verb::Auth => auth::run(state, client, args)?.into(),
@@ -93,7 +93,7 @@ impl Call<'_> {
             Verb::Commands => commands::run(COMMANDS, args)?.into(),
             Verb::Config => config::run(state, args)?,
             Verb::Echo => connection::echo(args)?.into(),
-            Verb::Front => unreachable!("it changes the session itself"),
+            Verb::Front => unreachable!("IC.FRONT is handled by call_in_session"),
             Verb::Refuse => return Err(ErrorReply::quoting(&args[1][..])),
             Verb::Function => function::run(args)?,
             Verb::Hello => Reply::Map(hello::run(state, client, args)?),
@@ -122,7 +122,8 @@ impl Call<'_> {
                 let (frame, flow) = smart::run(keyspace, owned, args).await?;
                 return Ok((frame.into(), flow));
             }
-            // `UNWATCH` in a transaction: nothing is watched any more.
+            // `UNWATCH` inside a transaction is a no-op, because `EXEC` has already unwatched all
+            // keys.
             Verb::Transaction(_) => connection::quit()?.into(),
             Verb::Time => server::time(keyspace).into(),
             Verb::Wait => server::wait(args)?.into(),

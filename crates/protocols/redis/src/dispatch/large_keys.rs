@@ -1,16 +1,16 @@
-//! Keys that did not come with their command, because they are long or many.
+//! Reads keys that are still in the socket because they are long or numerous.
 
 use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_resp::Command;
 
 use crate::{arguments::MAX_KEY, error_reply::ErrorReply, table::spec::KeyPlaces};
 
-/// A command with its keys, up to an argument that is none and did not come with it. One that is
-/// too long is refused by its length: nothing of it is waited for.
+/// Reads a command's remaining keys, stopping at the first unread argument that is not a key. A key
+/// that is too long is rejected by its declared length, without being buffered.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// The outer error ends the connection. The inner one is the command's reply.
 pub(crate) async fn take<R: Input, W: Output>(
     connection: &mut Connection<R, W>,
     keys: KeyPlaces,
@@ -25,11 +25,11 @@ pub(crate) async fn take<R: Input, W: Output>(
     Ok(Ok(command))
 }
 
-/// A command with the key that is to come next.
+/// Reads the next argument of a command as a key.
 ///
 /// # Errors
 ///
-/// As of [`take`].
+/// The outer error ends the connection. The inner one is the command's reply.
 pub(crate) async fn take_one<R: Input, W: Output>(
     connection: &mut Connection<R, W>,
     command: Command,

@@ -1,4 +1,4 @@
-//! The keys that a transaction or a script has to lock for a command.
+//! Lists the keys that a transaction or script must lock for a command.
 
 use bytes::Bytes;
 use infinicache_cache::Database;

@@ -1,4 +1,4 @@
-//! What comes of a command that needs nothing but the store.
+//! The result of a command that needs only the keyspace.
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
@@ -13,12 +13,12 @@ use crate::{
     },
 };
 
-/// A command whose answer is known.
+/// A finished command and its reply.
 pub(crate) struct Done {
     pub(crate) answer: Result<Reply, ErrorReply>,
-    /// Bytes of values that went in and out.
+    /// Value bytes received and sent.
     pub(crate) moved: u64,
-    /// Whether a value was found, if one was looked for.
+    /// True for a hit, false for a miss, and `None` if the command is not a read.
     pub(crate) hit: Option<bool>,
 }
 
@@ -54,20 +54,20 @@ impl Done {
     }
 }
 
-/// What comes of a command.
+/// The result of a command: a complete reply, or a value that has yet to be streamed.
 pub(crate) enum Outcome {
     Done(Done),
-    /// It is answered with a value, which is sent in its turn.
+    /// The reply is a value, which is sent after all earlier replies.
     Value {
         value: ToSend,
-        /// Bytes that have come in.
+        /// Value bytes received.
         moved: u64,
         hit: Option<bool>,
     },
 }
 
 impl Outcome {
-    /// Bytes that it takes until it is sent.
+    /// Returns the bytes of proxy memory that the reply uses until it is sent.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Done(Done { answer, .. }) => answer.as_ref().map_or(0, Reply::bytes),
@@ -75,12 +75,12 @@ impl Outcome {
         }
     }
 
-    /// There is no value.
+    /// Returns a miss with the reply `frame`.
     pub(crate) fn absent(frame: BytesFrame) -> Self {
         Self::Done(Done::absent(frame, false))
     }
 
-    /// The same of a command that has taken so many bytes in, and was no read.
+    /// Marks this as the result of a write that received `bytes`, and so neither a hit nor a miss.
     pub(crate) fn after_write(self, bytes: u64) -> Self {
         match self {
             Self::Done(done) => Self::Done(Done {
@@ -96,8 +96,8 @@ impl Outcome {
         }
     }
 
-    /// The answer is a value that was found, and that this command or one after it may remove. A
-    /// small one is read now.
+    /// Returns an outcome that replies with `value`, which this command or a later one may delete.
+    /// A small value is read immediately.
     pub(crate) async fn found(keyspace: &Keyspace, value: ObjectRef) -> Result<Self, ErrorReply> {
         let size = value.size();
         if size == 0 || keyspace.is_small(size) {
@@ -115,18 +115,18 @@ impl Outcome {
     }
 }
 
-/// What is too large to be held.
+/// A reply that is too large to buffer.
 pub(crate) enum ToSend {
     Readable(Readable),
     Begun(Reading),
-    /// The client's front reads it, as this tells: so many bytes.
+    /// A reference from which the client's front reads the value itself, and the length in bytes.
     Referred(Bytes, u64),
-    /// An array of values, or null where there is none.
+    /// An array of values, with null for each missing one.
     Many(Vec<Option<ObjectRef>>),
 }
 
 impl ToSend {
-    /// Bytes of this process that it takes until it is sent, if that may be many.
+    /// Returns the bytes of proxy memory that this uses until it is sent, or 0 if negligible.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Many(values) => size_of_val(&values[..]),
@@ -134,7 +134,7 @@ impl ToSend {
         }
     }
 
-    /// Bytes of the store that it holds until it is sent.
+    /// Returns the size in bytes of the stored values that this pins until it is sent.
     pub(crate) fn held(&self) -> u64 {
         match self {
             Self::Readable(readable) => readable.value_size(),
@@ -145,7 +145,8 @@ impl ToSend {
         }
     }
 
-    /// The same to be sent after other commands were run, which may replace it.
+    /// Pins this to the value that was found, so that it is unaffected by later commands.
+    // RENAME kept pinned
     pub(crate) fn kept(self) -> Self {
         match self {
             Self::Readable(readable) => Self::Readable(readable.kept()),
@@ -153,7 +154,8 @@ impl ToSend {
         }
     }
 
-    /// The same once it is known which value is read.
+    /// Starts the read, or creates a reference for the front. This decides which value is sent.
+    // RENAME begun start
     pub(crate) async fn begun(self, keyspace: &Keyspace) -> Self {
         match self {
             Self::Readable(readable) => match readable.refer(keyspace) {

@@ -1,12 +1,11 @@
-//! Commands that need nothing but the store.
+//! Runs commands that need only the keyspace, concurrently if they are pipelined.
 //!
-//! A client that sends many commands before it reads an answer wants them done, not waited for one
-//! by one. Those that follow each other in what has been received, and of which none could see
-//! what another does, are run at the same time and answered in order. So their requests to nodes
-//! leave in few writes, and so do their replies.
+//! Consecutive commands that have already been received run concurrently if none can observe the
+//! effects of another. Their replies are sent in order. This batches both the requests to nodes and
+//! the replies into few socket writes.
 //!
-//! Of each, as much is done at once as takes no wait: a read whose value is at hand is answered by
-//! that, here or on an event loop. A large value is read when it is its turn to be sent.
+//! Each command first runs as far as it can without waiting. That completes a read of a cached
+//! value, here or on an event loop. A large value is read only when it is next to be sent.
 
 use std::{pin::pin, task::Poll, time::Duration};
 
@@ -42,20 +41,21 @@ use crate::{
     value::read::{Found, Readable, Reading, whole},
 };
 
-/// Of values up to this length a connection holds the bytes for a client that does not read yet:
-/// they are less than what it takes to read them later.
+/// Maximum size in bytes of a value that is buffered for a slow client. Up to this size, the value
+/// uses less memory than the state needed to read it later.
+// RENAME KEPT_WHOLE MAX_BUFFERED_WHEN_BEHIND
 const KEPT_WHOLE: u64 = 512;
 
-/// A command of which all is done that takes no wait.
+/// A command that has run as far as it can without a node.
 enum Begun<'a> {
     Done(Done),
     Read(Readable),
     Write(Set<'a>),
-    /// Another one that needs nothing but the store.
+    /// Any other command that needs only the keyspace.
     Other(&'a Spec, ValueVerb, &'a [Bytes]),
 }
 
-/// What is run, if a command needs nothing but the store.
+/// Returns the verb of a command that needs only the keyspace, or `None` for other commands.
 pub(crate) fn verb(spec: &Spec) -> Option<ValueVerb> {
     match spec.verb {
         Verb::Values(verb) => Some(verb),
@@ -63,7 +63,7 @@ pub(crate) fn verb(spec: &Spec) -> Option<ValueVerb> {
     }
 }
 
-/// Whether a command needs nothing but the values of its keys, and has come in full.
+/// Returns whether a command names keys, has a valid arity and has been fully received.
 fn is_on_keys(spec: &Spec, command: &Command) -> bool {
     let has_keys = spec.keys.among(&command.args).next().is_some();
     has_keys && command.large.is_none() && admits(spec.arity, command.count)
@@ -99,8 +99,8 @@ async fn begin<'a>(
     })
 }
 
-/// Runs a command that needs nothing but the store. If it is answered with a large value, that is
-/// yet to be read: it is the one of this moment.
+/// Runs a command that needs only the keyspace. A large value in the reply is not read yet, but is
+/// pinned so that later commands do not affect it.
 pub(crate) async fn run_one(
     keyspace: &Keyspace,
     spec: &Spec,
@@ -118,7 +118,7 @@ pub(crate) async fn run_one(
     }
 }
 
-/// Runs several of them at the same time.
+/// Runs commands concurrently with [`run_one`], and returns their outcomes in order.
 pub(crate) async fn run_batch(
     keyspace: &Keyspace,
     commands: Vec<(&Spec, ValueVerb, &[Bytes])>,
@@ -127,12 +127,12 @@ pub(crate) async fn run_batch(
     join_all(commands.map(|(spec, verb, args)| run_one(keyspace, spec, verb, args))).await
 }
 
-/// Does the rest of a command, but for reading what is too large to be held.
+/// Completes a command, except for reading a value that is too large to buffer.
 async fn finish(held: Held<'_>, begun: Begun<'_>) -> Outcome {
     match begun {
         Begun::Done(done) => Outcome::Done(done),
         Begun::Write(set) => set.run(held.keyspace).await,
-        // Its future would make that of every read larger.
+        // Boxed, or it would enlarge the future of every read.
         Begun::Other(spec, verb, args) => {
             Box::pin(values::run_value_command(held.keyspace, spec, verb, args)).await
         }
@@ -149,7 +149,7 @@ async fn finish(held: Held<'_>, begun: Begun<'_>) -> Outcome {
 
 async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
     Outcome::Done(match readable.begin(keyspace).await {
-        // A larger one has taken its place.
+        // A large value has replaced the small one since the lookup.
         Reading::Stream(stream) if stream.len() > 0 && !keyspace.is_small(stream.len()) => {
             return Outcome::Value {
                 value: ToSend::Begun(Reading::Stream(stream)),
@@ -167,11 +167,12 @@ async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
     })
 }
 
-/// Which values are held as a whole until they are sent.
+/// The rule that decides which values are buffered in full until they are sent.
 #[derive(Clone, Copy)]
+// RENAME Held Buffering
 struct Held<'a> {
     keyspace: &'a Keyspace,
-    /// The longest, besides what the store says.
+    /// Maximum size in bytes, in addition to the keyspace's limit for small values.
     longest: u64,
 }
 
@@ -181,18 +182,21 @@ impl<'a> Held<'a> {
         Self { keyspace, longest }
     }
 
-    /// Whether a value of this size is.
+    /// Returns whether a value of `size` bytes is buffered.
+    // RENAME takes allows
     fn takes(self, size: u64) -> bool {
         size <= self.longest && self.keyspace.is_small(size)
     }
 
+    /// Returns the requested bytes if they are in the proxy's memory and small enough to buffer.
+    // RENAME at_hand cached_bytes
     fn at_hand(self, readable: &Readable) -> Option<Bytes> {
         let is_held = readable.length() <= self.longest;
         is_held.then(|| readable.at_hand(self.keyspace)).flatten()
     }
 }
 
-/// Answers a command if that takes nothing but what is at hand; whether it did.
+/// Replies to a command if that needs only the proxy's memory. Returns whether it did.
 pub(crate) fn answer_cached<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
@@ -216,12 +220,12 @@ pub(crate) fn answer_cached<R: Input, W: Output>(
     }
 }
 
-/// Runs a command that needs nothing but the store, and with it those that were received behind it
-/// and can be run at the same time.
+/// Runs a command that needs only the keyspace, together with the pipelined commands after it that
+/// can run concurrently.
 ///
 /// # Errors
 ///
-/// When the connection cannot go on.
+/// Fails if the connection cannot continue.
 pub(crate) async fn run_with_followers<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
@@ -266,14 +270,14 @@ pub(crate) async fn run_with_followers<R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-/// Runs a command of which an argument is still in the socket.
+/// Runs a command that has an argument still in the socket.
 async fn run_large<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     verb: ValueVerb,
     command: Command,
 ) -> Result<Flow, Error> {
-    // What was before is to be seen in the metrics.
+    // Make earlier commands visible in the metrics.
     session.tell();
     let is_behind = session.is_behind();
     let (args, count) = (command.args.clone(), command.count);
@@ -336,14 +340,15 @@ async fn run_large<R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-/// What comes of a command, and of those that were run with it.
+/// The outcomes of a command and of the commands that ran concurrently with it.
 enum Ran {
-    /// It took no wait.
+    /// The command completed without waiting.
+    // RENAME AtHand Immediate
     AtHand(Done),
     Waited(Outcome, Vec<(Received, Outcome)>),
 }
 
-/// A command that was received behind another.
+/// A pipelined command that joins a batch.
 type Received = (&'static Spec, ValueVerb, Command);
 
 async fn run_concurrently<R: Input, W: Output>(
@@ -361,7 +366,7 @@ async fn run_concurrently<R: Input, W: Output>(
         Poll::Ready(begun) => Some(begun),
         Poll::Pending => None,
     };
-    // What is large is sent before anything else is waited for.
+    // A large value runs alone, so that sending it does not wait for other commands.
     let is_large = |readable: &Readable| !held.keyspace.is_small(readable.value_size());
     let is_alone = !together
         || !is_on_keys(spec, command)
@@ -385,7 +390,7 @@ async fn run_concurrently<R: Input, W: Output>(
     Ran::Waited(first, others.into_iter().zip(rest).collect())
 }
 
-/// The commands behind one that have been received, and of which none could see what another does.
+/// Takes the received commands that can run concurrently with the command `args` and each other.
 fn take_followers<R: Input, W: Output>(
     connection: &mut Connection<R, W>,
     is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
@@ -423,7 +428,7 @@ fn answer_done<R: Input, W: Output>(
     session.answered(name);
 }
 
-/// Replies, and reports that to the observer.
+/// Queues or streams a reply, and reports it to the observer.
 pub(crate) async fn answer<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     name: &'static str,

@@ -1,4 +1,4 @@
-//! The commands that need nothing but the store.
+//! Calls the handlers of commands that need only the keyspace.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -18,9 +18,9 @@ use crate::{
     table::spec::{Spec, ValueVerb},
 };
 
-/// Runs a command whose arguments are all here.
+/// Runs a fully received command.
 ///
-/// What only reads a value, or only sets one, the [pipeline](super::pipeline) runs itself.
+/// Does not handle `GET`, `GETRANGE` and `SET`, which the [pipeline](super::pipeline) runs itself.
 pub(crate) async fn run_value_command(
     keyspace: &Keyspace,
     spec: &Spec,
@@ -61,7 +61,7 @@ async fn call_handler(
         ValueVerb::ExpireTime(unit) => expire::expire_time(keyspace, unit, args).await?,
         ValueVerb::Flush(scope) => keys::flush(keyspace, scope, args).await?,
         ValueVerb::Get | ValueVerb::GetRange | ValueVerb::Set(_) => {
-            unreachable!("the pipeline runs these")
+            unreachable!("GET, GETRANGE and SET run in the pipeline")
         }
         ValueVerb::GetBit => bits::get(keyspace, args).await?,
         ValueVerb::GetDel => return getdel::get_and_delete(keyspace, args).await,

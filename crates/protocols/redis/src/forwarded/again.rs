@@ -1,10 +1,11 @@
-//! Whether a command may be run that another proxy was sent, and did not answer.
+//! Decides whether to replay a command that a previous leader was sent but did not reply to.
 //!
-//! One that changes keys may if it was not run: so it is if none of them has been changed since it was
-//! sent. The front tells the last commit before that, and the store knows the rest. This command may
-//! have made any later change, so the proxy answers that the outcome is unknown.
+//! A write is replayed only if it has not run, which is certain if none of its keys has changed
+//! since it was sent. The front supplies the last commit before that time, and the keyspace
+//! supplies each key's history. The command itself may have made any later change, so in that case
+//! the proxy replies that the outcome is unknown.
 //!
-//! Nor may a command that could see what a command [behind it](super::ahead) has done.
+//! A command is also not replayed if it could observe the effect of a [later one](super::ahead).
 
 use std::borrow::Cow;
 
@@ -31,27 +32,28 @@ use crate::{
     value::read,
 };
 
-/// The proxy cannot tell whether it was run.
+/// The reply to a command that may or may not have run. Must equal the front's `IN_DOUBT` text.
 pub(super) const IN_DOUBT: ErrorReply = ErrorReply::text(
-    "INDOUBT the proxy was lost before it answered: the command may have been done, or not",
+    "INDOUBT the leader was lost before it replied; the command may or may not have run",
 );
 
-/// What is to be done with a command.
+/// The decision about a replayed command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// It was not run, or may be run twice.
+    /// The command has not run, or is safe to run twice.
     Run,
-    /// It was run: a `SET` whose value is there.
+    /// The command is a `SET` whose value is already stored.
     Done,
+    /// The outcome is unknown.
     InDoubt,
 }
 
-/// What a command does that is not the same if it is done twice.
+/// The effect of a command that makes it unsafe to run twice.
 enum Effect {
     Nothing,
-    /// It changes these keys.
+    /// The command changes these keys.
     Keys(Vec<ChangedKey>),
-    /// Others may see it.
+    /// The command may have any visible effect.
     Anything,
 }
 
@@ -61,7 +63,7 @@ struct ChangedKey {
     effect: KeyEffect,
 }
 
-/// Whether a command with this effect on a key was not run, if this has become of the key since.
+/// Returns whether `history` proves that a command with `effect` on the key has not run.
 fn was_not_run(effect: KeyEffect, history: KeyHistory) -> bool {
     match history {
         KeyHistory::Untouched => true,
@@ -71,7 +73,7 @@ fn was_not_run(effect: KeyEffect, history: KeyHistory) -> bool {
     }
 }
 
-/// Notes what a command changes that the front is about to repeat.
+/// Records the changes of a command that the front is about to replay.
 pub(super) fn announce(ahead: &mut ChangesAhead, position: u64, words: &[Bytes]) {
     let Some(name) = words.first() else {
         return ahead.announce_any(position);
@@ -90,7 +92,7 @@ pub(super) fn announce(ahead: &mut ChangesAhead, position: u64, words: &[Bytes])
     }
 }
 
-/// Decides that for the next command, which was sent to another proxy after the commit `since`.
+/// Decides whether to replay a command that was sent to a previous leader after commit `since`.
 pub(super) async fn decide<R, W>(
     session: &mut RedisSession<R, W>,
     spec: &Spec,
@@ -112,6 +114,7 @@ pub(super) async fn decide<R, W>(
         let keyspace = session.keyspace.select(*database);
         let history = keyspace.history(key, since).await;
         if !was_not_run(changed.effect, history) {
+            // `compare` reads and writes the key without going through admission.
             if admit(&session.state, &session.client, spec, &command.args).is_err() {
                 return Repeat::InDoubt;
             }
@@ -129,7 +132,7 @@ pub(super) async fn decide<R, W>(
     Repeat::Run
 }
 
-/// Whether a command, which changes the keys `changed`, could see what one behind it has done.
+/// Returns whether a command that writes `changed` could observe the effect of a later command.
 async fn sees_ahead<R, W>(
     session: &mut RedisSession<R, W>,
     spec: &Spec,
@@ -148,7 +151,7 @@ async fn sees_ahead<R, W>(
         let Some(mut effect) = front.and_then(|front| front.ahead.of(&key)) else {
             continue;
         };
-        // Of `INCR k; EXPIRE k 60` neither was run if the key has no value.
+        // For `INCR k; EXPIRE k 60`, a missing key proves that neither command has run.
         effect.is_dated &= !changed.contains(&key);
         if !was_not_run(effect, session.keyspace.history(&key, since).await) {
             return true;
@@ -157,7 +160,7 @@ async fn sees_ahead<R, W>(
     false
 }
 
-/// The keys on which a command depends; `None` if those are all.
+/// Returns the keys that a command depends on, or `None` if it depends on all keys.
 fn read_keys<R, W>(
     session: &RedisSession<R, W>,
     spec: &Spec,
@@ -166,8 +169,8 @@ fn read_keys<R, W>(
     use ValueVerb::{AllKeys, DbSize, RandomKey, Scan};
     let of = |spec: &Spec, args: &[Bytes]| {
         let keys: Vec<Bytes> = spec.keys.among(args).cloned().collect();
-        let is_of_all = matches!(spec.verb, Verb::Values(AllKeys | DbSize | RandomKey | Scan));
-        (!is_of_all).then_some(keys)
+        let reads_all = matches!(spec.verb, Verb::Values(AllKeys | DbSize | RandomKey | Scan));
+        (!reads_all).then_some(keys)
     };
     match spec.verb {
         Verb::Transaction(TransactionVerb::Exec) => {
@@ -184,12 +187,12 @@ fn read_keys<R, W>(
     }
 }
 
-/// What others see if it is done twice.
+/// Returns the effect that others could observe if the command ran twice.
 fn effect<R, W>(session: &RedisSession<R, W>, spec: &Spec, command: &Command) -> Effect {
     let here = session.keyspace.database();
     let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
     if is_exec && session.transaction.is_refused() {
-        // The proxy before may have had the command that this one lacks.
+        // The previous leader may have accepted the queued command that this one rejected.
         return Effect::Anything;
     }
     if is_exec {
@@ -220,7 +223,7 @@ fn effect_of_all<'a>(
     Effect::Keys(all)
 }
 
-fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> Effect {
+fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_partial: bool) -> Effect {
     let verb = match spec.verb {
         Verb::Eval(form) if !form.is_read_only => return Effect::Anything,
         Verb::PubSub(PubSubVerb::Publish | PubSubVerb::ShardPublish) => return Effect::Anything,
@@ -228,8 +231,8 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> E
         Verb::Values(verb) if spec.writes() => verb,
         _ => return Effect::Nothing,
     };
-    let is_known = args.len() > 1 && (!is_cut || matches!(verb, ValueVerb::Set(_)));
-    if !is_known || matches!(verb, ValueVerb::Flush(_)) {
+    let has_all_keys = args.len() > 1 && (!is_partial || matches!(verb, ValueVerb::Set(_)));
+    if !has_all_keys || matches!(verb, ValueVerb::Flush(_)) {
         return Effect::Anything;
     }
     let [first, others] = key_flags::of(spec, args);
@@ -258,24 +261,30 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> E
     Effect::Keys(keys)
 }
 
-/// The key of a command has been changed since. If the value that it sets is there, to set it
-/// again changes nothing but its expiry. That is one step with the comparison, or it would undo
-/// what another client sets in between.
+/// Decides about a command whose key has changed after commit `since`.
+///
+/// If the command is a `SET` whose value is already stored, setting it again changes only the
+/// expiry. The comparison and the write happen under one lock, or the write could undo another
+/// client's write in between.
 async fn compare(keyspace: &Keyspace, spec: &Spec, command: &Command, since: Version) -> Repeat {
     let Verb::Values(ValueVerb::Set(form)) = spec.verb else {
         return Repeat::InDoubt;
     };
     let keyspace = &keyspace.hold(&command.args[1..2]).await;
     if keyspace.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
-        // To set the value again would undo what a proxy has acknowledged to another client.
+        // Setting the value again would undo an expiry change acknowledged to another client.
         return Repeat::InDoubt;
     }
     let Ok(Some(found)) = keyspace.find(&command.args[1]).await else {
         return Repeat::InDoubt;
     };
     if let Some(reference) = &command.reference {
-        let is_it = command.count == 3 && keyspace.is_sent(&found, reference);
-        return if is_it { Repeat::Done } else { Repeat::InDoubt };
+        let is_same_write = command.count == 3 && keyspace.is_sent(&found, reference);
+        return if is_same_write {
+            Repeat::Done
+        } else {
+            Repeat::InDoubt
+        };
     }
     let set = match set::parse(spec.name, form, &command.args, keyspace.now()) {
         Ok(set) if command.large.is_none() => set,

@@ -1,23 +1,26 @@
-//! What the later commands of a pipeline may have changed at another proxy.
+//! Tracks what the later commands of a pipeline may have changed on a previous leader.
 //!
-//! Of `GET k; SET k new` that proxy may have run both and answered neither. Run again, the `GET`
-//! would see the `SET` that follows it. So a front announces the commands that it is about to repeat.
+//! Given `GET k; SET k new`, that leader may have run both and replied to neither. A replayed `GET`
+//! would then see the `SET` that follows it. So a front announces the commands it is about to
+//! replay.
 
 use bytes::Bytes;
 use infinicache_host::hash::HashMap;
 
-/// Bytes that the keys of a session may take here. Beyond that any key may have changed.
+/// Maximum bytes of announced keys per session. Beyond that, any key is assumed to have changed.
+// RENAME MOST MAX_BYTES
 const MOST: usize = 1 << 20;
 
-/// What a key takes besides its bytes.
+/// Bookkeeping bytes charged for each key.
 const OVERHEAD: usize = 64;
 
-/// What a command does to a key, besides giving it another value.
+/// The effect of a command on a key, other than replacing its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyEffect {
-    /// Whether the value is removed, or used before it is.
+    /// True if the command may delete the value.
     pub(super) is_removed: bool,
-    /// Whether the value stays, and expires at another time.
+    /// True if the command keeps the value and changes its expiry.
+    // RENAME is_dated changes_expiry
     pub(super) is_dated: bool,
 }
 
@@ -28,22 +31,23 @@ impl KeyEffect {
     };
 }
 
-/// The changes that a front has announced. A position counts the repeated commands before one.
+/// The changes that a front has announced. A command's position is the number of replayed commands
+/// before it.
 #[derive(Debug, Default)]
 pub(super) struct ChangesAhead {
-    /// The last position that changes a key of whichever database, and what all of them do to it.
+    /// For each key, in any database: the last position that changes it, and the combined effect.
     keys: HashMap<Bytes, (u64, KeyEffect)>,
     bytes: usize,
     /// The last position that may change any key.
     any_key: u64,
     /// The last position that changes anything.
     last: u64,
-    /// How many repeated commands have come.
+    /// The number of replayed commands received so far.
     repeated: u64,
 }
 
 impl ChangesAhead {
-    /// The command at `position` changes a key.
+    /// Records that the command at `position` changes `key`.
     pub(super) fn announce(&mut self, position: u64, key: &[u8], effect: KeyEffect) {
         self.last = position.max(self.last);
         if let Some((last, all)) = self.keys.get_mut(key) {
@@ -59,23 +63,23 @@ impl ChangesAhead {
         }
     }
 
-    /// The command at `position` may change any key.
+    /// Records that the command at `position` may change any key.
     pub(super) fn announce_any(&mut self, position: u64) {
         self.any_key = position.max(self.any_key);
         self.last = position.max(self.last);
     }
 
-    /// The next repeated command has come.
+    /// Advances to the next replayed command.
     pub(super) fn advance(&mut self) {
         self.repeated += 1;
     }
 
-    /// Whether the commands after that one change anything.
+    /// Returns whether any command after the current one changes anything.
     pub(super) fn has_any(&self) -> bool {
         self.last >= self.repeated
     }
 
-    /// What the commands after that one may do to a key, if they change it.
+    /// Returns the effect on `key` of the commands after the current one, if they may change it.
     pub(super) fn of(&self, key: &[u8]) -> Option<KeyEffect> {
         if self.any_key >= self.repeated {
             return Some(KeyEffect::ANY);
@@ -90,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_ahead_of_the_commands_before_it_only() {
+    fn change_is_ahead_of_earlier_commands_only() {
         let mut ahead = ChangesAhead::default();
         ahead.announce(2, b"k", KeyEffect::default());
         let seen = [(); 3].map(|()| {
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_keys_stand_for_all() {
+    fn overflow_marks_all_keys_as_changed() {
         let mut ahead = ChangesAhead::default();
         for number in 0..MOST / OVERHEAD {
             ahead.announce(1, &number.to_le_bytes(), KeyEffect::default());

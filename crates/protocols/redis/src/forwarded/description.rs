@@ -1,4 +1,4 @@
-//! A session as the commands that restore it: at another proxy, if this one is lost.
+//! Describes a session as the commands that restore it on a new leader.
 
 use bytes::{Bytes, BytesMut};
 use infinicache_cache::Database;
@@ -12,10 +12,11 @@ use crate::{
     table::spec::Topic,
 };
 
-/// Longest description: that of a client with some thousand subscriptions.
+/// Maximum size of a description in bytes, enough for a few thousand subscriptions.
+// RENAME LONGEST MAX_BYTES
 const LONGEST: usize = 64 << 10;
 
-/// Commands, one after the other.
+/// A sequence of encoded commands.
 #[derive(Default)]
 struct Description(BytesMut);
 
@@ -28,11 +29,12 @@ impl Description {
         request::encode(&mut self.0, &command.encode());
     }
 
-    /// One for text that the client has told, if it has.
-    fn add_told(&mut self, args: &[&str], told: &Bytes) {
-        if !told.is_empty() {
+    /// Adds the command `args` with `value` as its last argument, unless `value` is empty.
+    // RENAME add_told add_if_set
+    fn add_told(&mut self, args: &[&str], value: &Bytes) {
+        if !value.is_empty() {
             let args = args.iter().map(|arg| arg.as_bytes());
-            let args: Vec<&[u8]> = args.chain([&told[..]]).collect();
+            let args: Vec<&[u8]> = args.chain([&value[..]]).collect();
             self.add(&args);
         }
     }
@@ -56,7 +58,7 @@ impl<R, W> RedisSession<R, W> {
     }
 }
 
-/// Returns the commands that restore a session, or `None` if it has to end with this proxy.
+/// Returns the commands that restore a session, or `None` if it cannot be restored.
 pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
     let (client, presence) = (&session.client, &session.presence);
     let mut description = Description::default();
@@ -64,7 +66,8 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
         .state
         .runtime_changes
         .commands(session.state.accounts());
-    // Password hashes are for fronts that know the pool's secret. Clients of others have to reconnect.
+    // Only fronts that know the pool secret may receive password hashes. Clients of other fronts
+    // must reconnect after a failover.
     if !changes.users.is_empty() && !session.proof.is_given {
         return None;
     }
@@ -134,7 +137,7 @@ fn describe_presence(presence: &Presence, description: &mut Description) -> Opti
             description.add(&args);
         }
     }
-    // These two are about the next command.
+    // These two settings apply only to the next command, so they come last.
     match presence.tracking.as_ref().map(|tracking| tracking.mode) {
         Some(TrackingMode::OptIn) if presence.is_caching_told => {
             description.add(&[b"CLIENT", b"CACHING", b"YES"]);
@@ -150,7 +153,7 @@ fn describe_presence(presence: &Presence, description: &mut Description) -> Opti
     Some(())
 }
 
-/// None if the client redirects to another client, which has another id elsewhere.
+/// Adds `CLIENT TRACKING`. Returns `None` for `REDIRECT`, because client IDs change on failover.
 fn describe_tracking(tracking: &Tracking, description: &mut Description) -> Option<()> {
     if tracking.redirect.is_some() {
         return None;

@@ -1,5 +1,5 @@
-//! What a connection knows of the front that speaks over it for a client, and tells it between
-//! replies: how many commands were answered, and how the session can be restored elsewhere.
+//! Tracks the front of a forwarded session, and sends it marks between replies: how many commands
+//! were answered, and how to restore the session on a new leader.
 
 use std::sync::Arc;
 
@@ -13,46 +13,48 @@ use infinicache_wire::{Version, front::Mark};
 use super::ahead::ChangesAhead;
 use crate::acl::accounts::Account;
 
-/// A front that speaks for a client.
+/// The state of a front that forwards one client's commands.
 pub(crate) struct FrontLink {
     /// The front's own user, not its client's.
     pub(crate) account: Arc<Account>,
     /// The number of announced changes that the description of the session reflects.
     pub(super) described_at: u64,
-    /// Whether it knows the pool's secret. That counts until the client's commands follow.
+    /// True if the front knows the pool secret. Cleared when the client's commands begin.
     pub(super) is_peer: bool,
-    /// Whether a session is being restored: nothing is answered then.
+    /// True while the session is being restored. No replies are sent during that time.
     pub(super) is_restoring: bool,
-    /// Whether a command failed that was to restore it.
+    /// True if a command that restores the session has failed.
     pub(super) has_failed: bool,
-    /// Whether a command is being run.
+    /// True while a command is running.
     pub(super) is_running: bool,
-    /// Whether the front waits to be told that its client's commands may come.
+    /// True if the front is waiting for confirmation that it may send the client's commands.
     is_awaited: bool,
-    /// Commands that are the front's own.
+    /// The number of received commands that are the front's own.
     own: u64,
-    /// How many commands of the client the proxy has reported to the front as answered.
+    /// The number of client commands reported to the front as answered.
+    // RENAME told reported
     told: u64,
-    /// The number of the client's `MULTI`, while it is open.
+    /// The command number of the client's `MULTI`, while its transaction is open.
     transaction: Option<u64>,
-    /// Whether the client may send values, and what the proxy last told the front of that.
+    /// The client's authentication state: current, and as last reported to the front.
+    // RENAME is_known is_authenticated
     is_known: (bool, bool),
-    /// How the session can be restored, if it can be; and whether that is to be told.
+    /// The commands that restore the session, if possible, and whether they still need to be sent.
     session: (Option<Bytes>, bool),
-    /// Whether the client wants no replies.
+    /// True if the client has turned replies off.
     pub(super) is_silent: bool,
     /// The last commit that the proxy has reported to the front.
     committed: Version,
-    /// The next command may have been run after this commit.
+    /// If set, the next command is a replay that may have run after this commit.
     pub(super) again: Option<Version>,
-    /// Keys that no command of the client had changed before this run.
+    /// Keys that replay has found unchanged. Any later change to them came from the replay itself.
     pub(super) settled: HashSet<(Database, Bytes)>,
-    /// What the commands that it repeats may have changed at another proxy.
+    /// The changes that the replayed commands may have made on a previous leader.
     pub(super) ahead: ChangesAhead,
 }
 
 impl FrontLink {
-    /// One that begins to speak.
+    /// Creates the link for a newly attached front, which starts by restoring the session.
     pub(super) fn new(account: Arc<Account>, is_peer: bool) -> Self {
         Self {
             account,
@@ -75,11 +77,12 @@ impl FrontLink {
         }
     }
 
-    /// The client's commands follow the one that was taken last.
+    /// Ends the restore phase. The client's commands follow the `taken` commands received so far.
     pub(super) fn begin(&mut self, taken: u64) {
         (self.is_restoring, self.is_peer) = (false, false);
         self.is_awaited = true;
-        // A transaction that was restored has been told of by the front itself.
+        // The queued commands of a restored transaction are the client's, and were already
+        // answered.
         self.own = taken;
         if let Some(first) = &mut self.transaction {
             let waiting = taken - *first;
@@ -88,31 +91,34 @@ impl FrontLink {
         }
     }
 
-    /// The command that was taken last is the front's own.
+    /// Counts the last received command as the front's own.
+    // RENAME pass_over count_own_command
     pub(super) fn pass_over(&mut self) {
         self.own += 1;
     }
 
-    /// Commands wait for `EXEC` since the one that was taken last, or before, or none do.
+    /// Records whether a transaction is open after `taken` commands, and where it began.
+    // RENAME queues track_transaction
     pub(super) fn queues(&mut self, is_begun: bool, taken: u64) {
         let current = taken - self.own;
         self.transaction = is_begun.then(|| self.transaction.unwrap_or(current));
     }
 
-    /// Whether the client may send values.
-    pub(super) fn know(&mut self, is_known: bool) {
-        self.is_known.0 = is_known;
+    /// Records whether the client is authenticated, and may therefore send large values.
+    // RENAME know set_authenticated
+    pub(super) fn know(&mut self, is_authenticated: bool) {
+        self.is_known.0 = is_authenticated;
     }
 
-    /// This restores the session, if anything does.
+    /// Sets the commands that restore the session. `None` means that it cannot be restored.
     pub(super) fn describe(&mut self, session: Option<Bytes>) {
         if self.session.0 != session {
             self.session = (session, true);
         }
     }
 
-    /// Tells what has become of the commands that were taken, if replies are about to be sent; but
-    /// for one that is being run.
+    /// Queues marks if replies are about to be sent, or if there is news and no command is waiting.
+    /// Does nothing while a command is running or the session is being restored.
     pub(crate) fn mark<R: Input, W: Output>(
         &mut self,
         connection: &mut Connection<R, W>,
@@ -130,7 +136,8 @@ impl FrontLink {
         }
     }
 
-    /// The same, now, but for the last `unanswered` of them.
+    /// Queues marks now, reporting all received commands as answered except the last `unanswered`.
+    // RENAME tell queue_marks
     pub(super) fn tell<R: Input, W: Output>(
         &mut self,
         connection: &mut Connection<R, W>,
@@ -156,7 +163,7 @@ impl FrontLink {
         let first = self.transaction.filter(|first| *first <= answered);
         let waiting = first.map_or(0, |first| (answered + 1 - first) as usize);
         match (commands, waiting) {
-            // The proxy sends this mark most often, so it has the bytes ready.
+            // The most common mark is preformatted.
             (1, 0) => replies.reference(b"+1"),
             _ => mark(replies, &Mark::Answered { commands, waiting }),
         }
@@ -168,6 +175,7 @@ pub(super) fn mark(replies: &mut Outbox, mark: &Mark) {
     replies.reference(mark.to_string().as_bytes());
 }
 
+// RENAME tell_session mark_session
 fn tell_session(replies: &mut Outbox, session: Option<&Bytes>, is_silent: bool) {
     let Some(session) = session else {
         return mark(replies, &Mark::Bound);

@@ -1,9 +1,11 @@
+//! Authenticates another process of the pool.
+//!
 //! ```text
 //! IC.PEER [proof]
 //! ```
 //!
-//! A process that knows the pool's secret may do all that a front does, without being a user: the
-//! proxy gives it a challenge, and it answers with a [proof](infinicache_wire::front::prove).
+//! A process that knows the pool secret may act as a front without logging in as a user. The proxy
+//! sends it a challenge, and it responds with a [proof](infinicache_wire::front::prove).
 
 use bytes::Bytes;
 use infinicache_host::random;
@@ -13,24 +15,26 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::super::error_reply::{Answer, ErrorReply};
 use crate::session::reply::{bulk, ok};
 
-const REFUSED: ErrorReply = ErrorReply::text("WRONGPASS that is no proof of the pool's secret");
+const REFUSED: ErrorReply = ErrorReply::text("WRONGPASS invalid proof of the pool secret");
 
-/// Whether a connection is that of a process which knows the secret.
+/// The state of a connection's proof that it knows the pool secret.
 #[derive(Debug, Default)]
 pub(crate) struct Proof {
     challenge: Option<String>,
     pub(super) is_given: bool,
-    /// Whether there is nothing else for those without one.
+    /// True if the connection is served only after a valid proof.
     pub(super) is_needed: bool,
 }
 
 impl Proof {
-    /// Whether nothing may be done before it is given.
+    /// Returns whether a proof is required and has not been given yet.
     pub(super) fn is_missing(&self) -> bool {
         self.is_needed && !self.is_given
     }
 
-    /// Answers with a challenge, or looks whether this is the proof for it.
+    /// Returns a new challenge if `given` is `None`. Otherwise verifies it against the last
+    /// challenge.
+    // RENAME ask challenge_or_verify
     pub(super) fn ask(&mut self, secret: &Secret, given: Option<&Bytes>) -> Answer {
         let Some(given) = given else {
             return self.challenge();
@@ -46,7 +50,7 @@ impl Proof {
 
     fn challenge(&mut self) -> Result<BytesFrame, ErrorReply> {
         let mut bytes = [0; 16];
-        let text = "ERR there are no random numbers for a challenge";
+        let text = "ERR failed to generate a random challenge";
         random::fill(&mut bytes).map_err(|_| ErrorReply::text(text))?;
         let challenge: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let answer = bulk(&challenge);
@@ -60,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_counts_once_and_for_its_own_challenge() {
+    fn proof_is_valid_once_for_its_own_challenge() {
         let secret = Secret::new(b"the secret of the pool").unwrap();
         let mut proof = Proof::default();
         let challenge = |proof: &mut Proof| match proof.ask(&secret, None) {
@@ -70,7 +74,10 @@ mod tests {
         let first = challenge(&mut proof);
         let given = Bytes::from(front::prove(&secret, &first));
         assert!(proof.ask(&secret, Some(&"nonsense".into())).is_err());
-        assert!(proof.ask(&secret, Some(&given)).is_err(), "it is over");
+        assert!(
+            proof.ask(&secret, Some(&given)).is_err(),
+            "challenge was reused"
+        );
         assert_ne!(challenge(&mut proof), first);
         assert!(proof.ask(&secret, Some(&given)).is_err());
         assert!(!proof.is_given);

@@ -1,8 +1,8 @@
-//! One command in its turn, with what a front asks for besides.
+//! Runs one command of a forwarded session.
 //!
-//! Some commands are the front's own, and are answered with [marks](infinicache_wire::front::Mark) or
-//! not at all: those that restore a session, and those that say something of the next command. No
-//! client can call them.
+//! Some commands are the front's own: those that restore a session, and those that annotate the
+//! next command. They get [marks](infinicache_wire::front::Mark) or no reply at all, and clients
+//! cannot call them.
 
 use std::time::Duration;
 
@@ -34,15 +34,18 @@ use crate::{
     table::spec::{Spec, TransactionVerb, Verb},
 };
 
-/// How long the commands of a front wait for this proxy to know what there is, and for it to know
-/// that it leads, before the front has to look for another.
+/// How long a forwarded command waits for recovery before the front must try another proxy.
+// RENAME LOADING LOADING_WAIT
 const LOADING: Duration = Duration::from_secs(5);
+/// How long a forwarded command waits for the lease before the front must try another proxy.
+// RENAME OUT_OF_TOUCH LEASE_WAIT
 const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether that is so.
+/// The interval between checks of whether the cache serves requests.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Returns whether `command` comes from a front, or from a connection that must prove to be one.
+/// Returns whether `command` comes from a front, or from a connection that must prove it is one.
 pub(crate) fn is_forwarded<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
     session.front.is_some() || session.proof.is_missing() || is_own(session, command)
 }
@@ -59,7 +62,7 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
     if is_own(session, &command) {
         return run_front_command(session, command).await;
     }
-    // Only a connection that has yet to prove that it knows the secret can get here without a front.
+    // Without a front, only a connection that has not yet proved the secret can get here.
     let (Some(front), false) = (&mut session.front, session.proof.is_missing()) else {
         return Ok(Flow::HangUp);
     };
@@ -92,18 +95,21 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
         Repeat::Run => dispatch::execute(session, command).await?,
         answered => answer(session, spec, &command, answered).await?,
     };
-    let is_of_values = spec.is_some_and(|spec| matches!(spec.verb, Verb::Values(_) | Verb::Ping));
-    follow(session, !is_of_values);
+    let keeps_session_state =
+        spec.is_some_and(|spec| matches!(spec.verb, Verb::Values(_) | Verb::Ping));
+    follow(session, !keeps_session_state);
     Ok(flow)
 }
 
-/// The front is to be told what the command has changed.
-fn follow<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_matter: bool) {
+/// Records what the finished command changed in the session, for the next marks to the front.
+// RENAME follow finish_command
+fn follow<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_change_session: bool) {
     let is_silent = session.presence.replies != ReplyMode::On;
     let was_silent = session.front.as_ref().is_some_and(|front| front.is_silent);
-    // What was said of the next command is over after it.
-    let is_over = is_silent || was_silent || session.presence.tracking.is_some();
-    let described = (may_matter || is_over).then(|| description::describe(session));
+    // `CLIENT REPLY SKIP` and `CLIENT CACHING` expire after one command, changing the description.
+    let may_have_expired = is_silent || was_silent || session.presence.tracking.is_some();
+    let described =
+        (may_change_session || may_have_expired).then(|| description::describe(session));
     let is_begun = session.transaction.is_begun();
     let taken = session.connection.taken();
     if let Some(front) = &mut session.front {
@@ -116,7 +122,7 @@ fn follow<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_matter: boo
     }
 }
 
-/// Answers a command without running it.
+/// Replies to a replayed command without running it.
 async fn answer<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: Option<&'static Spec>,
@@ -139,7 +145,7 @@ async fn answer<R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-/// Runs a command that restores a session: it is not answered.
+/// Runs a command that restores a session, and discards its reply.
 async fn restore<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: Command,
@@ -158,19 +164,20 @@ async fn restore<R: Input, W: Output>(
     let (is_begun, taken) = (session.transaction.is_begun(), session.connection.taken());
     if let Some(front) = &mut session.front {
         front.queues(is_begun, taken);
-        // What was refused in a transaction has been refused before, and `EXEC` will be.
+        // A command rejected in a transaction was also rejected originally, and `EXEC` will fail.
         front.has_failed |= session.result != CommandResult::Ok && !is_begun;
     }
     Ok(Flow::Continue)
 }
 
-/// Whether what a command does depends on what this proxy knows of the pool.
+/// Returns whether a command needs the cache to be serving requests.
 fn needs_pool(spec: &Spec) -> bool {
     use TransactionVerb::{Exec, Watch};
     spec.needs_values() || matches!(spec.verb, Verb::Eval(_) | Verb::Transaction(Exec | Watch))
 }
 
-/// Tells the front of the commands before the one that is being run, which may take long.
+/// Reports earlier commands to the front as answered, because the current one may take long.
+// RENAME tell_earlier mark_earlier_commands
 fn tell_earlier<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     let committed = session.keyspace.committed();
     if let Some(front) = &mut session.front
@@ -180,7 +187,8 @@ fn tell_earlier<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     }
 }
 
-/// Waits until the store may answer; whether it may.
+/// Waits for the cache to serve requests. Returns false on timeout.
+// RENAME opens wait_until_open
 async fn opens<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Result<bool, Error> {
     tell_earlier(session);
     session.send_all_replies().await?;
@@ -198,7 +206,7 @@ async fn opens<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Result<
     }
 }
 
-/// Whether a command is the front's own. Its prefix is that of no command of Redis.
+/// Returns whether a command is the front's own. No Redis command has the `IC.` prefix.
 fn is_own<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
     let Some(name) = command.args.first().filter(|name| name.starts_with(b"IC.")) else {
         return false;
@@ -207,7 +215,7 @@ fn is_own<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
     let is = |own: &str| **name == *own.as_bytes();
     match is_restoring {
         None => is(FrontCommand::PEER),
-        // What follows `MULTI` is the client's.
+        // Everything after `MULTI` comes from the client, so it must not run as a front command.
         Some(true) if session.transaction.is_begun() => is(FrontCommand::BEGIN),
         Some(true) => FrontCommand::RESTORING.into_iter().any(is),
         Some(false) => is(FrontCommand::AGAIN),
@@ -271,11 +279,12 @@ fn prove<R: Input, W: Output>(session: &mut RedisSession<R, W>, given: Option<&B
 }
 
 fn log_in<R: Input, W: Output>(session: &mut RedisSession<R, W>, name: &Bytes) {
-    let is_known = is_peer(session) && auth::log_in_by_name(session, name);
-    fail_unless(session, is_known);
+    let is_logged_in = is_peer(session) && auth::log_in_by_name(session, name);
+    fail_unless(session, is_logged_in);
 }
 
-/// Applies a parameter if the front or the session's user may. It is enough if another session has.
+/// Restores a configuration parameter if the front or the session's user may set it. Also succeeds
+/// if another session has already restored it.
 fn restore_setting<R, W>(session: &mut RedisSession<R, W>, at: u64, name: Bytes, value: Bytes) {
     let call = ["CONFIG".into(), "SET".into(), name, value];
     let is_admitted = |spec| admit(&session.state, &session.client, spec, &call).is_ok();
@@ -288,26 +297,26 @@ fn restore_setting<R, W>(session: &mut RedisSession<R, W>, at: u64, name: Bytes,
     fail_unless(session, is_restored);
 }
 
-/// Returns whether a front that knows the pool's secret is restoring the session.
+/// Returns whether a front that knows the pool secret is restoring the session.
 fn is_peer<R, W>(session: &RedisSession<R, W>) -> bool {
     session.front.as_ref().is_some_and(|front| front.is_peer)
 }
 
-/// Makes the session end instead of begin if a part of it could not be restored.
+/// Marks the restore as failed unless `is_restored`. The session then closes instead of starting.
 fn fail_unless<R, W>(session: &mut RedisSession<R, W>, is_restored: bool) {
     if let Some(front) = &mut session.front {
         front.has_failed |= !is_restored;
     }
 }
 
-/// A front knows by the client's certificate which user it is.
+/// Logs in as the user that a trusted front found in the client's certificate.
 fn log_in_by_certificate<R: Input, W: Output>(session: &mut RedisSession<R, W>, name: &Bytes) {
     if is_peer(session) {
         auth::log_in_by_certificate(session, &String::from_utf8_lossy(name));
     }
 }
 
-/// The client's commands follow, if its session could be restored.
+/// Starts accepting the client's commands, or closes the connection if the restore failed.
 fn begin<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Flow {
     let taken = session.connection.taken();
     let described = description::describe(session);
@@ -322,7 +331,7 @@ fn begin<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Flow {
     front.describe(described);
     front.is_silent = is_silent;
     if session.presence.tracking.is_some() {
-        // No proxy has told the client which keys changed meanwhile.
+        // The client missed any invalidations during the failover, so invalidate all keys.
         session.presence.client.send(Message::Invalidated {
             keys: None,
             is_of_other: false,
@@ -331,7 +340,8 @@ fn begin<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Flow {
     Flow::Continue
 }
 
-/// Tells the front how the connection ends, behind what was answered.
+/// Queues the final marks for the front. If `is_over`, the session has ended. Otherwise the front
+/// should resume it on another proxy.
 pub(crate) fn leave<R: Input, W: Output>(session: &mut RedisSession<R, W>, is_over: bool) {
     let committed = session.keyspace.committed();
     if let Some(front) = &mut session.front {

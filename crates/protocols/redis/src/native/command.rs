@@ -1,5 +1,5 @@
-//! The `IC.*` commands of smart clients, which code and place by themselves.
-//! [`infinicache_wire::control`] gives their grammar and meaning; [`super::control`] runs them.
+//! Parses and validates the `IC.*` commands of smart clients. [`infinicache_wire::control`] defines
+//! their syntax, and [`super::control`] runs them.
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace};
@@ -14,6 +14,7 @@ use crate::{
     session::reply::{Flow, ok},
 };
 
+/// Parses and runs an `IC.*` command. `IC.LINK` hands the connection to the relay.
 pub(crate) async fn run(
     keyspace: &Keyspace,
     owned: &mut ConnectionResources,
@@ -39,9 +40,9 @@ pub(crate) async fn run(
 impl From<CommandError> for ErrorReply {
     fn from(error: CommandError) -> Self {
         match error {
-            CommandError::InvalidWriteId => Self::text("ERR not the id of a write"),
+            CommandError::InvalidWriteId => Self::text("ERR invalid write ID"),
             CommandError::Options(error) => error.into(),
-            // The table of commands has seen to it.
+            // Dispatch has already checked the name and arity against the command table.
             CommandError::Unknown | CommandError::Arity => Self::SYNTAX,
         }
     }

@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use crate::Answer;
 
-/// The reply to `IC.LOCATE`, with the field that `ttl_ms` replaced.
+/// The reply to `IC.LOCATE`, plus the older `expires_at` field that `ttl_ms` replaced.
 #[derive(Serialize)]
 struct LocatedWithExpiry {
     #[serde(flatten)]
     located: Located,
-    /// When the value expires, in milliseconds since 1970.
+    /// The expire time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
 }
@@ -94,7 +94,8 @@ fn document(document: &impl Serialize) -> Answer {
     Ok(BytesFrame::BulkString(json(document)))
 }
 
+/// Serializes `document` as JSON.
 pub(crate) fn json(document: &impl Serialize) -> Bytes {
     let json = serde_json::to_vec(document);
-    json.expect("plain data has a JSON form").into()
+    json.expect("plain data serializes to JSON").into()
 }

@@ -1,13 +1,13 @@
-//! The relay: a smart client's frames to the nodes, and their answers back.
+//! Relays a smart client's frames to the nodes, and their replies back.
 //!
-//! After `IC.LINK` a client connection carries frames, each naming the member it
-//! is for. A frame is read only once there is memory for its payload, and passed
-//! on only once there is memory for its answer, so a client that floods or does
-//! not read costs no more than its share, nor for longer than others may stall. A member that does not answer holds up
-//! only the requests made of it.
+//! After `IC.LINK`, a client connection carries frames, each addressed to a member. A frame is read
+//! only after memory is reserved for its payload, and forwarded only after memory is reserved for
+//! its reply. A client that floods the relay or stops reading therefore holds no more than its
+//! share, and no longer than the stall timeout. An unresponsive member delays only its own
+//! requests.
 //!
-//! A client may put units of writes that it has opened, where the proxy placed
-//! them, and get units. Everything that decides what exists is the proxy's alone.
+//! A client may get units, and may put units of open writes on the members that the proxy chose.
+//! Only the proxy may send requests that decide which values exist.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -27,14 +27,16 @@ use tracing::debug;
 
 use crate::stats::metrics::Metrics;
 
-/// Payload that one client may have under way, both ways together: what the windows of a few
-/// streams take at once.
+/// Maximum payload bytes in flight per client, in both directions combined. Enough for the windows
+/// of a few concurrent streams.
 const CLIENT_BYTES: usize = 256 * MAX_PAYLOAD;
 
-/// What a request counts for at least.
+/// Minimum bytes charged for a request.
+// RENAME LEAST_BYTES MIN_REQUEST_BYTES
 const LEAST_BYTES: usize = 4 * 1024;
 
-/// Answers that may wait to be written.
+/// Maximum number of replies waiting to be written.
+// RENAME ANSWERS MAX_QUEUED_REPLIES
 const ANSWERS: usize = 64;
 
 /// The relay for connections that have sent `IC.LINK`.
@@ -66,11 +68,11 @@ impl Relay {
     }
 }
 
-/// Relays until the client leaves, breaks the rules or is silent for too long.
+/// Relays frames until the client disconnects, violates the protocol or times out.
 ///
 /// # Errors
 ///
-/// Whatever ended the connection, other than its end.
+/// Fails if the connection ends for any reason other than the client closing it.
 pub(crate) async fn serve<R, W>(
     parts: ConnectionParts<R, W>,
     cache: Cache,
@@ -112,7 +114,7 @@ async fn read(
         let limit = if is_between {
             timeouts.idle
         } else {
-            // There is memory for the rest.
+            // A partial frame holds reserved memory, so the stall timeout applies.
             Some(timeouts.stall)
         };
         match within(limit, reader.read_buf(&mut decoder.buffer())).await {
@@ -122,14 +124,14 @@ async fn read(
                 }
             }
             None if !is_between => return Err(Error::Stalled(timeouts.stall)),
-            // It waits for an answer.
+            // The client is waiting for a reply, so it is not idle.
             None if slots.available_permits() < CLIENT_BYTES => {}
             None => return Err(Error::Idle(timeouts.idle.unwrap_or_default())),
         }
     }
 }
 
-/// What `future` gives within a time, if that is limited.
+/// Awaits `future` with an optional timeout. Returns `None` if the timeout expires.
 async fn within<F: Future>(limit: Option<Duration>, future: F) -> Option<F::Output> {
     match limit {
         Some(limit) => time::timeout(limit, future).await.ok(),
@@ -155,7 +157,7 @@ async fn relay(
         }
         Request::Get { .. } => None,
         other => {
-            debug!(?other, "request that a client may not make");
+            debug!(?other, "client sent a forbidden relay request");
             return Err(invalid(FrameError::Unexpected(other.kind())).into());
         }
     };
@@ -167,7 +169,7 @@ async fn relay(
         .clone()
         .acquire_many_owned(weight)
         .await
-        .expect("never closed");
+        .expect("the semaphore is never closed");
     let answer_memory = reserve(cache.budget(), want).await?;
     let link = cache.link(member);
     let (answers, cache) = (answers.clone(), cache.clone());
@@ -185,7 +187,7 @@ async fn relay(
             }
             reply => reply,
         };
-        // The client may have left.
+        // The client may have disconnected.
         let _ = answers.send(reply.into_frame(id)).await;
         drop(slot);
     });
@@ -235,7 +237,7 @@ mod tests {
         idle: Some(Duration::from_millis(20)),
     };
 
-    /// What ends the link of a client that sends so many bytes of a frame, and then nothing.
+    /// Sends the first `sent` bytes of a frame, and returns the result that ends the relay.
     async fn ended_after(sent: usize) -> Result<(), Error> {
         let one = TestCache::start(Sizes::default()).await;
         let payload = vec![7; 100_000];
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_stops_within_a_frame_is_dropped_and_its_memory_is_free() {
+    async fn stall_within_frame_closes_link_and_frees_memory() {
         for sent in [1, 40, 1_000, 100_000] {
             let ended = ended_after(sent).await;
             assert!(matches!(ended, Err(Error::Stalled(_))), "{sent}: {ended:?}");
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_sends_no_frame_is_idle() {
+    async fn link_without_frames_times_out_as_idle() {
         let ended = ended_after(0).await;
         assert!(matches!(ended, Err(Error::Idle(_))), "{ended:?}");
     }

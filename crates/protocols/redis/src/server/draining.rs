@@ -1,27 +1,31 @@
-//! The order in which connections end when the proxy is to go: first those of its own clients.
+//! Orders the closing of connections on shutdown: direct clients first, then peers.
 //!
-//! A front, or another proxy, serves clients of its own over its connections. These are served on
-//! until there is nothing else to wait for, and find the next proxy as soon as this one has given up.
+//! A peer is a front or another proxy that forwards its own clients. Peers are served until all
+//! direct clients have finished, so that they can move to the next leader as soon as this one
+//! resigns.
 
 use tokio_util::{
     sync::CancellationToken,
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-/// When connections shall end.
+/// The drain signals, and the connections that have yet to finish.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Draining {
-    /// Those of clients, between two commands.
+    /// Signals client connections to close between two commands.
     pub(super) clients: CancellationToken,
-    /// The same of peers.
+    /// Signals peer connections to close between two commands.
     pub(super) peers: CancellationToken,
-    /// Connections of clients, and of peers, that may run commands.
+    /// The client connections that may still run commands.
     open: TaskTracker,
+    /// The peer connections that may still run commands.
+    // RENAME of_peers open_peers
     of_peers: TaskTracker,
 }
 
 impl Draining {
-    /// A connection of a client, as far as is known.
+    /// Registers a connection. It counts as a client until it is marked as a peer.
+    // RENAME enter register
     pub(super) fn enter(&self) -> ConnectionPlace {
         ConnectionPlace {
             draining: self.clone(),
@@ -30,30 +34,33 @@ impl Draining {
         }
     }
 
-    /// Waits until no client runs commands any more.
+    /// Waits until all client connections have stopped running commands.
     pub(super) async fn end_clients(&self) {
         self.open.close();
         self.open.wait().await;
     }
 
-    /// Waits until no peer runs commands any more.
+    /// Waits until all peer connections have stopped running commands.
     pub(super) async fn end_peers(&self) {
         self.of_peers.close();
         self.of_peers.wait().await;
     }
 }
 
-/// The place of a connection in that order.
+/// A connection's registration as a client or a peer. Draining waits until it is dropped.
 #[derive(Debug)]
+// RENAME ConnectionPlace DrainGuard
 pub(super) struct ConnectionPlace {
     draining: Draining,
-    /// Among the clients, or the peers.
+    /// Counts the connection among the clients or the peers.
     counted: TaskTrackerToken,
+    // RENAME is_of_peer is_peer
     is_of_peer: bool,
 }
 
 impl ConnectionPlace {
-    /// It has turned out to be of a peer.
+    /// Marks the connection as a peer, which is drained last.
+    // RENAME is_of_peer mark_as_peer
     pub(super) fn is_of_peer(&mut self) {
         if !self.is_of_peer {
             self.is_of_peer = true;
@@ -61,7 +68,7 @@ impl ConnectionPlace {
         }
     }
 
-    /// Cancelled when it shall end.
+    /// Returns the token that is canceled when this connection should close.
     pub(super) fn end(&self) -> &CancellationToken {
         if self.is_of_peer {
             &self.draining.peers
@@ -78,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_peer_ends_after_the_last_client() {
+    async fn peers_drain_after_clients() {
         let draining = Draining::default();
         let (client, mut peer) = (draining.enter(), draining.enter());
         peer.is_of_peer();

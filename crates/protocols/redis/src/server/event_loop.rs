@@ -1,12 +1,10 @@
-//! Event loops: threads of their own for connections that are answered with what is at hand.
+//! Dedicated threads for connections whose commands are served from the proxy's memory.
 //!
-//! A small value that is at hand is sent in less time than it takes to wake
-//! another thread. Workers that share all connections wake each other for every
-//! few of them all the same, and take the cores from the clients of this machine.
-//! So a connection that has asked for nothing else for a while goes to an event loop,
-//! one thread that waits for all of its connections at once and answers what
-//! comes, as an event loop does. It comes back with the first command that needs
-//! anything else: no event loop ever waits for a node, nor holds a large value.
+//! Sending a small cached value takes less time than waking another thread. Worker threads that
+//! share all connections still wake each other every few commands, which takes CPU from clients on
+//! the same machine. So a connection that has only read cached values for a while moves to an event
+//! loop: a single thread that polls all of its connections. It moves back with the first command
+//! that needs anything else, so an event loop never waits for a node or holds a large value.
 
 use std::{
     io,
@@ -28,7 +26,8 @@ use tracing::warn;
 use super::streak::Habit;
 use crate::{Flow, Next, RedisSession, dispatch::dispatch_cached};
 
-/// Cores to an event loop: the workers need some, and so may clients.
+/// The number of cores per event loop. The workers need cores too, and so may local clients.
+// RENAME CORES_EACH CORES_PER_LOOP
 const CORES_EACH: usize = 2;
 
 /// A session over a TCP connection.
@@ -42,14 +41,14 @@ pub(super) struct EventLoops {
 }
 
 impl EventLoops {
-    /// Starts as many as suit this machine.
+    /// Starts a number of event loops that suits the machine's core count.
     pub(super) fn start() -> Self {
         let cores = task::cores().map_or(0, NonZero::get);
         let ended = CancellationToken::new();
         let start = |_| event_loop(ended.clone());
         let event_loops: io::Result<Vec<_>> = (0..cores.div_ceil(CORES_EACH)).map(start).collect();
         let event_loops = event_loops.unwrap_or_else(|error| {
-            warn!(%error, "no event loops: the workers serve all connections");
+            warn!(%error, "failed to start event loops; workers will serve all connections");
             Vec::new()
         });
         Self {
@@ -59,12 +58,13 @@ impl EventLoops {
         }
     }
 
-    /// Has an event loop answer commands with what is at hand. The session that it gives back is
-    /// the caller's runtime's again; it takes the next command after [`Flow::Continue`].
+    /// Moves a session to an event loop, which serves it from memory for as long as possible.
+    /// Returns the session on the caller's runtime. After [`Flow::Continue`], the caller runs its
+    /// next command.
     ///
     /// # Errors
     ///
-    /// If the socket cannot change hands, or the event loop failed.
+    /// Fails if the socket cannot be moved between runtimes, or if the event loop's task fails.
     pub(super) async fn serve(
         &self,
         session: TcpSession,
@@ -80,7 +80,7 @@ impl EventLoops {
             let flow = commands_now(&mut session, &draining).await;
             (session, flow)
         };
-        // Outside the connection's span, which is entered for each command: an event loop logs nothing.
+        // Skip the connection's span: entering it costs time per command, and nothing here logs.
         let serving = AbortOnDropHandle::new(event_loop.spawn(serving));
         let (session, flow) = serving.await.map_err(io::Error::other)?;
         let here = Handle::current();
@@ -89,8 +89,9 @@ impl EventLoops {
     }
 }
 
-/// Answers commands with what is at hand, until one comes that takes anything else, or many come
-/// together: of those, the workers answer more at a time.
+/// Serves commands from memory until one needs anything else, or until the client keeps pipelining,
+/// for which the workers have higher throughput.
+// RENAME commands_now serve_cached
 async fn commands_now<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     draining: &CancellationToken,
@@ -119,7 +120,7 @@ async fn commands_now<R: Input, W: Output>(
     }
 }
 
-/// Starts an event loop, for as long as it is not `ended`.
+/// Starts an event loop thread, which runs until `ended` is canceled.
 fn event_loop(ended: CancellationToken) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();

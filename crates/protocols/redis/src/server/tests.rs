@@ -6,14 +6,14 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::{streak::SETTLED, *};
 use crate::tests::{Peer, Running, bulk, request};
 
-/// Connects a client whose `SET` is under way: its value has not arrived in full.
+/// Connects a client and sends part of a `SET`. Returns the client and the unsent bytes.
 async fn busy(server: &Running) -> (Peer, Vec<u8>) {
     let mut peer = server.connect().await;
     let mut sent = b"PING\r\n".to_vec();
     sent.extend(request(&[b"SET", b"k", &[7; 100_000]]));
     let rest = sent.split_off(10_000);
     peer.send(&sent).await;
-    // Replies are sent before a value is waited for, so the server is there now.
+    // The server flushes replies before it waits for a value, so `PONG` shows that it is waiting.
     assert_eq!(
         peer.reply().await,
         Some(BytesFrame::SimpleString("PONG".into()))
@@ -22,7 +22,7 @@ async fn busy(server: &Running) -> (Peer, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a_request_in_flight_at_shutdown_is_answered() {
+async fn request_in_flight_at_shutdown_is_answered() {
     let server = Running::start().await;
     let mut idle = server.connect().await;
     idle.ask("PING").await;
@@ -46,7 +46,7 @@ async fn a_request_in_flight_at_shutdown_is_answered() {
 }
 
 #[tokio::test]
-async fn a_connection_that_does_not_end_in_time_is_abandoned() {
+async fn connection_is_abandoned_after_drain_timeout() {
     let drain_timeout = Duration::from_millis(20);
     let server = Running::start_with(ServerConfig {
         drain_timeout,
@@ -60,7 +60,7 @@ async fn a_connection_that_does_not_end_in_time_is_abandoned() {
 }
 
 #[tokio::test]
-async fn the_proxy_tells_a_connection_too_many_why_it_closes_it() {
+async fn connection_over_limit_gets_an_error() {
     let max_connections = 1;
     let server = Running::start_with(ServerConfig {
         max_connections,
@@ -83,7 +83,7 @@ async fn the_proxy_tells_a_connection_too_many_why_it_closes_it() {
 }
 
 #[tokio::test]
-async fn a_client_that_stops_in_the_middle_of_a_value_is_counted() {
+async fn stall_within_value_is_counted() {
     let timeouts = Timeouts {
         stall: Duration::from_millis(20),
         idle: None,
@@ -98,7 +98,7 @@ async fn a_client_that_stops_in_the_middle_of_a_value_is_counted() {
     assert_eq!(server.closed("stalled"), 1);
 }
 
-/// A server whose clients may be idle for a moment, and stall for longer.
+/// Starts a server with a short idle timeout and a long stall timeout.
 async fn impatient() -> Running {
     let timeouts = Timeouts {
         stall: Duration::from_secs(30),
@@ -112,14 +112,14 @@ async fn impatient() -> Running {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_for_nothing_is_dropped_without_a_word() {
+async fn idle_client_is_closed_without_a_reply() {
     let server = impatient().await;
     assert_eq!(server.connect().await.until_closed().await, b"");
     assert_eq!(server.closed("idle"), 1);
 }
 
 #[tokio::test]
-async fn a_client_is_not_idle_while_something_is_open_that_it_has_opened() {
+async fn client_with_open_write_is_not_idle() {
     let server = impatient().await;
     // On a loaded machine, the connection can time out before its first command arrives.
     let (mut owner, opened) = loop {
@@ -149,8 +149,7 @@ async fn reads_on_event_loop(server: &Running, peer: &mut Peer) -> bool {
     server.event_loop_replies() > before
 }
 
-/// Connects a client that an event loop serves by now, for it has asked for a small value again and
-/// again.
+/// Connects a client and reads a small value until the connection moves to an event loop.
 async fn settled(server: &Running) -> Peer {
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET small value").await, ok());
@@ -166,14 +165,13 @@ fn ok() -> BytesFrame {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_for_what_is_at_hand_is_served_by_an_event_loop_until_it_asks_for_more()
-{
+async fn event_loop_serves_only_cached_reads() {
     let server = Running::start().await;
     let mut peer = settled(&server).await;
     let before = server.event_loop_replies();
     assert_eq!(peer.ask("GET nothing").await, BytesFrame::Null);
     assert_eq!(server.event_loop_replies(), before + 1);
-    // Of this an event loop has read a part when it gives it back.
+    // The event loop has read part of this command when it hands the session back.
     peer.send(&request(&[b"SET", b"large", &[7; 100_000]]))
         .await;
     assert_eq!(peer.reply().await, Some(ok()));
@@ -186,7 +184,7 @@ async fn a_client_that_asks_for_what_is_at_hand_is_served_by_an_event_loop_until
 }
 
 #[tokio::test]
-async fn commands_that_come_together_are_left_to_the_workers() {
+async fn pipelining_client_returns_to_workers() {
     let server = Running::start().await;
     let mut peer = settled(&server).await;
     for _ in 0..SETTLED {
@@ -198,7 +196,7 @@ async fn commands_that_come_together_are_left_to_the_workers() {
 }
 
 #[tokio::test]
-async fn what_follows_a_long_pipeline_of_reads_is_run_as_ever() {
+async fn commands_after_long_read_pipeline_run_normally() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET small value").await, ok());
@@ -223,12 +221,12 @@ async fn what_follows_a_long_pipeline_of_reads_is_run_as_ever() {
 }
 
 #[tokio::test]
-async fn a_client_on_an_event_loop_sees_the_server_end_and_its_own_errors() {
+async fn event_loop_handles_errors_quit_and_shutdown() {
     let server = Running::start().await;
     let mut broken = settled(&server).await;
     broken.send(b"*1\r\n$-9\r\n").await;
-    let told = broken.until_closed().await;
-    assert!(told.starts_with(b"-ERR Protocol error"), "{told:?}");
+    let reply = broken.until_closed().await;
+    assert!(reply.starts_with(b"-ERR Protocol error"), "{reply:?}");
     let (idle, mut left) = (settled(&server).await, settled(&server).await);
     assert_eq!(left.ask("QUIT").await, ok());
     assert_eq!(left.until_closed().await, b"");

@@ -15,16 +15,19 @@ use crate::{
     table::spec::Spec,
 };
 
-/// Commands that are reported at once, if so many follow each other without a wait.
+/// Maximum number of pipelined commands between two flushes of the metrics.
+// RENAME TOLD_AT_ONCE METRICS_BATCH
 const TOLD_AT_ONCE: usize = 64;
 
 impl<R: Input, W: Output> RedisSession<R, W> {
-    /// Another command is run from now on.
+    /// Resets the per-command result before the next command runs.
+    // RENAME forget_result reset_result
     pub(crate) fn forget_result(&mut self) {
         (self.result, self.moved, self.hit) = (CommandResult::Ok, 0, None);
     }
 
-    /// A command has been answered. If others have been received with it, the next is run since now.
+    /// Records a finished command for the metrics, and starts timing the next pipelined one.
+    // RENAME answered record_command
     pub(crate) fn answered(&mut self, name: &'static str) {
         let now = clock::now();
         let begun = mem::replace(&mut self.begun, now);
@@ -41,13 +44,16 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         }
     }
 
-    /// Notes the command that was answered last, if it took long. Of its `count` arguments these are
-    /// here.
+    /// Records the last finished command in the slow log and the latency monitor, if it was slow.
+    /// It had `count` arguments, of which `args` are the buffered ones.
+    // RENAME note record_slow_log
     pub(crate) fn note(&self, spec: &Spec, args: &[Bytes], count: usize) {
         self.note_run(spec, args, count, self.elapsed);
     }
 
-    /// The same of one that was run, and took so long.
+    /// Records a command that took `elapsed` in the slow log and the latency monitor, if it was
+    /// slow.
+    // RENAME note_run record_slow_log_with
     pub(crate) fn note_run(&self, spec: &Spec, args: &[Bytes], count: usize, elapsed: Duration) {
         let sender = Sender {
             peer: &self.client.peer,
@@ -57,7 +63,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         self.state.latency.ran(spec, elapsed);
     }
 
-    /// Reports the commands that were answered to the observer.
+    /// Flushes the finished commands to the observer.
+    // RENAME tell flush_metrics
     pub(crate) fn tell(&mut self) {
         if !self.answered.is_empty() {
             self.state.observer.commands(&self.answered);

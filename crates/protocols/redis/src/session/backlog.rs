@@ -1,15 +1,15 @@
-//! The replies that a client does not read yet.
+//! Queues the replies that a client is slow to read.
 //!
-//! A client may send all its commands before it reads a reply. If it were not listened to until it
-//! does, both would wait for ever. So once it has taken nothing for a moment, a task of its own
-//! sends it what there is, and its next commands are run meanwhile:
+//! A client may send all its commands before it reads any reply. If the server stopped reading
+//! until then, both would wait forever. So once a write has blocked briefly, a separate task sends
+//! the replies while the session continues to run commands:
 //!
 //! ```text
 //! commands ─▶ run ─▶ [ replies | value | replies | value ] ─▶ task ─▶ client
 //! ```
 //!
-//! A large value is read when it is its turn: until then it is held, and its bytes stay where they
-//! are. When all has been sent, the connection sends its replies itself again.
+//! A large value is read only when it reaches the front of the queue. Until then it is pinned on
+//! the nodes. Once the queue is empty, the session sends its replies itself again.
 
 use std::{
     collections::VecDeque,
@@ -38,53 +38,53 @@ use crate::{
     stats::{observer::RedisObserver, record::CommandRecord},
 };
 
-/// The answer to a command that is a large value.
+/// A large value that has yet to be sent as a reply.
 pub(crate) struct PendingValue {
     pub(crate) value: ToSend,
     pub(crate) record: CommandRecord,
-    /// When the command was begun.
+    /// The start time of the command.
     pub(crate) begun: Instant,
 }
 
-/// What is to be sent.
+/// An entry in the backlog.
 pub(crate) enum Item {
     Replies(Outbox),
     Value(PendingValue),
 }
 
-/// Items in the order in which they are sent, each with the room that it takes.
+/// Items in sending order, each with its memory reservation.
 type Items = VecDeque<(Item, Claim)>;
 
-/// Items that are to be sent.
+/// The queue that the session shares with the sender.
 struct Queue {
-    /// None once all has been sent, or no more can be.
+    /// `None` once everything has been sent or sending has failed.
     items: Mutex<Option<Items>>,
-    /// An item was sent, or none will be any more.
+    /// Notified when an item is sent or the queue closes.
     changed: Notify,
     failed: CancellationToken,
 }
 
-/// Gives the sending half of the connection back once all has been sent.
+/// A future that sends everything, and then returns the write half of the connection.
 type Work<W> = Pin<Box<dyn Future<Output = Result<Writer<W>, Error>> + Send>>;
 
-/// Replies that are being sent, wherever this is polled.
+/// A send in progress, which makes progress only while it is polled.
 pub(crate) struct Sending<W> {
     queue: Arc<Queue>,
     work: Work<W>,
 }
 
-/// Replies that are being sent by a task of their own, which ends with this.
+/// A send in progress on its own task. Dropping this aborts the task.
 pub(crate) struct Backlog<W> {
     queue: Arc<Queue>,
     task: AbortOnDropHandle<Result<Writer<W>, Error>>,
     unread: Unread,
-    /// Bytes of the pool.
+    /// The pool's capacity in bytes.
     capacity: u64,
 }
 
 impl<W: Output> Sending<W> {
-    /// Sends what `sender` has queued, then `first`, and then what is queued behind that. `claim` is
-    /// for the first two.
+    /// Prepares to send the replies in `sender`, then `first`, then any items queued later. `claim`
+    /// covers the memory of the first two.
     pub(crate) fn new(
         keyspace: Keyspace,
         observer: Arc<RedisObserver>,
@@ -98,7 +98,7 @@ impl<W: Output> Sending<W> {
             failed: CancellationToken::new(),
         });
         let items = queue.clone();
-        // One future: a second one around it would hold it twice.
+        // Keep this a single future: wrapping it in another would store it twice.
         let work = async move {
             let sent = async {
                 match first {
@@ -117,8 +117,8 @@ impl<W: Output> Sending<W> {
         }
     }
 
-    /// The sending half of the connection, if all is sent within `timeout`; else the rest is sent
-    /// by a task.
+    /// Returns the write half of the connection if sending ends within `timeout`. Otherwise moves
+    /// the rest to a task and returns its backlog.
     pub(crate) async fn finish(
         mut self,
         timeout: Duration,
@@ -138,8 +138,8 @@ impl<W: Output> Sending<W> {
 }
 
 impl<W> Backlog<W> {
-    /// Queues what is to be sent, once there is room for it; gives it back if all that was before it
-    /// has been sent, or cannot be.
+    /// Queues an item, waiting for capacity if necessary. Returns the item if the queue has closed,
+    /// because everything was sent or sending failed.
     #[allow(clippy::result_large_err, reason = "boxing the item would allocate")]
     pub(crate) async fn push(&self, item: Item) -> Result<(), Item> {
         let (bytes, value) = match &item {
@@ -161,31 +161,33 @@ impl<W> Backlog<W> {
         }
     }
 
-    /// Whether there is something that the client has yet to take.
+    /// Returns whether the task is still sending.
     pub(crate) fn is_sending(&self) -> bool {
         !self.task.is_finished()
     }
 
-    /// Whether nothing waits behind what is being sent.
+    /// Returns whether nothing is queued after the item being sent.
+    // RENAME is_through is_queue_empty
     pub(crate) fn is_through(&self) -> bool {
         self.queue.items().as_ref().is_none_or(VecDeque::is_empty)
     }
 
-    /// Completes once more has been sent.
+    /// Waits until an item is sent or the queue closes.
+    // RENAME moved progressed
     pub(crate) async fn moved(&self) {
         self.queue.changed.notified().await;
     }
 
-    /// Completes if the client cannot be sent any more.
+    /// Completes if sending fails.
     pub(crate) async fn failed(&self) {
         self.queue.failed.cancelled().await;
     }
 
-    /// Waits until all has been sent.
+    /// Waits until everything has been sent, and returns the write half of the connection.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on.
+    /// Fails if the connection cannot continue.
     pub(crate) async fn sent(self) -> Result<Writer<W>, Error> {
         self.task.await.map_err(io::Error::other)?
     }
@@ -212,7 +214,7 @@ impl Queue {
         self.items.lock()
     }
 
-    /// Sends items until there is none.
+    /// Sends items until the queue is empty, and then closes it.
     async fn send_all<W: Output>(
         &self,
         keyspace: &Keyspace,
@@ -242,7 +244,7 @@ impl Queue {
         self.items().as_mut()?.pop_front()
     }
 
-    /// Takes no more items if all were taken; whether that is so.
+    /// Closes the queue if it is empty. Returns whether it is closed.
     fn end_if_empty(&self) -> bool {
         let is_empty = {
             let mut items = self.items();

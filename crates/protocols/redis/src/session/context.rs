@@ -21,28 +21,28 @@ use crate::{
     stats::{info::Meter, latency::LatencyMonitor, observer::RedisObserver, slow_log::SlowLog},
 };
 
-/// What all connections share.
+/// The state that all connections of a server share.
 pub(crate) struct ServerContext {
     pub(crate) keyspace: Keyspace,
     pub(crate) observer: Arc<RedisObserver>,
     pub(crate) hub: Arc<Hub>,
-    /// Who may do what.
+    /// The users and their permissions.
     accounts: Accounts,
-    /// Where that is kept, if it is.
+    /// The file that the users are stored in, if any.
     acl_file: Option<AclFile>,
-    /// What is kept for clients that do not read.
+    /// The memory accounting for replies that clients have not read yet.
     pub(super) unread: Unread,
     pub(crate) scripts: Scripts,
-    /// The id of the last connection.
+    /// The ID of the most recent connection.
     pub(super) last_client: AtomicU64,
-    /// What no other run of the proxy has: 40 hexadecimal digits.
+    /// A random ID for this server instance: 40 hexadecimal digits.
     pub(crate) run_id: String,
     pub(crate) meter: Meter,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) latency: LatencyMonitor,
     pub(crate) encodings: EncodingBounds,
     pub(crate) runtime_changes: RuntimeChanges,
-    /// The pool's secret. A front that knows it may act for any user.
+    /// The pool secret. A front that knows it may act for any user.
     pub(crate) secret: Secret,
     /// The number of commands that event loops have answered.
     #[cfg(test)]
@@ -85,17 +85,18 @@ impl ServerContext {
         }
     }
 
-    /// Has all connections look what there is to do.
+    /// Wakes all connections, so that they check whether they should close.
+    // RENAME call_all wake_connections
     pub(crate) fn call_all(&self) {
         self.hub.call_all();
     }
 
-    /// Who may do what.
+    /// Returns the users and their permissions.
     pub(crate) fn accounts(&self) -> &Accounts {
         &self.accounts
     }
 
-    /// Where that is kept, if it is.
+    /// Returns the file that the users are stored in, if any.
     pub(crate) fn acl_file(&self) -> Option<&AclFile> {
         self.acl_file.as_ref()
     }
@@ -103,7 +104,7 @@ impl ServerContext {
 
 fn run_id() -> String {
     let mut random = [0; 20];
-    // It tells runs apart for people and tools; the proxy does without it.
+    // The ID only helps people and tools to detect a restart, so a failure is not fatal.
     let _ = random::fill(&mut random);
     hexadecimal(&random)
 }

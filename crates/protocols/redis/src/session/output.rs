@@ -21,24 +21,27 @@ use crate::{
     stats::record::{CommandRecord, CommandResult},
 };
 
-/// How long a client may take nothing of its replies before more of its commands are run.
+/// How long a write may block before it moves to a backlog and further commands run.
 const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Bytes of replies that every connection may have queued. For more there has to be memory.
+/// Bytes of replies that any connection may queue without reserving client memory.
+// RENAME QUEUED UNRESERVED_BYTES
 const QUEUED: usize = 64 << 10;
 
 impl<R: Input, W: Output> RedisSession<R, W> {
-    /// Sends replies if that is due; whether the client has taken them. If not, they stay queued.
+    /// Sends the queued replies if they are due. Returns false if the client is too slow to read
+    /// them, in which case they stay queued.
+    // RENAME sends_now try_send_replies
     pub(crate) async fn sends_now(&mut self) -> Result<bool, Error> {
         self.mark_for_front();
-        let are_taken = self.connection.flush_if_due(SEND_TIMEOUT).await?;
-        if are_taken {
+        let are_sent = self.connection.flush_if_due(SEND_TIMEOUT).await?;
+        if are_sent {
             self.queued = MemoryClaim::default();
         }
-        Ok(are_taken)
+        Ok(are_sent)
     }
 
-    /// Queues the marks that the client's front is due, if there is a front.
+    /// Queues any pending marks for the client's front, if it has one.
     fn mark_for_front(&mut self) {
         self.refresh_description();
         if let Some(front) = &mut self.front {
@@ -46,14 +49,16 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         }
     }
 
-    /// Whether there is memory for a reply behind those that are queued.
+    /// Reserves memory for `reply` more bytes of queued replies. Returns false if there is not
+    /// enough.
+    // RENAME pays_for try_reserve
     fn pays_for(&mut self, reply: usize) -> bool {
         let queued = self.connection.replies().remaining() + reply;
         let memory = &self.connection.limits().memory;
         queued <= QUEUED || self.queued.grow_to(memory, queued)
     }
 
-    /// Queues some of what others have for the client, unless it has enough to read.
+    /// Queues a batch of push messages from the inbox, unless replies are waiting in the backlog.
     pub(super) fn take_messages(&mut self) {
         if !self.presence.client.inbox.has_some() {
             return;
@@ -66,7 +71,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         }
     }
 
-    /// Sends replies if that is due, or has them sent while other commands are run.
+    /// Sends the queued replies if they are due, or moves them to the backlog if the client is
+    /// slow.
     pub(crate) async fn send_replies(&mut self) -> Result<(), Error> {
         self.take_messages();
         if self.is_behind() {
@@ -81,7 +87,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         self.send_on(None, Duration::ZERO).await
     }
 
-    /// Sends all replies, or has them sent: what comes next may take long.
+    /// Sends all queued replies or moves them to the backlog. Call this before a long wait.
     pub(crate) async fn send_all_replies(&mut self) -> Result<(), Error> {
         if self.is_behind() {
             return self.hand_replies_over().await;
@@ -89,7 +95,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         self.send_on(None, Duration::ZERO).await
     }
 
-    /// Sends replies, or has them sent, if they are many.
+    /// Calls [`Self::send_replies`] if the queued replies have grown large.
     pub(crate) async fn send_large_replies(&mut self) -> Result<(), Error> {
         if self.connection.replies().remaining() < QUEUED {
             return Ok(());
@@ -97,7 +103,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         self.send_replies().await
     }
 
-    /// Answers a command with a large value, behind the replies that are queued.
+    /// Replies to a command with a large value, after the replies that are already queued.
     pub(crate) async fn send_value(
         &mut self,
         value: ToSend,
@@ -112,7 +118,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             self.answered(record.name);
             return Ok(());
         }
-        // What was before is to be seen in the metrics.
+        // Make earlier commands visible in the metrics.
         self.tell();
         let begun = mem::replace(&mut self.begun, clock::now());
         self.elapsed = self.begun - begun;
@@ -130,13 +136,13 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             value = returned;
             self.catch_up().await?;
         }
-        // It is the value of this moment, whatever is run before all of it is sent.
+        // Start the read now, so that later commands cannot change which value is sent.
         value.value = value.value.begun(&self.keyspace).await;
         self.send_on(Some(value), SEND_TIMEOUT).await
     }
 
-    /// Puts the replies that are queued behind those that the client does not read yet, if it has
-    /// not read them by now.
+    /// Moves the queued replies to the backlog, if there is one. If the backlog has finished,
+    /// removes it and leaves the replies queued.
     async fn hand_replies_over(&mut self) -> Result<(), Error> {
         let Some(backlog) = &self.backlog else {
             return Ok(());
@@ -152,8 +158,9 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         Ok(())
     }
 
-    /// Sends all that is queued, and then a value; what takes longer than `timeout` is sent while
-    /// other commands are run.
+    /// Sends all queued replies and then `value`. After `timeout`, the rest moves to a backlog so
+    /// that further commands can run.
+    // RENAME send_on send_or_defer
     async fn send_on(
         &mut self,
         value: Option<PendingValue>,
@@ -181,11 +188,11 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         Ok(())
     }
 
-    /// Waits until the client has taken all replies but those that are queued still.
+    /// Waits until the backlog has been sent. Replies queued after it stay queued.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on.
+    /// Fails if the connection cannot continue.
     pub(crate) async fn catch_up(&mut self) -> Result<(), Error> {
         if let Some(backlog) = self.backlog.take() {
             self.connection.restore_writer(backlog.sent().await?);
@@ -193,7 +200,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         Ok(())
     }
 
-    /// Queues the answer to the command that is being run, unless the client wants none.
+    /// Queues the reply to the current command, unless the client has turned replies off.
     pub(crate) fn answer(&mut self, answer: Result<Reply, ErrorReply>) {
         let is_push = matches!(answer, Ok(Reply::Pushes(_)));
         if answer.is_ok() && !is_push && self.presence.replies != ReplyMode::On {
@@ -206,7 +213,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         let replies = self.connection.replies();
         match reply {
             Ok(Reply::Pushes(pushes)) => pushes.iter().for_each(|push| replies.push(push)),
-            // Of a script, which made it itself.
+            // An error that a script returned.
             Ok(Reply::Frame(BytesFrame::Error(text))) => {
                 self.refuse(ErrorReply::quoting(text.as_bytes()));
             }

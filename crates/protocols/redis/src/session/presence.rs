@@ -1,6 +1,6 @@
-//! What a connection is to others, and what it wants to hear of them.
+//! A connection's subscriptions, key tracking, monitor mode and entry in the client list.
 //!
-//! All of it ends with the connection.
+//! All of these are removed when the connection closes.
 
 use std::{
     collections::BTreeSet,
@@ -19,41 +19,44 @@ use crate::{
     table::spec::{PubSubVerb, Spec, Topic, Verb},
 };
 
-/// Channels, patterns and shard channels that a client may subscribe to: each that is published is
-/// compared with all patterns.
+/// Maximum number of channels, patterns and shard channels per client. The pattern limit is low
+/// because every published message is matched against all patterns.
+// RENAME MOST_NAMES MAX_SUBSCRIPTIONS
 const MOST_NAMES: [usize; 3] = [100_000, 1_000, 100_000];
 
-/// Bytes that their names may take.
+/// Maximum total size of a client's subscription names, in bytes.
+// RENAME MOST_BYTES MAX_SUBSCRIPTION_BYTES
 const MOST_BYTES: usize = 4 << 20;
 
-/// Whether commands are replied to.
+/// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
     #[default]
     On,
     Off,
-    /// Not to this command, nor to the next.
+    /// Skip the replies to this command and the next.
     SkipNext,
-    /// Not to this command.
+    /// Skip the reply to this command.
     Skip,
 }
 
-/// What a connection is to others.
+/// The state of a connection that involves other connections.
 pub(crate) struct Presence {
     pub(crate) hub: Arc<Hub>,
     pub(crate) client: Arc<ClientEntry>,
-    /// What all that it names is behind.
+    /// The tenant prefix of the client's keys and channels.
     pub(crate) prefix: Prefix,
-    /// What it has subscribed to, by [`Topic`].
+    /// The client's subscriptions, indexed by [`Topic`].
     names: [BTreeSet<Bytes>; 3],
-    /// What these names take.
+    /// The total size of `names` in bytes.
     bytes: usize,
     pub(crate) tracking: Option<Arc<Tracking>>,
-    /// It has said something of its next command, as `CLIENT CACHING` has it.
+    /// True if `CLIENT CACHING` applies to the next command.
+    // RENAME is_caching_told has_caching_flag
     pub(crate) is_caching_told: bool,
     pub(crate) replies: ReplyMode,
     pub(crate) is_monitor: bool,
-    /// It is to be closed once the client was replied to.
+    /// True if the connection should close after the current reply.
     pub(crate) is_closing: bool,
 }
 
@@ -73,51 +76,58 @@ impl Presence {
         }
     }
 
-    /// All that it names is behind another prefix from now on; it has named nothing before.
+    /// Sets the tenant prefix. The client must have no subscriptions or tracked keys.
+    // RENAME follow_user set_prefix
     pub(crate) fn follow_user(&mut self, prefix: Prefix) {
         self.client.about().prefix = prefix.clone();
         self.prefix = prefix;
     }
 
-    /// Whether nothing of this has to do with its next command.
+    /// Returns whether the next command may use a fast path, because no mode or listener affects
+    /// it.
     pub(crate) fn is_plain(&self) -> bool {
         let is_reader = self.tracking.is_none() && self.replies == ReplyMode::On;
         is_reader && !self.listens() && !self.hub.minds_commands()
     }
 
+    /// Returns whether the client has any subscription.
+    // RENAME subscribes has_subscriptions
     pub(crate) fn subscribes(&self) -> bool {
         self.names.iter().any(|names| !names.is_empty())
     }
 
-    /// Whether it waits for what others do, and may be silent for as long as it likes.
+    /// Returns whether the client is a subscriber or a monitor, which may stay idle indefinitely.
+    // RENAME listens is_listener
     pub(crate) fn listens(&self) -> bool {
         self.subscribes() || self.is_monitor
     }
 
-    /// Returns whether the client waits for messages: as a subscriber, a monitor or by tracking keys.
+    /// Returns whether the client waits for messages: as a subscriber, a monitor or by tracking
+    /// keys.
     pub(crate) fn expects_pushes(&self) -> bool {
         self.listens() || self.tracking.is_some()
     }
 
-    /// Whether a command may be run on it.
+    /// Checks that the connection's mode allows a command.
     ///
     /// # Errors
     ///
-    /// A client that subscribes can do little else, if it could not tell messages from replies.
+    /// Fails for most commands of a RESP2 subscriber, which cannot distinguish messages from
+    /// replies, and for keyspace commands of a monitor.
     pub(crate) fn admit(
         &self,
         spec: &Spec,
         args: &[Bytes],
         protocol: Protocol,
     ) -> Result<(), ErrorReply> {
-        let is_of_subscribers = match spec.verb {
+        let is_allowed_when_subscribed = match spec.verb {
             Verb::Ping | Verb::Quit | Verb::Reset => true,
             Verb::PubSub(verb) => {
                 matches!(verb, PubSubVerb::Subscribe(_) | PubSubVerb::Unsubscribe(_))
             }
             _ => false,
         };
-        if protocol == Protocol::Resp2 && self.subscribes() && !is_of_subscribers {
+        if protocol == Protocol::Resp2 && self.subscribes() && !is_allowed_when_subscribed {
             let name = match args.get(1) {
                 Some(word) if spec.is_container() => {
                     format!("{}|{}", spec.name, excerpt(word, 128).to_lowercase())
@@ -136,7 +146,8 @@ impl Presence {
         Ok(())
     }
 
-    /// Others see which command it has sent last.
+    /// Records the client's last command, for `CLIENT LIST`.
+    // RENAME note set_last_command
     pub(crate) fn note(&self, spec: &'static Spec, args: &[Bytes]) {
         self.client.last_command.store(table::place(spec), Relaxed);
         if spec.is_container()
@@ -146,14 +157,15 @@ impl Presence {
         }
     }
 
-    /// Tells the monitors of a command that the proxy has run.
+    /// Sends an executed command to all monitors.
+    // RENAME show feed_monitors
     pub(crate) fn show(&self, command: &SeenCommand) {
         if self.hub.monitors.are_some() {
             self.hub.monitors.tell(&self.hub.clients, command);
         }
     }
 
-    /// A command is about to be run, which may read keys that the client wants to hear of then.
+    /// Tracks the keys that a command is about to read, if the client wants invalidations for them.
     pub(crate) fn track_reads(&self, spec: &Spec, args: &[Bytes]) {
         if let Some(tracking) = &self.tracking
             && spec.flags.contains(&"readonly")
@@ -164,10 +176,10 @@ impl Presence {
         }
     }
 
-    /// A command has been answered, or not, as the client wants it. What it has said of the next one
-    /// may be about to come true still.
-    pub(crate) fn end_command(&mut self, is_next_to_come: bool) {
-        self.is_caching_told &= is_next_to_come;
+    /// Advances the `CLIENT REPLY` mode after a command, and clears the `CLIENT CACHING` flag
+    /// unless `keeps_caching_flag` is set.
+    pub(crate) fn end_command(&mut self, keeps_caching_flag: bool) {
+        self.is_caching_told &= keeps_caching_flag;
         self.replies = match self.replies {
             ReplyMode::SkipNext => ReplyMode::Skip,
             ReplyMode::Skip => ReplyMode::On,
@@ -175,20 +187,20 @@ impl Presence {
         };
     }
 
-    /// Whose command it is, if a listener needs that: the client does not want to hear of keys that it
-    /// has changed itself, or the proxy publishes events.
+    /// Returns the author to attach to a command's key changes, if it is needed: for tracking with
+    /// `NOLOOP`, or for keyspace notifications.
     pub(crate) fn author(&self, command: &'static str) -> Option<Author> {
         let skips_own = self.tracking.as_ref().is_some_and(|it| it.skips_own);
-        let is_minded = skips_own || self.hub.key_events.are_wanted();
+        let is_needed = skips_own || self.hub.key_events.are_wanted();
         let client = self.client.id;
-        is_minded.then_some(Author { client, command })
+        is_needed.then_some(Author { client, command })
     }
 
-    /// Subscribes to a name; how many it has subscribed to then, as Redis counts them.
+    /// Subscribes to `name`. Returns the new subscription count, as Redis reports it.
     pub(crate) fn subscribe(&mut self, topic: Topic, name: &Bytes) -> usize {
         let names = &mut self.names[topic as usize];
         if !names.contains(name) {
-            // A copy of its own, so that it does not hold the read buffer.
+            // Copy the name, so that it does not keep the read buffer alive.
             let name = Bytes::copy_from_slice(name);
             self.bytes += name.len();
             names.insert(name.clone());
@@ -200,14 +212,15 @@ impl Presence {
         self.count(topic)
     }
 
-    /// Whether it may subscribe to more `names`.
+    /// Returns whether subscribing to `names` would stay within the client's limits.
+    // RENAME has_room can_subscribe
     pub(crate) fn has_room(&self, topic: Topic, names: &[Bytes]) -> bool {
         let bytes: usize = names.iter().map(Bytes::len).sum();
         let count = self.names[topic as usize].len() + names.len();
         count <= MOST_NAMES[topic as usize] && self.bytes + bytes <= MOST_BYTES
     }
 
-    /// Ends a subscription, if there is one; how many are left.
+    /// Unsubscribes from `name` if subscribed. Returns the remaining subscription count.
     pub(crate) fn unsubscribe(&mut self, topic: Topic, name: &Bytes) -> usize {
         if let Some(name) = self.names[topic as usize].take(name) {
             self.bytes -= name.len();
@@ -217,12 +230,12 @@ impl Presence {
         self.count(topic)
     }
 
-    /// The names of a topic that it has subscribed to.
+    /// Returns the client's subscriptions of the kind `topic`.
     pub(crate) fn names(&self, topic: Topic) -> Vec<Bytes> {
         self.names[topic as usize].iter().cloned().collect()
     }
 
-    /// How many names it has subscribed to, as Redis counts them.
+    /// Returns the subscription count as Redis reports it, with channels and patterns combined.
     pub(crate) fn count(&self, topic: Topic) -> usize {
         let [channels, patterns, shard_channels] = &self.names;
         match topic {
@@ -231,7 +244,7 @@ impl Presence {
         }
     }
 
-    /// From now on the client hears of keys as `tracking` says, or not any more.
+    /// Enables key tracking with the given options, or disables it for `None`.
     pub(crate) fn track(&mut self, tracking: Option<Tracking>) {
         self.tracking = tracking.map(Arc::new);
         self.client.about().tracking = self.tracking.clone();
@@ -247,7 +260,7 @@ impl Presence {
         }
     }
 
-    /// The client hears of all commands from now on; whether it did not before.
+    /// Makes the client a monitor. Returns false if it already was one.
     pub(crate) fn monitor(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.is_monitor, true);
         if is_new {
@@ -257,7 +270,7 @@ impl Presence {
         is_new
     }
 
-    /// It is as it was when it was accepted.
+    /// Restores the state of a new connection.
     pub(crate) fn reset(&mut self) {
         for topic in Topic::ALL {
             for name in self.names(topic) {

@@ -1,22 +1,22 @@
-//! What is replied to a command, and whether the connection goes on.
+//! The reply to a command, and what the connection does next.
 
 use bytes::Bytes;
 use infinicache_resp::ITEM_COST;
 use redis_protocol::resp2::types::BytesFrame;
 
-/// What is replied to a command.
+/// A successful reply to a command.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Frame(BytesFrame),
-    /// Names and values in turn.
+    /// A map, as an array of alternating names and values.
     Map(BytesFrame),
-    /// An array of these.
+    /// An array of maps.
     Maps(Vec<BytesFrame>),
-    /// Any number of pushes, which come whether the client wants replies or not.
+    /// Any number of pushes, which are sent even if the client has turned replies off.
     Pushes(Vec<BytesFrame>),
-    /// An array, of which so many elements follow.
+    /// The header of an array with this many elements, which are queued separately.
     Elements(usize),
-    /// What stands for no array.
+    /// The null array.
     NoArray,
 }
 
@@ -27,7 +27,7 @@ impl From<BytesFrame> for Reply {
 }
 
 impl Reply {
-    /// Bytes that it takes.
+    /// Returns the approximate memory use of the reply, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Frame(frame) | Self::Map(frame) => bytes(frame),
@@ -46,35 +46,34 @@ fn bytes(frame: &BytesFrame) -> usize {
     }
 }
 
-/// What most commands are replied to that tell nothing.
+/// Returns the `OK` reply.
 pub(crate) fn ok() -> BytesFrame {
     BytesFrame::SimpleString("OK".into())
 }
 
-/// A text as a bulk string.
+/// Returns `text` as a bulk string.
 pub(crate) fn bulk(text: &str) -> BytesFrame {
     BytesFrame::BulkString(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-/// Bytes as digits, two for each.
+/// Formats bytes as lowercase hexadecimal.
 pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What becomes of a connection after a command.
+/// The action of a connection after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// It takes the next command.
+    /// Read the next command.
     Continue,
-    /// It takes the next command; this one was answered with what was at hand.
+    /// Read the next command. This one was served from the proxy's memory.
     Immediate,
-    /// It is closed once all replies are sent.
+    /// Close once all replies are sent.
     Close,
-    /// It is closed once all replies are sent: the client's front goes on elsewhere.
+    /// Close once all replies are sent. The client's front resumes the session on another proxy.
     Away,
-    /// It is closed at once: what is sent on it is not meant for Redis.
+    /// Close immediately, because the peer is not a valid Redis client.
     HangUp,
-    /// It is not RESP any more: the socket goes to the server's take-over once
-    /// all replies are sent.
+    /// Hand the socket to the relay once all replies are sent. It no longer carries RESP.
     Takeover,
 }

@@ -1,6 +1,6 @@
 //! Closes a connection whose user has lost a permission that it uses.
 //!
-//! Commands are checked one by one. This covers what keeps running after its command has returned.
+//! Admission checks each command. This module covers activity that outlives its command.
 
 use std::mem;
 

@@ -1,4 +1,4 @@
-//! Sending a value to the client.
+//! Streams values to the client.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -21,32 +21,33 @@ use crate::{
     },
 };
 
-/// Small values of an array that are read at once.
+/// The number of array elements that are read concurrently, if they are small.
+// RENAME AT_ONCE READ_BATCH
 const AT_ONCE: usize = 32;
 
-/// A value of an array.
+/// An element of an array reply: already read, or too large to buffer.
 enum Element {
     Here(Answer),
     Large(ObjectRef),
 }
 
-/// The sending half of a connection, and the replies that are queued for it.
+/// The write half of a connection, and the replies queued for it.
 pub(crate) struct ReplySender<W> {
     pub(crate) writer: Writer<W>,
     pub(crate) replies: Outbox,
 }
 
 impl<W: Output> ReplySender<W> {
-    /// Sends what is queued.
+    /// Sends the queued replies.
     pub(crate) async fn flush(&mut self) -> Result<(), Error> {
         self.writer.send(&mut self.replies).await
     }
 
-    /// Replies with a value, and notes in the record of its command what became of that.
+    /// Replies with a value, and updates `record` with the result and the byte count.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on.
+    /// Fails if the connection cannot continue.
     pub(crate) async fn value(
         &mut self,
         keyspace: &Keyspace,
@@ -72,8 +73,7 @@ impl<W: Output> ReplySender<W> {
         sent
     }
 
-    /// Replies with an array of values. Small ones are read some at a time, large ones each in its
-    /// turn.
+    /// Replies with an array of values. Reads small ones in batches, and large ones one at a time.
     async fn many(
         &mut self,
         keyspace: &Keyspace,
@@ -84,7 +84,7 @@ impl<W: Output> ReplySender<W> {
         self.replies.begin_array(values.len());
         let mut values = values.into_iter().peekable();
         while values.peek().is_some() {
-            let some = values
+            let batch = values
                 .by_ref()
                 .take(AT_ONCE)
                 .map(async |value| match value {
@@ -100,7 +100,7 @@ impl<W: Output> ReplySender<W> {
                         Element::Here(read.map(frame))
                     }
                 });
-            for element in join_all(some).await {
+            for element in join_all(batch).await {
                 let reading = match element {
                     Element::Here(answer) => Reading::Done(answer),
                     Element::Large(value) => {
@@ -138,7 +138,7 @@ impl<W: Output> ReplySender<W> {
         Ok(())
     }
 
-    /// Replies with what tells the client's front where the value is.
+    /// Replies with a reference from which the client's front reads the value itself.
     fn refer(&mut self, reference: &[u8], length: u64, record: &mut CommandRecord) {
         record.bytes += length;
         self.replies.reference(reference);
@@ -155,10 +155,10 @@ impl<W: Output> ReplySender<W> {
         self.replies.error(refused.as_bytes());
     }
 
-    /// Replies with a value that is on its way.
+    /// Replies with a streamed value.
     ///
-    /// The reply's header is sent with the first bytes of the value. Once it is
-    /// sent, a failure can only close the connection.
+    /// Waits for the first bytes before it queues the header, so that an early failure still gets
+    /// an error reply. After the header, a failure can only close the connection.
     async fn stream(
         &mut self,
         observer: &RedisObserver,
@@ -183,8 +183,8 @@ impl<W: Output> ReplySender<W> {
         Ok(())
     }
 
-    /// Sends all of `reading`, of which the first parts are here already. While one
-    /// stripe is sent the next is fetched.
+    /// Sends all of `reading`, starting with the `parts` that were already read. Fetches the next
+    /// stripe while it sends the current one.
     async fn parts(
         &mut self,
         observer: &RedisObserver,
@@ -196,7 +196,7 @@ impl<W: Output> ReplySender<W> {
             let here = parts.iter().map(|part| part.len() as u64).sum();
             match left.checked_sub(here) {
                 Some(rest) if here > 0 => left = rest,
-                _ => return Err(abort(observer, left, &"fewer or more bytes than announced")),
+                _ => return Err(abort(observer, left, &"value length mismatch")),
             }
             parts.into_iter().for_each(|part| self.replies.part(part));
             if left == 0 {
@@ -214,7 +214,7 @@ impl<W: Output> ReplySender<W> {
 }
 
 fn abort(observer: &RedisObserver, left: u64, error: &dyn std::fmt::Display) -> Error {
-    warn!(left, %error, "reply given up midway");
+    warn!(left, %error, "aborted a partially sent reply");
     observer.aborted_reply();
     Error::ReplyAborted
 }

@@ -1,23 +1,24 @@
-//! What the replies take that clients do not read yet, and how much that may be.
+//! Limits the memory held by replies that clients have not read yet.
 //!
-//! Small ones are memory of the proxy. Of large ones it only holds which value they are: that keeps
-//! the value's bytes on the nodes, where it may have been replaced since.
+//! Small replies use the proxy's memory. A large one only holds a reference to its value, but that
+//! pins the value on the nodes even if it has since been replaced.
 
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// Bytes of the proxy's memory that the unread replies of all connections may take.
+/// Maximum bytes of proxy memory for the unread replies of all connections.
 const MEMORY: u64 = 64 << 20;
 
-/// One of so many bytes of the pool may be held by unread replies.
+/// Unread replies may pin at most the pool's capacity divided by this.
+// RENAME SHARE CAPACITY_DIVISOR
 const SHARE: u64 = 8;
 
-/// What a reply takes besides its bytes: its place in a queue, and what is known of a value.
+/// Bookkeeping bytes charged for each reply: its queue entry and the value's metadata.
 const OVERHEAD: u64 = 512;
 
-/// The unread replies of all connections. Clones are handles to the same.
+/// The memory accounting for the unread replies of all connections. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unread(Arc<Totals>);
 
@@ -27,7 +28,7 @@ struct Totals {
     values: AtomicU64,
 }
 
-/// What an unread reply takes, until this is dropped.
+/// The reservation for one unread reply, released on drop.
 #[derive(Debug)]
 pub(crate) struct Claim {
     unread: Unread,
@@ -36,8 +37,8 @@ pub(crate) struct Claim {
 }
 
 impl Unread {
-    /// Room for a reply of `bytes` in the proxy's memory and `value` in that of a pool of
-    /// `capacity`; none, if others take it.
+    /// Reserves `bytes` of proxy memory and `value` bytes of a pool with the given `capacity`.
+    /// Returns `None` if that would exceed either limit.
     pub(crate) fn claim(&self, bytes: u64, value: u64, capacity: u64) -> Option<Claim> {
         let claim = Claim {
             unread: self.clone(),
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_connections_share_what_unread_replies_may_take() {
+    fn connections_share_the_unread_limits() {
         let unread = Unread::default();
         let most = unread.claim(MEMORY - OVERHEAD, 0, 0).unwrap();
         assert!(unread.claim(0, 0, 0).is_none());
@@ -73,7 +74,7 @@ mod tests {
         assert!(unread.claim(0, 1, 80).is_none());
         assert!(
             unread.claim(1, 0, 80).is_some(),
-            "it holds nothing in the pool"
+            "a reply that pins no value needs no pool capacity"
         );
         drop(held);
         assert!(unread.claim(0, 10, 80).is_some());

@@ -21,7 +21,7 @@ use super::{
     statistics::CommandStatistics,
 };
 
-/// Counts what Redis clients do.
+/// The counters of Redis client activity.
 pub(crate) struct RedisObserver {
     cache: Cache,
     metrics: Arc<Metrics>,
@@ -84,7 +84,7 @@ impl RedisObserver {
         self.cache.record_reads(reads(true), reads(false));
     }
 
-    /// Returns the idle timer, which ongoing uses of the cache hold.
+    /// Returns the idle timer, which is held while the cache is in use.
     pub(crate) fn last_use(&self) -> &LastUse {
         self.metrics.last_use()
     }
@@ -121,6 +121,7 @@ impl RedisObserver {
     }
 
     /// Returns the statistics that `INFO` and `CONFIG GET` report.
+    // RENAME figures stats
     pub(crate) fn figures(&self) -> Figures {
         let usage = self.cache.usage();
         Figures {

@@ -1,4 +1,4 @@
-//! The value of a SET, as it arrives.
+//! Streams the value of a `SET` from the client.
 
 use std::io;
 
@@ -7,8 +7,8 @@ use infinicache_connection::{Input, Value};
 use infinicache_engine::Source;
 use infinicache_wire::{WriteId, write_reference::WriteReference};
 
-/// A value that a client is sending: the store takes it piece by piece. Or a front has sent it to
-/// the nodes, and tells the write.
+/// A value that the cache reads piece by piece from a client, or a reference to a write that a
+/// front has already uploaded to the nodes.
 #[derive(Debug)]
 pub(crate) struct Body<'a, R> {
     value: Value<'a, R>,
@@ -16,14 +16,14 @@ pub(crate) struct Body<'a, R> {
 }
 
 impl<'a, R> Body<'a, R> {
-    /// `reference` is what stands for the value, if its bytes do not come.
+    /// Creates a body. `reference` is set if a front sent a write reference instead of the bytes.
     pub(crate) fn new(value: Value<'a, R>, reference: Option<&Bytes>) -> Self {
         let sent = reference.map(|text| WriteReference::parse(text).unwrap_or(NO_WRITE));
         Self { value, sent }
     }
 }
 
-/// What stands for no write.
+/// A reference that matches no write, used in place of one that cannot be parsed.
 const NO_WRITE: WriteReference = WriteReference {
     write: WriteId {
         epoch: 0,

@@ -1,7 +1,7 @@
-//! Values that are computed from others while they are stored.
+//! Stores values that are computed from other values.
 //!
-//! A small one is computed as a whole and stored in one exchange. Of a large one each piece is
-//! computed when the store asks for it, so no more of it is held than of any value on its way.
+//! A small value is computed in full and stored in one round trip. A large one is computed piece by
+//! piece as the cache reads it, so it uses no more memory than any other upload.
 
 use std::io;
 
@@ -11,23 +11,23 @@ use infinicache_engine::{Error, Source, WriteOptions};
 
 use crate::error_reply::ErrorReply;
 
-/// Computes a value piece by piece.
+/// A value that is computed piece by piece.
 pub(crate) trait Derived: Send {
-    /// The next `length` bytes; fewer only at the end of the value.
+    /// Computes the next `length` bytes. Returns fewer only at the end of the value.
     fn compute(&mut self, length: usize) -> impl Future<Output = Result<Bytes, ErrorReply>> + Send;
 }
 
-/// Makes what is computed, `size` bytes in all, the value of a key.
+/// Stores `derived`, which is `size` bytes long, as the value of `key`.
 pub(crate) async fn store(
     keyspace: &Keyspace,
     key: &Bytes,
     size: u64,
     mut derived: impl Derived,
-    terms: WriteOptions,
+    options: WriteOptions,
 ) -> Result<(), ErrorReply> {
     if size == 0 || keyspace.is_small(size) {
         let value = derived.compute(size as usize).await?;
-        keyspace.put(key, value, terms).await?;
+        keyspace.put(key, value, options).await?;
         return Ok(());
     }
     let mut source = DerivedSource {
@@ -35,21 +35,21 @@ pub(crate) async fn store(
         failure: None,
     };
     match keyspace.upload(key, size, false, &mut source).await {
-        Ok(upload) => drop(upload.commit(&terms).await?),
+        Ok(upload) => drop(upload.commit(&options).await?),
         Err(error) => return Err(source.failed(error)),
     }
     Ok(())
 }
 
-/// What is computed, for a store that takes it.
+/// An adapter from [`Derived`] to [`Source`].
 struct DerivedSource<D> {
     derived: D,
-    /// Why it cannot be computed.
+    /// The error that stopped the computation, if any.
     failure: Option<ErrorReply>,
 }
 
 impl<D> DerivedSource<D> {
-    /// What is answered if the value could not be stored.
+    /// Returns the reply for a failed upload, preferring the computation's own error.
     fn failed(self, error: Error) -> ErrorReply {
         self.failure.unwrap_or_else(|| error.into())
     }
@@ -59,7 +59,7 @@ impl<D: Derived> Source for DerivedSource<D> {
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
         self.derived.compute(length).await.map_err(|failure| {
             self.failure = Some(failure);
-            io::Error::other("the value cannot be computed")
+            io::Error::other("failed to compute the value")
         })
     }
 }

@@ -1,8 +1,8 @@
-//! Reads: how a command gets a value, or a part of it.
+//! Reads a value, or a range of it, for a command.
 //!
-//! A key is looked up once. What was found is given from memory if it is there, else read; that is
-//! begun anew if the value was replaced, or may be had a moment later. What is read is taken as a
-//! whole if it is small, and [sent](crate::session::send) as it comes if not.
+//! A value is served from the proxy's memory if it is there, and otherwise read from the nodes. The
+//! read is retried if the value was replaced or is temporarily unavailable. A small value is
+//! buffered in full, and a large one is [streamed](crate::session::send).
 
 use std::ops::{ControlFlow, Range};
 
@@ -16,7 +16,7 @@ use crate::{
     native::control,
 };
 
-/// What is asked for.
+/// A request to read all or part of a key's value.
 pub(crate) struct Read<'a> {
     pub(crate) key: &'a Bytes,
     pub(crate) part: Part,
@@ -26,12 +26,12 @@ pub(crate) struct Read<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     All,
-    /// The bytes between two positions, both included; negative ones count from the end.
+    /// The bytes between two inclusive offsets. Negative offsets count from the end.
     Between(i64, i64),
 }
 
 impl Part {
-    /// Where it is in a value of `size` bytes, if that has such a part.
+    /// Returns the byte range in a value of `size` bytes, or `None` if the offsets select nothing.
     fn of(self, size: u64) -> Option<Range<u64>> {
         match self {
             Self::All => Some(0..size),
@@ -42,7 +42,7 @@ impl Part {
         }
     }
 
-    /// What is answered if there is no value, or no such part of it.
+    /// Returns the reply for a missing value or an empty range.
     pub(crate) fn absent(self) -> BytesFrame {
         match self {
             Self::All => BytesFrame::Null,
@@ -51,11 +51,10 @@ impl Part {
     }
 }
 
-/// The part of a value of `size` bytes that lies between two positions.
+/// Converts inclusive `GETRANGE` offsets to a byte range in a value of `size` bytes.
 fn between(start: i64, end: i64, size: u64) -> Range<u64> {
-    // Redis, having counted from the end, takes what is before the value for
-    // its first byte. So (0, -9) of "abc" is "a"; only two negative positions
-    // in the wrong order are nothing.
+    // Redis clamps an offset before the start of the value to the first byte, so (0, -9) of "abc"
+    // is "a". The exception is two negative offsets in the wrong order, which select nothing.
     if size == 0 || (start < 0 && end < start) {
         return 0..0;
     }
@@ -72,23 +71,23 @@ fn between(start: i64, end: i64, size: u64) -> Range<u64> {
     }
 }
 
-/// What a look-up found.
+/// The result of a lookup.
 pub(crate) enum Found {
-    /// There is no value, or it has no such part.
+    /// The key does not exist, or the range is empty.
     Nothing {
-        /// Whether there is a value.
+        /// True if the key exists.
         hit: bool,
     },
-    /// It can be read.
+    /// The range can be read.
     Stored(Readable),
 }
 
 impl Read<'_> {
-    /// Looks the value up.
+    /// Looks up the value.
     ///
     /// # Cancellation
     ///
-    /// Safe: nothing has changed.
+    /// Safe: the lookup changes nothing.
     pub(crate) async fn find(&self, keyspace: &Keyspace) -> Result<Found, Error> {
         let Some(value) = keyspace.find(self.key).await? else {
             return Ok(Found::Nothing { hit: false });
@@ -105,31 +104,31 @@ impl Read<'_> {
     }
 }
 
-/// A part of a value that was found.
+/// A range of a value that has been looked up but not read yet.
 pub(crate) struct Readable {
-    /// Whose value it is; that one is as good that takes its place. None if no other is.
+    /// The key to look up again if the value is replaced. `None` if only this value may be read.
     key: Option<Bytes>,
     part: Part,
     value: ObjectRef,
     range: Range<u64>,
 }
 
-/// What became of a read that was begun.
+/// The result of starting a read.
 pub(crate) enum Reading {
-    /// It is known what to answer.
+    /// The reply is already known.
     Done(Answer),
-    /// The value is on its way.
+    /// The value is being streamed.
     Stream(TieredReader),
 }
 
 impl Readable {
-    /// A value that was replaced by the command that answers with it.
+    /// Creates a read of all of `value`, even if its key has since been overwritten or deleted.
     pub(crate) fn replaced(value: ObjectRef) -> Self {
         let all = 0..value.size();
         Self::part_of(value, all)
     }
 
-    /// A part of a value, and of no other that takes its place.
+    /// Creates a read of `range` in exactly this value, never in one that replaces it.
     pub(crate) fn part_of(value: ObjectRef, range: Range<u64>) -> Self {
         Self {
             key: None,
@@ -139,33 +138,35 @@ impl Readable {
         }
     }
 
-    /// The same to be read after other commands, which may replace it.
+    /// Pins the read to the value that was found, so that it is unaffected by later commands.
+    // RENAME kept pinned
     pub(crate) fn kept(self) -> Self {
         Self { key: None, ..self }
     }
 
-    /// The length of the value, of which this may be a part.
+    /// Returns the size of the entire value in bytes.
     pub(crate) fn value_size(&self) -> u64 {
         self.value.size()
     }
 
-    /// How many bytes of it are asked for.
+    /// Returns the length of the requested range in bytes.
     pub(crate) fn length(&self) -> u64 {
         self.range.end - self.range.start
     }
 
-    /// Its bytes, if they are here.
+    /// Returns the requested bytes if they are in the proxy's memory.
+    // RENAME at_hand cached_bytes
     pub(crate) fn at_hand(&self, keyspace: &Keyspace) -> Option<Bytes> {
         keyspace.at_hand(&self.value, self.range.clone())
     }
 
-    /// What tells the client's front where it is, if that is to read it.
+    /// Returns a reference to the range if the client's front should read it from the nodes itself.
     pub(crate) fn refer(&self, keyspace: &Keyspace) -> Option<Bytes> {
         let reference = keyspace.reference(&self.value, self.range.clone())?;
         Some(control::json(&reference))
     }
 
-    /// Begins to read it, or what has taken its place.
+    /// Starts reading the value, or its replacement if the read is not pinned.
     pub(crate) async fn begin(mut self, keyspace: &Keyspace) -> Reading {
         let absent = self.part.absent();
         let mut retry = ReadRetry::default();
@@ -196,16 +197,18 @@ impl Readable {
     }
 }
 
-/// The value that was found is there no more.
+/// Returns the error for a pinned value that is no longer readable.
+// RENAME gone replaced_error
 fn gone() -> ReadError {
-    let text = "the value was replaced, and cannot be read any more";
+    let text = "the value was replaced and is no longer readable";
     ReadError::Final(Error::Unreachable(text.into()))
 }
 
-/// What is answered if a value is lost that is needed.
-pub(crate) const LOST: ErrorReply = ErrorReply::text("LOST too few chunks of the value are left");
+/// The reply to a command that needs a lost value.
+pub(crate) const LOST: ErrorReply =
+    ErrorReply::text("LOST too few chunks remain to reconstruct the value");
 
-/// A part of a value that was found, as a whole; `None` if it is lost.
+/// Reads a range of `value` into memory. Returns `None` if the value is lost.
 pub(crate) async fn part(
     keyspace: &Keyspace,
     value: ObjectRef,
@@ -225,7 +228,7 @@ pub(crate) async fn part(
     }
 }
 
-/// All of a value that was found; `None` if it is lost.
+/// Reads all of `value` into memory. Returns `None` if it is lost.
 pub(crate) async fn all(
     keyspace: &Keyspace,
     value: ObjectRef,
@@ -234,12 +237,12 @@ pub(crate) async fn all(
     part(keyspace, value, all).await
 }
 
-/// Shows a part of a value piece by piece, until that breaks.
+/// Passes a range of `value` to `visit` piece by piece, until `visit` breaks.
 pub(crate) async fn each_piece(
     keyspace: &Keyspace,
     value: ObjectRef,
     range: Range<u64>,
-    mut see: impl FnMut(&[u8]) -> ControlFlow<()>,
+    mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<(), ErrorReply> {
     let readable = Readable::part_of(value, range);
     let bytes = match readable.at_hand(keyspace) {
@@ -247,7 +250,7 @@ pub(crate) async fn each_piece(
         None => match readable.begin(keyspace).await {
             Reading::Stream(mut stream) => {
                 while let Some(pieces) = stream.next().await? {
-                    if pieces.iter().any(|piece| see(piece).is_break()) {
+                    if pieces.iter().any(|piece| visit(piece).is_break()) {
                         break;
                     }
                 }
@@ -257,11 +260,12 @@ pub(crate) async fn each_piece(
             Reading::Done(answer) => answer.map(|_| None)?,
         },
     };
-    let _ = see(&bytes.ok_or(LOST)?);
+    let _ = visit(&bytes.ok_or(LOST)?);
     Ok(())
 }
 
-/// All of a value that is small.
+/// Collects a stream into one buffer. Use this only for small values.
+// RENAME whole read_to_end
 pub(crate) async fn whole(mut stream: TieredReader) -> Result<Bytes, Error> {
     let mut value = Vec::new();
     while let Some(pieces) = stream.next().await? {

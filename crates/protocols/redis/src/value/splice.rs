@@ -1,4 +1,4 @@
-//! Values that are made of parts of another.
+//! Builds a value from ranges of an existing value, literal bytes and zeros.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::error_reply::ErrorReply;
 
-/// A part of a value.
+/// A segment of the new value.
 #[derive(Clone, Debug)]
 pub(crate) enum Segment {
-    /// Bytes of the other value.
+    /// A byte range of the existing value.
     Of(Range<u64>),
     Bytes(Bytes),
     Zeros(u64),
@@ -33,7 +33,7 @@ impl Segment {
     }
 }
 
-/// The terms of a value that takes the place of what it was made of.
+/// The write options for modifying a value in place: unconditional, and keeping its expiry.
 pub(crate) const IN_PLACE: WriteOptions = WriteOptions {
     condition: None,
     replaces: None,
@@ -41,14 +41,14 @@ pub(crate) const IN_PLACE: WriteOptions = WriteOptions {
     previous: false,
 };
 
-/// Makes `parts`, one after the other, the value of a key; those of another value are of `of`.
-/// Returns how long it is.
+/// Stores the concatenation of `parts` as the value of `key`, and returns its length. `of` is the
+/// value that [`Segment::Of`] refers to.
 pub(crate) async fn store(
     keyspace: &Keyspace,
     key: &Bytes,
     of: Option<ObjectRef>,
     parts: Vec<Segment>,
-    terms: WriteOptions,
+    options: WriteOptions,
 ) -> Result<u64, ErrorReply> {
     let lengths = parts.iter().map(Segment::length);
     let size = lengths.fold(0, u64::saturating_add);
@@ -59,23 +59,23 @@ pub(crate) async fn store(
         stream: None,
         pieces: Pieces::default(),
     };
-    derived::store(keyspace, key, size, spliced, terms).await?;
+    derived::store(keyspace, key, size, spliced, options).await?;
     Ok(size)
 }
 
-/// Parts of values as one.
+/// A sequence of segments that is read as one value.
 struct Spliced<'a> {
     keyspace: &'a Keyspace,
     of: Option<ObjectRef>,
     parts: VecDeque<Segment>,
-    /// The part of the other value that is being read.
+    /// The range of the existing value that is being read.
     stream: Option<TieredReader>,
-    /// What was read and not taken yet.
+    /// Bytes that have been read but not returned yet.
     pieces: Pieces,
 }
 
 impl Spliced<'_> {
-    /// Reads on; whether there was more.
+    /// Buffers more bytes or starts the next segment. Returns false at the end of the value.
     async fn advance(&mut self) -> Result<bool, ErrorReply> {
         if let Some(stream) = &mut self.stream {
             if let Some(pieces) = stream.next().await? {
