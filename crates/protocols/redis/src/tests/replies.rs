@@ -1,12 +1,25 @@
-//! Replies for which there is no Redis 7.0 to compare with.
+//! Tests of replies that cannot be compared with Redis 7.0.
+
+use std::time::Instant;
 
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::harness::{Peer, Running, bulk, error, simple};
+use super::harness::{Peer, Running, assert_ttl, bulk, error, simple};
 use crate::{acl::accounts::Accounts, server::ServerConfig};
 
+/// Sends `line` and checks the reply. A positive `TTL` may have counted down since `start`.
+async fn check_reply(peer: &mut Peer, line: &str, expected: BytesFrame, start: Instant) {
+    let reply = peer.ask(line).await;
+    match expected {
+        BytesFrame::Integer(seconds @ 1..) if line.starts_with("TTL ") => {
+            assert_ttl(&reply, seconds, start);
+        }
+        expected => assert_eq!(reply, expected, "{line}"),
+    }
+}
+
 #[tokio::test]
-async fn what_clients_send_when_they_connect_is_answered() {
+async fn client_handshake_commands_are_supported() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for line in [
@@ -20,13 +33,13 @@ async fn what_clients_send_when_they_connect_is_answered() {
         assert_eq!(peer.ask(line).await, simple("OK"), "{line}");
     }
     let BytesFrame::Array(hello) = peer.ask("HELLO 2 AUTH default x SETNAME other").await else {
-        panic!("HELLO is answered with an array");
+        panic!("HELLO should return an array");
     };
     assert_eq!(hello.len(), 14);
     assert_eq!(peer.ask("CLIENT GETNAME").await, bulk("other"));
 
     let BytesFrame::BulkString(info) = peer.ask("CLIENT INFO").await else {
-        panic!("CLIENT INFO is answered with a line");
+        panic!("CLIENT INFO should return a bulk string");
     };
     let info = String::from_utf8(info.to_vec()).unwrap();
     assert!(
@@ -36,13 +49,13 @@ async fn what_clients_send_when_they_connect_is_answered() {
 }
 
 #[tokio::test]
-async fn who_has_not_given_the_password_gets_nothing() {
+async fn commands_require_authentication() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"hunter2");
     let server = Running::guarded_by(accounts.clone(), ServerConfig::default()).await;
     let mut peer = server.connect().await;
-    let unknown = error("NOAUTH Authentication required.");
-    let nothing = [
+    let noauth = error("NOAUTH Authentication required.");
+    let commands = [
         "SET k v",
         "GET k",
         "PING",
@@ -55,11 +68,11 @@ async fn who_has_not_given_the_password_gets_nothing() {
         "IC.NODES",
         "IC.LINK",
     ];
-    for line in nothing {
-        assert_eq!(peer.ask(line).await, unknown, "{line}");
+    for line in commands {
+        assert_eq!(peer.ask(line).await, noauth, "{line}");
     }
     let BytesFrame::Error(text) = peer.ask("HELLO 2").await else {
-        panic!("it is refused");
+        panic!("HELLO without AUTH should fail");
     };
     assert!(text.starts_with("NOAUTH HELLO must be called"), "{text}");
 
@@ -71,7 +84,7 @@ async fn who_has_not_given_the_password_gets_nothing() {
     ];
     for line in attempts {
         assert_eq!(peer.ask(line).await, wrong, "{line}");
-        assert_eq!(peer.ask("PING").await, unknown, "{line}");
+        assert_eq!(peer.ask("PING").await, noauth, "{line}");
     }
     assert_eq!(peer.ask("AUTH hunter2").await, simple("OK"));
     assert_eq!(peer.ask("SET k v").await, simple("OK"));
@@ -79,7 +92,7 @@ async fn who_has_not_given_the_password_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_new_password_is_for_those_who_come_after_it() {
+async fn password_change_affects_only_new_logins() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"hunter2");
     let server = Running::guarded_by(accounts.clone(), ServerConfig::default()).await;
@@ -95,26 +108,26 @@ async fn a_new_password_is_for_those_who_come_after_it() {
 }
 
 #[tokio::test]
-async fn an_integer_is_followed_by_the_next_reply_whatever_its_length() {
+async fn integer_replies_of_any_length_are_framed() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for exponent in 3..=18 {
         let milliseconds = 10i64.pow(exponent);
         let set = format!("SET k v PX {milliseconds}");
+        let start = Instant::now();
         assert_eq!(peer.ask(&set).await, simple("OK"), "{set}");
         let BytesFrame::Integer(left) = peer.ask("PTTL k").await else {
-            panic!("PTTL is answered with an integer");
+            panic!("PTTL should return an integer");
         };
-        assert!(
-            left <= milliseconds && left > milliseconds / 10 * 9,
-            "{left}"
-        );
+        // The slack covers rounding, and the -2 for a key that expired while the process stalled.
+        let least = milliseconds - start.elapsed().as_millis() as i64 - 10;
+        assert!((least..=milliseconds).contains(&left), "{left}");
         assert_eq!(peer.ask("PING").await, simple("PONG"), "after {left}");
     }
 }
 
 #[tokio::test]
-async fn benchmarks_learn_that_nothing_is_saved() {
+async fn config_get_save_is_empty() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let expected = BytesFrame::Array(vec![bulk("save"), bulk("")]);
@@ -122,22 +135,22 @@ async fn benchmarks_learn_that_nothing_is_saved() {
 }
 
 #[tokio::test]
-async fn the_proxy_reports_the_table_in_full() {
+async fn command_lists_every_command() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let BytesFrame::Integer(count) = peer.ask("COMMAND COUNT").await else {
-        panic!("COMMAND COUNT is answered with a number");
+        panic!("COMMAND COUNT should return an integer");
     };
     for (line, each) in [("COMMAND", 1), ("COMMAND INFO", 1), ("COMMAND DOCS", 2)] {
         let BytesFrame::Array(entries) = peer.ask(line).await else {
-            panic!("{line} is answered with an array");
+            panic!("{line} should return an array");
         };
         assert_eq!(entries.len() as i64, count * each, "{line}");
     }
 }
 
 #[tokio::test]
-async fn every_command_is_reported_to_the_observer() {
+async fn every_command_is_counted() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     for line in ["SET k value", "GET k", "GET", "nosuch", "QUIT"] {
@@ -166,11 +179,12 @@ async fn every_command_is_reported_to_the_observer() {
 }
 
 #[tokio::test]
-async fn a_value_is_replaced_or_deleted_if_it_is_what_a_client_knows() {
+async fn conditional_set_and_delete() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (ok, null, number) = (simple("OK"), BytesFrame::Null, BytesFrame::Integer);
     let length = "ERR must be exactly 16 hexadecimal characters";
+    let start = Instant::now();
     for (line, expected) in [
         ("DIGEST k", null.clone()),
         ("SET k Hello IFEQ x", null.clone()),
@@ -207,18 +221,18 @@ async fn a_value_is_replaced_or_deleted_if_it_is_what_a_client_knows() {
         ("DELIFEQ k x", number(1)),
         ("EXISTS k", number(0)),
     ] {
-        assert_eq!(peer.ask(line).await, expected, "{line}");
+        check_reply(&mut peer, line, expected, start).await;
     }
 }
 
 #[tokio::test]
-async fn a_large_value_is_compared_as_it_is_read_and_replaced_as_it_is_received() {
+async fn conditional_set_works_on_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (before, after) = (vec![b'b'; 300_000], vec![b'a'; 2_000_000]);
     peer.ask_args(&[b"SET", b"k", &before]).await;
     let BytesFrame::BulkString(digest) = peer.ask("DIGEST k").await else {
-        panic!("there is a value");
+        panic!("DIGEST should return a bulk string");
     };
     let set = async |peer: &mut Peer, option: &[u8], with: &[u8]| {
         peer.ask_args(&[b"SET", b"k", &after, option, with]).await
@@ -234,10 +248,11 @@ async fn a_large_value_is_compared_as_it_is_read_and_replaced_as_it_is_received(
 }
 
 #[tokio::test]
-async fn keys_that_are_set_together_expire_together() {
+async fn msetex_sets_keys_with_one_expiry() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let number = BytesFrame::Integer;
+    let start = Instant::now();
     for (line, expected) in [
         ("MSETEX 2 a 1 b 2 EX 100 NX", number(1)),
         ("MGET a b", BytesFrame::Array(vec![bulk("1"), bulk("2")])),
@@ -265,12 +280,12 @@ async fn keys_that_are_set_together_expire_together() {
             BytesFrame::Array(vec![bulk("a"), bulk("b")]),
         ),
     ] {
-        assert_eq!(peer.ask(line).await, expected, "{line}");
+        check_reply(&mut peer, line, expected, start).await;
     }
 }
 
 #[tokio::test]
-async fn large_values_are_combined_a_piece_at_a_time() {
+async fn bitop_works_on_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let (one, other) = (vec![0x0f; 250_000], vec![0xf0; 120_000]);
@@ -285,7 +300,7 @@ async fn large_values_are_combined_a_piece_at_a_time() {
 }
 
 #[tokio::test]
-async fn the_fields_of_a_large_value_change_where_they_are() {
+async fn bitfield_works_on_large_values() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let mut value = vec![0xff; 250_000];
