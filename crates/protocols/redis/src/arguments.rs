@@ -35,8 +35,7 @@ pub(crate) fn declared_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Erro
 }
 
 /// Maximum length of an integer in decimal, including its sign.
-// RENAME LONGEST_INTEGER MAX_INTEGER_LEN
-pub(crate) const LONGEST_INTEGER: u64 = 20;
+pub(crate) const MAX_INTEGER_LEN: u64 = 20;
 
 /// Parses an argument as an integer.
 pub(crate) fn integer(arg: &[u8]) -> Result<i64, ErrorReply> {

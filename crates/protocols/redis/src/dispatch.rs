@@ -69,7 +69,7 @@ pub(crate) fn dispatch_cached<R: Input, W: Output>(
     {
         return false;
     }
-    session.presence.note(spec, &command.args);
+    session.presence.set_last_command(spec, &command.args);
     pipeline::answer_cached(session, spec, command)
 }
 
@@ -82,7 +82,7 @@ pub(crate) async fn execute<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
-    session.forget_result();
+    session.reset_result();
     session.client.context = session.transaction.context();
     let spec = command.args.first().and_then(|name| table::find(name));
     let _in_use = spec.and_then(|spec| session.state.observer.last_use().running(spec.name));
@@ -101,7 +101,7 @@ pub(crate) async fn execute<R: Input, W: Output>(
         (spec, admitted) => {
             session.transaction.refuse();
             // Make earlier commands visible in the metrics.
-            session.tell();
+            session.flush_metrics();
             let flow = match admitted {
                 Ok(()) => reject_unknown(session, command).await,
                 Err(refused) => reject(session, &command, refused).await,
@@ -126,9 +126,9 @@ async fn route<R: Input, W: Output>(
     spec: &'static Spec,
     command: Command,
 ) -> Result<Flow, Error> {
-    if session.transaction.is_begun() && !transaction::is_run_at_once(spec) {
+    if session.transaction.is_begun() && !transaction::bypasses_queue(spec) {
         let flow = transaction::queue(session, spec, command).await;
-        session.introduce();
+        session.publish_attributes();
         return flow;
     }
     session.presence.track_reads(spec, &command.args);
@@ -138,7 +138,7 @@ async fn route<R: Input, W: Output>(
     if matches!(spec.verb, Verb::Eval(_))
         && let Some(args) = monitored.take()
     {
-        session.show(&args);
+        session.feed_monitors(&args);
     }
     let span = debug_span!("command", command = spec.name);
     let flow = match spec.verb {
@@ -148,15 +148,15 @@ async fn route<R: Input, W: Output>(
             running.instrument(span).await
         }
         Verb::Transaction(verb) => {
-            session.tell();
+            session.flush_metrics();
             let running = transaction::run(session, spec, verb, command);
             let flow = running.instrument(span).await;
-            session.introduce();
+            session.publish_attributes();
             flow
         }
         _ => {
             // Make earlier commands visible in the metrics, which this command may read.
-            session.tell();
+            session.flush_metrics();
             let name = name(spec, &command.args);
             let flow = run_session_command(session, spec, command)
                 .instrument(span)
@@ -165,7 +165,7 @@ async fn route<R: Input, W: Output>(
         }
     };
     if let Some(args) = monitored {
-        session.show(&args);
+        session.feed_monitors(&args);
     }
     flow
 }
@@ -185,7 +185,7 @@ fn report<R: Input, W: Output>(
     if flow.is_err() {
         session.result = CommandResult::Error;
     }
-    session.answered(name);
+    session.record_command(name);
     flow
 }
 
@@ -210,7 +210,7 @@ async fn run_session_command<R: Input, W: Output>(
         Err(refused) => (Err(refused), Flow::Continue),
     };
     if spec.verb.is_logged() {
-        session.note_run(spec, &args, args.len(), clock::now() - session.begun);
+        session.record_slow_log_with(spec, &args, args.len(), clock::now() - session.begun);
     }
     let is_unsubscribed = matches!(
         spec.verb,
@@ -222,7 +222,7 @@ async fn run_session_command<R: Input, W: Output>(
         inbox.take_all(session.connection.replies(), true);
     }
     if matches!(spec.group, "connection") && !matches!(spec.verb, Verb::Ping | Verb::Echo) {
-        session.introduce();
+        session.publish_attributes();
     }
     session.answer(answer);
     Ok(flow)
@@ -247,11 +247,11 @@ async fn reject_unknown<R: Input, W: Output>(
         let Some(room) = 128usize.checked_sub(quoted.len()).filter(|&room| room > 0) else {
             break;
         };
-        quoted.extend([b"'", shown(arg, room), b"' "].concat());
+        quoted.extend([b"'", truncate_for_error(arg, room), b"' "].concat());
     }
     let text = [
         b"ERR unknown command '",
-        shown(name, 128),
+        truncate_for_error(name, 128),
         b"', with args beginning with: ",
         &quoted,
     ];
@@ -260,8 +260,7 @@ async fn reject_unknown<R: Input, W: Output>(
 }
 
 /// Truncates an argument as Redis does in errors: at `length` bytes or at the first NUL byte.
-// RENAME shown truncate_for_error
-fn shown(arg: &[u8], length: usize) -> &[u8] {
+fn truncate_for_error(arg: &[u8], length: usize) -> &[u8] {
     let arg = &arg[..arg.len().min(length)];
     arg.split(|&byte| byte == 0).next().unwrap_or_default()
 }

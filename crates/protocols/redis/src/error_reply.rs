@@ -30,12 +30,10 @@ impl ErrorReply {
         Self::text("LOADING infinicache is recovering its keys from the nodes");
     pub(crate) const OUT_OF_MEMORY: Self =
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
-    // RENAME OUT_OF_TOUCH NO_LEASE
-    pub(crate) const OUT_OF_TOUCH: Self = Self::text(
+    pub(crate) const NO_LEASE: Self = Self::text(
         "TRYAGAIN too few nodes are responding to confirm that this proxy is the leader",
     );
-    // RENAME UNKNOWN_CLIENT NO_AUTH
-    pub(crate) const UNKNOWN_CLIENT: Self = Self::text("NOAUTH Authentication required.");
+    pub(crate) const NO_AUTH: Self = Self::text("NOAUTH Authentication required.");
     pub(crate) const WRONG_PASSWORD: Self =
         Self::text("WRONGPASS invalid username-password pair or user is disabled.");
 
@@ -75,7 +73,7 @@ impl From<Closed> for ErrorReply {
     fn from(closed: Closed) -> Self {
         match closed {
             Closed::Loading => Self::LOADING,
-            Closed::NoLease => Self::OUT_OF_TOUCH,
+            Closed::NoLease => Self::NO_LEASE,
         }
     }
 }

@@ -36,8 +36,7 @@ use super::{
 use crate::commands::connection;
 
 /// Maximum length in bytes of a client address from a front. Longer ones are truncated.
-// RENAME LONGEST MAX_ADDRESS_LEN
-const LONGEST: usize = 128;
+const MAX_ADDRESS_LEN: usize = 128;
 
 /// Runs `IC.FRONT`: resets the session and hands it to a front.
 pub(crate) fn attach_front<R: Input, W: Output>(
@@ -54,7 +53,7 @@ pub(crate) fn attach_front<R: Input, W: Output>(
     session.keyspace = session.keyspace.through_front();
     session.front = Some(Box::new(link));
     session.connection.limits().allows_references = true;
-    session.client.peer = excerpt(&args[1], LONGEST);
+    session.client.peer = excerpt(&args[1], MAX_ADDRESS_LEN);
     let peer = session.client.peer.clone();
     session.presence.client.attributes().peer = peer;
     Ok(BytesFrame::SimpleString(
@@ -68,24 +67,21 @@ pub(crate) fn expect_peer<R, W>(session: &mut RedisSession<R, W>) {
 }
 
 /// Returns whether the other side has proved that it knows the pool secret.
-// RENAME is_of_peer is_proven_peer
-pub(crate) fn is_of_peer<R, W>(session: &RedisSession<R, W>) -> bool {
+pub(crate) fn is_proven_peer<R, W>(session: &RedisSession<R, W>) -> bool {
     session.proof.is_given
 }
 
 /// Limits the request size while the client is unauthenticated, here and in its front, if any.
-// RENAME limit_unknown limit_unauthenticated
-pub(crate) fn limit_unknown<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
-    let is_authenticated = session.is_known() && !session.proof.is_missing();
+pub(crate) fn limit_unauthenticated<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
+    let is_authenticated = session.is_authenticated() && !session.proof.is_missing();
     session.connection.limits().is_unauthenticated = !is_authenticated;
     if let Some(front) = &mut session.front {
-        front.know(is_authenticated);
+        front.set_authenticated(is_authenticated);
     }
 }
 
 /// Aborts the writes that the client's front uploaded for commands that were rejected.
-// RENAME give_up_refused abort_rejected_writes
-pub(crate) fn give_up_refused<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
+pub(crate) fn abort_rejected_writes<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     for reference in session.connection.take_discarded_references() {
         if let Some(WriteReference { write, .. }) = WriteReference::parse(&reference) {
             session.keyspace.abort_write(write);

@@ -27,7 +27,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             star = Some((at, next));
             continue;
         }
-        if let Some(end) = one(pattern, at, text[next], case) {
+        if let Some(end) = match_element(pattern, at, text[next], case) {
             (at, next) = (end, next + 1);
             continue;
         }
@@ -41,8 +41,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
 }
 
 /// Matches `byte` against the pattern element at `at`. On a match, returns the next position.
-// RENAME one match_element
-fn one(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
+fn match_element(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
     let is = |other: u8| match case {
         Case::Sensitive => other == byte,
         Case::Insensitive => other.eq_ignore_ascii_case(&byte),
@@ -51,7 +50,7 @@ fn one(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
         [] => None,
         [b'?', ..] => Some(at + 1),
         [b'[', ..] => {
-            let (fits, end) = one_of(pattern, at + 1, byte, case);
+            let (fits, end) = match_class(pattern, at + 1, byte, case);
             fits.then_some(end)
         }
         [b'\\', escaped, ..] => is(*escaped).then_some(at + 2),
@@ -60,8 +59,7 @@ fn one(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
 }
 
 /// Returns whether `byte` matches the character class that starts at `at`, and the class's end.
-// RENAME one_of match_class
-fn one_of(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) {
+fn match_class(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) {
     let folded = |byte: u8| match case {
         Case::Sensitive => byte,
         Case::Insensitive => byte.to_ascii_lowercase(),

@@ -25,9 +25,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, debug, info, info_span, warn};
 
 use self::{
-    draining::{ConnectionPlace, Draining},
+    draining::{DrainGuard, Draining},
     event_loop::EventLoops,
-    streak::Habit,
+    streak::Streak,
 };
 use crate::{
     acl::{accounts::Accounts, acl_file::AclFile},
@@ -179,7 +179,7 @@ impl Server {
         let mut requests = self.shedder.requests();
         // The shedder owns the sender, so this loop never ends.
         while requests.changed().await.is_ok() {
-            self.state.call_all();
+            self.state.wake_connections();
         }
     }
 
@@ -188,14 +188,14 @@ impl Server {
     async fn drain(&self, accepting: impl Future<Output = Infallible>) {
         let (draining, timeout) = (&self.draining, self.config.drain_timeout);
         draining.clients.cancel();
-        self.state.call_all();
+        self.state.wake_connections();
         let clients = tokio::select! {
             biased;
             ended = time::timeout(timeout, draining.end_clients()) => ended,
             never = accepting => match never {},
         };
         draining.peers.cancel();
-        self.state.call_all();
+        self.state.wake_connections();
         let peers = time::timeout(timeout, draining.end_peers()).await;
         if clients.and(peers).is_err() {
             warn!("drain timed out");
@@ -228,7 +228,7 @@ async fn accept(
         let server = server.clone();
         let span = info_span!("connection", %peer);
         let connection = async move {
-            let _open = Open::new(server.state.observer.clone());
+            let _open = OpenConnection::new(server.state.observer.clone());
             let end = server.abandoned.child_token();
             let serving = serve_one(stream, tls, is_for_peers, server, end.clone());
             let result = end.run_until_cancelled(serving).await;
@@ -240,17 +240,16 @@ async fn accept(
 }
 
 /// A guard that counts a connection as open until it is dropped.
-// RENAME Open OpenConnection
-struct Open(Arc<RedisObserver>);
+struct OpenConnection(Arc<RedisObserver>);
 
-impl Open {
+impl OpenConnection {
     fn new(observer: Arc<RedisObserver>) -> Self {
         observer.connection_opened();
         Self(observer)
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.connection_closed();
     }
@@ -280,14 +279,14 @@ async fn serve_one(
     if let Some(user) = user {
         auth::log_in_by_certificate(&mut session, &user);
     }
-    let mut place = server.draining.enter();
+    let mut place = server.draining.register();
     if is_for_peers {
         forwarded::expect_peer(&mut session);
-        place.is_of_peer();
+        place.mark_as_peer();
     }
     if place.end().is_cancelled() {
         // Draining began before this session was registered, so it missed the wakeup.
-        server.state.call_all();
+        server.state.wake_connections();
     }
     let mut slot = Some(server.shedder.enter());
     let ended = loop {
@@ -302,7 +301,7 @@ async fn serve_one(
         }
     };
     drop(slot);
-    session.tell();
+    session.flush_metrics();
     let ended = match ended {
         Ok(_) | Err(Error::Protocol(_)) => session.catch_up().await.and(ended),
         ended => ended,
@@ -345,11 +344,11 @@ async fn serve_one(
 /// Draining takes effect only when no complete command is waiting.
 async fn commands<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
-    place: &mut ConnectionPlace,
+    place: &mut DrainGuard,
     slot: &mut Option<ClientSlot>,
 ) -> Result<Flow, Error> {
-    let (mut cached_streak, mut suits_event_loop) = (Habit::default(), Habit::default());
-    forwarded::limit_unknown(session);
+    let (mut cached_streak, mut suits_event_loop) = (Streak::default(), Streak::default());
+    forwarded::limit_unauthenticated(session);
     let mut in_use = None;
     loop {
         // Such a session never moves to an event loop, so it stays in this function.
@@ -359,8 +358,8 @@ async fn commands<R: Input, W: Output>(
             in_use = None;
         }
         session.send_replies().await?;
-        if forwarded::is_of_peer(session) {
-            place.is_of_peer();
+        if forwarded::is_proven_peer(session) {
+            place.mark_as_peer();
             // The proxy that accepted the client counts it.
             *slot = None;
         }
@@ -379,19 +378,19 @@ async fn commands<R: Input, W: Output>(
             Next::End => return Ok(Flow::Close),
         };
         // A pipelining client stays on the workers, but uses the same fast path as an event loop.
-        let is_likely_cached = cached_streak.is_settled() && !session.is_behind();
+        let is_likely_cached = cached_streak.is_established() && !session.is_behind();
         let mut flow = Flow::Immediate;
         if !(is_likely_cached && dispatch_cached(session, &command)) {
             flow = dispatch(session, command).await?;
-            forwarded::give_up_refused(session);
-            forwarded::limit_unknown(session);
+            forwarded::abort_rejected_writes(session);
+            forwarded::limit_unauthenticated(session);
         }
         if !matches!(flow, Flow::Continue | Flow::Immediate) {
             return Ok(flow);
         }
-        cached_streak.was(flow == Flow::Immediate);
+        cached_streak.record(flow == Flow::Immediate);
         let is_alone = is_first && !session.connection.is_ready() && !session.is_behind();
-        if suits_event_loop.was(is_alone && flow == Flow::Immediate) {
+        if suits_event_loop.record(is_alone && flow == Flow::Immediate) {
             return Ok(Flow::Immediate);
         }
     }

@@ -58,17 +58,15 @@ pub(crate) struct Client {
     /// The user that the client is logged in as.
     pub(crate) account: Arc<Account>,
     /// True if the client has authenticated, or needed no password when it connected.
-    // RENAME is_known is_authenticated
-    pub(crate) is_known: bool,
+    pub(crate) is_authenticated: bool,
     /// The context of the running command, for `ACL LOG`.
     pub(crate) context: Context,
 }
 
 impl Client {
     /// Returns whether the client has authenticated, or the default user needs no password.
-    // RENAME is_known is_authenticated
-    pub(crate) fn is_known(&self, accounts: &Accounts) -> bool {
-        self.is_known || accounts.default_account().needs_no_password()
+    pub(crate) fn is_authenticated(&self, accounts: &Accounts) -> bool {
+        self.is_authenticated || accounts.default_account().needs_no_password()
     }
 }
 
@@ -119,9 +117,8 @@ pub(crate) enum Next {
 
 impl<R, W> RedisSession<R, W> {
     /// Returns whether the client has authenticated, or the default user needs no password.
-    // RENAME is_known is_authenticated
-    pub(crate) fn is_known(&self) -> bool {
-        self.client.is_known(self.state.accounts())
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.client.is_authenticated(self.state.accounts())
     }
 }
 
@@ -143,7 +140,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             name: Bytes::new(),
             library: Bytes::new(),
             library_version: Bytes::new(),
-            is_known: account.needs_no_password(),
+            is_authenticated: account.needs_no_password(),
             account,
             context: Context::default(),
         };
@@ -181,8 +178,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
     /// # Errors
     ///
     /// Fails if `adopt` fails.
-    // RENAME adopted map_socket
-    pub(crate) fn adopted(
+    pub(crate) fn map_socket(
         self,
         adopt: impl FnOnce(R, W) -> io::Result<(R, W)>,
     ) -> io::Result<Self> {
@@ -201,7 +197,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             self.take_messages();
             return Ok(Next::Command(command, false));
         }
-        self.tell();
+        self.flush_metrics();
         Ok(match self.wait().await? {
             (Some(command), _) => {
                 self.begun = clock::now();
@@ -228,8 +224,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             };
             let called = async {
                 match backlog {
-                    Some(backlog) if inbox.has_messages() && !backlog.is_through() => {
-                        select(pin!(backlog.moved()), pin!(inbox.woken())).await;
+                    Some(backlog) if inbox.has_messages() && !backlog.is_queue_empty() => {
+                        select(pin!(backlog.progressed()), pin!(inbox.woken())).await;
                     }
                     _ if inbox.has_messages() => {}
                     _ => inbox.woken().await,
@@ -245,7 +241,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
                 // Not idle: replies are still being sent.
                 Err(Error::Idle(_)) if self.is_sending() => {}
                 // Not idle: subscribers and monitors only wait for messages.
-                Err(Error::Idle(_)) if self.presence.listens() => {}
+                Err(Error::Idle(_)) if self.presence.is_listener() => {}
                 // Not idle: a smart client may be transferring units over other connections.
                 Err(Error::Idle(_)) if !self.owned.is_empty() => {}
                 next => break next?,
@@ -278,8 +274,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
     /// Publishes the client's settings and transaction state, for `CLIENT LIST` on other
     /// connections.
-    // RENAME introduce publish_attributes
-    pub(crate) fn introduce(&self) {
+    pub(crate) fn publish_attributes(&self) {
         let mut about = self.presence.client.attributes();
         about.name.clone_from(&self.client.name);
         about.library.clone_from(&self.client.library);
@@ -293,9 +288,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
     }
 
     /// Sends an executed command to all monitors.
-    // RENAME show feed_monitors
-    pub(crate) fn show(&self, args: &[Bytes]) {
-        self.presence.show(&MonitoredCommand {
+    pub(crate) fn feed_monitors(&self, args: &[Bytes]) {
+        self.presence.feed_monitors(&MonitoredCommand {
             database: self.keyspace.database(),
             from: &self.client.peer,
             args,

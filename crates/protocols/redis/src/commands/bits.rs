@@ -17,7 +17,7 @@ use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::strings::{edit, edit::LONGEST_BY_OFFSET};
+use super::strings::{edit, edit::MAX_SIZE_BY_OFFSET};
 use crate::{
     arguments::{integer, key, word},
     error_reply::{Answer, ErrorReply},
@@ -41,7 +41,7 @@ pub(crate) async fn get(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 /// Fails if `offset` is beyond both the end of the value and the 512 MiB limit for offsets.
 fn check(offset: u64, value: Option<&ObjectRef>) -> Result<(), ErrorReply> {
     let size = value.map_or(0, ObjectRef::size);
-    if offset / 8 < size.max(LONGEST_BY_OFFSET) {
+    if offset / 8 < size.max(MAX_SIZE_BY_OFFSET) {
         Ok(())
     } else {
         Err(OFFSET)

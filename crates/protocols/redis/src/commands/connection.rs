@@ -80,6 +80,6 @@ pub(crate) fn reset(
     client.protocol = Protocol::default();
     client.name = Bytes::new();
     client.account = state.accounts().default_account().clone();
-    client.is_known = client.account.needs_no_password();
+    client.is_authenticated = client.account.needs_no_password();
     BytesFrame::SimpleString("RESET".into())
 }

@@ -20,8 +20,7 @@ use crate::{
 };
 
 /// The maximum number of concurrent deletions per command, which may name any number of keys.
-// RENAME AT_ONCE MAX_CONCURRENT_DELETES
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_DELETES: usize = 64;
 
 /// ```text
 /// DEL key [key ...]
@@ -31,7 +30,7 @@ const AT_ONCE: usize = 64;
 /// Returns the number of keys deleted. Both commands free the memory in the background.
 pub(crate) async fn del(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let mut deleted = 0;
-    for keys in keys(&args[1..])?.chunks(AT_ONCE) {
+    for keys in keys(&args[1..])?.chunks(MAX_CONCURRENT_DELETES) {
         for is_deleted in join_all(keys.iter().map(|key| keyspace.delete(key))).await {
             deleted += i64::from(is_deleted?);
         }

@@ -48,13 +48,13 @@ pub(crate) fn run(
                 .publish_to_shard(&hub.clients, &channel(&args[1]), &args[2]);
             number(sent).into()
         }
-        PubSubVerb::Introspect => ask(hub, &presence.prefix, args)?.into(),
+        PubSubVerb::Introspect => introspect(hub, &presence.prefix, args)?.into(),
     })
 }
 
 fn subscribe(presence: &mut Presence, topic: Topic, names: &[Bytes]) -> Result<Reply, ErrorReply> {
     let kind = ["subscribe", "psubscribe", "ssubscribe"][topic as usize];
-    if !presence.has_room(topic, names) {
+    if !presence.can_subscribe(topic, names) {
         let text = "ERR too many channels or patterns for one client";
         return Err(ErrorReply::text(text));
     }
@@ -101,8 +101,7 @@ pub(crate) fn ping(args: &[Bytes]) -> Answer {
 }
 
 #[derive(Clone, Copy)]
-// RENAME Question PubSubSubcommand
-enum Question {
+enum PubSubSubcommand {
     Names(Topic),
     Counts(Topic),
     Patterns,
@@ -124,15 +123,22 @@ const HELP: [&str; 11] = [
 ];
 
 /// Runs `PUBSUB`. Reports only the channels under the client's `prefix`.
-// RENAME ask introspect
-fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
-    const SUBCOMMANDS: [subcommand::Subcommand<Question>; 6] = [
-        ("CHANNELS", -2, Question::Names(Topic::Channel)),
-        ("NUMSUB", -2, Question::Counts(Topic::Channel)),
-        ("NUMPAT", 2, Question::Patterns),
-        ("SHARDCHANNELS", -2, Question::Names(Topic::ShardChannel)),
-        ("SHARDNUMSUB", -2, Question::Counts(Topic::ShardChannel)),
-        ("HELP", 2, Question::Help),
+fn introspect(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
+    const SUBCOMMANDS: [subcommand::Subcommand<PubSubSubcommand>; 6] = [
+        ("CHANNELS", -2, PubSubSubcommand::Names(Topic::Channel)),
+        ("NUMSUB", -2, PubSubSubcommand::Counts(Topic::Channel)),
+        ("NUMPAT", 2, PubSubSubcommand::Patterns),
+        (
+            "SHARDCHANNELS",
+            -2,
+            PubSubSubcommand::Names(Topic::ShardChannel),
+        ),
+        (
+            "SHARDNUMSUB",
+            -2,
+            PubSubSubcommand::Counts(Topic::ShardChannel),
+        ),
+        ("HELP", 2, PubSubSubcommand::Help),
     ];
     let channels = &hub.channels;
     let names = |topic| {
@@ -140,7 +146,7 @@ fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
         names.filter_map(move |name: Bytes| Some(name.slice_ref(prefix.strip(&name)?)))
     };
     Ok(match subcommand::find("pubsub", &SUBCOMMANDS, args)? {
-        Question::Names(topic) => {
+        PubSubSubcommand::Names(topic) => {
             let fits = |name: &Bytes| match args.get(2) {
                 Some(pattern) => pattern::matches(pattern, name, Case::Sensitive),
                 None => true,
@@ -148,15 +154,15 @@ fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
             let names = names(topic).filter(fits);
             BytesFrame::Array(names.map(BytesFrame::BulkString).collect())
         }
-        Question::Counts(topic) => {
+        PubSubSubcommand::Counts(topic) => {
             let counted = args[2..].iter().flat_map(|name| {
                 let count = number(channels.count(topic, &prefix.encode(name)));
                 [BytesFrame::BulkString(name.clone()), count]
             });
             BytesFrame::Array(counted.collect())
         }
-        Question::Patterns => number(names(Topic::Pattern).count()),
-        Question::Help => subcommand::help("PUBSUB", &HELP),
+        PubSubSubcommand::Patterns => number(names(Topic::Pattern).count()),
+        PubSubSubcommand::Help => subcommand::help("PUBSUB", &HELP),
     })
 }
 

@@ -27,7 +27,7 @@ use crate::{
 /// A tenant sees only its own keys.
 pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let sections: Vec<String> = args[1..].iter().map(|arg| word(arg)).collect();
-    let mut reading = state.meter.read(state.observer.figures());
+    let mut reading = state.meter.read(state.observer.stats());
     reading.stats = reading.stats.seen_by(&keyspace.namespace().prefix);
     let report = InfoReport {
         reading,
@@ -35,7 +35,7 @@ pub(crate) fn info(state: &ServerContext, keyspace: &Keyspace, args: &[Bytes]) -
         errors: state.observer.statistics().errors(),
         blocked_clients: state.hub.pause.waiting(),
         tracking_clients: state.hub.tracked_keys.clients(),
-        scripts: state.scripts.kept(),
+        scripts: state.scripts.usage(),
         run_id: &state.run_id,
         now: state.keyspace.now(),
     };
@@ -84,7 +84,7 @@ pub(crate) fn time(keyspace: &Keyspace) -> BytesFrame {
 }
 
 pub(crate) fn last_save(state: &ServerContext) -> BytesFrame {
-    let uptime = state.observer.figures().uptime;
+    let uptime = state.observer.stats().uptime;
     let started = (state.keyspace.now() / 1_000).saturating_sub(uptime.as_secs());
     BytesFrame::Integer(started as i64)
 }

@@ -54,8 +54,7 @@ pub(crate) fn parse_getrange(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
 }
 
 /// The maximum total size of cached values that `MGET` returns in one frame, without streaming.
-// RENAME AT_ONCE MAX_INLINE_BYTES
-const AT_ONCE: u64 = 64 << 10;
+const MAX_INLINE_BYTES: u64 = 64 << 10;
 
 /// ```text
 /// MGET key [key ...]
@@ -66,7 +65,7 @@ const AT_ONCE: u64 = 64 << 10;
 pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, ErrorReply> {
     let found = keyspace.find_all(keys(&args[1..])?).await?;
     let size: u64 = found.iter().flatten().map(ObjectRef::size).sum();
-    if size <= AT_ONCE {
+    if size <= MAX_INLINE_BYTES {
         let frame = |value: &Option<ObjectRef>| match value {
             Some(value) => keyspace
                 .cached_bytes(value, 0..value.size())

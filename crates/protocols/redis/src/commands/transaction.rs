@@ -32,8 +32,7 @@ use crate::{
 };
 
 /// Returns whether a command runs immediately inside `MULTI` instead of being queued.
-// RENAME is_run_at_once bypasses_queue
-pub(crate) fn is_run_at_once(spec: &Spec) -> bool {
+pub(crate) fn bypasses_queue(spec: &Spec) -> bool {
     let Verb::Transaction(verb) = spec.verb else {
         return matches!(spec.verb, Verb::Quit | Verb::Reset);
     };
@@ -74,7 +73,7 @@ pub(crate) async fn queue<R: Input, W: Output>(
             session.refuse(refused);
         }
     }
-    session.answered(spec.name);
+    session.record_command(spec.name);
     Ok(Flow::Continue)
 }
 
@@ -93,7 +92,7 @@ pub(crate) async fn run<R: Input, W: Output>(
         Ok(args) => args,
         Err(refused) => {
             session.refuse(refused);
-            session.answered(spec.name);
+            session.record_command(spec.name);
             return Ok(Flow::Continue);
         }
     };
@@ -108,7 +107,7 @@ pub(crate) async fn run<R: Input, W: Output>(
         }
     };
     session.answer(answer.map(Into::into));
-    session.answered(spec.name);
+    session.record_command(spec.name);
     Ok(Flow::Continue)
 }
 

@@ -72,7 +72,7 @@ pub(crate) fn admit(
     spec: &Spec,
     args: &[Bytes],
 ) -> Result<(), Rejection> {
-    if !client.is_known(state.accounts()) && !spec.flags.contains(&"no_auth") {
+    if !client.is_authenticated(state.accounts()) && !spec.flags.contains(&"no_auth") {
         return Err(Rejection::Unauthenticated);
     }
     if spec.verb == Verb::Refuse && args.len() > 1 {
@@ -94,7 +94,7 @@ pub(crate) fn enforce(
 ) -> Result<(), ErrorReply> {
     let denied = match admit(state, client, spec, args) {
         Ok(()) => return Ok(()),
-        Err(Rejection::Unauthenticated) => return Err(ErrorReply::UNKNOWN_CLIENT),
+        Err(Rejection::Unauthenticated) => return Err(ErrorReply::NO_AUTH),
         Err(Rejection::ByFront) => return Err(ErrorReply::quoting(&args[1][..])),
         Err(Rejection::Denied(denied)) => denied,
     };
@@ -103,7 +103,7 @@ pub(crate) fn enforce(
         Denied::Key(at) => ("key", args[at].clone()),
         Denied::Channel(at) => ("channel", args[at].clone()),
     };
-    note(state, client, reason, object, client.account.name());
+    record_denial(state, client, reason, object, client.account.name());
     Err(ErrorReply::quoting(match caller {
         Caller::Client => [b"NOPERM ", &summary(client, args, denied)[..]].concat(),
         Caller::Script => [
@@ -127,7 +127,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     command: &Command,
 ) -> Result<Result<(), ErrorReply>, Error> {
     // Before the checks, so that the client info in `ACL LOG` names the denied command.
-    session.presence.note(spec, &command.args);
+    session.presence.set_last_command(spec, &command.args);
     if let Err(refused) = check_call(session, spec, command) {
         return Ok(Err(refused));
     }
@@ -136,7 +136,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
         let hub = session.presence.hub.clone();
         let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
         let changes_others =
-            spec.has_visible_effects() || is_exec && session.transaction.changes_others();
+            spec.has_visible_effects() || is_exec && session.transaction.has_visible_effects();
         session.send_all_replies().await?;
         hub.pause.wait(changes_others).await;
         // The permission may have been revoked during the pause.
@@ -151,7 +151,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     }
     // As in Redis, queuing a command for `EXEC` counts as using memory.
     let takes_memory = || {
-        let is_queued = session.transaction.is_begun() && !transaction::is_run_at_once(spec);
+        let is_queued = session.transaction.is_begun() && !transaction::bypasses_queue(spec);
         is_queued || spec.flags.contains(&"denyoom")
     };
     Ok(
@@ -220,8 +220,7 @@ fn denied_since_queued(denied: Denied) -> String {
 }
 
 /// Records in `ACL LOG` and the metrics that a client was denied `object` as `user`.
-// RENAME note record_denial
-pub(crate) fn note(
+pub(crate) fn record_denial(
     state: &ServerContext,
     client: &Client,
     reason: &'static str,

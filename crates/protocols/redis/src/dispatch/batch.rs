@@ -6,8 +6,7 @@ use infinicache_host::hash::HashMap;
 use crate::table::spec::Spec;
 
 /// Maximum number of commands in a batch.
-// RENAME MOST MAX_COMMANDS
-const MOST: usize = 64;
+const MAX_COMMANDS: usize = 64;
 
 /// The keys that the commands of a batch access.
 #[derive(Debug, Default)]
@@ -20,14 +19,13 @@ pub(crate) struct Batch {
 impl Batch {
     /// Adds a command if it names keys, does not conflict with earlier commands, and the batch is
     /// not full. Returns whether it was added.
-    // RENAME takes try_add
-    pub(crate) fn takes(&mut self, spec: &Spec, args: &[Bytes]) -> bool {
+    pub(crate) fn try_add(&mut self, spec: &Spec, args: &[Bytes]) -> bool {
         let conflicts = |key| {
             let written = self.named.get(key);
             written.is_some_and(|&written| written || spec.writes())
         };
         let mut keys = spec.keys.among(args).peekable();
-        if self.count == MOST || keys.peek().is_none() || keys.any(conflicts) {
+        if self.count == MAX_COMMANDS || keys.peek().is_none() || keys.any(conflicts) {
             return false;
         }
         for key in spec.keys.among(args) {
@@ -48,7 +46,7 @@ mod tests {
         let mut batch = Batch::default();
         let mut takes = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-            batch.takes(table::find(&args[0]).unwrap(), &args)
+            batch.try_add(table::find(&args[0]).unwrap(), &args)
         };
         assert!(takes("GET a") && takes("GET a") && takes("SET b 1") && takes("MGET a c"));
         assert!(!takes("SET a 1") && !takes("GET b") && !takes("MSET d 1 b 2"));

@@ -56,7 +56,7 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
         _ => call.call_handler(verb).await,
     };
     // The user may have changed even if the command failed.
-    auth::follow_user(session);
+    auth::apply_user_prefix(session);
     session.connection.replies().protocol = session.client.protocol;
     answer
 }
@@ -103,7 +103,7 @@ impl Call<'_> {
             Verb::Memory => memory::run(state, keyspace, args).await?,
             Verb::Monitor if presence.monitor() => connection::quit()?.into(),
             Verb::Monitor => Reply::Pushes(Vec::new()),
-            Verb::Ping if client.protocol == Protocol::Resp2 && presence.subscribes() => {
+            Verb::Ping if client.protocol == Protocol::Resp2 && presence.has_subscriptions() => {
                 pubsub::ping(args)?.into()
             }
             Verb::Ping => connection::ping(args)?.into(),

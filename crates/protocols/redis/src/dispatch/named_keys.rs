@@ -15,7 +15,7 @@ pub(crate) fn named_keys<'a>(
     here: Database,
 ) -> impl Iterator<Item = (Database, Bytes)> + 'a {
     let elsewhere = match spec.verb {
-        Verb::Values(ValueVerb::Copy | ValueVerb::Move) => rename::elsewhere(here, args),
+        Verb::Values(ValueVerb::Copy | ValueVerb::Move) => rename::destination(here, args),
         _ => None,
     };
     let keys = spec.keys.among(args);

@@ -146,17 +146,15 @@ impl ToSend {
     }
 
     /// Pins this to the value that was found, so that it is unaffected by later commands.
-    // RENAME kept pinned
-    pub(crate) fn kept(self) -> Self {
+    pub(crate) fn pinned(self) -> Self {
         match self {
-            Self::Readable(readable) => Self::Readable(readable.kept()),
+            Self::Readable(readable) => Self::Readable(readable.pinned()),
             other => other,
         }
     }
 
     /// Starts the read, or creates a reference for the front. This decides which value is sent.
-    // RENAME begun start
-    pub(crate) async fn begun(self, keyspace: &Keyspace) -> Self {
+    pub(crate) async fn start(self, keyspace: &Keyspace) -> Self {
         match self {
             Self::Readable(readable) => match readable.refer(keyspace) {
                 Some(reference) => Self::Referred(reference, readable.length()),

@@ -38,13 +38,12 @@ use crate::{
     stats::record::{CommandRecord, CommandResult},
     table,
     table::spec::{Spec, ValueVerb, Verb, arity_allows},
-    value::read::{Found, Readable, Reading, whole},
+    value::read::{Found, Readable, Reading, read_to_end},
 };
 
 /// Maximum size in bytes of a value that is buffered for a slow client. Up to this size, the value
 /// uses less memory than the state needed to read it later.
-// RENAME KEPT_WHOLE MAX_BUFFERED_WHEN_BEHIND
-const KEPT_WHOLE: u64 = 512;
+const MAX_BUFFERED_WHEN_BEHIND: u64 = 512;
 
 /// A command that has run as far as it can without a node.
 enum Begun<'a> {
@@ -71,7 +70,7 @@ fn is_on_keys(spec: &Spec, command: &Command) -> bool {
 
 /// Runs the part of a command that needs no node.
 async fn begin<'a>(
-    held: Held<'_>,
+    held: Buffering<'_>,
     spec: &'a Spec,
     verb: ValueVerb,
     args: &'a [Bytes],
@@ -90,7 +89,7 @@ async fn begin<'a>(
         Err(refused) => return Begun::Done(Done::refused(refused, None)),
     };
     Begun::Done(match read.find(held.keyspace).await {
-        Ok(Found::Stored(readable)) => match held.at_hand(&readable) {
+        Ok(Found::Stored(readable)) => match held.cached_bytes(&readable) {
             Some(bytes) => Done::value(bytes),
             None => return Begun::Read(readable),
         },
@@ -107,10 +106,10 @@ pub(crate) async fn run_one(
     verb: ValueVerb,
     args: &[Bytes],
 ) -> Outcome {
-    let held = Held::new(keyspace, true);
+    let held = Buffering::new(keyspace, true);
     match finish(held, begin(held, spec, verb, args).await).await {
         Outcome::Value { value, moved, hit } => Outcome::Value {
-            value: value.kept(),
+            value: value.pinned(),
             moved,
             hit,
         },
@@ -128,7 +127,7 @@ pub(crate) async fn run_batch(
 }
 
 /// Completes a command, except for reading a value that is too large to buffer.
-async fn finish(held: Held<'_>, begun: Begun<'_>) -> Outcome {
+async fn finish(held: Buffering<'_>, begun: Begun<'_>) -> Outcome {
     match begun {
         Begun::Done(done) => Outcome::Done(done),
         Begun::Write(set) => set.run(held.keyspace).await,
@@ -136,7 +135,7 @@ async fn finish(held: Held<'_>, begun: Begun<'_>) -> Outcome {
         Begun::Other(spec, verb, args) => {
             Box::pin(values::run_value_command(held.keyspace, spec, verb, args)).await
         }
-        Begun::Read(readable) if held.takes(readable.value_size()) => {
+        Begun::Read(readable) if held.allows(readable.value_size()) => {
             read_small(held.keyspace, readable).await
         }
         Begun::Read(readable) => Outcome::Value {
@@ -157,7 +156,7 @@ async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
                 hit: Some(true),
             };
         }
-        Reading::Stream(stream) => match whole(stream).await {
+        Reading::Stream(stream) => match read_to_end(stream).await {
             Ok(bytes) => Done::value(bytes),
             Err(error) => Done::refused(error, Some(true)),
         },
@@ -169,30 +168,33 @@ async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
 
 /// The rule that decides which values are buffered in full until they are sent.
 #[derive(Clone, Copy)]
-// RENAME Held Buffering
-struct Held<'a> {
+struct Buffering<'a> {
     keyspace: &'a Keyspace,
     /// Maximum size in bytes, in addition to the keyspace's limit for small values.
     longest: u64,
 }
 
-impl<'a> Held<'a> {
+impl<'a> Buffering<'a> {
     fn new(keyspace: &'a Keyspace, is_behind: bool) -> Self {
-        let longest = if is_behind { KEPT_WHOLE } else { u64::MAX };
+        let longest = if is_behind {
+            MAX_BUFFERED_WHEN_BEHIND
+        } else {
+            u64::MAX
+        };
         Self { keyspace, longest }
     }
 
     /// Returns whether a value of `size` bytes is buffered.
-    // RENAME takes allows
-    fn takes(self, size: u64) -> bool {
+    fn allows(self, size: u64) -> bool {
         size <= self.longest && self.keyspace.is_small(size)
     }
 
     /// Returns the requested bytes if they are in the proxy's memory and small enough to buffer.
-    // RENAME at_hand cached_bytes
-    fn at_hand(self, readable: &Readable) -> Option<Bytes> {
+    fn cached_bytes(self, readable: &Readable) -> Option<Bytes> {
         let is_held = readable.length() <= self.longest;
-        is_held.then(|| readable.at_hand(self.keyspace)).flatten()
+        is_held
+            .then(|| readable.cached_bytes(self.keyspace))
+            .flatten()
     }
 }
 
@@ -209,11 +211,11 @@ pub(crate) fn answer_cached<R: Input, W: Output>(
     if keyspace.check_open().is_err() {
         return false;
     }
-    let held = Held::new(keyspace, false);
+    let held = Buffering::new(keyspace, false);
     match begin(held, spec, verb, &command.args).now_or_never() {
         Some(Begun::Done(done)) => {
             answer_done(session, spec.name, done);
-            session.note(spec, &command.args, command.count);
+            session.record_slow_log(spec, &command.args, command.count);
             true
         }
         _ => false,
@@ -235,7 +237,7 @@ pub(crate) async fn run_with_followers<R: Input, W: Output>(
     if command.large.is_some() {
         return run_large(session, spec, verb, command).await;
     }
-    let held = Held::new(&session.keyspace, session.is_behind());
+    let held = Buffering::new(&session.keyspace, session.is_behind());
     let together = session.presence.is_plain();
     let (state, client) = (&session.state, &session.client);
     let is_admitted =
@@ -252,20 +254,20 @@ pub(crate) async fn run_with_followers<R: Input, W: Output>(
     )
     .await;
     let (first, rest) = match ran {
-        Ran::AtHand(done) => {
+        Ran::Immediate(done) => {
             answer_done(session, spec.name, done);
-            session.note(spec, &command.args, command.count);
+            session.record_slow_log(spec, &command.args, command.count);
             return Ok(Flow::Immediate);
         }
         Ran::Waited(first, rest) => (first, rest),
     };
     let begun = session.begun;
     answer(session, spec.name, first).await?;
-    session.note(spec, &command.args, command.count);
+    session.record_slow_log(spec, &command.args, command.count);
     for ((spec, _, command), outcome) in rest {
         session.begun = begun;
         answer(session, spec.name, outcome).await?;
-        session.note(spec, &command.args, command.count);
+        session.record_slow_log(spec, &command.args, command.count);
     }
     Ok(Flow::Continue)
 }
@@ -278,7 +280,7 @@ async fn run_large<R: Input, W: Output>(
     command: Command,
 ) -> Result<Flow, Error> {
     // Make earlier commands visible in the metrics.
-    session.tell();
+    session.flush_metrics();
     let is_behind = session.is_behind();
     let (args, count) = (command.args.clone(), command.count);
     let (state, client) = (&session.state, &session.client);
@@ -323,17 +325,17 @@ async fn run_large<R: Input, W: Output>(
         if let Err(refused) = recheck(&args) {
             return Ok(Outcome::Done(Done::refused(refused, None)));
         };
-        let held = Held::new(keyspace, is_behind);
+        let held = Buffering::new(keyspace, is_behind);
         Ok(finish(held, begin(held, spec, verb, &args).await).await)
     };
     match running.await {
         Ok(outcome) => {
             answer(session, spec.name, outcome).await?;
-            session.note(spec, &args, count);
+            session.record_slow_log(spec, &args, count);
         }
         Err(error) => {
             session.result = CommandResult::Error;
-            session.answered(spec.name);
+            session.record_command(spec.name);
             return Err(error);
         }
     }
@@ -343,8 +345,7 @@ async fn run_large<R: Input, W: Output>(
 /// The outcomes of a command and of the commands that ran concurrently with it.
 enum Ran {
     /// The command completed without waiting.
-    // RENAME AtHand Immediate
-    AtHand(Done),
+    Immediate(Done),
     Waited(Outcome, Vec<(Received, Outcome)>),
 }
 
@@ -352,7 +353,7 @@ enum Ran {
 type Received = (&'static Spec, ValueVerb, Command);
 
 async fn run_concurrently<R: Input, W: Output>(
-    held: Held<'_>,
+    held: Buffering<'_>,
     connection: &mut Connection<R, W>,
     is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
     spec: &'static Spec,
@@ -362,7 +363,7 @@ async fn run_concurrently<R: Input, W: Output>(
 ) -> Ran {
     let mut beginning = pin!(begin(held, spec, verb, &command.args));
     let begun = match poll!(beginning.as_mut()) {
-        Poll::Ready(Begun::Done(done)) => return Ran::AtHand(done),
+        Poll::Ready(Begun::Done(done)) => return Ran::Immediate(done),
         Poll::Ready(begun) => Some(begun),
         Poll::Pending => None,
     };
@@ -399,14 +400,14 @@ fn take_followers<R: Input, W: Output>(
 ) -> Vec<Received> {
     let mut others = Vec::new();
     let mut batch = Batch::default();
-    batch.takes(spec, args);
+    batch.try_add(spec, args);
     while let Some(command) = connection.ready() {
         let spec = command.args.first().and_then(|name| table::find(name));
         let other = spec.and_then(|spec| Some((spec, verb(spec)?)));
         let other = other.filter(|(spec, _)| {
             is_on_keys(spec, &command)
                 && is_admitted(spec, &command.args)
-                && batch.takes(spec, &command.args)
+                && batch.try_add(spec, &command.args)
         });
         let Some((spec, verb)) = other else {
             connection.put_back(command);
@@ -425,7 +426,7 @@ fn answer_done<R: Input, W: Output>(
 ) {
     (session.result, session.moved, session.hit) = (CommandResult::Ok, done.moved, done.hit);
     session.answer(done.answer);
-    session.answered(name);
+    session.record_command(name);
 }
 
 /// Queues or streams a reply, and reports it to the observer.

@@ -67,8 +67,8 @@ struct ChangedKey {
 fn was_not_run(effect: KeyEffect, history: KeyHistory) -> bool {
     match history {
         KeyHistory::Unchanged => true,
-        KeyHistory::ExpiryChanged => !effect.is_dated,
-        KeyHistory::Absent => !effect.is_dated && !effect.is_removed,
+        KeyHistory::ExpiryChanged => !effect.changes_expiry,
+        KeyHistory::Absent => !effect.changes_expiry && !effect.is_removed,
         KeyHistory::Changed | KeyHistory::ValueAndExpiryChanged => false,
     }
 }
@@ -153,7 +153,7 @@ async fn sees_ahead<R, W>(
             continue;
         };
         // For `INCR k; EXPIRE k 60`, a missing key proves that neither command has run.
-        effect.is_dated &= !changed.contains(&key);
+        effect.changes_expiry &= !changed.contains(&key);
         if !was_not_run(effect, session.keyspace.history(&key, since).await) {
             return true;
         }
@@ -199,7 +199,7 @@ fn effect<R, W>(session: &RedisSession<R, W>, spec: &Spec, command: &Command) ->
     if is_exec {
         return effect_of_all(here, session.transaction.calls());
     }
-    let is_queued = session.transaction.is_begun() && !transaction::is_run_at_once(spec);
+    let is_queued = session.transaction.is_begun() && !transaction::bypasses_queue(spec);
     if is_queued || !arity_allows(spec.arity, command.count) {
         return Effect::Nothing;
     }
@@ -248,12 +248,12 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_partial: bool) 
         place: (here, key.clone()),
         effect: KeyEffect {
             is_removed: using.ends_with("delete") || verb == ValueVerb::Move,
-            is_dated,
+            changes_expiry: is_dated,
         },
     });
     let mut keys: Vec<ChangedKey> = changed.collect();
     if matches!(verb, ValueVerb::Copy | ValueVerb::Move) {
-        let elsewhere = rename::elsewhere(here, args).into_iter();
+        let elsewhere = rename::destination(here, args).into_iter();
         keys.extend(elsewhere.map(|place| ChangedKey {
             place,
             effect: KeyEffect::default(),

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use infinicache_host::hash::HashMap;
 
 /// Maximum bytes of announced keys per session. Beyond that, any key is assumed to have changed.
-// RENAME MOST MAX_BYTES
-const MOST: usize = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 
 /// Bookkeeping bytes charged for each key.
 const OVERHEAD: usize = 64;
@@ -20,14 +19,13 @@ pub(super) struct KeyEffect {
     /// True if the command may delete the value.
     pub(super) is_removed: bool,
     /// True if the command keeps the value and changes its expiry.
-    // RENAME is_dated changes_expiry
-    pub(super) is_dated: bool,
+    pub(super) changes_expiry: bool,
 }
 
 impl KeyEffect {
     const ANY: Self = Self {
         is_removed: true,
-        is_dated: true,
+        changes_expiry: true,
     };
 }
 
@@ -53,8 +51,8 @@ impl ChangesAhead {
         if let Some((last, all)) = self.keys.get_mut(key) {
             *last = position.max(*last);
             all.is_removed |= effect.is_removed;
-            all.is_dated |= effect.is_dated;
-        } else if self.bytes + key.len() + OVERHEAD <= MOST {
+            all.changes_expiry |= effect.changes_expiry;
+        } else if self.bytes + key.len() + OVERHEAD <= MAX_BYTES {
             self.bytes += key.len() + OVERHEAD;
             self.keys
                 .insert(Bytes::copy_from_slice(key), (position, effect));
@@ -107,11 +105,11 @@ mod tests {
     #[test]
     fn overflow_marks_all_keys_as_changed() {
         let mut ahead = ChangesAhead::default();
-        for number in 0..MOST / OVERHEAD {
+        for number in 0..MAX_BYTES / OVERHEAD {
             ahead.announce(1, &number.to_le_bytes(), KeyEffect::default());
         }
         ahead.advance();
-        assert!(ahead.bytes <= MOST);
+        assert!(ahead.bytes <= MAX_BYTES);
         assert_eq!(ahead.of(b"other"), Some(KeyEffect::ANY));
     }
 }

@@ -13,8 +13,7 @@ use crate::{
 };
 
 /// Maximum size of a description in bytes, enough for a few thousand subscriptions.
-// RENAME LONGEST MAX_BYTES
-const LONGEST: usize = 64 << 10;
+const MAX_BYTES: usize = 64 << 10;
 
 /// A sequence of encoded commands.
 #[derive(Default)]
@@ -30,8 +29,7 @@ impl Description {
     }
 
     /// Adds the command `args` with `value` as its last argument, unless `value` is empty.
-    // RENAME add_told add_if_set
-    fn add_told(&mut self, args: &[&str], value: &Bytes) {
+    fn add_if_set(&mut self, args: &[&str], value: &Bytes) {
         if !value.is_empty() {
             let args = args.iter().map(|arg| arg.as_bytes());
             let args: Vec<&[u8]> = args.chain([&value[..]]).collect();
@@ -74,11 +72,11 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
     description.0.extend_from_slice(&changes.users);
     let default = session.state.accounts().default_account();
     let is_default = *client.account.name() == *default.name() && default.needs_no_password();
-    if client.is_known && !is_default {
+    if client.is_authenticated && !is_default {
         description.add_own(&FrontCommand::User(client.account.name().clone()));
     }
     description.0.extend_from_slice(&changes.settings);
-    if session.is_known() {
+    if session.is_authenticated() {
         let scripts = &session.state.scripts.preserved;
         let commands = scripts.commands(client.account.name())?;
         description.0.extend_from_slice(&commands);
@@ -86,9 +84,9 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
     if client.protocol == Protocol::Resp3 {
         description.add(&[b"HELLO", b"3"]);
     }
-    description.add_told(&["CLIENT", "SETNAME"], &client.name);
-    description.add_told(&["CLIENT", "SETINFO", "LIB-NAME"], &client.library);
-    description.add_told(&["CLIENT", "SETINFO", "LIB-VER"], &client.library_version);
+    description.add_if_set(&["CLIENT", "SETNAME"], &client.name);
+    description.add_if_set(&["CLIENT", "SETINFO", "LIB-NAME"], &client.library);
+    description.add_if_set(&["CLIENT", "SETINFO", "LIB-VER"], &client.library_version);
     let database = session.keyspace.database();
     if database != Database::default() {
         description.add(&[b"SELECT", database.number().to_string().as_bytes()]);
@@ -103,7 +101,7 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
         description.add_own(&FrontCommand::Missed);
     }
     describe_presence(presence, &mut description)?;
-    (description.0.len() <= LONGEST).then(|| description.0.freeze())
+    (description.0.len() <= MAX_BYTES).then(|| description.0.freeze())
 }
 
 fn describe_presence(presence: &Presence, description: &mut Description) -> Option<()> {
@@ -128,7 +126,7 @@ fn describe_presence(presence: &Presence, description: &mut Description) -> Opti
     for topic in Topic::ALL {
         let verb = topic.subscribe_command();
         let names = presence.names(topic);
-        if description.0.len() > LONGEST {
+        if description.0.len() > MAX_BYTES {
             return None;
         }
         if !names.is_empty() {
@@ -139,10 +137,10 @@ fn describe_presence(presence: &Presence, description: &mut Description) -> Opti
     }
     // These two settings apply only to the next command, so they come last.
     match presence.tracking.as_ref().map(|tracking| tracking.mode) {
-        Some(TrackingMode::OptIn) if presence.is_caching_told => {
+        Some(TrackingMode::OptIn) if presence.has_caching_flag => {
             description.add(&[b"CLIENT", b"CACHING", b"YES"]);
         }
-        Some(TrackingMode::OptOut) if presence.is_caching_told => {
+        Some(TrackingMode::OptOut) if presence.has_caching_flag => {
             description.add(&[b"CLIENT", b"CACHING", b"NO"]);
         }
         _ => {}

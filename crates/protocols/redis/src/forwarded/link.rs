@@ -32,13 +32,11 @@ pub(crate) struct FrontLink {
     /// The number of received commands that are the front's own.
     own: u64,
     /// The number of client commands reported to the front as answered.
-    // RENAME told reported
-    told: u64,
+    reported: u64,
     /// The command number of the client's `MULTI`, while its transaction is open.
     transaction: Option<u64>,
     /// The client's authentication state: current, and as last reported to the front.
-    // RENAME is_known is_authenticated
-    is_known: (bool, bool),
+    is_authenticated: (bool, bool),
     /// The commands that restore the session, if possible, and whether they still need to be sent.
     session: (Option<Bytes>, bool),
     /// True if the client has turned replies off.
@@ -65,9 +63,9 @@ impl FrontLink {
             is_running: false,
             is_awaited: false,
             own: 0,
-            told: 0,
+            reported: 0,
             transaction: None,
-            is_known: (false, false),
+            is_authenticated: (false, false),
             session: (Some(Bytes::new()), false),
             is_silent: false,
             committed: Version::default(),
@@ -86,28 +84,25 @@ impl FrontLink {
         self.own = taken;
         if let Some(first) = &mut self.transaction {
             let waiting = taken - *first;
-            (self.told, self.own) = (waiting, taken - waiting);
+            (self.reported, self.own) = (waiting, taken - waiting);
             *first = 1;
         }
     }
 
     /// Counts the last received command as the front's own.
-    // RENAME pass_over count_own_command
-    pub(super) fn pass_over(&mut self) {
+    pub(super) fn count_own_command(&mut self) {
         self.own += 1;
     }
 
     /// Records whether a transaction is open after `taken` commands, and where it began.
-    // RENAME queues track_transaction
-    pub(super) fn queues(&mut self, is_begun: bool, taken: u64) {
+    pub(super) fn track_transaction(&mut self, is_begun: bool, taken: u64) {
         let current = taken - self.own;
         self.transaction = is_begun.then(|| self.transaction.unwrap_or(current));
     }
 
     /// Records whether the client is authenticated, and may therefore send large values.
-    // RENAME know set_authenticated
-    pub(super) fn know(&mut self, is_authenticated: bool) {
-        self.is_known.0 = is_authenticated;
+    pub(super) fn set_authenticated(&mut self, is_authenticated: bool) {
+        self.is_authenticated.0 = is_authenticated;
     }
 
     /// Sets the commands that restore the session. `None` means that it cannot be restored.
@@ -128,17 +123,16 @@ impl FrontLink {
             return;
         }
         let is_news = self.is_awaited
-            || connection.taken() - self.own > self.told
+            || connection.taken() - self.own > self.reported
             || self.session.1
-            || self.is_known.0 != self.is_known.1;
+            || self.is_authenticated.0 != self.is_authenticated.1;
         if connection.is_reply_due() || is_news && !connection.is_ready() {
-            self.tell(connection, 0, committed());
+            self.queue_marks(connection, 0, committed());
         }
     }
 
     /// Queues marks now, reporting all received commands as answered except the last `unanswered`.
-    // RENAME tell queue_marks
-    pub(super) fn tell<R: Input, W: Output>(
+    pub(super) fn queue_marks<R: Input, W: Output>(
         &mut self,
         connection: &mut Connection<R, W>,
         unanswered: u64,
@@ -147,19 +141,19 @@ impl FrontLink {
         self.is_awaited = false;
         let answered = connection.taken() - self.own - unanswered;
         let replies = connection.replies();
-        if self.is_known.0 != self.is_known.1 {
-            self.is_known.1 = self.is_known.0;
-            mark(replies, &Mark::Authenticated(self.is_known.0));
+        if self.is_authenticated.0 != self.is_authenticated.1 {
+            self.is_authenticated.1 = self.is_authenticated.0;
+            mark(replies, &Mark::Authenticated(self.is_authenticated.0));
         }
         if std::mem::take(&mut self.session.1) {
-            tell_session(replies, self.session.0.as_ref(), self.is_silent);
+            mark_session(replies, self.session.0.as_ref(), self.is_silent);
         }
         if let Some(committed) = committed.filter(|committed| *committed != self.committed) {
             self.committed = committed;
             mark(replies, &Mark::Committed(committed));
         }
-        let commands = (answered - self.told) as usize;
-        self.told = answered;
+        let commands = (answered - self.reported) as usize;
+        self.reported = answered;
         let first = self.transaction.filter(|first| *first <= answered);
         let waiting = first.map_or(0, |first| (answered + 1 - first) as usize);
         match (commands, waiting) {
@@ -175,8 +169,7 @@ pub(super) fn mark(replies: &mut Outbox, mark: &Mark) {
     replies.reference(mark.to_string().as_bytes());
 }
 
-// RENAME tell_session mark_session
-fn tell_session(replies: &mut Outbox, session: Option<&Bytes>, is_silent: bool) {
+fn mark_session(replies: &mut Outbox, session: Option<&Bytes>, is_silent: bool) {
     let Some(session) = session else {
         return mark(replies, &Mark::Bound);
     };

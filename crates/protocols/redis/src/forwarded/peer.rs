@@ -34,8 +34,7 @@ impl Proof {
 
     /// Returns a new challenge if `given` is `None`. Otherwise verifies it against the last
     /// challenge.
-    // RENAME ask challenge_or_verify
-    pub(super) fn ask(&mut self, secret: &Secret, given: Option<&Bytes>) -> Answer {
+    pub(super) fn challenge_or_verify(&mut self, secret: &Secret, given: Option<&Bytes>) -> Answer {
         let Some(given) = given else {
             return self.challenge();
         };
@@ -67,22 +66,26 @@ mod tests {
     fn proof_is_valid_once_for_its_own_challenge() {
         let secret = Secret::new(b"the secret of the pool").unwrap();
         let mut proof = Proof::default();
-        let challenge = |proof: &mut Proof| match proof.ask(&secret, None) {
+        let challenge = |proof: &mut Proof| match proof.challenge_or_verify(&secret, None) {
             Ok(BytesFrame::BulkString(challenge)) => challenge,
             other => panic!("{other:?}"),
         };
         let first = challenge(&mut proof);
         let given = Bytes::from(front::prove(&secret, &first));
-        assert!(proof.ask(&secret, Some(&"nonsense".into())).is_err());
         assert!(
-            proof.ask(&secret, Some(&given)).is_err(),
+            proof
+                .challenge_or_verify(&secret, Some(&"nonsense".into()))
+                .is_err()
+        );
+        assert!(
+            proof.challenge_or_verify(&secret, Some(&given)).is_err(),
             "challenge was reused"
         );
         assert_ne!(challenge(&mut proof), first);
-        assert!(proof.ask(&secret, Some(&given)).is_err());
+        assert!(proof.challenge_or_verify(&secret, Some(&given)).is_err());
         assert!(!proof.is_given);
         let second = challenge(&mut proof);
         let given = Bytes::from(front::prove(&secret, &second));
-        assert!(proof.ask(&secret, Some(&given)).is_ok() && proof.is_given);
+        assert!(proof.challenge_or_verify(&secret, Some(&given)).is_ok() && proof.is_given);
     }
 }

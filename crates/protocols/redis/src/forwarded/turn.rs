@@ -35,15 +35,12 @@ use crate::{
 };
 
 /// How long a forwarded command waits for recovery before the front must try another proxy.
-// RENAME LOADING LOADING_WAIT
-const LOADING: Duration = Duration::from_secs(5);
+const LOADING_WAIT: Duration = Duration::from_secs(5);
 /// How long a forwarded command waits for the lease before the front must try another proxy.
-// RENAME OUT_OF_TOUCH LEASE_WAIT
-const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
+const LEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// The interval between checks of whether the cache serves requests.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns whether `command` comes from a front, or from a connection that must prove it is one.
 pub(crate) fn is_forwarded<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
@@ -79,13 +76,13 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
     let spec = command.args.first().and_then(|name| table::find(name));
     if spec.is_some_and(needs_pool)
         && session.keyspace.check_open().is_err()
-        && !opens(session).await?
+        && !wait_until_open(session).await?
     {
         session.connection.put_back(command);
         return Ok(Flow::Away);
     }
     if session.presence.hub.pause.is_on() {
-        tell_earlier(session);
+        mark_earlier_commands(session);
     }
     let repeat = match (spec, again) {
         (Some(spec), Some(since)) => again::decide(session, spec, &command, since).await,
@@ -97,13 +94,12 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
     };
     let keeps_session_state =
         spec.is_some_and(|spec| matches!(spec.verb, Verb::Values(_) | Verb::Ping));
-    follow(session, !keeps_session_state);
+    finish_command(session, !keeps_session_state);
     Ok(flow)
 }
 
 /// Records what the finished command changed in the session, for the next marks to the front.
-// RENAME follow finish_command
-fn follow<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_change_session: bool) {
+fn finish_command<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_change_session: bool) {
     let is_silent = session.presence.replies != ReplyMode::On;
     let was_silent = session.front.as_ref().is_some_and(|front| front.is_silent);
     // `CLIENT REPLY SKIP` and `CLIENT CACHING` expire after one command, changing the description.
@@ -115,7 +111,7 @@ fn follow<R: Input, W: Output>(session: &mut RedisSession<R, W>, may_change_sess
     if let Some(front) = &mut session.front {
         front.is_running = false;
         front.is_silent = is_silent;
-        front.queues(is_begun, taken);
+        front.track_transaction(is_begun, taken);
         if let Some(described) = described {
             front.describe(described);
         }
@@ -132,12 +128,12 @@ async fn answer<R: Input, W: Output>(
     if command.large.is_some() {
         session.connection.discard_rest().await?;
     }
-    session.forget_result();
+    session.reset_result();
     match repeat {
         Repeat::Done => session.answer(Ok(ok().into())),
         _ => session.refuse(again::IN_DOUBT),
     }
-    session.answered(spec.map_or("unknown", |spec| spec.name));
+    session.record_command(spec.map_or("unknown", |spec| spec.name));
     if spec.is_some_and(|spec| spec.verb == Verb::Transaction(TransactionVerb::Exec)) {
         session.transaction = Default::default();
     }
@@ -153,7 +149,7 @@ async fn restore<R: Input, W: Output>(
     let spec = command.args.first().and_then(|name| table::find(name));
     if spec.is_some_and(needs_pool)
         && session.keyspace.check_open().is_err()
-        && !opens(session).await?
+        && !wait_until_open(session).await?
     {
         return Ok(Flow::Away);
     }
@@ -163,7 +159,7 @@ async fn restore<R: Input, W: Output>(
     session.connection.replies().protocol = session.client.protocol;
     let (is_begun, taken) = (session.transaction.is_begun(), session.connection.taken());
     if let Some(front) = &mut session.front {
-        front.queues(is_begun, taken);
+        front.track_transaction(is_begun, taken);
         // A command rejected in a transaction was also rejected originally, and `EXEC` will fail.
         front.has_failed |= session.result != CommandResult::Ok && !is_begun;
     }
@@ -177,32 +173,32 @@ fn needs_pool(spec: &Spec) -> bool {
 }
 
 /// Reports earlier commands to the front as answered, because the current one may take long.
-// RENAME tell_earlier mark_earlier_commands
-fn tell_earlier<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
+fn mark_earlier_commands<R: Input, W: Output>(session: &mut RedisSession<R, W>) {
     let committed = session.keyspace.last_commit();
     if let Some(front) = &mut session.front
         && !front.is_restoring
     {
-        front.tell(&mut session.connection, 1, committed);
+        front.queue_marks(&mut session.connection, 1, committed);
     }
 }
 
 /// Waits for the cache to serve requests. Returns false on timeout.
-// RENAME opens wait_until_open
-async fn opens<R: Input, W: Output>(session: &mut RedisSession<R, W>) -> Result<bool, Error> {
-    tell_earlier(session);
+async fn wait_until_open<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+) -> Result<bool, Error> {
+    mark_earlier_commands(session);
     session.send_all_replies().await?;
     let begun = clock::now();
     loop {
         let timeout = match session.keyspace.check_open() {
             Ok(()) => return Ok(true),
-            Err(Closed::NoLease) => OUT_OF_TOUCH,
-            Err(Closed::Loading) => LOADING,
+            Err(Closed::NoLease) => LEASE_WAIT,
+            Err(Closed::Loading) => LOADING_WAIT,
         };
         if clock::now() - begun >= timeout {
             return Ok(false);
         }
-        time::sleep(LOOK).await;
+        time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -250,7 +246,7 @@ async fn run_front_command<R: Input, W: Output>(
                 is_peer(session) && changes.restore_user(accounts, at, &base, &name, &rules);
             fail_unless(session, is_restored);
         }
-        FrontCommand::Missed => session.transaction.miss(),
+        FrontCommand::Missed => session.transaction.mark_missed(),
         FrontCommand::Ahead { position, words } => {
             if let Some(front) = &mut session.front {
                 again::announce(&mut front.ahead, position, &words);
@@ -258,7 +254,7 @@ async fn run_front_command<R: Input, W: Output>(
         }
         FrontCommand::Again(since) => {
             if let Some(front) = &mut session.front {
-                front.pass_over();
+                front.count_own_command();
                 front.again = Some(since);
             }
         }
@@ -268,14 +264,16 @@ async fn run_front_command<R: Input, W: Output>(
 }
 
 fn prove<R: Input, W: Output>(session: &mut RedisSession<R, W>, given: Option<&Bytes>) {
-    session.forget_result();
-    let answer = session.proof.ask(&session.state.secret, given);
+    session.reset_result();
+    let answer = session
+        .proof
+        .challenge_or_verify(&session.state.secret, given);
     if session.proof.is_given {
         session.client.account = Accounts::peer_account();
-        session.client.is_known = true;
+        session.client.is_authenticated = true;
     }
     session.answer(answer.map(Into::into));
-    session.answered("ic.peer");
+    session.record_command("ic.peer");
 }
 
 fn log_in<R: Input, W: Output>(session: &mut RedisSession<R, W>, name: &Bytes) {
@@ -346,7 +344,7 @@ pub(crate) fn leave<R: Input, W: Output>(session: &mut RedisSession<R, W>, is_ov
     let committed = session.keyspace.last_commit();
     if let Some(front) = &mut session.front {
         if !front.is_restoring {
-            front.tell(&mut session.connection, 0, committed);
+            front.queue_marks(&mut session.connection, 0, committed);
         }
         let end = if is_over { Mark::End } else { Mark::Away };
         mark(session.connection.replies(), &end);

@@ -9,7 +9,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::control;
 use crate::{
     arguments::key,
-    commands::strings::set_options::dated,
+    commands::strings::set_options::with_absolute_expiry,
     error_reply::ErrorReply,
     session::reply::{Flow, ok},
 };
@@ -25,7 +25,9 @@ pub(crate) async fn run(
         ControlCommand::Open { key: name, .. } | ControlCommand::Locate { key: name, .. } => {
             key(name)?;
         }
-        ControlCommand::Commit { terms, .. } => *terms = dated(*terms, keyspace.now())?,
+        ControlCommand::Commit { terms, .. } => {
+            *terms = with_absolute_expiry(*terms, keyspace.now())?
+        }
         ControlCommand::Link => {
             return Ok((ok(), Flow::Takeover));
         }

@@ -32,12 +32,10 @@ use crate::stats::metrics::Metrics;
 const CLIENT_BYTES: usize = 256 * MAX_PAYLOAD;
 
 /// Minimum bytes charged for a request.
-// RENAME LEAST_BYTES MIN_REQUEST_BYTES
-const LEAST_BYTES: usize = 4 * 1024;
+const MIN_REQUEST_BYTES: usize = 4 * 1024;
 
 /// Maximum number of replies waiting to be written.
-// RENAME ANSWERS MAX_QUEUED_REPLIES
-const ANSWERS: usize = 64;
+const MAX_QUEUED_REPLIES: usize = 64;
 
 /// The relay for connections that have sent `IC.LINK`.
 #[derive(Clone)]
@@ -82,7 +80,7 @@ where
     R: AsyncRead + Unpin + Send,
     W: AsyncWrite + Unpin + Send,
 {
-    let (answers, queue) = mpsc::channel(ANSWERS);
+    let (answers, queue) = mpsc::channel(MAX_QUEUED_REPLIES);
     let decoder = Decoder::starting_with(parts.ahead);
     tokio::select! {
         biased;
@@ -164,7 +162,7 @@ async fn relay(
 
     let want = request.want();
     cache.record_relayed(request.payload_len() as u64);
-    let weight = (request.payload_len() + want).max(LEAST_BYTES) as u32;
+    let weight = (request.payload_len() + want).max(MIN_REQUEST_BYTES) as u32;
     let slot = slots
         .clone()
         .acquire_many_owned(weight)

@@ -19,18 +19,16 @@ pub(super) struct Draining {
     /// The client connections that may still run commands.
     open: TaskTracker,
     /// The peer connections that may still run commands.
-    // RENAME of_peers open_peers
-    of_peers: TaskTracker,
+    open_peers: TaskTracker,
 }
 
 impl Draining {
     /// Registers a connection. It counts as a client until it is marked as a peer.
-    // RENAME enter register
-    pub(super) fn enter(&self) -> ConnectionPlace {
-        ConnectionPlace {
+    pub(super) fn register(&self) -> DrainGuard {
+        DrainGuard {
             draining: self.clone(),
             counted: self.open.token(),
-            is_of_peer: false,
+            is_peer: false,
         }
     }
 
@@ -42,35 +40,32 @@ impl Draining {
 
     /// Waits until all peer connections have stopped running commands.
     pub(super) async fn end_peers(&self) {
-        self.of_peers.close();
-        self.of_peers.wait().await;
+        self.open_peers.close();
+        self.open_peers.wait().await;
     }
 }
 
 /// A connection's registration as a client or a peer. Draining waits until it is dropped.
 #[derive(Debug)]
-// RENAME ConnectionPlace DrainGuard
-pub(super) struct ConnectionPlace {
+pub(super) struct DrainGuard {
     draining: Draining,
     /// Counts the connection among the clients or the peers.
     counted: TaskTrackerToken,
-    // RENAME is_of_peer is_peer
-    is_of_peer: bool,
+    is_peer: bool,
 }
 
-impl ConnectionPlace {
+impl DrainGuard {
     /// Marks the connection as a peer, which is drained last.
-    // RENAME is_of_peer mark_as_peer
-    pub(super) fn is_of_peer(&mut self) {
-        if !self.is_of_peer {
-            self.is_of_peer = true;
-            self.counted = self.draining.of_peers.token();
+    pub(super) fn mark_as_peer(&mut self) {
+        if !self.is_peer {
+            self.is_peer = true;
+            self.counted = self.draining.open_peers.token();
         }
     }
 
     /// Returns the token that is canceled when this connection should close.
     pub(super) fn end(&self) -> &CancellationToken {
-        if self.is_of_peer {
+        if self.is_peer {
             &self.draining.peers
         } else {
             &self.draining.clients
@@ -87,8 +82,8 @@ mod tests {
     #[tokio::test]
     async fn peers_drain_after_clients() {
         let draining = Draining::default();
-        let (client, mut peer) = (draining.enter(), draining.enter());
-        peer.is_of_peer();
+        let (client, mut peer) = (draining.register(), draining.register());
+        peer.mark_as_peer();
         draining.clients.cancel();
         assert!(client.end().is_cancelled() && !peer.end().is_cancelled());
         assert!(draining.end_clients().now_or_never().is_none());

@@ -23,15 +23,14 @@ use tokio_util::{
 };
 use tracing::warn;
 
-use super::streak::Habit;
+use super::streak::Streak;
 use crate::{
     dispatch::dispatch_cached,
     session::{Next, RedisSession, reply::Flow},
 };
 
 /// The number of cores per event loop. The workers need cores too, and so may local clients.
-// RENAME CORES_EACH CORES_PER_LOOP
-const CORES_EACH: usize = 2;
+const CORES_PER_LOOP: usize = 2;
 
 /// A session over a TCP connection.
 type TcpSession = RedisSession<MaybeTlsReader, MaybeTlsWriter>;
@@ -49,7 +48,8 @@ impl EventLoops {
         let cores = task::cores().map_or(0, NonZero::get);
         let ended = CancellationToken::new();
         let start = |_| event_loop(ended.clone());
-        let event_loops: io::Result<Vec<_>> = (0..cores.div_ceil(CORES_EACH)).map(start).collect();
+        let event_loops: io::Result<Vec<_>> =
+            (0..cores.div_ceil(CORES_PER_LOOP)).map(start).collect();
         let event_loops = event_loops.unwrap_or_else(|error| {
             warn!(%error, "failed to start event loops; workers will serve all connections");
             Vec::new()
@@ -77,31 +77,31 @@ impl EventLoops {
         let Some(event_loop) = self.event_loops.get(turn % self.event_loops.len().max(1)) else {
             return Ok((session, Ok(Flow::Continue)));
         };
-        let mut session = session.adopted(|reader, writer| migrate(reader, writer, event_loop))?;
+        let mut session =
+            session.map_socket(|reader, writer| migrate(reader, writer, event_loop))?;
         let draining = draining.clone();
         let serving = async move {
-            let flow = commands_now(&mut session, &draining).await;
+            let flow = serve_cached(&mut session, &draining).await;
             (session, flow)
         };
         // Skip the connection's span: entering it costs time per command, and nothing here logs.
         let serving = AbortOnDropHandle::new(event_loop.spawn(serving));
         let (session, flow) = serving.await.map_err(io::Error::other)?;
         let here = Handle::current();
-        let session = session.adopted(|reader, writer| migrate(reader, writer, &here))?;
+        let session = session.map_socket(|reader, writer| migrate(reader, writer, &here))?;
         Ok((session, flow))
     }
 }
 
 /// Serves commands from memory until one needs anything else, or until the client keeps pipelining,
 /// for which the workers have higher throughput.
-// RENAME commands_now serve_cached
-async fn commands_now<R: Input, W: Output>(
+async fn serve_cached<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     draining: &CancellationToken,
 ) -> Result<Flow, Error> {
-    let mut suits_workers = Habit::default();
+    let mut suits_workers = Streak::default();
     loop {
-        if !session.sends_now().await? {
+        if !session.try_send_replies().await? {
             return Ok(Flow::Continue);
         }
         let (command, is_first) = match session.next(draining).await? {
@@ -117,7 +117,7 @@ async fn commands_now<R: Input, W: Output>(
         #[cfg(test)]
         session.state.event_loop_replies.fetch_add(1, Relaxed);
         let is_alone = is_first && !session.connection.is_ready();
-        if suits_workers.was(!is_alone) {
+        if suits_workers.record(!is_alone) {
             return Ok(Flow::Continue);
         }
     }

@@ -3,7 +3,7 @@ use std::io::ErrorKind;
 use infinicache_wire::control::Opened;
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::{streak::SETTLED, *};
+use super::{streak::MIN_STREAK, *};
 use crate::tests::{Peer, Running, bulk, request};
 
 /// Connects a client and sends part of a `SET`. Returns the client and the unsent bytes.
@@ -153,7 +153,7 @@ async fn reads_on_event_loop(server: &Running, peer: &mut Peer) -> bool {
 async fn settled(server: &Running) -> Peer {
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET small value").await, ok());
-    for _ in 0..SETTLED {
+    for _ in 0..MIN_STREAK {
         assert!(!reads_on_event_loop(server, &mut peer).await);
     }
     assert!(reads_on_event_loop(server, &mut peer).await);
@@ -187,7 +187,7 @@ async fn event_loop_serves_only_cached_reads() {
 async fn pipelining_client_returns_to_workers() {
     let server = Running::start().await;
     let mut peer = settled(&server).await;
-    for _ in 0..SETTLED {
+    for _ in 0..MIN_STREAK {
         peer.send(b"GET small\r\nGET small\r\n").await;
         assert_eq!(peer.reply().await, Some(bulk("value")));
         assert_eq!(peer.reply().await, Some(bulk("value")));
@@ -200,7 +200,7 @@ async fn commands_after_long_read_pipeline_run_normally() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET small value").await, ok());
-    let count = 2 * SETTLED as usize;
+    let count = 2 * MIN_STREAK as usize;
     let reads = "GET small\r\n".repeat(count);
     let rest = "MULTI\r\nGET small\r\nDISCARD\r\n";
     let pipeline = format!("{reads}SET small other\r\n{reads}{rest}");

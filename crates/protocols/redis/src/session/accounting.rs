@@ -16,19 +16,16 @@ use crate::{
 };
 
 /// Maximum number of pipelined commands between two flushes of the metrics.
-// RENAME TOLD_AT_ONCE METRICS_BATCH
-const TOLD_AT_ONCE: usize = 64;
+const METRICS_BATCH: usize = 64;
 
 impl<R: Input, W: Output> RedisSession<R, W> {
     /// Resets the per-command result before the next command runs.
-    // RENAME forget_result reset_result
-    pub(crate) fn forget_result(&mut self) {
+    pub(crate) fn reset_result(&mut self) {
         (self.result, self.moved, self.hit) = (CommandResult::Ok, 0, None);
     }
 
     /// Records a finished command for the metrics, and starts timing the next pipelined one.
-    // RENAME answered record_command
-    pub(crate) fn answered(&mut self, name: &'static str) {
+    pub(crate) fn record_command(&mut self, name: &'static str) {
         let now = clock::now();
         let begun = mem::replace(&mut self.begun, now);
         self.elapsed = now - begun;
@@ -39,22 +36,26 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             bytes: self.moved,
             elapsed: self.elapsed,
         });
-        if self.answered.len() == TOLD_AT_ONCE {
-            self.tell();
+        if self.answered.len() == METRICS_BATCH {
+            self.flush_metrics();
         }
     }
 
     /// Records the last finished command in the slow log and the latency monitor, if it was slow.
     /// It had `count` arguments, of which `args` are the buffered ones.
-    // RENAME note record_slow_log
-    pub(crate) fn note(&self, spec: &Spec, args: &[Bytes], count: usize) {
-        self.note_run(spec, args, count, self.elapsed);
+    pub(crate) fn record_slow_log(&self, spec: &Spec, args: &[Bytes], count: usize) {
+        self.record_slow_log_with(spec, args, count, self.elapsed);
     }
 
     /// Records a command that took `elapsed` in the slow log and the latency monitor, if it was
     /// slow.
-    // RENAME note_run record_slow_log_with
-    pub(crate) fn note_run(&self, spec: &Spec, args: &[Bytes], count: usize, elapsed: Duration) {
+    pub(crate) fn record_slow_log_with(
+        &self,
+        spec: &Spec,
+        args: &[Bytes],
+        count: usize,
+        elapsed: Duration,
+    ) {
         let sender = Sender {
             peer: &self.client.peer,
             name: &self.client.name,
@@ -64,8 +65,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
     }
 
     /// Flushes the finished commands to the observer.
-    // RENAME tell flush_metrics
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn flush_metrics(&mut self) {
         if !self.answered.is_empty() {
             self.state.observer.commands(&self.answered);
             self.answered.clear();

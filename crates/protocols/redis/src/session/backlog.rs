@@ -167,14 +167,12 @@ impl<W> Backlog<W> {
     }
 
     /// Returns whether nothing is queued after the item being sent.
-    // RENAME is_through is_queue_empty
-    pub(crate) fn is_through(&self) -> bool {
+    pub(crate) fn is_queue_empty(&self) -> bool {
         self.queue.items().as_ref().is_none_or(VecDeque::is_empty)
     }
 
     /// Waits until an item is sent or the queue closes.
-    // RENAME moved progressed
-    pub(crate) async fn moved(&self) {
+    pub(crate) async fn progressed(&self) {
         self.queue.changed.notified().await;
     }
 

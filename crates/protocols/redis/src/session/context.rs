@@ -86,8 +86,7 @@ impl ServerContext {
     }
 
     /// Wakes all connections, so that they check whether they should close.
-    // RENAME call_all wake_connections
-    pub(crate) fn call_all(&self) {
+    pub(crate) fn wake_connections(&self) {
         self.hub.wake_connections();
     }
 

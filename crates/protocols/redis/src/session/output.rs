@@ -25,14 +25,12 @@ use crate::{
 const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Bytes of replies that any connection may queue without reserving client memory.
-// RENAME QUEUED UNRESERVED_BYTES
-const QUEUED: usize = 64 << 10;
+const UNRESERVED_BYTES: usize = 64 << 10;
 
 impl<R: Input, W: Output> RedisSession<R, W> {
     /// Sends the queued replies if they are due. Returns false if the client is too slow to read
     /// them, in which case they stay queued.
-    // RENAME sends_now try_send_replies
-    pub(crate) async fn sends_now(&mut self) -> Result<bool, Error> {
+    pub(crate) async fn try_send_replies(&mut self) -> Result<bool, Error> {
         self.mark_for_front();
         let are_sent = self.connection.flush_if_due(SEND_TIMEOUT).await?;
         if are_sent {
@@ -51,11 +49,10 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
     /// Reserves memory for `reply` more bytes of queued replies. Returns false if there is not
     /// enough.
-    // RENAME pays_for try_reserve
-    fn pays_for(&mut self, reply: usize) -> bool {
+    fn try_reserve(&mut self, reply: usize) -> bool {
         let queued = self.connection.replies().remaining() + reply;
         let memory = &self.connection.limits().memory;
-        queued <= QUEUED || self.queued.grow_to(memory, queued)
+        queued <= UNRESERVED_BYTES || self.queued.grow_to(memory, queued)
     }
 
     /// Queues a batch of push messages from the inbox, unless replies are waiting in the backlog.
@@ -65,9 +62,9 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         }
         // A message may have been published after the permission to receive it was revoked.
         self.check_permissions();
-        if self.backlog.as_ref().is_none_or(Backlog::is_through) {
+        if self.backlog.as_ref().is_none_or(Backlog::is_queue_empty) {
             let inbox = &self.presence.client.inbox;
-            inbox.take_batch(self.connection.replies(), self.presence.subscribes());
+            inbox.take_batch(self.connection.replies(), self.presence.has_subscriptions());
         }
     }
 
@@ -81,10 +78,10 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         if self.is_behind() && self.connection.is_reply_due() {
             self.hand_replies_over().await?;
         }
-        if self.is_behind() || self.sends_now().await? {
+        if self.is_behind() || self.try_send_replies().await? {
             return Ok(());
         }
-        self.send_on(None, Duration::ZERO).await
+        self.send_or_defer(None, Duration::ZERO).await
     }
 
     /// Sends all queued replies or moves them to the backlog. Call this before a long wait.
@@ -92,12 +89,12 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         if self.is_behind() {
             return self.hand_replies_over().await;
         }
-        self.send_on(None, Duration::ZERO).await
+        self.send_or_defer(None, Duration::ZERO).await
     }
 
     /// Calls [`Self::send_replies`] if the queued replies have grown large.
     pub(crate) async fn send_large_replies(&mut self) -> Result<(), Error> {
-        if self.connection.replies().remaining() < QUEUED {
+        if self.connection.replies().remaining() < UNRESERVED_BYTES {
             return Ok(());
         }
         self.send_replies().await
@@ -110,16 +107,16 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         record: CommandRecord,
     ) -> Result<(), Error> {
         if self.presence.replies != ReplyMode::On {
-            self.answered(record.name);
+            self.record_command(record.name);
             return Ok(());
         }
-        if !self.pays_for(value.bytes()) {
+        if !self.try_reserve(value.bytes()) {
             self.refuse(ErrorReply::REPLY_TOO_LONG);
-            self.answered(record.name);
+            self.record_command(record.name);
             return Ok(());
         }
         // Make earlier commands visible in the metrics.
-        self.tell();
+        self.flush_metrics();
         let begun = mem::replace(&mut self.begun, clock::now());
         self.elapsed = self.begun - begun;
         let mut value = PendingValue {
@@ -129,7 +126,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         };
         self.hand_replies_over().await?;
         if let Some(backlog) = &self.backlog {
-            value.value = value.value.kept();
+            value.value = value.value.pinned();
             let Err(Item::Value(returned)) = backlog.push(Item::Value(value)).await else {
                 return Ok(());
             };
@@ -137,8 +134,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             self.catch_up().await?;
         }
         // Start the read now, so that later commands cannot change which value is sent.
-        value.value = value.value.begun(&self.keyspace).await;
-        self.send_on(Some(value), SEND_TIMEOUT).await
+        value.value = value.value.start(&self.keyspace).await;
+        self.send_or_defer(Some(value), SEND_TIMEOUT).await
     }
 
     /// Moves the queued replies to the backlog, if there is one. If the backlog has finished,
@@ -160,8 +157,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 
     /// Sends all queued replies and then `value`. After `timeout`, the rest moves to a backlog so
     /// that further commands can run.
-    // RENAME send_on send_or_defer
-    async fn send_on(
+    async fn send_or_defer(
         &mut self,
         value: Option<PendingValue>,
         timeout: Duration,
@@ -177,7 +173,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         let claim = mem::take(&mut self.queued);
         let (keyspace, observer) = (self.keyspace.clone(), state.observer.clone());
         let sending = Sending::new(keyspace, observer, sender, value, claim);
-        let capacity = || state.observer.figures().capacity_bytes;
+        let capacity = || state.observer.stats().capacity_bytes;
         match sending
             .finish(timeout, state.unread.clone(), capacity)
             .await
@@ -207,7 +203,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             return;
         }
         let reply = match answer {
-            Ok(reply) if !self.pays_for(reply.bytes()) => Err(ErrorReply::REPLY_TOO_LONG),
+            Ok(reply) if !self.try_reserve(reply.bytes()) => Err(ErrorReply::REPLY_TOO_LONG),
             answer => answer,
         };
         let replies = self.connection.replies();

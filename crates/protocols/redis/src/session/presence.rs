@@ -21,12 +21,10 @@ use crate::{
 
 /// Maximum number of channels, patterns and shard channels per client. The pattern limit is low
 /// because every published message is matched against all patterns.
-// RENAME MOST_NAMES MAX_SUBSCRIPTIONS
-const MOST_NAMES: [usize; 3] = [100_000, 1_000, 100_000];
+const MAX_SUBSCRIPTIONS: [usize; 3] = [100_000, 1_000, 100_000];
 
 /// Maximum total size of a client's subscription names, in bytes.
-// RENAME MOST_BYTES MAX_SUBSCRIPTION_BYTES
-const MOST_BYTES: usize = 4 << 20;
+const MAX_SUBSCRIPTION_BYTES: usize = 4 << 20;
 
 /// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,8 +50,7 @@ pub(crate) struct Presence {
     bytes: usize,
     pub(crate) tracking: Option<Arc<Tracking>>,
     /// True if `CLIENT CACHING` applies to the next command.
-    // RENAME is_caching_told has_caching_flag
-    pub(crate) is_caching_told: bool,
+    pub(crate) has_caching_flag: bool,
     pub(crate) replies: ReplyMode,
     pub(crate) is_monitor: bool,
     /// True if the connection should close after the current reply.
@@ -69,7 +66,7 @@ impl Presence {
             names: Default::default(),
             bytes: 0,
             tracking: None,
-            is_caching_told: false,
+            has_caching_flag: false,
             replies: ReplyMode::On,
             is_monitor: false,
             is_closing: false,
@@ -77,8 +74,7 @@ impl Presence {
     }
 
     /// Sets the tenant prefix. The client must have no subscriptions or tracked keys.
-    // RENAME follow_user set_prefix
-    pub(crate) fn follow_user(&mut self, prefix: Prefix) {
+    pub(crate) fn set_prefix(&mut self, prefix: Prefix) {
         self.client.attributes().prefix = prefix.clone();
         self.prefix = prefix;
     }
@@ -87,25 +83,23 @@ impl Presence {
     /// it.
     pub(crate) fn is_plain(&self) -> bool {
         let is_reader = self.tracking.is_none() && self.replies == ReplyMode::On;
-        is_reader && !self.listens() && !self.hub.intercepts_commands()
+        is_reader && !self.is_listener() && !self.hub.intercepts_commands()
     }
 
     /// Returns whether the client has any subscription.
-    // RENAME subscribes has_subscriptions
-    pub(crate) fn subscribes(&self) -> bool {
+    pub(crate) fn has_subscriptions(&self) -> bool {
         self.names.iter().any(|names| !names.is_empty())
     }
 
     /// Returns whether the client is a subscriber or a monitor, which may stay idle indefinitely.
-    // RENAME listens is_listener
-    pub(crate) fn listens(&self) -> bool {
-        self.subscribes() || self.is_monitor
+    pub(crate) fn is_listener(&self) -> bool {
+        self.has_subscriptions() || self.is_monitor
     }
 
     /// Returns whether the client waits for messages: as a subscriber, a monitor or by tracking
     /// keys.
     pub(crate) fn expects_pushes(&self) -> bool {
-        self.listens() || self.tracking.is_some()
+        self.is_listener() || self.tracking.is_some()
     }
 
     /// Checks that the connection's mode allows a command.
@@ -127,7 +121,7 @@ impl Presence {
             }
             _ => false,
         };
-        if protocol == Protocol::Resp2 && self.subscribes() && !is_allowed_when_subscribed {
+        if protocol == Protocol::Resp2 && self.has_subscriptions() && !is_allowed_when_subscribed {
             let name = match args.get(1) {
                 Some(word) if spec.is_container() => {
                     format!("{}|{}", spec.name, excerpt(word, 128).to_lowercase())
@@ -147,8 +141,7 @@ impl Presence {
     }
 
     /// Records the client's last command, for `CLIENT LIST`.
-    // RENAME note set_last_command
-    pub(crate) fn note(&self, spec: &'static Spec, args: &[Bytes]) {
+    pub(crate) fn set_last_command(&self, spec: &'static Spec, args: &[Bytes]) {
         self.client
             .last_command
             .store(table::position(spec), Relaxed);
@@ -160,8 +153,7 @@ impl Presence {
     }
 
     /// Sends an executed command to all monitors.
-    // RENAME show feed_monitors
-    pub(crate) fn show(&self, command: &MonitoredCommand) {
+    pub(crate) fn feed_monitors(&self, command: &MonitoredCommand) {
         if self.hub.monitors.is_active() {
             self.hub.monitors.feed(&self.hub.clients, command);
         }
@@ -171,7 +163,7 @@ impl Presence {
     pub(crate) fn track_reads(&self, spec: &Spec, args: &[Bytes]) {
         if let Some(tracking) = &self.tracking
             && spec.flags.contains(&"readonly")
-            && tracking.tracks_read(self.is_caching_told)
+            && tracking.tracks_read(self.has_caching_flag)
         {
             let keys = spec.keys.among(args).map(|key| self.prefix.encode(key));
             self.hub.tracked_keys.remember(self.client.id, keys);
@@ -181,7 +173,7 @@ impl Presence {
     /// Advances the `CLIENT REPLY` mode after a command, and clears the `CLIENT CACHING` flag
     /// unless `keeps_caching_flag` is set.
     pub(crate) fn end_command(&mut self, keeps_caching_flag: bool) {
-        self.is_caching_told &= keeps_caching_flag;
+        self.has_caching_flag &= keeps_caching_flag;
         self.replies = match self.replies {
             ReplyMode::SkipNext => ReplyMode::Skip,
             ReplyMode::Skip => ReplyMode::On,
@@ -215,11 +207,10 @@ impl Presence {
     }
 
     /// Returns whether subscribing to `names` would stay within the client's limits.
-    // RENAME has_room can_subscribe
-    pub(crate) fn has_room(&self, topic: Topic, names: &[Bytes]) -> bool {
+    pub(crate) fn can_subscribe(&self, topic: Topic, names: &[Bytes]) -> bool {
         let bytes: usize = names.iter().map(Bytes::len).sum();
         let count = self.names[topic as usize].len() + names.len();
-        count <= MOST_NAMES[topic as usize] && self.bytes + bytes <= MOST_BYTES
+        count <= MAX_SUBSCRIPTIONS[topic as usize] && self.bytes + bytes <= MAX_SUBSCRIPTION_BYTES
     }
 
     /// Unsubscribes from `name` if subscribed. Returns the remaining subscription count.
@@ -250,7 +241,7 @@ impl Presence {
     pub(crate) fn track(&mut self, tracking: Option<Tracking>) {
         self.tracking = tracking.map(Arc::new);
         self.client.attributes().tracking = self.tracking.clone();
-        self.is_caching_told = false;
+        self.has_caching_flag = false;
         match &self.tracking {
             Some(tracking) => {
                 let (client, prefix) = (&self.client, self.prefix.clone());

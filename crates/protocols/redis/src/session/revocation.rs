@@ -32,7 +32,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
 fn is_revoked<R, W>(session: &mut RedisSession<R, W>) -> bool {
     let has_transfers = !session.owned.is_empty();
     let (account, presence) = (&session.client.account, &session.presence);
-    let is_known = session.is_known();
+    let is_known = session.is_authenticated();
     let is_denied = |words: &[&'static str], names| !is_known || !may(account, words, names);
     let has_lost_topic = Topic::ALL.into_iter().any(|topic| {
         let names = presence.names(topic);

@@ -22,8 +22,7 @@ use crate::{
 };
 
 /// The number of array elements that are read concurrently, if they are small.
-// RENAME AT_ONCE READ_BATCH
-const AT_ONCE: usize = 32;
+const READ_BATCH: usize = 32;
 
 /// An element of an array reply: already read, or too large to buffer.
 enum Element {
@@ -55,7 +54,7 @@ impl<W: Output> ReplySender<W> {
         value: ToSend,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
-        let sent = match value.begun(keyspace).await {
+        let sent = match value.start(keyspace).await {
             ToSend::Many(values) => self.many(keyspace, observer, values, record).await,
             ToSend::Begun(reading) => self.reading(observer, reading, record).await,
             ToSend::Referred(reference, length) => {
@@ -86,7 +85,7 @@ impl<W: Output> ReplySender<W> {
         while values.peek().is_some() {
             let batch = values
                 .by_ref()
-                .take(AT_ONCE)
+                .take(READ_BATCH)
                 .map(async |value| match value {
                     None => Element::Here(Ok(BytesFrame::Null)),
                     Some(value) if value.size() > 0 && !keyspace.is_small(value.size()) => {

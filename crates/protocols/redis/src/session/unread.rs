@@ -12,8 +12,7 @@ use std::sync::{
 const MEMORY: u64 = 64 << 20;
 
 /// Unread replies may pin at most the pool's capacity divided by this.
-// RENAME SHARE CAPACITY_DIVISOR
-const SHARE: u64 = 8;
+const CAPACITY_DIVISOR: u64 = 8;
 
 /// Bookkeeping bytes charged for each reply: its queue entry and the value's metadata.
 const OVERHEAD: u64 = 512;
@@ -48,7 +47,7 @@ impl Unread {
         let Totals { memory, values } = &*self.0;
         let memory = memory.fetch_add(claim.memory, Relaxed) + claim.memory;
         let values = values.fetch_add(value, Relaxed) + value;
-        let fits = memory <= MEMORY && (value == 0 || values <= capacity / SHARE);
+        let fits = memory <= MEMORY && (value == 0 || values <= capacity / CAPACITY_DIVISOR);
         fits.then_some(claim)
     }
 }

@@ -121,8 +121,7 @@ impl RedisObserver {
     }
 
     /// Returns the statistics that `INFO` and `CONFIG GET` report.
-    // RENAME figures stats
-    pub(crate) fn figures(&self) -> ServerStats {
+    pub(crate) fn stats(&self) -> ServerStats {
         let usage = self.cache.usage();
         ServerStats {
             uptime: clock::now() - self.since,

@@ -133,10 +133,7 @@ async fn keyless_smart_client_commands_require_all_keys() {
         assert_eq!(user.ask(line).await, forbidden_key(), "{line}");
     }
     admin.ask("ACL SETUSER app allkeys").await;
-    assert_eq!(
-        user.ask("IC.ABORT x").await,
-        error("ERR not the id of a write")
-    );
+    assert_eq!(user.ask("IC.ABORT x").await, error("ERR invalid write ID"));
 }
 
 #[tokio::test]
@@ -303,7 +300,7 @@ async fn acl_session_matches_redis() {
         let who = usize::from(who == "u");
         let (our, their) = (ours[who].ask(call).await, theirs[who].ask(call).await);
         if !call.starts_with("HELLO") {
-            assert_eq!(without_texts(our), without_texts(their), "{line}");
+            assert_eq!(normalize_reply(our), normalize_reply(their), "{line}");
         }
     }
     let log = "ACL LOG 100";
@@ -312,8 +309,7 @@ async fn acl_session_matches_redis() {
 }
 
 /// Strips the parts of a reply whose wording differs between Redis 7.0 and 7.2.
-// RENAME without_texts normalize_reply
-fn without_texts(answer: BytesFrame) -> BytesFrame {
+fn normalize_reply(answer: BytesFrame) -> BytesFrame {
     match answer {
         BytesFrame::Error(text) if text.starts_with("NOPERM") => error("NOPERM"),
         BytesFrame::BulkString(text) => {
@@ -322,7 +318,7 @@ fn without_texts(answer: BytesFrame) -> BytesFrame {
             bulk(what.map_or(&*text, |(_, what)| what))
         }
         BytesFrame::Array(items) => {
-            BytesFrame::Array(items.into_iter().map(without_texts).collect())
+            BytesFrame::Array(items.into_iter().map(normalize_reply).collect())
         }
         answer => answer,
     }

@@ -215,7 +215,11 @@ async fn binary_unknown_command_quoting_matches_redis() {
         let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
         ours.send(&request(args)).await;
         theirs.send(&request(args)).await;
-        assert_eq!(ours.rest().await, theirs.rest().await, "{args:?}");
+        assert_eq!(
+            ours.shutdown_and_read().await,
+            theirs.shutdown_and_read().await,
+            "{args:?}"
+        );
     }
 }
 
@@ -255,7 +259,10 @@ async fn framing_and_protocol_errors_match_redis() {
         let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
         ours.send(bytes.as_bytes()).await;
         theirs.send(bytes.as_bytes()).await;
-        let (ours, theirs) = (ours.rest().await, theirs.rest().await);
+        let (ours, theirs) = (
+            ours.shutdown_and_read().await,
+            theirs.shutdown_and_read().await,
+        );
         let start: String = bytes.chars().take(60).collect();
         assert_eq!(
             String::from_utf8(ours),

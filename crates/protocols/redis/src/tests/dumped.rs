@@ -10,8 +10,7 @@ use super::{
 };
 
 /// Dumps `value` on one server, restores it on the other, and checks the value and its TTL.
-// RENAME hand_over dump_and_restore
-async fn hand_over(from: &mut Peer, to: &mut Peer, value: &[u8]) {
+async fn dump_and_restore(from: &mut Peer, to: &mut Peer, value: &[u8]) {
     from.ask_args(&[b"SET", b"k", value]).await;
     let BytesFrame::BulkString(payload) = from.ask("DUMP k").await else {
         panic!("DUMP should return a payload");
@@ -51,7 +50,7 @@ async fn dump_and_restore_interoperate_with_redis() {
         &noise,
     ];
     for value in values {
-        hand_over(&mut ours, &mut theirs, value).await;
-        hand_over(&mut theirs, &mut ours, value).await;
+        dump_and_restore(&mut ours, &mut theirs, value).await;
+        dump_and_restore(&mut theirs, &mut ours, value).await;
     }
 }

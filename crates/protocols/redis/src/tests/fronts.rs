@@ -24,7 +24,7 @@ struct Front(BufReader<TcpStream>);
 impl Front {
     /// Connects without authenticating, and restores `session`.
     async fn begin(server: &Running, session: &[u8]) -> Self {
-        Self::connect(server).await.speak(session).await
+        Self::connect(server).await.handshake(session).await
     }
 
     async fn connect(server: &Running) -> Self {
@@ -34,8 +34,7 @@ impl Front {
     }
 
     /// Connects, proves knowledge of the pool's secret, and restores `session`.
-    // RENAME of_peer begin_as_peer
-    async fn of_peer(server: &Running, session: &[u8]) -> Self {
+    async fn begin_as_peer(server: &Running, session: &[u8]) -> Self {
         let mut front = Self::connect(server).await;
         front.send(b"IC.PEER\r\n").await;
         front.line().await;
@@ -43,12 +42,11 @@ impl Front {
         let proof = front::prove(&secret(), challenge.as_bytes());
         front.send(format!("IC.PEER {proof}\r\n").as_bytes()).await;
         assert_eq!(front.line().await, "+OK");
-        front.speak(session).await
+        front.handshake(session).await
     }
 
     /// Switches the connection to the front protocol, and restores `session`.
-    // RENAME speak handshake
-    async fn speak(mut self, session: &[u8]) -> Self {
+    async fn handshake(mut self, session: &[u8]) -> Self {
         self.send(b"IC.FRONT 10.0.0.1:7\r\n").await;
         assert_eq!(self.line().await.len(), 41, "expected the leader's run ID");
         self.send(session).await;
@@ -310,17 +308,17 @@ async fn retried_read_does_not_see_later_write() {
 async fn only_peer_restores_authenticated_session() {
     let users = b"user default on >secret ~* +@all\nuser app on >word ~* +@all";
     let accounts = Accounts::new(Users::parse(users).unwrap());
-    let server = Running::guarded_by(accounts, ServerConfig::default()).await;
+    let server = Running::with_accounts(accounts, ServerConfig::default()).await;
     let mut peer = server.connect().await;
     assert_eq!(
         peer.ask("IC.FRONT a").await,
         error("NOAUTH Authentication required.")
     );
-    let refused = "WRONGPASS that is no proof of the pool's secret";
+    let refused = "WRONGPASS invalid proof of the pool secret";
     assert_eq!(peer.ask("IC.PEER nonsense").await, error(refused));
     assert_eq!(peer.ask("AUTH secret").await, simple("OK"));
 
-    let mut front = Front::of_peer(&server, b"").await;
+    let mut front = Front::begin_as_peer(&server, b"").await;
     assert_eq!(
         front.answers().await.0,
         ["@+0"],
@@ -330,7 +328,7 @@ async fn only_peer_restores_authenticated_session() {
     front.send(b"AUTH app word\r\n").await;
     let session = front.answers().await.1.unwrap();
 
-    let mut front = Front::of_peer(&server, &session).await;
+    let mut front = Front::begin_as_peer(&server, &session).await;
     assert_eq!(front.answers().await.0, ["@known", "@+0"]);
     assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
     // The front's client cannot switch users with `IC.USER`.
@@ -342,7 +340,7 @@ async fn only_peer_restores_authenticated_session() {
 
     // Nor can it queue `IC.USER` in a transaction that the front later restores.
     let queued = [&session[..], b"MULTI\r\nIC.USER default\r\n"].concat();
-    let mut front = Front::of_peer(&server, &queued).await;
+    let mut front = Front::begin_as_peer(&server, &queued).await;
     front.answers().await;
     front.ask("DISCARD").await;
     assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
@@ -351,7 +349,7 @@ async fn only_peer_restores_authenticated_session() {
     let mut front = Front::connect(&server).await;
     front.send(b"AUTH secret\r\n").await;
     front.line().await;
-    let mut front = front.speak(&session).await;
+    let mut front = front.handshake(&session).await;
     assert_eq!(front.line().await, "@end");
 }
 
@@ -359,19 +357,19 @@ async fn only_peer_restores_authenticated_session() {
 async fn only_peer_may_forward_certificate_name() {
     let users = b"user default on >secret ~* +@all\nuser ann on >word ~* +@all";
     let accounts = Accounts::new(Users::parse(users).unwrap());
-    let server = Running::guarded_by(accounts, ServerConfig::default()).await;
-    let mut front = Front::of_peer(&server, b"IC.CERTIFICATE ann\r\n").await;
+    let server = Running::with_accounts(accounts, ServerConfig::default()).await;
+    let mut front = Front::begin_as_peer(&server, b"IC.CERTIFICATE ann\r\n").await;
     front.answers().await;
     assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "ann", "@+1"]);
     // If the certificate matches no user, the client must authenticate as usual.
-    let mut front = Front::of_peer(&server, b"IC.CERTIFICATE bob\r\n").await;
+    let mut front = Front::begin_as_peer(&server, b"IC.CERTIFICATE bob\r\n").await;
     front.answers().await;
     assert!(front.ask("GET k").await[0].starts_with("-NOAUTH"));
     // The name is not trusted from a front that has only a user's password.
     let mut front = Front::connect(&server).await;
     front.send(b"AUTH secret\r\n").await;
     front.line().await;
-    let mut front = front.speak(b"IC.CERTIFICATE ann\r\n").await;
+    let mut front = front.handshake(b"IC.CERTIFICATE ann\r\n").await;
     front.answers().await;
     assert!(front.ask("ACL WHOAMI").await[0].starts_with("-NOAUTH"));
 }
@@ -383,7 +381,7 @@ async fn peer_port_requires_pool_secret() {
         ..it
     };
     let (accounts, config) = (Accounts::default(), ServerConfig::default());
-    let server = Running::entered_by(for_peers, accounts, config).await;
+    let server = Running::with_listener(for_peers, accounts, config).await;
     for asked in ["PING", "IC.FRONT 10.0.0.1:7", "IC.PEER nonsense\r\nPING"] {
         let mut front = Front::connect(&server).await;
         front.send(format!("{asked}\r\n").as_bytes()).await;
@@ -393,7 +391,7 @@ async fn peer_port_requires_pool_secret() {
         }
         assert_eq!(line, CLOSED, "{asked}");
     }
-    let mut front = Front::of_peer(&server, b"").await;
+    let mut front = Front::begin_as_peer(&server, b"").await;
     front.answers().await;
     assert_eq!(front.ask("PING").await, ["+PONG", "@+1"]);
 }
@@ -460,13 +458,21 @@ async fn restoring_settings_and_users_needs_permission() {
             .0
             .contains(&"@bound".into())
     );
-    let all = Front::of_peer(&first, b"").await.answers().await.1.unwrap();
+    let all = Front::begin_as_peer(&first, b"")
+        .await
+        .answers()
+        .await
+        .1
+        .unwrap();
 
     // The default user may not configure this proxy, whose users also differ from the first one's.
     let users = Users::parse(b"user default on nopass ~* +@all -config").unwrap();
-    let other = Running::guarded_by(Accounts::new(users), ServerConfig::default()).await;
+    let other = Running::with_accounts(Accounts::new(users), ServerConfig::default()).await;
     assert_eq!(Front::begin(&other, &settings).await.line().await, "@end");
-    assert_eq!(Front::of_peer(&other, &all).await.line().await, "@end");
+    assert_eq!(
+        Front::begin_as_peer(&other, &all).await.line().await,
+        "@end"
+    );
     assert!(matches!(
         other.connect().await.ask("AUTH app secret").await,
         BytesFrame::Error(_)
@@ -474,7 +480,7 @@ async fn restoring_settings_and_users_needs_permission() {
 
     let next = Running::start().await;
     assert_eq!(Front::begin(&next, &all).await.line().await, "@end");
-    Front::of_peer(&next, &all).await.answers().await;
+    Front::begin_as_peer(&next, &all).await.answers().await;
     let mut client = next.connect().await;
     for question in ["CONFIG GET slowlog-max-len", "ACL LIST"] {
         assert_eq!(client.ask(question).await, admin.ask(question).await);
@@ -483,7 +489,7 @@ async fn restoring_settings_and_users_needs_permission() {
     // Restoring an older session does not undo newer changes.
     client.ask("CONFIG SET slowlog-max-len 9").await;
     client.ask("ACL DELUSER app").await;
-    Front::of_peer(&next, &all).await.answers().await;
+    Front::begin_as_peer(&next, &all).await.answers().await;
     let expected = BytesFrame::Array(vec![bulk("slowlog-max-len"), bulk("9")]);
     assert_eq!(client.ask("CONFIG GET slowlog-max-len").await, expected);
     assert_eq!(client.ask("ACL GETUSER app").await, BytesFrame::Null);

@@ -42,28 +42,25 @@ impl Running {
     }
 
     pub(crate) async fn start_with(config: ServerConfig) -> Self {
-        Self::guarded_by(Accounts::default(), config).await
+        Self::with_accounts(Accounts::default(), config).await
     }
 
-    // RENAME guarded_by with_accounts
-    pub(crate) async fn guarded_by(accounts: Accounts, config: ServerConfig) -> Self {
-        Self::behind(None, accounts, config).await
+    pub(crate) async fn with_accounts(accounts: Accounts, config: ServerConfig) -> Self {
+        Self::with_tls(None, accounts, config).await
     }
 
     /// Starts a server that uses TLS if `tls` is set.
-    // RENAME behind with_tls
-    pub(crate) async fn behind(
+    pub(crate) async fn with_tls(
         tls: Option<Arc<TlsServer>>,
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
         let configure = |it| ClientListener { tls, ..it };
-        Self::entered_by(configure, accounts, config).await
+        Self::with_listener(configure, accounts, config).await
     }
 
     /// Starts a server whose listener is customized by `configure`.
-    // RENAME entered_by with_listener
-    pub(crate) async fn entered_by(
+    pub(crate) async fn with_listener(
         configure: impl FnOnce(ClientListener) -> ClientListener,
         accounts: Accounts,
         config: ServerConfig,
@@ -74,7 +71,7 @@ impl Running {
 
     /// Starts a server whose cache has these sizes.
     pub(crate) async fn with_sizes(sizes: Sizes) -> Self {
-        Self::over(TestCache::start(sizes).await).await
+        Self::with_cache(TestCache::start(sizes).await).await
     }
 
     /// Starts a server whose cache is empty and has recovered from a previous leader. Only such a
@@ -87,11 +84,10 @@ impl Running {
         stored.await.unwrap();
         cache.keyspace.delete(b"k").await.unwrap();
         cache.fail_over().await;
-        Self::over(cache).await
+        Self::with_cache(cache).await
     }
 
-    // RENAME over with_cache
-    async fn over(cache: TestCache) -> Self {
+    async fn with_cache(cache: TestCache) -> Self {
         Self::launch(cache, |it| it, Accounts::default(), ServerConfig::default()).await
     }
 
@@ -214,8 +210,7 @@ impl Peer {
     }
 
     /// Waits for the first bytes of the next reply.
-    // RENAME begun_reply until_reply_starts
-    pub(crate) async fn begun_reply(&mut self) {
+    pub(crate) async fn until_reply_starts(&mut self) {
         self.socket.read_buf(&mut self.received).await.unwrap();
     }
 
@@ -233,8 +228,7 @@ impl Peer {
     }
 
     /// Shuts down the write half, and returns all that the server sends until it closes.
-    // RENAME rest shutdown_and_read
-    pub(crate) async fn rest(mut self) -> Vec<u8> {
+    pub(crate) async fn shutdown_and_read(mut self) -> Vec<u8> {
         let _ = self.socket.shutdown().await;
         let mut rest = self.received.to_vec();
         let _ = self.socket.read_to_end(&mut rest).await;

@@ -121,12 +121,12 @@ async fn unread_replies_count_against_reply_memory() {
         let mut peer = server.connect().await;
         peer.send(&long).await;
         peer.send(b"PING\r\n").await;
-        peer.begun_reply().await;
+        peer.until_reply_starts().await;
         unread.push(peer);
     }
     let mut other = server.connect().await;
     other.send(&long).await;
-    let refused = "ERR the reply takes more memory than there is for replies to clients";
+    let refused = "ERR reply exceeds the memory available for client replies";
     assert_eq!(other.reply().await, Some(error(refused)));
     for peer in &mut unread {
         assert!(
@@ -142,24 +142,23 @@ async fn unread_replies_count_against_reply_memory() {
 }
 
 /// Sends `bytes` on a new, unauthenticated connection, and returns the server's response.
-// RENAME stranger send_unauthenticated
-async fn stranger(server: &Running, bytes: &[u8]) -> String {
+async fn send_unauthenticated(server: &Running, bytes: &[u8]) -> String {
     let mut peer = server.connect().await;
     peer.send(bytes).await;
-    String::from_utf8(peer.rest().await).unwrap()
+    String::from_utf8(peer.shutdown_and_read().await).unwrap()
 }
 
 #[tokio::test]
 async fn unauthenticated_client_has_lower_limits() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"secret");
-    let server = Running::guarded_by(accounts, ServerConfig::default()).await;
+    let server = Running::with_accounts(accounts, ServerConfig::default()).await;
     assert_eq!(
-        stranger(&server, b"*11\r\n").await,
+        send_unauthenticated(&server, b"*11\r\n").await,
         "-ERR Protocol error: unauthenticated multibulk length\r\n"
     );
     assert_eq!(
-        stranger(&server, b"*2\r\n$4\r\nECHO\r\n$16385\r\n").await,
+        send_unauthenticated(&server, b"*2\r\n$4\r\nECHO\r\n$16385\r\n").await,
         "-ERR Protocol error: unauthenticated bulk length\r\n"
     );
     let mut peer = server.connect().await;

@@ -87,8 +87,7 @@ struct Clients {
 
 impl Clients {
     /// Uses up the first 1,000 client IDs, so that no other integer reply looks like an ID.
-    // RENAME of new
-    async fn of(address: SocketAddr) -> Self {
+    async fn new(address: SocketAddr) -> Self {
         for _ in 0..1_000 {
             Client::connect(address).await.ask("PING").await;
         }
@@ -302,8 +301,8 @@ m GET k"#;
 async fn client_interactions_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
-    let mut ours = Clients::of(server.address).await;
-    let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
+    let mut ours = Clients::new(server.address).await;
+    let mut theirs = Clients::new(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
     let mut wrong = String::new();
     // The targets of `REDIRECT` must be connected first.
     for line in ["r PING", "c PING"].into_iter().chain(SCRIPT.lines()) {
@@ -317,8 +316,7 @@ async fn client_interactions_match_redis() {
 }
 
 /// A script for RESP3 clients, which receive messages as pushes.
-// RENAME SCRIPT_OF_PUSHES RESP3_SCRIPT
-const SCRIPT_OF_PUSHES: &str = r#"a SUBSCRIBE x
+const RESP3_SCRIPT: &str = r#"a SUBSCRIBE x
 a GET k
 a PING
 b PUBLISH x hello
@@ -417,15 +415,15 @@ t PING"#;
 async fn resp3_pushes_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
-    let mut ours = Clients::of(server.address).await;
-    let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
+    let mut ours = Clients::new(server.address).await;
+    let mut theirs = Clients::new(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
     for name in ["a", "t", "r"] {
         let line = format!("{name} HELLO 3");
         ours.run(&line).await;
         theirs.run(&line).await;
     }
     let mut wrong = String::new();
-    for line in SCRIPT_OF_PUSHES.lines() {
+    for line in RESP3_SCRIPT.lines() {
         let (our, their) = (ours.run(line).await, theirs.run(line).await);
         let (our, their) = (ours.named(our), theirs.named(their));
         if our != their {
@@ -471,8 +469,8 @@ s PING"#;
 async fn keyspace_notifications_match_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
-    let mut ours = Clients::of(server.address).await;
-    let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
+    let mut ours = Clients::new(server.address).await;
+    let mut theirs = Clients::new(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
     let mut wrong = String::new();
     for line in EVENTS.lines() {
         let (our, their) = (ours.run(line).await, theirs.run(line).await);
@@ -578,8 +576,7 @@ async fn write_pause_holds_rest_of_pipeline() {
 }
 
 /// Commands that a client sends while another runs `MONITOR`.
-// RENAME SHOWN MONITORED
-const SHOWN: &str = "\
+const MONITORED: &str = "\
 GET k
 get k k
 SET k \"a \\\"b\\\" \\xff\\n\"
@@ -615,8 +612,7 @@ MONITOR
 RESET";
 
 /// Sends `MONITORED`, and returns the database and command of each line that a monitor receives.
-// RENAME shown monitor_output
-async fn shown(address: SocketAddr) -> Vec<String> {
+async fn monitor_output(address: SocketAddr) -> Vec<String> {
     let mut monitor = Client::connect(address).await;
     let mut other = Client::connect(address).await;
     // Enough requests for the proxy to move this connection to an event loop.
@@ -626,7 +622,7 @@ async fn shown(address: SocketAddr) -> Vec<String> {
     }
     monitor.send("MONITOR").await;
     monitor.until("+OK\r\n").await;
-    for line in SHOWN.lines() {
+    for line in MONITORED.lines() {
         other.send(line).await;
     }
     other.send("ECHO end").await;
@@ -646,8 +642,8 @@ async fn shown(address: SocketAddr) -> Vec<String> {
 async fn monitor_output_matches_redis() {
     let redis = Redis::start();
     let server = Running::start().await;
-    let theirs = shown(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
-    assert_eq!(shown(server.address).await, theirs);
+    let theirs = monitor_output(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
+    assert_eq!(monitor_output(server.address).await, theirs);
 }
 
 #[tokio::test]

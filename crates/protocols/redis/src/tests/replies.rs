@@ -52,7 +52,7 @@ async fn client_handshake_commands_are_supported() {
 async fn commands_require_authentication() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"hunter2");
-    let server = Running::guarded_by(accounts.clone(), ServerConfig::default()).await;
+    let server = Running::with_accounts(accounts.clone(), ServerConfig::default()).await;
     let mut peer = server.connect().await;
     let noauth = error("NOAUTH Authentication required.");
     let commands = [
@@ -95,7 +95,7 @@ async fn commands_require_authentication() {
 async fn password_change_affects_only_new_logins() {
     let accounts = Accounts::default();
     accounts.set_default_password(b"hunter2");
-    let server = Running::guarded_by(accounts.clone(), ServerConfig::default()).await;
+    let server = Running::with_accounts(accounts.clone(), ServerConfig::default()).await;
     let mut before = server.connect().await;
     let hello = before.ask("HELLO 2 AUTH default hunter2").await;
     assert!(matches!(hello, BytesFrame::Array(_)));
@@ -167,7 +167,7 @@ async fn every_command_is_counted() {
     ] {
         assert_eq!(server.calls(command, result), 1, "{command} {result}");
     }
-    let figures = server.state.observer.figures();
+    let figures = server.state.observer.stats();
     assert_eq!((figures.connections_total, figures.commands_total), (1, 5));
     assert_eq!(
         (figures.input_bytes_total, figures.output_bytes_total),

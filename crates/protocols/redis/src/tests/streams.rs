@@ -9,7 +9,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::harness::{Peer, Running, assert_ttl, bulk, error, request, simple};
 use crate::{
     fixture::{Sizes, TestCache, eventually},
-    value::read::{Found, Part, Read, Reading, whole},
+    value::read::{Found, Part, Read, Reading, read_to_end},
 };
 
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (max-object-bytes)";
@@ -164,7 +164,7 @@ async fn connection_survives_upload_that_fails_midway() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let set = request(&[b"SET", b"k", &value(2_000_000), b"EX", b"9"]);
-    let received = || server.state.observer.figures().input_bytes_total;
+    let received = || server.state.observer.stats().input_bytes_total;
     for sent in [300_000, 1_900_000] {
         peer.ask("SET earlier v").await;
         let mut write = server.cache.write_of(b"earlier").await;
@@ -186,7 +186,7 @@ async fn disconnect_during_upload_stores_nothing() {
     let mut peer = server.connect().await;
     let set = request(&[b"SET", b"k", &value(500_000)]);
     peer.send(&set[..400_000]).await;
-    assert_eq!(peer.rest().await, b"");
+    assert_eq!(peer.shutdown_and_read().await, b"");
     assert_eq!(
         server.connect().await.ask("EXISTS k").await,
         BytesFrame::Integer(0)
@@ -235,7 +235,7 @@ async fn read_failure_midway_closes_connection() {
     peer.ask_args(&[b"SET", b"k", &vec![7; LENGTH]]).await;
     let write = server.cache.write_of(b"k").await;
     peer.send(b"GET k\r\nPING\r\n").await;
-    peer.begun_reply().await;
+    peer.until_reply_starts().await;
     server.cache.lose(write);
     let received = peer.until_closed().await;
     assert!(received.starts_with(b"$64000000\r\n") && received.len() < LENGTH);
@@ -274,7 +274,7 @@ async fn non_streaming_commands_buffer_large_arguments() {
     for value in [&large, &huge] {
         assert!(peer.ask_args(&[b"ECHO", value]).await == bulk(value.clone()));
     }
-    let refused = error("ERR arguments take more memory than there is for queries of clients");
+    let refused = error("ERR arguments exceed the memory available for client queries");
     assert_eq!(peer.ask_args(&[&huge, b"x"]).await, refused);
     assert_eq!(peer.ask_args(&[b"GET", &large]).await, BytesFrame::Null);
     assert_eq!(
@@ -298,14 +298,14 @@ async fn read_retries_lookup_if_value_was_replaced() {
                 Found::Stored(readable) => readable,
                 Found::Nothing { .. } => panic!("the key has no value"),
             };
-            let (current, kept) = (find().await, find().await.kept());
+            let (current, kept) = (find().await, find().await.pinned());
             peer.ask_args(&[b"SET", key, &new]).await;
             server.cache.lose(write);
 
             let Reading::Stream(stream) = current.begin(keyspace).await else {
                 panic!("the new value of {length} bytes was not read");
             };
-            assert!(whole(stream).await.unwrap() == expected, "{length}");
+            assert!(read_to_end(stream).await.unwrap() == expected, "{length}");
             // A read that must return the old value, as for `SET` with `GET`, fails instead.
             assert!(matches!(kept.begin(keyspace).await, Reading::Done(Err(_))));
         }

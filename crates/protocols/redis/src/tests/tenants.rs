@@ -26,8 +26,7 @@ async fn tenant(server: &Running, name: &str) -> Peer {
 }
 
 /// Sends `line`, and returns the reply flattened into space-separated words.
-// RENAME told ask_text
-async fn told(client: &mut Peer, line: &str) -> String {
+async fn ask_text(client: &mut Peer, line: &str) -> String {
     fn words(frame: &BytesFrame) -> String {
         match frame {
             BytesFrame::Array(frames) => frames.iter().map(words).collect::<Vec<_>>().join(" "),
@@ -76,17 +75,17 @@ async fn tenant_has_own_keyspace_visible_to_operator() {
         ("SELECT 0", "OK"),
         ("GET k", "w"),
     ] {
-        assert_eq!(told(&mut acme, line).await, expected, "{line}");
+        assert_eq!(ask_text(&mut acme, line).await, expected, "{line}");
     }
     assert_eq!(
-        told(&mut operator, "KEYS *").await,
+        ask_text(&mut operator, "KEYS *").await,
         "acme:b acme:k beta:k k"
     );
-    assert_eq!(told(&mut operator, "GET acme:k").await, "w");
+    assert_eq!(ask_text(&mut operator, "GET acme:k").await, "w");
     assert_eq!(acme.ask("FLUSHALL").await, simple("OK"));
-    assert_eq!(told(&mut operator, "KEYS *").await, "beta:k k");
+    assert_eq!(ask_text(&mut operator, "KEYS *").await, "beta:k k");
     assert_eq!(operator.ask("SET acme:new v").await, simple("OK"));
-    assert_eq!(told(&mut acme, "RANDOMKEY").await, "new");
+    assert_eq!(ask_text(&mut acme, "RANDOMKEY").await, "new");
     assert_eq!(beta.ask("GET k").await, bulk("beta"));
 }
 
@@ -139,7 +138,7 @@ async fn no_command_reads_or_changes_another_tenant() {
             client
                 .send(b"MGET copied beta:k\r\nKEYS *\r\nQUIT\r\n")
                 .await;
-            let output = client.rest().await;
+            let output = client.shutdown_and_read().await;
             let output = String::from_utf8_lossy(&output);
             assert!(
                 !output.contains("s3cret") && !output.contains("unse3n"),
@@ -150,11 +149,11 @@ async fn no_command_reads_or_changes_another_tenant() {
     let seen = ["GET beta:k", "GET beta:unse3n", "GET unse3n", "ACL USERS"];
     let mut replies = Vec::new();
     for line in seen {
-        replies.push(told(&mut operator, line).await);
+        replies.push(ask_text(&mut operator, line).await);
     }
     assert_eq!(replies, ["s3cret", "s3cret", "s3cret", "acme beta default"]);
     assert_eq!(
-        told(&mut beta, "CLIENT GETNAME").await,
+        ask_text(&mut beta, "CLIENT GETNAME").await,
         "unse3n",
         "the other tenant should still be connected"
     );
@@ -175,14 +174,18 @@ async fn server_wide_commands_are_denied_to_tenants() {
         "SCRIPT FLUSH",
         "IC.LINK",
     ] {
-        let answer = told(&mut acme, line).await;
+        let answer = ask_text(&mut acme, line).await;
         assert!(
             answer.starts_with("NOPERM User acme has no"),
             "{line}: {answer}"
         );
     }
     let dry = "ACL DRYRUN acme CONFIG GET *";
-    assert!(told(&mut operator, dry).await.contains("no permissions"));
+    assert!(
+        ask_text(&mut operator, dry)
+            .await
+            .contains("no permissions")
+    );
 }
 
 #[tokio::test]
@@ -190,18 +193,21 @@ async fn channels_are_per_tenant_and_visible_to_operator() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
     let (mut listener, mut other) = (tenant(&server, "acme").await, tenant(&server, "beta").await);
     assert_eq!(
-        told(&mut listener, "SUBSCRIBE news").await,
+        ask_text(&mut listener, "SUBSCRIBE news").await,
         "subscribe news 1"
     );
     assert_eq!(
-        told(&mut listener, "PSUBSCRIBE n*").await,
+        ask_text(&mut listener, "PSUBSCRIBE n*").await,
         "psubscribe n* 2"
     );
-    assert_eq!(told(&mut other, "SUBSCRIBE news").await, "subscribe news 1");
-    assert_eq!(told(&mut acme, "PUBSUB CHANNELS").await, "news");
-    assert_eq!(told(&mut acme, "PUBSUB NUMSUB news").await, "news 1");
-    assert_eq!(told(&mut acme, "PUBSUB NUMPAT").await, "1");
-    assert_eq!(told(&mut beta, "PUBSUB NUMPAT").await, "0");
+    assert_eq!(
+        ask_text(&mut other, "SUBSCRIBE news").await,
+        "subscribe news 1"
+    );
+    assert_eq!(ask_text(&mut acme, "PUBSUB CHANNELS").await, "news");
+    assert_eq!(ask_text(&mut acme, "PUBSUB NUMSUB news").await, "news 1");
+    assert_eq!(ask_text(&mut acme, "PUBSUB NUMPAT").await, "1");
+    assert_eq!(ask_text(&mut beta, "PUBSUB NUMPAT").await, "0");
     operator.ask("PSUBSCRIBE *").await;
     assert_eq!(acme.ask("PUBLISH news hello").await, BytesFrame::Integer(3));
     let words = |parts: &[&str]| {
@@ -219,12 +225,12 @@ async fn channels_are_per_tenant_and_visible_to_operator() {
         words(&["pmessage", "*", "acme:news", "hello"])
     );
     assert_eq!(
-        told(&mut other, "PING").await,
+        ask_text(&mut other, "PING").await,
         "pong ",
         "the other tenant should receive no message"
     );
     assert_eq!(
-        told(&mut listener, "UNSUBSCRIBE news").await,
+        ask_text(&mut listener, "UNSUBSCRIBE news").await,
         "unsubscribe news 1"
     );
     assert_eq!(acme.ask("PUBLISH news again").await, BytesFrame::Integer(2));
@@ -255,9 +261,9 @@ async fn invalidations_are_per_tenant() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
     let (mut acme_listener, mut beta_listener) =
         (tenant(&server, "acme").await, tenant(&server, "beta").await);
-    let id = told(&mut acme_listener, "CLIENT ID").await;
-    let other = told(&mut beta_listener, "CLIENT ID").await;
-    let refused = told(&mut acme, &format!("CLIENT TRACKING ON REDIRECT {other}")).await;
+    let id = ask_text(&mut acme_listener, "CLIENT ID").await;
+    let other = ask_text(&mut beta_listener, "CLIENT ID").await;
+    let refused = ask_text(&mut acme, &format!("CLIENT TRACKING ON REDIRECT {other}")).await;
     assert!(refused.contains("does not exist"), "{refused}");
     let tracking = format!("CLIENT TRACKING ON REDIRECT {id}");
     assert_eq!(acme.ask(&tracking).await, simple("OK"));
@@ -295,9 +301,9 @@ async fn connection_state_never_crosses_prefixes() {
         let answer = match begun {
             "MULTI" => {
                 client.ask("AUTH acme secret").await;
-                told(&mut client, "EXEC").await
+                ask_text(&mut client, "EXEC").await
             }
-            _ => told(&mut client, "AUTH acme secret").await,
+            _ => ask_text(&mut client, "AUTH acme secret").await,
         };
         assert!(answer.contains("another prefix"), "{begun}: {answer}");
         assert_eq!(client.ask("GET k").await, bulk("operator"));
@@ -333,12 +339,12 @@ async fn connection_state_never_crosses_prefixes() {
 #[tokio::test]
 async fn tenant_rules_are_listed_and_validated() {
     let (_server, mut operator, ..) = with_tenants().await;
-    let list = told(&mut operator, "ACL LIST").await;
+    let list = ask_text(&mut operator, "ACL LIST").await;
     assert!(
         list.contains("prefix=acme: quota=10737418240 ~* &* +@all"),
         "{list}"
     );
-    let user = told(&mut operator, "ACL GETUSER acme").await;
+    let user = ask_text(&mut operator, "ACL GETUSER acme").await;
     assert!(user.contains("prefix acme: quota 10737418240"), "{user}");
     for (rules, why) in [
         ("new prefix=acme", "A prefix must not start with another"),
@@ -351,10 +357,13 @@ async fn tenant_rules_are_listed_and_validated() {
             "The user 'default' cannot have a prefix",
         ),
     ] {
-        let refused = told(&mut operator, &format!("ACL SETUSER {rules}")).await;
+        let refused = ask_text(&mut operator, &format!("ACL SETUSER {rules}")).await;
         assert!(refused.contains(why), "{rules}: {refused}");
     }
-    assert_eq!(told(&mut operator, "ACL USERS").await, "acme beta default");
+    assert_eq!(
+        ask_text(&mut operator, "ACL USERS").await,
+        "acme beta default"
+    );
     assert_eq!(operator.ask("ACL SETUSER acme prefix=").await, simple("OK"));
     assert_eq!(
         operator.ask("ACL SETUSER new prefix=acme").await,

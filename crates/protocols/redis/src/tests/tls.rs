@@ -77,7 +77,7 @@ impl Drop for Identity {
 async fn redis_cli_connects_with_mutual_tls() {
     let identity = Identity::new("client");
     let tls = identity.options().load().unwrap();
-    let server = Running::behind(tls, Accounts::default(), ServerConfig::default()).await;
+    let server = Running::with_tls(tls, Accounts::default(), ServerConfig::default()).await;
     let ask = async |certificate, args: &[&str]| identity.ask(&server, certificate, args).await;
     let large = "x".repeat(100_000);
     assert_eq!(ask(true, &["SET", "k", &large]).await, "OK\n");
@@ -114,7 +114,7 @@ async fn certificate_common_name_selects_user() {
             ..identity.options()
         };
         let tls = options.load().unwrap();
-        let server = Running::behind(tls, accounts.clone(), ServerConfig::default()).await;
+        let server = Running::with_tls(tls, accounts.clone(), ServerConfig::default()).await;
         let who = identity.ask(&server, true, &["ACL", "WHOAMI"]).await;
         assert_eq!(who.trim_end(), expected, "{name}");
         if expected == "acme" {

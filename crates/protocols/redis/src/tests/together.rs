@@ -23,7 +23,7 @@ async fn answers(requests: &[Vec<&[u8]>], hot_cache: u64) -> (Vec<BytesFrame>, (
     }
     peer.until_closed_after_quit().await;
     server.until_no_clients().await;
-    let figures = server.state.observer.figures();
+    let figures = server.state.observer.stats();
     (answers, (figures.hits_total, figures.misses_total))
 }
 

@@ -47,7 +47,7 @@ async fn replies_are_sent_in_full_after_half_close() {
     let large = value(1, 9_000_000);
     assert_eq!(peer.ask_args(&[b"SET", b"k", &large]).await, simple("OK"));
     peer.send(&b"GET k\r\n".repeat(10)).await;
-    let received = peer.rest().await;
+    let received = peer.shutdown_and_read().await;
     assert_eq!(
         received.len(),
         10 * (b"$9000000\r\n\r\n".len() + large.len())

@@ -139,8 +139,7 @@ impl Readable {
     }
 
     /// Pins the read to the value that was found, so that it is unaffected by later commands.
-    // RENAME kept pinned
-    pub(crate) fn kept(self) -> Self {
+    pub(crate) fn pinned(self) -> Self {
         Self { key: None, ..self }
     }
 
@@ -155,8 +154,7 @@ impl Readable {
     }
 
     /// Returns the requested bytes if they are in the proxy's memory.
-    // RENAME at_hand cached_bytes
-    pub(crate) fn at_hand(&self, keyspace: &Keyspace) -> Option<Bytes> {
+    pub(crate) fn cached_bytes(&self, keyspace: &Keyspace) -> Option<Bytes> {
         keyspace.cached_bytes(&self.value, self.range.clone())
     }
 
@@ -177,7 +175,7 @@ impl Readable {
                 Err(failed) => failed,
             };
             let failed = match (failed, &self.key) {
-                (ReadError::Replaced(_), None) => gone(),
+                (ReadError::Replaced(_), None) => replaced_error(),
                 (failed, _) => failed,
             };
             if let Err(error) = retry.wait(failed).await {
@@ -190,7 +188,7 @@ impl Readable {
                 Ok(Found::Stored(readable)) => self = readable,
                 Err(error) => return Reading::Done(Err(error.into())),
             }
-            if let Some(bytes) = self.at_hand(keyspace) {
+            if let Some(bytes) = self.cached_bytes(keyspace) {
                 return Reading::Done(Ok(BytesFrame::BulkString(bytes)));
             }
         }
@@ -198,8 +196,7 @@ impl Readable {
 }
 
 /// Returns the error for a pinned value that is no longer readable.
-// RENAME gone replaced_error
-fn gone() -> ReadError {
+fn replaced_error() -> ReadError {
     let text = "the value was replaced and is no longer readable";
     ReadError::Final(Error::Unreachable(text.into()))
 }
@@ -218,11 +215,11 @@ pub(crate) async fn part(
         return Ok(Some(Bytes::new()));
     }
     let readable = Readable::part_of(value, range);
-    if let Some(bytes) = readable.at_hand(keyspace) {
+    if let Some(bytes) = readable.cached_bytes(keyspace) {
         return Ok(Some(bytes));
     }
     match readable.begin(keyspace).await {
-        Reading::Stream(stream) => Ok(Some(whole(stream).await?)),
+        Reading::Stream(stream) => Ok(Some(read_to_end(stream).await?)),
         Reading::Done(Ok(BytesFrame::BulkString(bytes))) => Ok(Some(bytes)),
         Reading::Done(answer) => answer.map(|_| None),
     }
@@ -245,7 +242,7 @@ pub(crate) async fn each_piece(
     mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<(), ErrorReply> {
     let readable = Readable::part_of(value, range);
-    let bytes = match readable.at_hand(keyspace) {
+    let bytes = match readable.cached_bytes(keyspace) {
         Some(bytes) => Some(bytes),
         None => match readable.begin(keyspace).await {
             Reading::Stream(mut stream) => {
@@ -265,8 +262,7 @@ pub(crate) async fn each_piece(
 }
 
 /// Collects a stream into one buffer. Use this only for small values.
-// RENAME whole read_to_end
-pub(crate) async fn whole(mut stream: TieredReader) -> Result<Bytes, Error> {
+pub(crate) async fn read_to_end(mut stream: TieredReader) -> Result<Bytes, Error> {
     let mut value = Vec::new();
     while let Some(pieces) = stream.next().await? {
         value.extend(pieces);

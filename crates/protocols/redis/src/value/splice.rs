@@ -106,7 +106,7 @@ impl Spliced<'_> {
             return Err(read::LOST);
         };
         let readable = Readable::part_of(value, range);
-        if let Some(bytes) = readable.at_hand(self.keyspace) {
+        if let Some(bytes) = readable.cached_bytes(self.keyspace) {
             self.pieces.extend([bytes]);
             return Ok(());
         }

@@ -21,7 +21,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use self::field::{Field, FieldOperation, Overflow, SPAN};
 use crate::{
     arguments::{integer, key, word},
-    commands::strings::edit::LONGEST_BY_OFFSET,
+    commands::strings::edit::MAX_SIZE_BY_OFFSET,
     error_reply::{Answer, ErrorReply},
     value::{
         read, splice,
@@ -33,10 +33,10 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
     let held = keyspace.hold(std::slice::from_ref(key)).await;
     let value = held.find(key).await?;
-    let operations = parse(&args[2..], longest(value.as_ref()))?;
+    let operations = parse(&args[2..], offset_limit(value.as_ref()))?;
     let mut patched = Patched::new(&held, value).await?;
     let answers = patched.run(&operations).await?;
-    if let Some(parts) = patched.changed(&operations) {
+    if let Some(parts) = patched.new_segments(&operations) {
         splice::store(&held, key, patched.value, parts, IN_PLACE).await?;
     }
     Ok(answers)
@@ -44,7 +44,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 
 pub(crate) async fn run_read_only(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let value = keyspace.find(key(&args[1])?).await?;
-    let operations = parse(&args[2..], longest(value.as_ref()))?;
+    let operations = parse(&args[2..], offset_limit(value.as_ref()))?;
     if operations.iter().any(|(_, operation)| operation.writes()) {
         return Err(ErrorReply::text(
             "ERR BITFIELD_RO only supports the GET subcommand",
@@ -54,9 +54,8 @@ pub(crate) async fn run_read_only(keyspace: &Keyspace, args: &[Bytes]) -> Answer
 }
 
 /// Returns the exclusive upper bound for offsets into `value`, in bytes.
-// RENAME longest offset_limit
-fn longest(value: Option<&ObjectRef>) -> u64 {
-    value.map_or(0, ObjectRef::size).max(LONGEST_BY_OFFSET)
+fn offset_limit(value: Option<&ObjectRef>) -> u64 {
+    value.map_or(0, ObjectRef::size).max(MAX_SIZE_BY_OFFSET)
 }
 
 fn parse(mut args: &[Bytes], longest: u64) -> Result<Vec<(Field, FieldOperation)>, ErrorReply> {
@@ -95,8 +94,7 @@ struct Patched<'a> {
     keyspace: &'a Keyspace,
     value: Option<ObjectRef>,
     /// The entire value, if it is small.
-    // RENAME whole contents
-    whole: Option<Bytes>,
+    contents: Option<Bytes>,
     written: BTreeMap<u64, u8>,
 }
 
@@ -112,7 +110,7 @@ impl<'a> Patched<'a> {
         Ok(Self {
             keyspace,
             value,
-            whole,
+            contents: whole,
             written: BTreeMap::new(),
         })
     }
@@ -144,7 +142,7 @@ impl<'a> Patched<'a> {
     async fn bytes(&self, first: u64) -> Result<[u8; SPAN], ErrorReply> {
         let size = self.size();
         let range = first.min(size)..(first + SPAN as u64).min(size);
-        let bytes = match (&self.whole, &self.value) {
+        let bytes = match (&self.contents, &self.value) {
             (Some(whole), _) => whole.slice(range.start as usize..range.end as usize),
             (None, Some(value)) => {
                 let bytes = read::part(self.keyspace, value.clone(), range).await?;
@@ -160,8 +158,7 @@ impl<'a> Patched<'a> {
 
     /// Returns the segments of the new value, or `None` if it is unchanged. As in Redis, the value
     /// grows to cover every write operation, even one that changed nothing.
-    // RENAME changed new_segments
-    fn changed(&self, operations: &[(Field, FieldOperation)]) -> Option<Vec<Segment>> {
+    fn new_segments(&self, operations: &[(Field, FieldOperation)]) -> Option<Vec<Segment>> {
         let before = self.size();
         let writes = operations
             .iter()
@@ -189,7 +186,7 @@ impl<'a> Patched<'a> {
         let size = self.size();
         let old = range.start.min(size)..range.end.min(size);
         let zeros = range.end.max(size) - range.start.max(size);
-        let old = match &self.whole {
+        let old = match &self.contents {
             Some(whole) => Segment::Bytes(whole.slice(old.start as usize..old.end as usize)),
             None => Segment::Of(old),
         };

@@ -41,7 +41,7 @@ pub(crate) fn check(
     given: &[u8],
 ) -> Result<(), ErrorReply> {
     let Some(account) = state.accounts().authenticate(user, given) else {
-        admission::note(
+        admission::record_denial(
             state,
             client,
             "auth",
@@ -59,7 +59,7 @@ pub(crate) fn check(
         ));
     }
     client.account = account;
-    client.is_known = true;
+    client.is_authenticated = true;
     Ok(())
 }
 
@@ -84,15 +84,14 @@ pub(crate) fn log_in_by_name<R: Input, W: Output>(
         return false;
     };
     session.client.account = account;
-    session.client.is_known = true;
-    follow_user(session);
-    session.introduce();
+    session.client.is_authenticated = true;
+    apply_user_prefix(session);
+    session.publish_attributes();
     true
 }
 
 /// Applies the prefix of the current user to all keys and channels that the client names.
-// RENAME follow_user apply_user_prefix
-pub(crate) fn follow_user<R, W>(session: &mut RedisSession<R, W>) {
+pub(crate) fn apply_user_prefix<R, W>(session: &mut RedisSession<R, W>) {
     let prefix = session.client.account.prefix();
     if *prefix == session.keyspace.namespace().prefix {
         return;
@@ -101,5 +100,5 @@ pub(crate) fn follow_user<R, W>(session: &mut RedisSession<R, W>) {
         database: session.keyspace.database(),
         prefix: prefix.clone(),
     });
-    session.presence.follow_user(prefix.clone());
+    session.presence.set_prefix(prefix.clone());
 }

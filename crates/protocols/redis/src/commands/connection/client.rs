@@ -105,7 +105,7 @@ pub(crate) fn run(
         Action::GetName => BytesFrame::BulkString(client.name.clone()),
         Action::SetName => {
             check_name(&args[2])?;
-            client.name = kept(&args[2]);
+            client.name = detached(&args[2]);
             ok()
         }
         Action::SetInfo => {
@@ -127,7 +127,7 @@ pub(crate) fn run(
         }
         Action::Reply => reply(presence, &args[2])?,
         Action::Tracking => caching::track(presence, &args[2..])?,
-        Action::Caching => caching::announce(presence, &args[2])?,
+        Action::Caching => caching::set_caching(presence, &args[2])?,
         Action::GetRedirect => BytesFrame::Integer(caching::redirect(presence.tracking.as_deref())),
         Action::TrackingInfo => return Ok(Reply::Map(caching::describe(presence))),
         Action::Unblock => unblock(&args[2..])?,
@@ -137,9 +137,9 @@ pub(crate) fn run(
 }
 
 fn list_all(presence: &Presence, options: &[Bytes]) -> Answer {
-    let filter = ClientFilter::listed(options)?;
+    let filter = ClientFilter::parse_list(options)?;
     let all = presence.hub.clients.all().into_iter();
-    let listed = all.filter(|client| filter.fits(client));
+    let listed = all.filter(|client| filter.matches(client));
     let lines: String = listed.map(|client| list::line(&client)).collect();
     Ok(bulk(&lines))
 }
@@ -148,12 +148,12 @@ fn list_all(presence: &Presence, options: &[Bytes]) -> Answer {
 fn kill(accounts: &Accounts, presence: &mut Presence, options: &[Bytes]) -> Answer {
     let (filter, is_one) = match options {
         [address] => (ClientFilter::from_address(address), true),
-        options => (ClientFilter::killed(accounts, options)?, false),
+        options => (ClientFilter::parse_kill(accounts, options)?, false),
     };
     let mut killed = 0;
     for client in presence.hub.clients.all() {
         let is_own = client.id == presence.client.id;
-        if !filter.fits(&client) || (is_own && filter.skips_own) {
+        if !filter.matches(&client) || (is_own && filter.skips_own) {
             continue;
         }
         if is_own {
@@ -225,17 +225,17 @@ fn set_info(client: &mut Client, attribute: &Bytes, value: &Bytes) -> Result<(),
             return Err(ErrorReply::quoting(text));
         }
     };
-    if !is_plain(value) {
+    if !is_valid_name(value) {
         let text = format!("ERR {name} cannot contain spaces, newlines or special characters.");
         return Err(ErrorReply::quoting(text));
     }
-    *place = kept(value);
+    *place = detached(value);
     Ok(())
 }
 
 /// Validates a client name, which must fit in a space-separated line of `CLIENT LIST`.
 pub(crate) fn check_name(name: &[u8]) -> Result<(), ErrorReply> {
-    if is_plain(name) {
+    if is_valid_name(name) {
         Ok(())
     } else {
         Err(ErrorReply::text(
@@ -244,13 +244,11 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), ErrorReply> {
     }
 }
 
-// RENAME is_plain is_valid_name
-fn is_plain(text: &[u8]) -> bool {
+fn is_valid_name(text: &[u8]) -> bool {
     text.len() <= MAX_NAME && text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
 /// Copies `text`, so that storing it does not keep the read buffer alive.
-// RENAME kept detached
-pub(crate) fn kept(text: &[u8]) -> Bytes {
+pub(crate) fn detached(text: &[u8]) -> Bytes {
     Bytes::copy_from_slice(text)
 }

@@ -29,7 +29,7 @@ pub(crate) fn run(state: &ServerContext, client: &mut Client, args: &[Bytes]) ->
     if let Some((user, given)) = hello.user {
         auth::check(state, client, &args[0], user, given)?;
     }
-    if !client.is_known(state.accounts()) {
+    if !client.is_authenticated(state.accounts()) {
         return Err(ErrorReply::text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
@@ -38,10 +38,10 @@ pub(crate) fn run(state: &ServerContext, client: &mut Client, args: &[Bytes]) ->
     }
     if let Some(name) = hello.name {
         client::check_name(name)?;
-        client.name = client::kept(name);
+        client.name = client::detached(name);
     }
     client.protocol = hello.protocol.unwrap_or(client.protocol);
-    Ok(introduction(client))
+    Ok(server_properties(client))
 }
 
 fn parse(args: &[Bytes]) -> Result<Hello<'_>, ErrorReply> {
@@ -79,8 +79,7 @@ fn parse(args: &[Bytes]) -> Result<Hello<'_>, ErrorReply> {
     Ok(hello)
 }
 
-// RENAME introduction server_properties
-fn introduction(client: &Client) -> BytesFrame {
+fn server_properties(client: &Client) -> BytesFrame {
     let text = |text: &'static str| BytesFrame::BulkString(text.into());
     BytesFrame::Array(vec![
         text("server"),

@@ -21,8 +21,7 @@ use crate::{
 };
 
 /// The maximum size of a value, in bytes.
-// RENAME LONGEST MAX_VALUE_BYTES
-const LONGEST: usize = 1 << 20;
+const MAX_VALUE_BYTES: usize = 1 << 20;
 
 const BUSY: ErrorReply = ErrorReply::text("BUSYKEY Target key name already exists.");
 
@@ -30,7 +29,7 @@ pub(crate) async fn dump(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let Some(value) = keyspace.find(key(&args[1])?).await? else {
         return Ok(BytesFrame::Null);
     };
-    if value.size() > LONGEST as u64 {
+    if value.size() > MAX_VALUE_BYTES as u64 {
         return Err(RdbError::TooLong.into());
     }
     let text = read::all(keyspace, value).await?;
@@ -54,7 +53,7 @@ pub(crate) async fn restore(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     }
     let ttl = u64::try_from(integer(&args[2])?)
         .map_err(|_| ErrorReply::text("ERR Invalid TTL value, must be >= 0"))?;
-    let value = rdb::read(&args[3], LONGEST)?;
+    let value = rdb::read(&args[3], MAX_VALUE_BYTES)?;
     let expiry = match ttl {
         0 => Expiry::Never,
         at if options.is_absolute => Expiry::At(at),

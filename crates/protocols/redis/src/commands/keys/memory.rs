@@ -77,7 +77,7 @@ async fn usage(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 fn stats(state: &ServerContext, keyspace: &Keyspace) -> BytesFrame {
-    let reading = state.meter.read(state.observer.figures());
+    let reading = state.meter.read(state.observer.stats());
     let figures = reading.stats.seen_by(&keyspace.namespace().prefix);
     let keys = figures
         .databases

@@ -10,15 +10,14 @@ use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
-    arguments::{LONGEST_INTEGER, integer, key},
+    arguments::{MAX_INTEGER_LEN, integer, key},
     error_reply::{Answer, ErrorReply},
     table::subcommand,
     value::read,
 };
 
 /// The maximum length of a string that Redis stores in the `embstr` encoding.
-// RENAME EMBEDDED MAX_EMBSTR_LEN
-const EMBEDDED: u64 = 44;
+const MAX_EMBSTR_LEN: u64 = 44;
 
 #[derive(Clone, Copy)]
 enum ObjectSubcommand {
@@ -68,13 +67,17 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 
 async fn encoding(keyspace: &Keyspace, value: ObjectRef) -> Result<&'static str, ErrorReply> {
     let size = value.size();
-    if size <= LONGEST_INTEGER {
+    if size <= MAX_INTEGER_LEN {
         let text = read::all(keyspace, value).await?;
         if text.is_some_and(|text| integer(&text).is_ok()) {
             return Ok("int");
         }
     }
-    Ok(if size <= EMBEDDED { "embstr" } else { "raw" })
+    Ok(if size <= MAX_EMBSTR_LEN {
+        "embstr"
+    } else {
+        "raw"
+    })
 }
 
 const HELP: &[&str] = &[

@@ -44,7 +44,7 @@ pub(crate) async fn rename(keyspace: &Keyspace, overwrite: Overwrite, args: &[By
 pub(crate) async fn copy(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let options = parse(keyspace.database(), &args[3..])?;
     let (from, to) = (key(&args[1])?, key(&args[2])?);
-    let here = hold_both(keyspace, from, options.database, to).await?;
+    let here = lock_both(keyspace, from, options.database, to).await?;
     let there = here.select(options.database);
     let is_copied = copy_to(&here, from, &there, to, options.replaces).await?;
     Ok(BytesFrame::Integer(i64::from(is_copied)))
@@ -52,7 +52,7 @@ pub(crate) async fn copy(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 
 pub(crate) async fn move_to(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, database) = (key(&args[1])?, connection::database(&args[2])?);
-    let here = hold_both(keyspace, key, database, key).await?;
+    let here = lock_both(keyspace, key, database, key).await?;
     here.admit(key).await?;
     let is_copied = copy_to(&here, key, &here.select(database), key, false).await?;
     if is_copied {
@@ -62,8 +62,7 @@ pub(crate) async fn move_to(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 /// Locks `from` in the selected database and `to` in `database`. Fails if they are the same key.
-// RENAME hold_both lock_both
-async fn hold_both(
+async fn lock_both(
     keyspace: &Keyspace,
     from: &Bytes,
     database: Database,
@@ -97,8 +96,7 @@ async fn copy_to(
 }
 
 /// Returns the destination database and key of `COPY` or `MOVE`, or `None` for invalid arguments.
-// RENAME elsewhere destination
-pub(crate) fn elsewhere(here: Database, args: &[Bytes]) -> Option<(Database, Bytes)> {
+pub(crate) fn destination(here: Database, args: &[Bytes]) -> Option<(Database, Bytes)> {
     let is_copy = args[0].eq_ignore_ascii_case(b"copy");
     let there = if is_copy {
         parse(here, &args[3..]).ok()?.database

@@ -19,25 +19,22 @@ use crate::{
 };
 
 /// The number of keys that `KEYS` scans before it yields.
-// RENAME SOME BATCH_SIZE
-const SOME: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// Serializes `KEYS` commands, because a reply can use a lot of memory before its size is known.
-// RENAME IN_TURN KEYS_LOCK
-static IN_TURN: Mutex<()> = Mutex::const_new(());
+static KEYS_LOCK: Mutex<()> = Mutex::const_new(());
 
 struct ScanOptions<'a> {
     pattern: &'a [u8],
     count: usize,
-    // RENAME is_of_strings includes_strings
-    is_of_strings: bool,
+    includes_strings: bool,
 }
 
 pub(crate) async fn scan(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let cursor = cursor(&args[1])?;
     let options = parse(&args[2..])?;
     let (mut keys, next) = keyspace.scan(cursor, options.count).await?;
-    keys.retain(|key| options.is_of_strings && fits(options.pattern, key));
+    keys.retain(|key| options.includes_strings && is_match(options.pattern, key));
     Ok(BytesFrame::Array(vec![
         BytesFrame::BulkString(next.to_string().into()),
         array(keys),
@@ -45,11 +42,11 @@ pub(crate) async fn scan(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 pub(crate) async fn keys(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
-    let _turn = IN_TURN.lock().await;
+    let _turn = KEYS_LOCK.lock().await;
     let (mut found, mut cursor) = (Vec::new(), 0);
     loop {
-        let (keys, next) = keyspace.scan(cursor, SOME).await?;
-        found.extend(keys.into_iter().filter(|key| fits(&args[1], key)));
+        let (keys, next) = keyspace.scan(cursor, BATCH_SIZE).await?;
+        found.extend(keys.into_iter().filter(|key| is_match(&args[1], key)));
         if next == 0 {
             break;
         }
@@ -68,8 +65,7 @@ pub(crate) async fn random(keyspace: &Keyspace) -> Answer {
     Ok(key.map_or(BytesFrame::Null, BytesFrame::BulkString))
 }
 
-// RENAME fits is_match
-fn fits(pattern: &[u8], key: &[u8]) -> bool {
+fn is_match(pattern: &[u8], key: &[u8]) -> bool {
     pattern == b"*" || matches(pattern, key, Case::Sensitive)
 }
 
@@ -86,7 +82,7 @@ fn parse(mut args: &[Bytes]) -> Result<ScanOptions<'_>, ErrorReply> {
     let mut options = ScanOptions {
         pattern: b"*",
         count: 10,
-        is_of_strings: true,
+        includes_strings: true,
     };
     while let [option, value, rest @ ..] = args {
         args = rest;
@@ -96,7 +92,7 @@ fn parse(mut args: &[Bytes]) -> Result<ScanOptions<'_>, ErrorReply> {
                 let count = usize::try_from(integer(value)?).ok();
                 options.count = count.filter(|&count| count > 0).ok_or(ErrorReply::SYNTAX)?;
             }
-            "TYPE" => options.is_of_strings = value.eq_ignore_ascii_case(b"string"),
+            "TYPE" => options.includes_strings = value.eq_ignore_ascii_case(b"string"),
             _ => return Err(ErrorReply::SYNTAX),
         }
     }

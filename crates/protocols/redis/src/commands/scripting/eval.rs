@@ -53,7 +53,7 @@ pub(crate) async fn run(call: Call<'_>, form: EvalForm) -> Answer {
         script
     } else {
         let script = Script::new(call.args[1].clone());
-        scripts.keep(&script);
+        scripts.insert(&script);
         script
     };
     let flags = script.flags().map_err(ErrorReply::quoting)?;

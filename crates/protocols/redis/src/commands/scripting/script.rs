@@ -14,7 +14,7 @@ use infinicache_script::{Digest, Script};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::time;
 
-use self::library::{BUSY, LONGEST_WAIT, Scripts};
+use self::library::{BUSY, MAX_WAIT, Scripts};
 use crate::{
     arguments::{excerpt, word},
     error_reply::{Answer, ErrorReply},
@@ -53,7 +53,7 @@ pub(crate) async fn run(state: &ServerContext, client: &Client, args: &[Bytes]) 
         ScriptSubcommand::Load => {
             let script = Script::new(args[2].clone());
             compile(scripts, script.clone()).await?;
-            scripts.keep(&script);
+            scripts.insert(&script);
             preserve(state, client, &script);
             let digest = Bytes::copy_from_slice(script.digest.as_str().as_bytes());
             return Ok(BytesFrame::BulkString(digest));
@@ -75,7 +75,7 @@ pub(crate) async fn run(state: &ServerContext, client: &Client, args: &[Bytes]) 
                     ));
                 }
             }
-            scripts.forget_all();
+            scripts.clear();
             state.hub.announce_change();
         }
         ScriptSubcommand::Kill => scripts.kill()?,
@@ -92,7 +92,7 @@ pub(crate) async fn run(state: &ServerContext, client: &Client, args: &[Bytes]) 
 
 /// Checks the syntax of a script on a separate thread, because that can take a second.
 async fn compile(scripts: &Scripts, script: Script) -> Result<(), ErrorReply> {
-    let slot = time::timeout(LONGEST_WAIT, scripts.slots.clone().acquire_owned()).await;
+    let slot = time::timeout(MAX_WAIT, scripts.slots.clone().acquire_owned()).await;
     let slot = slot.map_err(|_| BUSY)?;
     let check = move || {
         let _slot = slot;

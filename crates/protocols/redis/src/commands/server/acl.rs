@@ -50,14 +50,11 @@ enum AclSubcommand {
 }
 
 /// The default number of entries that `ACL LOG` returns.
-// RENAME ENTRIES DEFAULT_LOG_ENTRIES
-const ENTRIES: usize = 10;
+const DEFAULT_LOG_ENTRIES: usize = 10;
 
 /// The maximum and default sizes of a generated password, in bits.
-// RENAME MOST_BITS MAX_BITS
-const MOST_BITS: i64 = 4096;
-// RENAME BITS DEFAULT_BITS
-const BITS: i64 = 256;
+const MAX_BITS: i64 = 4096;
+const DEFAULT_BITS: i64 = 256;
 
 pub(crate) async fn run(
     state: &ServerContext,
@@ -119,16 +116,16 @@ pub(crate) async fn run(
         AclSubcommand::WhoAmI => BytesFrame::BulkString(client.account.name().clone()),
         AclSubcommand::Cat => categories(args)?,
         AclSubcommand::GenPass => password(args)?,
-        AclSubcommand::DryRun => try_out(state, args)?,
+        AclSubcommand::DryRun => dry_run(state, args)?,
         AclSubcommand::Log => return log(state, args),
         AclSubcommand::Load => {
             let (file, accounts) = (file(state)?, accounts.clone());
-            on_disk(move || file.load(&accounts).map_err(not_loaded)).await?
+            on_disk(move || file.load(&accounts).map_err(load_error)).await?
         }
         AclSubcommand::Save => {
             let (file, accounts) = (file(state)?, accounts.clone());
             let users = accounts.users();
-            let reply = on_disk(move || file.save(&accounts).map_err(not_saved)).await?;
+            let reply = on_disk(move || file.save(&accounts).map_err(save_error)).await?;
             state.accounts().set_configured(users);
             reply
         }
@@ -192,11 +189,11 @@ fn categories(args: &[Bytes]) -> Answer {
 
 fn password(args: &[Bytes]) -> Answer {
     let bits = match &args[2..] {
-        [] => BITS,
+        [] => DEFAULT_BITS,
         [bits] => integer(bits)?,
         _ => return Err(subcommand::too_many_arguments("ACL", args)),
     };
-    if !(1..=MOST_BITS).contains(&bits) {
+    if !(1..=MAX_BITS).contains(&bits) {
         return Err(ErrorReply::text(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a \
              positive number up to 4096",
@@ -210,8 +207,7 @@ fn password(args: &[Bytes]) -> Answer {
 }
 
 /// Runs `ACL DRYRUN`, which checks whether a user may call a command.
-// RENAME try_out dry_run
-fn try_out(state: &ServerContext, args: &[Bytes]) -> Answer {
+fn dry_run(state: &ServerContext, args: &[Bytes]) -> Answer {
     let (name, call) = (&args[2], &args[3..]);
     let user = state.accounts().user(name).ok_or_else(|| {
         let name = String::from_utf8_lossy(name);
@@ -233,7 +229,7 @@ fn try_out(state: &ServerContext, args: &[Bytes]) -> Answer {
 
 fn log(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     let count = match &args[2..] {
-        [] => ENTRIES,
+        [] => DEFAULT_LOG_ENTRIES,
         [reset] if word(reset) == "RESET" => {
             state.accounts().denials().clear();
             return Ok(ok().into());
@@ -243,11 +239,10 @@ fn log(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     };
     let now = state.keyspace.now();
     let entries = state.accounts().denials().newest(count).into_iter();
-    Ok(Reply::Maps(entries.map(|it| tell(it, now)).collect()))
+    Ok(Reply::Maps(entries.map(|it| log_entry(it, now)).collect()))
 }
 
-// RENAME tell log_entry
-fn tell(denial: Denial, now_ms: u64) -> BytesFrame {
+fn log_entry(denial: Denial, now_ms: u64) -> BytesFrame {
     let age = now_ms.saturating_sub(denial.updated_ms) as f64 / 1000.0;
     let number = |number: u64| BytesFrame::Integer(number as i64);
     let refused = denial.refused;
@@ -289,16 +284,14 @@ async fn on_disk(work: impl FnOnce() -> Result<(), ErrorReply> + Send + 'static)
     Ok(ok())
 }
 
-// RENAME not_loaded load_error
-fn not_loaded(error: String) -> ErrorReply {
+fn load_error(error: String) -> ErrorReply {
     ErrorReply::quoting(format!(
         "ERR {error}. WARNING: ACL errors detected, no change to the previously active ACL rules \
          was performed"
     ))
 }
 
-// RENAME not_saved save_error
-fn not_saved(error: std::io::Error) -> ErrorReply {
+fn save_error(error: std::io::Error) -> ErrorReply {
     ErrorReply::quoting(format!(
         "ERR There was an error trying to save the ACLs: {error}"
     ))

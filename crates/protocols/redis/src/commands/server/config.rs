@@ -56,7 +56,7 @@ pub(crate) fn run(state: &ServerContext, args: &[Bytes]) -> Result<Reply, ErrorR
             Ok(ok().into())
         }
         ConfigSubcommand::ResetStat => {
-            state.meter.reset(state.observer.figures());
+            state.meter.reset(state.observer.stats());
             state.observer.statistics().reset();
             Ok(ok().into())
         }

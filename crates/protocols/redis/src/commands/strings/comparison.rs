@@ -26,12 +26,11 @@ use crate::{
 pub(crate) struct Comparison {
     /// True if the condition requires equality, false if it requires inequality.
     is_equal: bool,
-    with: With,
+    with: Operand,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME With Operand
-enum With {
+enum Operand {
     Value(Bytes),
     Digest(Bytes),
 }
@@ -48,7 +47,7 @@ pub(crate) async fn delete(keyspace: &Keyspace, name: &str, args: &[Bytes]) -> A
         return Ok(BytesFrame::Integer(0));
     };
     if let Some((option, with)) = option {
-        let comparison = Comparison::named(option, with).ok_or(ErrorReply::text(
+        let comparison = Comparison::parse(option, with).ok_or(ErrorReply::text(
             "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
         ))?;
         if !comparison.holds(&keyspace, Some(value)).await? {
@@ -64,7 +63,7 @@ pub(crate) async fn delete_if_equal(keyspace: &Keyspace, args: &[Bytes]) -> Answ
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
     let comparison = Comparison {
         is_equal: true,
-        with: With::Value(args[2].clone()),
+        with: Operand::Value(args[2].clone()),
     };
     let value = keyspace.find(key).await?;
     let is_deleted = comparison.holds(&keyspace, value).await? && keyspace.delete(key).await?;
@@ -72,14 +71,13 @@ pub(crate) async fn delete_if_equal(keyspace: &Keyspace, args: &[Bytes]) -> Answ
 }
 
 impl Comparison {
-    // RENAME named parse
-    fn named(option: &[u8], with: &Bytes) -> Option<Self> {
+    fn parse(option: &[u8], with: &Bytes) -> Option<Self> {
         let with = with.clone();
         let (is_equal, with) = match word(option).as_str() {
-            "IFEQ" => (true, With::Value(with)),
-            "IFNE" => (false, With::Value(with)),
-            "IFDEQ" => (true, With::Digest(with)),
-            "IFDNE" => (false, With::Digest(with)),
+            "IFEQ" => (true, Operand::Value(with)),
+            "IFNE" => (false, Operand::Value(with)),
+            "IFDEQ" => (true, Operand::Digest(with)),
+            "IFDNE" => (false, Operand::Digest(with)),
             _ => return None,
         };
         Some(Self { is_equal, with })
@@ -90,16 +88,15 @@ impl Comparison {
     /// # Errors
     ///
     /// Returns a syntax error if there are comparisons of different kinds.
-    // RENAME among extract
-    pub(crate) fn among(options: &[Bytes]) -> Result<(Option<Self>, Vec<Bytes>), ErrorReply> {
+    pub(crate) fn extract(options: &[Bytes]) -> Result<(Option<Self>, Vec<Bytes>), ErrorReply> {
         let (mut comparison, mut others) = (None::<Self>, Vec::new());
         let mut rest = options;
         while let [option, following @ ..] = rest {
-            let found = following.first().and_then(|it| Self::named(option, it));
+            let found = following.first().and_then(|it| Self::parse(option, it));
             if let Some(found) = found {
                 if comparison
                     .as_ref()
-                    .is_some_and(|before| !before.is_like(&found))
+                    .is_some_and(|before| !before.is_same_kind(&found))
                 {
                     return Err(ErrorReply::SYNTAX);
                 }
@@ -115,15 +112,14 @@ impl Comparison {
         Ok((comparison, others))
     }
 
-    // RENAME is_like is_same_kind
-    fn is_like(&self, other: &Self) -> bool {
+    fn is_same_kind(&self, other: &Self) -> bool {
         let kind = |it: &Self| (it.is_equal, mem::discriminant(&it.with));
         kind(self) == kind(other)
     }
 
     /// Returns the length of the operand in bytes.
     pub(crate) fn length(&self) -> usize {
-        let (With::Value(with) | With::Digest(with)) = &self.with;
+        let (Operand::Value(with) | Operand::Digest(with)) = &self.with;
         with.len()
     }
 
@@ -141,12 +137,12 @@ impl Comparison {
             return Ok(!self.is_equal);
         };
         let is_equal = match &self.with {
-            With::Value(bytes) => is(keyspace, value, bytes).await?,
-            With::Digest(digest) if digest.len() == DIGEST_DIGITS => {
+            Operand::Value(bytes) => value_equals(keyspace, value, bytes).await?,
+            Operand::Digest(digest) if digest.len() == DIGEST_DIGITS => {
                 let is = digest_of(keyspace, value).await?;
                 is.as_bytes().eq_ignore_ascii_case(digest)
             }
-            With::Digest(_) => {
+            Operand::Digest(_) => {
                 return Err(ErrorReply::text(
                     "ERR must be exactly 16 hexadecimal characters",
                 ));
@@ -157,8 +153,11 @@ impl Comparison {
 }
 
 /// Returns whether `value` equals `bytes`.
-// RENAME is value_equals
-async fn is(keyspace: &Keyspace, value: ObjectRef, bytes: &[u8]) -> Result<bool, ErrorReply> {
+async fn value_equals(
+    keyspace: &Keyspace,
+    value: ObjectRef,
+    bytes: &[u8],
+) -> Result<bool, ErrorReply> {
     let size = value.size();
     if size != bytes.len() as u64 {
         return Ok(false);
@@ -183,7 +182,7 @@ mod tests {
     fn comparison_is_extracted_from_set_options() {
         let among = |line: &str| {
             let options: Vec<Bytes> = line.split(' ').map(|it| it.to_owned().into()).collect();
-            let (comparison, others) = Comparison::among(&options)?;
+            let (comparison, others) = Comparison::extract(&options)?;
             let comparison = comparison.map(|it| (it.is_equal, format!("{:?}", it.with)));
             Ok::<_, ErrorReply>((comparison, others.join(&b' ')))
         };

@@ -11,8 +11,7 @@ const DIGITS: u32 = 17;
 const ONE: i128 = 10i128.pow(DIGITS);
 
 /// Redis's limit on the length of a number, in bytes (exclusive).
-// RENAME LONGEST MAX_LEN
-pub(crate) const LONGEST: usize = 5 * 1024;
+pub(crate) const MAX_LEN: usize = 5 * 1024;
 
 /// A fixed-point number with a floating-point fallback.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +27,7 @@ impl Decimal {
 
     /// Parses a number. Returns `None` if `text` is invalid, too long or NaN.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
-        let text = str::from_utf8(text).ok().filter(|it| it.len() < LONGEST)?;
+        let text = str::from_utf8(text).ok().filter(|it| it.len() < MAX_LEN)?;
         let rounded: f64 = text.parse().ok()?;
         if rounded.is_nan() {
             return None;
@@ -161,6 +160,6 @@ mod tests {
         ] {
             assert_eq!(sum(one, other), None, "{one} + {other}");
         }
-        assert!(sum(&"1".repeat(LONGEST), "1").is_none());
+        assert!(sum(&"1".repeat(MAX_LEN), "1").is_none());
     }
 }

@@ -22,8 +22,7 @@ use crate::{
 
 /// The maximum size to which an offset can grow a value. Without it, a tiny request could consume
 /// any amount of the pool's memory.
-// RENAME LONGEST_BY_OFFSET MAX_SIZE_BY_OFFSET
-pub(crate) const LONGEST_BY_OFFSET: u64 = 512 << 20;
+pub(crate) const MAX_SIZE_BY_OFFSET: u64 = 512 << 20;
 
 pub(crate) async fn append(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let (key, bytes) = (key(&args[1])?, &args[2]);
@@ -47,7 +46,7 @@ pub(crate) async fn set_range(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
         return Ok(BytesFrame::Integer(size as i64));
     }
     let end = offset.saturating_add(bytes.len() as u64);
-    if end > size.max(LONGEST_BY_OFFSET) {
+    if end > size.max(MAX_SIZE_BY_OFFSET) {
         return Err(ErrorReply::text(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));

@@ -11,7 +11,7 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use super::{decimal, decimal::Decimal};
 use crate::{
-    arguments::{LONGEST_INTEGER, integer, key},
+    arguments::{MAX_INTEGER_LEN, integer, key},
     error_reply::{Answer, ErrorReply},
     table::spec::Increment,
     value::{read, splice::IN_PLACE},
@@ -30,7 +30,7 @@ pub(crate) async fn run(keyspace: &Keyspace, step: Increment, args: &[Bytes]) ->
             .ok_or(ErrorReply::text("ERR decrement would overflow"))?,
     };
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
-    let number = match current(&keyspace, key, LONGEST_INTEGER).await? {
+    let number = match current(&keyspace, key, MAX_INTEGER_LEN).await? {
         Some(text) => integer(&text.ok_or(ErrorReply::NOT_AN_INTEGER)?)?,
         None => 0,
     };
@@ -45,7 +45,7 @@ pub(crate) async fn run(keyspace: &Keyspace, step: Increment, args: &[Bytes]) ->
 pub(crate) async fn run_float(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let key = key(&args[1])?;
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
-    let number = match current(&keyspace, key, decimal::LONGEST as u64).await? {
+    let number = match current(&keyspace, key, decimal::MAX_LEN as u64).await? {
         Some(text) => Decimal::parse(&text.ok_or(NOT_A_FLOAT)?).ok_or(NOT_A_FLOAT)?,
         None => Decimal::ZERO,
     };

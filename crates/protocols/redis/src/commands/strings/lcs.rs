@@ -20,12 +20,10 @@ use crate::{
 };
 
 /// The maximum number of byte pairs to compare, as in Redis.
-// RENAME MOST_PAIRS MAX_PAIRS
-const MOST_PAIRS: u64 = 1 << 27;
+const MAX_PAIRS: u64 = 1 << 27;
 
 /// Limits concurrent computations. Each occupies a core and up to 16 MiB.
-// RENAME TURNS PERMITS
-static TURNS: Semaphore = Semaphore::const_new(2);
+static PERMITS: Semaphore = Semaphore::const_new(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct LcsOptions {
@@ -41,7 +39,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Reply, Er
     let found = keyspace.find_all(&keys).await?;
     let size = |value: &Option<ObjectRef>| value.as_ref().map_or(0, ObjectRef::size);
     let pairs = found.iter().map(|value| size(value).saturating_add(1));
-    if pairs.reduce(u64::saturating_mul) > Some(MOST_PAIRS) {
+    if pairs.reduce(u64::saturating_mul) > Some(MAX_PAIRS) {
         return Err(ErrorReply::text(
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
@@ -53,7 +51,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Reply, Er
             None => Bytes::new(),
         });
     }
-    let _turn = TURNS.acquire().await;
+    let _turn = PERMITS.acquire().await;
     let work = move || Common::of(&values[0], &values[1]).answer(options);
     let answer = task::spawn_blocking(work).await;
     answer.map_err(|_| ErrorReply::text("ERR LCS computation was aborted"))

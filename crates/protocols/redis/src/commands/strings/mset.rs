@@ -22,7 +22,7 @@ use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 use infinicache_wire::write_options::WriteOptionsError;
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::set_options::dated;
+use super::set_options::with_absolute_expiry;
 use crate::{
     arguments::{integer, key},
     dispatch::{
@@ -36,12 +36,10 @@ use crate::{
 };
 
 /// The maximum number of values stored concurrently.
-// RENAME MOST MAX_CONCURRENT
-const MOST: usize = 32;
+const MAX_CONCURRENT: usize = 32;
 
 /// The maximum bytes of small values that a long command buffers, so repeated keys cost no upload.
-// RENAME MOST_KEPT MAX_BUFFERED_BYTES
-const MOST_KEPT: usize = 8 << 20;
+const MAX_BUFFERED_BYTES: usize = 8 << 20;
 
 /// The latest value received for a key, not yet committed.
 enum Pending {
@@ -78,9 +76,13 @@ impl MSetForm {
     }
 
     /// Parses the options that follow the key-value pairs.
-    // RENAME terms write_options
-    fn terms(self, name: &str, options: &[Bytes], now: u64) -> Result<WriteOptions, ErrorReply> {
-        let terms = WriteOptions::parse(options).and_then(|terms| dated(terms, now));
+    fn write_options(
+        self,
+        name: &str,
+        options: &[Bytes],
+        now: u64,
+    ) -> Result<WriteOptions, ErrorReply> {
+        let terms = WriteOptions::parse(options).and_then(|terms| with_absolute_expiry(terms, now));
         let mut terms = terms.map_err(|error| match error {
             WriteOptionsError::ExpireTime => ErrorReply::expire_time(name),
             other => other.into(),
@@ -105,7 +107,7 @@ impl MSetForm {
 pub(crate) async fn run(keyspace: &Keyspace, name: &str, form: MSetForm, args: &[Bytes]) -> Answer {
     let count = form.keys(name, args, args.len())?;
     let (pairs, options) = args[form.first()..].split_at(count * 2);
-    let terms = form.terms(name, options, keyspace.now())?;
+    let terms = form.write_options(name, options, keyspace.now())?;
     // If a key is repeated, the last value wins.
     let mut values = HashMap::default();
     for pair in pairs.chunks_exact(2) {
@@ -122,7 +124,7 @@ async fn store_all(
 ) -> Result<bool, ErrorReply> {
     let keys: Vec<Bytes> = values.keys().cloned().collect();
     let keyspace = keyspace.hold(&keys).await;
-    let Some(terms) = met(&keyspace, &keys, terms).await? else {
+    let Some(terms) = check_condition(&keyspace, &keys, terms).await? else {
         return Ok(false);
     };
     let put = |(key, value): (Bytes, Pending)| {
@@ -136,7 +138,7 @@ async fn store_all(
     };
     stream::iter(values)
         .map(put)
-        .buffer_unordered(MOST)
+        .buffer_unordered(MAX_CONCURRENT)
         .try_collect::<()>()
         .await?;
     Ok(true)
@@ -144,8 +146,7 @@ async fn store_all(
 
 /// Checks that all keys may be written and satisfy the condition. Returns the write options without
 /// the condition, or `None` if it fails.
-// RENAME met check_condition
-async fn met(
+async fn check_condition(
     keyspace: &Keyspace,
     keys: &[Bytes],
     terms: WriteOptions,
@@ -193,7 +194,7 @@ impl Values {
     /// Returns whether there is memory to keep a value, and counts it if so.
     fn reserve(&mut self, key: &[u8], value: &[u8], memory: &ClientMemory) -> bool {
         let kept = self.kept + kept_cost(key, value);
-        let fits = kept <= MOST_KEPT && self.claim.grow_to(memory, kept);
+        let fits = kept <= MAX_BUFFERED_BYTES && self.claim.grow_to(memory, kept);
         if fits {
             self.kept = kept;
         }
@@ -318,7 +319,7 @@ async fn receive_all<R: Input, W: Output>(
         let Some(length) = large else {
             let options: Vec<Bytes> = args.collect();
             return Ok(form
-                .terms(name, &options, keyspace.now())
+                .write_options(name, &options, keyspace.now())
                 .map(|terms| ReceivedMSet {
                     values,
                     terms,

@@ -53,8 +53,12 @@ impl SetForm {
     }
 
     /// Returns the write options implied by the command and the arguments before its value.
-    // RENAME terms write_options
-    fn terms(self, name: &str, args: &[Bytes], now: u64) -> Result<WriteOptions, ErrorReply> {
+    fn write_options(
+        self,
+        name: &str,
+        args: &[Bytes],
+        now: u64,
+    ) -> Result<WriteOptions, ErrorReply> {
         let mut terms = WriteOptions::default();
         match self {
             Self::Options => {}
@@ -79,7 +83,7 @@ pub(crate) fn parse<'a>(
     let (key, value) = (key(&args[1])?, &args[form.value_at()]);
     let options = match form {
         SetForm::Options => SetOptions::parse(&args[3..], now)?,
-        _ => form.terms(name, args, now)?.into(),
+        _ => form.write_options(name, args, now)?.into(),
     };
     Ok(Set {
         key,
@@ -164,8 +168,7 @@ pub(crate) struct ReceivedSet {
 
 impl ReceivedSet {
     /// Returns the bytes of arguments that stay in memory until the commit.
-    // RENAME held buffered_bytes
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         let comparison = self.options.comparison.as_ref();
         self.key.len() + comparison.map_or(0, Comparison::length)
     }
@@ -220,7 +223,7 @@ pub(crate) async fn receive<R: Input, W: Output>(
     let now = keyspace.now();
     let args = &command.args[..];
     let terms = if args.len() == form.value_at() {
-        key(&args[1]).and_then(|_| form.terms(name, args, now))
+        key(&args[1]).and_then(|_| form.write_options(name, args, now))
     } else {
         Err(ErrorReply::SYNTAX)
     };

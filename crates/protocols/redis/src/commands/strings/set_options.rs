@@ -29,7 +29,7 @@ impl SetOptions {
         let (terms, comparison) = match WriteOptions::parse(args) {
             // `WriteOptions` does not know comparisons: extract them and parse again.
             Err(WriteOptionsError::Syntax) => {
-                let (comparison, others) = Comparison::among(args)?;
+                let (comparison, others) = Comparison::extract(args)?;
                 (WriteOptions::parse(&others)?, comparison)
             }
             terms => (terms?, None),
@@ -37,7 +37,7 @@ impl SetOptions {
         if comparison.is_some() && terms.condition.is_some() {
             return Err(ErrorReply::SYNTAX);
         }
-        let terms = dated(terms, now)?;
+        let terms = with_absolute_expiry(terms, now)?;
         Ok(Self { terms, comparison })
     }
 
@@ -48,8 +48,10 @@ impl SetOptions {
 }
 
 /// Converts a time to live into an absolute expiry, counted from `now`.
-// RENAME dated with_absolute_expiry
-pub(crate) fn dated(mut terms: WriteOptions, now: u64) -> Result<WriteOptions, WriteOptionsError> {
+pub(crate) fn with_absolute_expiry(
+    mut terms: WriteOptions,
+    now: u64,
+) -> Result<WriteOptions, WriteOptionsError> {
     if let Expiry::After(ttl_ms) = terms.expiry {
         let at = now.checked_add(ttl_ms);
         // Redis stores times as signed integers.
@@ -83,7 +85,10 @@ mod tests {
             expiry: Expiry::After(i64::MAX as u64),
             ..WriteOptions::default()
         };
-        assert!(dated(longest, 0).is_ok());
-        assert_eq!(dated(longest, 1), Err(WriteOptionsError::ExpireTime));
+        assert!(with_absolute_expiry(longest, 0).is_ok());
+        assert_eq!(
+            with_absolute_expiry(longest, 1),
+            Err(WriteOptionsError::ExpireTime)
+        );
     }
 }

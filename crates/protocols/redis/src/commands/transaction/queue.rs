@@ -18,16 +18,13 @@ use crate::{
 };
 
 /// The queue size in bytes from which further values are uploaded instead of buffered.
-// RENAME HELD UPLOAD_THRESHOLD
-const HELD: usize = 1 << 20;
+const UPLOAD_THRESHOLD: usize = 1 << 20;
 
 /// The size of the smallest value that is uploaded once the queue reaches that threshold.
-// RENAME WORTH_SENDING MIN_UPLOAD_BYTES
-const WORTH_SENDING: usize = 4 << 10;
+const MIN_UPLOAD_BYTES: usize = 4 << 10;
 
 /// The memory that an uploaded value uses in this process, in bytes.
-// RENAME SENT_COST UPLOAD_COST
-const SENT_COST: usize = 4 << 10;
+const UPLOAD_COST: usize = 4 << 10;
 
 /// The commands waiting for `EXEC`.
 #[derive(Default)]
@@ -58,14 +55,13 @@ impl QueuedArguments {
     fn cost(&self) -> usize {
         match self {
             Self::Held(args) => args.iter().map(|arg| ITEM_COST + arg.len()).sum(),
-            Self::Set(received) => SENT_COST + received.held(),
-            Self::MSet(received) => received.keys().map(|key| SENT_COST + key.len()).sum(),
+            Self::Set(received) => UPLOAD_COST + received.buffered_bytes(),
+            Self::MSet(received) => received.keys().map(|key| UPLOAD_COST + key.len()).sum(),
         }
     }
 
     /// Returns the arguments to show to `MONITOR` clients.
-    // RENAME seen for_monitors
-    pub(super) fn seen(&self, spec: &Spec) -> Vec<Bytes> {
+    pub(super) fn for_monitors(&self, spec: &Spec) -> Vec<Bytes> {
         let name = Bytes::from(spec.name);
         match self {
             Self::Held(args) => args.clone(),
@@ -138,7 +134,9 @@ impl CommandQueue {
                 received.await?.map(QueuedArguments::MSet)
             }
             _ => match connection.read_all_arguments(command).await? {
-                Some(args) => hold(keyspace, spec, args, self.bytes >= HELD).await,
+                Some(args) => {
+                    buffer_or_upload(keyspace, spec, args, self.bytes >= UPLOAD_THRESHOLD).await
+                }
                 None => Err(ErrorReply::ARGUMENTS_TOO_LONG),
             },
         };
@@ -165,8 +163,7 @@ impl CommandQueue {
 }
 
 /// Buffers the arguments until `EXEC`, or uploads a `SET` value if the queue is already large.
-// RENAME hold buffer_or_upload
-async fn hold(
+async fn buffer_or_upload(
     keyspace: &Keyspace,
     spec: &Spec,
     args: Vec<Bytes>,
@@ -175,7 +172,7 @@ async fn hold(
     if is_queue_large
         && let Verb::Values(ValueVerb::Set(form)) = spec.verb
         && let Ok(set) = set::parse(spec.name, form, &args, keyspace.now())
-        && set.length() >= WORTH_SENDING
+        && set.length() >= MIN_UPLOAD_BYTES
     {
         let received = set.send(keyspace).await?;
         return Ok(QueuedArguments::Set(Box::new(received)));

@@ -41,7 +41,7 @@ pub(super) async fn exec<R: Input, W: Output>(
 ) -> Result<Flow, Error> {
     let Some(queue) = session.transaction.queue.take() else {
         session.refuse(ErrorReply::text("ERR EXEC without MULTI"));
-        session.answered(name);
+        session.record_command(name);
         return Ok(Flow::Continue);
     };
     let watched = mem::take(&mut session.transaction.watched);
@@ -80,19 +80,19 @@ async fn answer<R: Input, W: Output>(
         Ok(Some(outcomes)) => outcomes,
         Ok(None) => {
             session.answer(Ok(Reply::NoArray));
-            session.answered(name);
+            session.record_command(name);
             return Ok(Flow::Continue);
         }
         Err(refused) => {
             session.refuse(refused);
-            session.answered(name);
+            session.record_command(name);
             return Ok(Flow::Continue);
         }
     };
     session.answer(Ok(Reply::Elements(outcomes.all.len())));
-    session.answered(name);
+    session.record_command(name);
     for (name, outcome) in outcomes.all {
-        session.forget_result();
+        session.reset_result();
         pipeline::answer(session, name, outcome).await?;
         session.send_large_replies().await?;
     }
@@ -149,15 +149,14 @@ async fn run<R: Input, W: Output>(
     let outcomes = if watched.are_changed() {
         None
     } else {
-        Some(run_held(session, commands).await)
+        Some(run_locked(session, commands).await)
     };
     session.keyspace = free.select(session.keyspace.database());
     Ok(outcomes)
 }
 
 /// Runs `commands` on the session's keyspace, which must hold the locks of their keys.
-// RENAME run_held run_locked
-async fn run_held<R: Input, W: Output>(
+async fn run_locked<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     commands: Vec<Queued>,
 ) -> Outcomes {
@@ -179,7 +178,7 @@ async fn run_held<R: Input, W: Output>(
         }
         let begun = clock::now();
         let mut batch = Batch::default();
-        if !(session.presence.is_plain() && first.joins(&mut batch)) {
+        if !(session.presence.is_plain() && first.try_join(&mut batch)) {
             let name = first.spec.name;
             outcomes.push(name, run_one(session, first).await, &memory);
             continue;
@@ -187,15 +186,18 @@ async fn run_held<R: Input, W: Output>(
         let mut together = vec![first];
         let mut joins = |next: &Queued| {
             admission::admit(state, client, next.spec, &next.call()).is_ok()
-                && next.joins(&mut batch)
+                && next.try_join(&mut batch)
         };
         while let Some(next) = commands.next_if(&mut joins) {
             together.push(next);
         }
-        let on_values = together.iter().filter_map(Queued::on_values).collect();
+        let on_values = together
+            .iter()
+            .filter_map(Queued::as_value_command)
+            .collect();
         let ran = pipeline::run_batch(&session.keyspace, on_values).await;
-        for (spec, _, args) in together.iter().filter_map(Queued::on_values) {
-            session.note_run(spec, args, args.len(), clock::now() - begun);
+        for (spec, _, args) in together.iter().filter_map(Queued::as_value_command) {
+            session.record_slow_log_with(spec, args, args.len(), clock::now() - begun);
         }
         for (queued, outcome) in together.iter().zip(ran) {
             outcomes.push(queued.spec.name, outcome, &memory);
@@ -207,7 +209,7 @@ async fn run_held<R: Input, W: Output>(
 /// Runs one command, with key tracking, keyspace notifications and `MONITOR` output.
 async fn run_one<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: Queued) -> Outcome {
     let is_seen = session.presence.hub.monitors.is_active();
-    let seen = is_seen.then(|| queued.arguments.seen(queued.spec));
+    let seen = is_seen.then(|| queued.arguments.for_monitors(queued.spec));
     if let QueuedArguments::Held(args) = &queued.arguments {
         session.presence.track_reads(queued.spec, args);
     }
@@ -219,7 +221,7 @@ async fn run_one<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: 
         None => perform(session, queued).await,
     };
     if let Some(args) = seen {
-        session.show(&args);
+        session.feed_monitors(&args);
     }
     outcome
 }
@@ -234,7 +236,7 @@ async fn perform<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: 
     let begun = clock::now();
     if let Verb::Values(verb) = spec.verb {
         let outcome = pipeline::run_one(&session.keyspace, spec, verb, &args).await;
-        session.note_run(spec, &args, args.len(), clock::now() - begun);
+        session.record_slow_log_with(spec, &args, args.len(), clock::now() - begun);
         return outcome;
     }
     let is_refused = match spec.verb {
@@ -249,7 +251,7 @@ async fn perform<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: 
     }
     let answer = call::call_in_session(session, spec.verb, &args).await;
     if spec.verb.is_logged() {
-        session.note_run(spec, &args, args.len(), clock::now() - begun);
+        session.record_slow_log_with(spec, &args, args.len(), clock::now() - begun);
     }
     Outcome::Done(Done::answered(answer.map(|(reply, _)| reply)))
 }
@@ -257,15 +259,13 @@ async fn perform<R: Input, W: Output>(session: &mut RedisSession<R, W>, queued: 
 impl Queued {
     /// Adds the command to `batch` if it can run concurrently with it. Returns whether it was
     /// added.
-    // RENAME joins try_join
-    fn joins(&self, batch: &mut Batch) -> bool {
-        let on_values = self.on_values();
-        on_values.is_some_and(|(spec, _, args)| batch.takes(spec, args))
+    fn try_join(&self, batch: &mut Batch) -> bool {
+        let on_values = self.as_value_command();
+        on_values.is_some_and(|(spec, _, args)| batch.try_add(spec, args))
     }
 
     /// Returns the spec, verb and arguments if the command needs only the keyspace.
-    // RENAME on_values as_value_command
-    fn on_values(&self) -> Option<(&Spec, ValueVerb, &[Bytes])> {
+    fn as_value_command(&self) -> Option<(&Spec, ValueVerb, &[Bytes])> {
         match (&self.arguments, self.spec.verb) {
             (QueuedArguments::Held(args), Verb::Values(verb)) => Some((self.spec, verb, args)),
             _ => None,

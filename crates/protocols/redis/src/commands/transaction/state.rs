@@ -47,8 +47,7 @@ impl Transaction {
     }
 
     /// Returns whether any queued command has effects that other clients can observe.
-    // RENAME changes_others has_visible_effects
-    pub(crate) fn changes_others(&self) -> bool {
+    pub(crate) fn has_visible_effects(&self) -> bool {
         let mut queued = self.queue.iter().flat_map(|queue| &queue.commands);
         queued.any(|queued| queued.spec.has_visible_effects())
     }
@@ -70,8 +69,7 @@ impl Transaction {
     }
 
     /// Records that changes to the watched keys may have been missed, so `EXEC` will abort.
-    // RENAME miss mark_missed
-    pub(crate) fn miss(&mut self) {
+    pub(crate) fn mark_missed(&mut self) {
         self.watched.is_missed = true;
     }
 

@@ -11,8 +11,7 @@ use crate::error_reply::ErrorReply;
 const KEY_COST: usize = 300;
 
 /// The maximum memory of watches that survive a failover, in bytes: about 50 keys.
-// RENAME STAMPED MAX_STAMPED_BYTES
-const STAMPED: usize = 20_000;
+const MAX_STAMPED_BYTES: usize = 20_000;
 
 /// The keys that a connection watches.
 #[derive(Default)]
@@ -60,7 +59,7 @@ impl WatchedKeys {
     /// Returns each key with its [stamp](KeyWatch::stamp), or `None` if there are too many, or one
     /// has changed or is not in database `here`.
     pub(super) fn stamps(&self, here: Database) -> Option<Vec<(&Bytes, String)>> {
-        if self.bytes > STAMPED || self.are_changed() {
+        if self.bytes > MAX_STAMPED_BYTES || self.are_changed() {
             return None;
         }
         let watches = self.watches.iter();

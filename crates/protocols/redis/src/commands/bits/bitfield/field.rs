@@ -141,8 +141,7 @@ impl Field {
     }
 
     /// Returns the number of bits that follow the field within its [`SPAN`] bytes.
-    // RENAME behind trailing_bits
-    fn behind(self) -> u32 {
+    fn trailing_bits(self) -> u32 {
         SPAN as u32 * 8 - self.bits - (self.offset % 8) as u32
     }
 
@@ -151,13 +150,13 @@ impl Field {
         let all = bytes
             .iter()
             .fold(0u128, |all, byte| all << 8 | u128::from(*byte));
-        self.wrapped((all >> self.behind()) as i128)
+        self.wrapped((all >> self.trailing_bits()) as i128)
     }
 
     /// Returns `bytes` with the field set to `number`.
     pub(super) fn write(self, bytes: [u8; SPAN], number: i128) -> [u8; SPAN] {
-        let mask = ((1u128 << self.bits) - 1) << self.behind();
-        let number = (number as u128) << self.behind() & mask;
+        let mask = ((1u128 << self.bits) - 1) << self.trailing_bits();
+        let number = (number as u128) << self.trailing_bits() & mask;
         let all = bytes
             .iter()
             .fold(0u128, |all, byte| all << 8 | u128::from(*byte));

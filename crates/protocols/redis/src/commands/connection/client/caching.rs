@@ -33,8 +33,7 @@ pub(super) fn track(presence: &mut Presence, args: &[Bytes]) -> Answer {
 }
 
 /// Runs `CLIENT CACHING`, which opts the next command in to or out of tracking.
-// RENAME announce set_caching
-pub(super) fn announce(presence: &mut Presence, arg: &Bytes) -> Answer {
+pub(super) fn set_caching(presence: &mut Presence, arg: &Bytes) -> Answer {
     let mode = presence.tracking.as_ref().map(|tracking| tracking.mode);
     let refused = match (mode, word(arg).as_str()) {
         (None, _) => {
@@ -42,7 +41,7 @@ pub(super) fn announce(presence: &mut Presence, arg: &Bytes) -> Answer {
              OPTOUT mode enabled"
         }
         (Some(TrackingMode::OptIn), "YES") | (Some(TrackingMode::OptOut), "NO") => {
-            presence.is_caching_told = true;
+            presence.has_caching_flag = true;
             return Ok(ok());
         }
         (_, "YES") => {
@@ -65,7 +64,7 @@ pub(super) fn redirect(tracking: Option<&Tracking>) -> i64 {
 pub(super) fn describe(presence: &Presence) -> BytesFrame {
     let (mut flags, mut prefixes) = (vec!["off"], Vec::new());
     if let Some(tracking) = &presence.tracking {
-        let is_overridden = presence.is_caching_told;
+        let is_overridden = presence.has_caching_flag;
         flags = match tracking.mode {
             TrackingMode::Read => vec!["on"],
             TrackingMode::Broadcast => vec!["on", "bcast"],

@@ -54,8 +54,7 @@ impl Default for ClientFilter {
 
 impl ClientFilter {
     /// Parses the options of `CLIENT LIST`.
-    // RENAME listed parse_list
-    pub(super) fn listed(options: &[Bytes]) -> Result<Self, ErrorReply> {
+    pub(super) fn parse_list(options: &[Bytes]) -> Result<Self, ErrorReply> {
         let mut filter = Self::default();
         match options {
             [] => {}
@@ -84,8 +83,7 @@ impl ClientFilter {
     }
 
     /// Parses the options of `CLIENT KILL`.
-    // RENAME killed parse_kill
-    pub(super) fn killed(accounts: &Accounts, options: &[Bytes]) -> Result<Self, ErrorReply> {
+    pub(super) fn parse_kill(accounts: &Accounts, options: &[Bytes]) -> Result<Self, ErrorReply> {
         let mut filter = Self::default();
         for option in options.chunks(2) {
             let [name, value] = option else {
@@ -124,8 +122,7 @@ impl ClientFilter {
         Ok(filter)
     }
 
-    // RENAME fits matches
-    pub(super) fn fits(&self, client: &ClientEntry) -> bool {
+    pub(super) fn matches(&self, client: &ClientEntry) -> bool {
         let is = |wanted: &Option<Bytes>, address: &str| {
             wanted
                 .as_ref()

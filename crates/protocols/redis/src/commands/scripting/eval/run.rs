@@ -25,7 +25,7 @@ use tokio::{
     time,
 };
 
-use super::super::script::library::{BUSY, LONGEST_WAIT, Running};
+use super::super::script::library::{BUSY, MAX_WAIT, Running};
 use crate::{
     acl::{demand::AccessRequest, denials::Context},
     dispatch::{
@@ -45,8 +45,7 @@ use crate::{
 };
 
 /// The time limit for a script, including its commands. Other clients wait for its keys.
-// RENAME LONGEST TIME_LIMIT
-const LONGEST: Duration = Duration::from_secs(5);
+const TIME_LIMIT: Duration = Duration::from_secs(5);
 
 const TOO_LONG: &str = "ERR Error running script: it took longer than 5 seconds.";
 
@@ -55,12 +54,10 @@ const LOCK_MEMORY: usize = 64 << 20;
 const LOCK_OVERHEAD: usize = 256;
 
 /// The size of the largest value that a script can read.
-// RENAME LONGEST_VALUE MAX_VALUE_BYTES
-const LONGEST_VALUE: u64 = 16 << 20;
+const MAX_VALUE_BYTES: u64 = 16 << 20;
 
 /// A request from a script, and the channel for its reply.
-// RENAME ScriptQuestion ScriptRequest
-type ScriptQuestion = (HostRequest, oneshot::Sender<BytesFrame>);
+type ScriptRequest = (HostRequest, oneshot::Sender<BytesFrame>);
 
 /// A script with its keys and arguments.
 pub(super) struct Invocation<'a> {
@@ -97,14 +94,14 @@ impl Invocation<'_> {
             let keyspace = keyspace.isolate(&declared, turn).await;
             (keyspace, state.scripts.slots.clone().acquire_owned().await)
         };
-        let Ok((mut keyspace, Ok(slot))) = time::timeout(LONGEST_WAIT, waiting).await else {
+        let Ok((mut keyspace, Ok(slot))) = time::timeout(MAX_WAIT, waiting).await else {
             return Err(BUSY);
         };
-        let deadline = clock::now() + LONGEST;
+        let deadline = clock::now() + TIME_LIMIT;
         let running = state.scripts.begin();
         // Stop the script if this future is dropped.
         let _guard = StopOnDrop(running.stop.clone());
-        let (asking, mut asked) = mpsc::channel::<ScriptQuestion>(1);
+        let (asking, mut asked) = mpsc::channel::<ScriptRequest>(1);
         let (stop, keys, args) = (running.stop.clone(), self.keys.to_vec(), self.args.to_vec());
         let script = self.script;
         let thread = task::spawn_blocking(move || {
@@ -158,7 +155,7 @@ impl Drop for StopOnDrop {
 }
 
 /// Sends a request from the script's thread to the client's task, and blocks for the reply.
-fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: HostRequest) -> BytesFrame {
+fn ask(asking: &mpsc::Sender<ScriptRequest>, question: HostRequest) -> BytesFrame {
     let (sender, reply) = oneshot::channel();
     let is_asked = asking.blocking_send((question, sender)).is_ok();
     let reply = is_asked.then(|| reply.blocking_recv().ok()).flatten();
@@ -188,7 +185,7 @@ impl Commands<'_> {
                     Some(author) => Box::pin(key_changes::on_behalf_of(author, answering)).await,
                     None => answering.await,
                 };
-                self.presence.show(&MonitoredCommand {
+                self.presence.feed_monitors(&MonitoredCommand {
                     database: keyspace.database(),
                     from: "lua",
                     args,
@@ -275,7 +272,7 @@ impl Commands<'_> {
         let reply = if let Verb::Values(verb) = spec.verb {
             match pipeline::run_one(keyspace, spec, verb, args).await {
                 Outcome::Done(Done { answer, .. }) => answer?,
-                Outcome::Value { value, .. } => return whole(keyspace, value).await,
+                Outcome::Value { value, .. } => return buffer_reply(keyspace, value).await,
             }
         } else {
             let call = Call {
@@ -298,10 +295,9 @@ impl Commands<'_> {
 }
 
 /// Reads a command's reply entirely into memory, because a script cannot stream it.
-// RENAME whole buffer_reply
-async fn whole(keyspace: &Keyspace, value: ToSend) -> Answer {
+async fn buffer_reply(keyspace: &Keyspace, value: ToSend) -> Answer {
     const TOO_LARGE: ErrorReply = ErrorReply::text("ERR the value is too large for a script");
-    if value.held() > LONGEST_VALUE {
+    if value.held() > MAX_VALUE_BYTES {
         return Err(TOO_LARGE);
     }
     let value = match value {
@@ -309,9 +305,9 @@ async fn whole(keyspace: &Keyspace, value: ToSend) -> Answer {
         value => value,
     };
     match value {
-        ToSend::Begun(Reading::Stream(stream)) if stream.len() > LONGEST_VALUE => Err(TOO_LARGE),
+        ToSend::Begun(Reading::Stream(stream)) if stream.len() > MAX_VALUE_BYTES => Err(TOO_LARGE),
         ToSend::Begun(Reading::Stream(stream)) => {
-            Ok(BytesFrame::BulkString(read::whole(stream).await?))
+            Ok(BytesFrame::BulkString(read::read_to_end(stream).await?))
         }
         ToSend::Begun(Reading::Done(answer)) => answer,
         ToSend::Readable(_) | ToSend::Referred(..) => Err(read::LOST),

@@ -16,12 +16,13 @@ use crate::{
 type Token<'a> = &'a [u8];
 
 /// The maximum length of a script that is analyzed. Longer scripts run exclusively.
-// RENAME LONGEST MAX_SCRIPT_BYTES
-const LONGEST: usize = 16 << 10;
+const MAX_SCRIPT_BYTES: usize = 16 << 10;
 
 /// Returns the turn that a script needs.
 pub(super) fn turn(text: &[u8]) -> ScriptTurn {
-    let tokens = (text.len() <= LONGEST).then(|| tokens(text)).flatten();
+    let tokens = (text.len() <= MAX_SCRIPT_BYTES)
+        .then(|| tokens(text))
+        .flatten();
     if tokens.is_some_and(|it| uses_only_declared_keys(&it)) {
         ScriptTurn::Concurrent
     } else {

@@ -26,12 +26,10 @@ const MEMORY: u64 = 16 << 20;
 const OVERHEAD: u64 = 200;
 
 /// The maximum number of concurrent scripts. Each uses a thread and up to 64 MiB.
-// RENAME AT_ONCE MAX_CONCURRENT
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 
 /// The time a script waits for its turn, its declared keys and a thread before it gets [`BUSY`].
-// RENAME LONGEST_WAIT MAX_WAIT
-pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(30);
 pub(crate) const BUSY: ErrorReply = ErrorReply::text("BUSY too many scripts are running");
 
 /// The cached, preserved and running scripts.
@@ -66,7 +64,7 @@ impl Default for Scripts {
             texts: Cache::with_weighter(1_000, MEMORY, Weight),
             preserved: PreservedScripts::default(),
             running: Mutex::default(),
-            slots: Arc::new(Semaphore::new(AT_ONCE)),
+            slots: Arc::new(Semaphore::new(MAX_CONCURRENT)),
         }
     }
 }
@@ -85,8 +83,7 @@ impl Scripts {
     }
 
     /// Adds a script to the cache.
-    // RENAME keep insert
-    pub(crate) fn keep(&self, script: &Script) {
+    pub(crate) fn insert(&self, script: &Script) {
         if self.texts.get(&script.digest).is_none() {
             // Copy the text so that it does not keep the read buffer alive.
             let text = Bytes::copy_from_slice(&script.text);
@@ -96,13 +93,11 @@ impl Scripts {
     }
 
     /// Returns the number of cached scripts and their size in bytes.
-    // RENAME kept usage
-    pub(crate) fn kept(&self) -> (usize, u64) {
+    pub(crate) fn usage(&self) -> (usize, u64) {
         (self.texts.len(), self.texts.weight())
     }
 
-    // RENAME forget_all clear
-    pub(crate) fn forget_all(&self) {
+    pub(crate) fn clear(&self) {
         self.texts.clear();
         self.preserved.clear();
     }

@@ -11,8 +11,7 @@ use infinicache_script::{Digest, Script};
 use parking_lot::{Mutex, MutexGuard};
 
 /// The maximum size of a session's scripts: half the limit for its description.
-// RENAME MOST MAX_BYTES
-const MOST: usize = 32 << 10;
+const MAX_BYTES: usize = 32 << 10;
 
 /// The preserved scripts of all users. The value is `None` for a user who has too many.
 #[derive(Debug, Default)]
@@ -37,7 +36,7 @@ impl PreservedScripts {
         else {
             return false;
         };
-        if scripts.commands.len() + script.text.len() > MOST {
+        if scripts.commands.len() + script.text.len() > MAX_BYTES {
             *entry = None;
             return true;
         }

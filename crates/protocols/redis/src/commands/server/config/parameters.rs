@@ -33,7 +33,7 @@ pub(super) enum Setting<'a> {
 
 /// Returns all parameters.
 pub(super) fn all(state: &ServerContext) -> Vec<Parameter<'_>> {
-    let figures = state.observer.figures();
+    let figures = state.observer.stats();
     let limits = figures.limits;
     // Redis uses whole seconds. Round up, because 0 would mean disabled.
     let seconds = |time: Duration| time.as_millis().div_ceil(1000).to_string();
