@@ -1,6 +1,7 @@
 //! Parses and validates command arguments.
 
 use bytes::Bytes;
+use infinicache_cache::Database;
 use infinicache_resp as resp;
 
 use super::error_reply::ErrorReply;
@@ -103,6 +104,15 @@ impl TimeUnit {
 pub(crate) enum Since {
     Now,
     Epoch,
+}
+
+/// Parses a database index.
+pub(crate) fn database(index: &[u8]) -> Result<Database, ErrorReply> {
+    let index = i32::try_from(integer(index)?).map_err(|_| {
+        ErrorReply::text("ERR value is out of range, value must between -2147483648 and 2147483647")
+    })?;
+    let database = u64::try_from(index).ok().and_then(Database::new);
+    database.ok_or(ErrorReply::text("ERR DB index is out of range"))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     acl::accounts::Accounts,
-    server::{ServerConfig, ServerSettings},
+    settings::{ServerConfig, ServerSettings},
     stats::info::ClientLimits,
 };
 

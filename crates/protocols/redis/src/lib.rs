@@ -56,6 +56,7 @@ mod options;
 mod pattern;
 mod server;
 mod session;
+mod settings;
 mod stats;
 mod table;
 mod value;
@@ -67,7 +68,8 @@ pub use crate::{
         access::{Access, AccessOptions},
         tls::TlsOptions,
     },
-    server::{Server, ServerConfig, ServerSettings},
+    server::Server,
+    settings::{ServerConfig, ServerSettings},
     stats::{info::ClientLimits, metrics::Metrics},
 };
 

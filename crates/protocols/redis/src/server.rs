@@ -5,13 +5,11 @@ mod draining;
 mod event_loop;
 pub(crate) mod streak;
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc};
 
 use futures_util::future::join_all;
 use infinicache_cache::Cache;
-use infinicache_connection::{
-    ClientSlot, Connection, Error, Input, Output, Shedder, Timeouts, Turns,
-};
+use infinicache_connection::{ClientSlot, Connection, Error, Input, Output, Shedder, Turns};
 use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
@@ -19,7 +17,6 @@ use infinicache_socket::{
     client_listener::{ClientListener, ClientStream},
     tls::TlsServer,
 };
-use infinicache_wire::Secret;
 use tokio::{sync::Semaphore, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, debug, info, info_span, warn};
@@ -30,64 +27,15 @@ use self::{
     streak::Streak,
 };
 use crate::{
-    acl::{accounts::Accounts, acl_file::AclFile},
     commands::connection::auth,
     dispatch::{dispatch, dispatch_cached},
     forwarded,
     forwarded::turn,
     native::relay::Relay,
     session::{Next, RedisSession, ServerContext, reply::Flow},
-    stats::{info::ClientLimits, metrics::Metrics, observer::RedisObserver, slow_log::SlowLog},
+    settings::{ServerConfig, ServerSettings},
+    stats::observer::RedisObserver,
 };
-
-/// Connection limits and timeouts of a [`Server`].
-#[derive(Clone, Copy, Debug)]
-pub struct ServerConfig {
-    /// Maximum number of open connections.
-    pub max_connections: usize,
-    /// How long a client may stall or be idle.
-    pub timeouts: Timeouts,
-    /// How long open connections may take to finish once shutdown begins.
-    pub drain_timeout: Duration,
-    /// True if other proxies forward their clients to this one, including while it drains.
-    pub has_peers: bool,
-}
-
-impl Default for ServerConfig {
-    fn default() -> Self {
-        Self {
-            max_connections: 10_000,
-            timeouts: Timeouts {
-                stall: Duration::from_secs(30),
-                idle: None,
-            },
-            drain_timeout: Duration::from_secs(20),
-            has_peers: false,
-        }
-    }
-}
-
-/// Everything that a [`Server`] needs besides the cache.
-pub struct ServerSettings {
-    /// Connection limits and timeouts.
-    pub config: ServerConfig,
-    /// The limits that `INFO` and `CONFIG GET` report.
-    pub limits: ClientLimits,
-    /// The port that `INFO` reports.
-    pub port: u16,
-    /// The users and their permissions.
-    pub accounts: Accounts,
-    /// The file that the users are stored in, if any.
-    pub acl_file: Option<AclFile>,
-    /// The pool secret. A front that knows it may act for any user.
-    pub secret: Secret,
-    /// The metrics to update.
-    pub metrics: Arc<Metrics>,
-    /// The log of slow commands.
-    pub slow_log: Arc<SlowLog>,
-    /// Asks the server to close connections so that their clients move to another replica.
-    pub shedder: Shedder,
-}
 
 /// A Redis server for one cache. Clones share their state.
 #[derive(Clone)]

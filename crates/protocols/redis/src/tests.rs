@@ -3,11 +3,12 @@
 mod access;
 mod administration;
 mod against_redis;
-mod dumped;
+mod dump_restore;
 mod fronts;
 mod harness;
 mod limits;
 mod page;
+mod pipelines;
 mod push;
 mod real_redis;
 mod replies;
@@ -15,7 +16,6 @@ mod revocation;
 mod streams;
 mod tenants;
 mod tls;
-mod together;
 mod transactions;
 mod unread;
 

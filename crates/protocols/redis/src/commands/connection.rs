@@ -10,7 +10,7 @@ use infinicache_resp::Protocol;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
-    arguments::integer,
+    arguments::database,
     error_reply::{Answer, ErrorReply},
     session::{Client, ServerContext, reply::ok},
 };
@@ -54,15 +54,6 @@ pub(crate) fn quit() -> Answer {
 pub(crate) fn select(keyspace: &mut Keyspace, args: &[Bytes]) -> Answer {
     *keyspace = keyspace.select(database(&args[1])?);
     Ok(ok())
-}
-
-/// Parses a database index.
-pub(crate) fn database(index: &[u8]) -> Result<Database, ErrorReply> {
-    let index = i32::try_from(integer(index)?).map_err(|_| {
-        ErrorReply::text("ERR value is out of range, value must between -2147483648 and 2147483647")
-    })?;
-    let database = u64::try_from(index).ok().and_then(Database::new);
-    database.ok_or(ErrorReply::text("ERR DB index is out of range"))
 }
 
 /// ```text

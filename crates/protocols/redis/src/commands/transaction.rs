@@ -28,16 +28,8 @@ use crate::{
         RedisSession,
         reply::{Flow, ok},
     },
-    table::spec::{Spec, TransactionVerb, Verb},
+    table::spec::{Spec, TransactionVerb},
 };
-
-/// Returns whether a command runs immediately inside `MULTI` instead of being queued.
-pub(crate) fn bypasses_queue(spec: &Spec) -> bool {
-    let Verb::Transaction(verb) = spec.verb else {
-        return matches!(spec.verb, Verb::Quit | Verb::Reset);
-    };
-    verb != TransactionVerb::Unwatch
-}
 
 /// Queues a command for `EXEC`.
 ///

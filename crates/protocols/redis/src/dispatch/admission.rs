@@ -15,7 +15,7 @@ use tokio::time;
 
 use crate::{
     acl::{accounts::Refusal, demand::AccessRequest, denials::DeniedAction, selector::Denied},
-    commands::{connection::client::list, transaction},
+    commands::connection::client::list,
     error_reply::ErrorReply,
     session::{Client, RedisSession, ServerContext},
     table::spec::{Spec, TransactionVerb, Verb, arity_allows},
@@ -151,7 +151,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     }
     // As in Redis, queuing a command for `EXEC` counts as using memory.
     let takes_memory = || {
-        let is_queued = session.transaction.is_begun() && !transaction::bypasses_queue(spec);
+        let is_queued = session.transaction.is_begun() && !spec.bypasses_queue();
         is_queued || spec.flags.contains(&"denyoom")
     };
     Ok(

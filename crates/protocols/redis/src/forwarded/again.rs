@@ -20,7 +20,7 @@ use super::{
     ahead::{ChangesAhead, KeyEffect},
 };
 use crate::{
-    commands::{keys::rename, strings::set, transaction},
+    commands::{keys::rename, strings::set},
     dispatch::{
         admission::admit,
         outcome::{Done, Outcome},
@@ -199,7 +199,7 @@ fn effect<R, W>(session: &RedisSession<R, W>, spec: &Spec, command: &Command) ->
     if is_exec {
         return effect_of_all(here, session.transaction.calls());
     }
-    let is_queued = session.transaction.is_begun() && !transaction::bypasses_queue(spec);
+    let is_queued = session.transaction.is_begun() && !spec.bypasses_queue();
     if is_queued || !arity_allows(spec.arity, command.count) {
         return Effect::Nothing;
     }
@@ -236,7 +236,7 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_partial: bool) 
     if !has_all_keys || matches!(verb, ValueVerb::Flush(_)) {
         return Effect::Anything;
     }
-    let [first, others] = key_flags::of(spec, args);
+    let [first, others] = key_flags::of(spec.key_use, args);
     let uses = std::iter::once(first).chain(std::iter::repeat(others));
     let keys = spec.keys.among(args).zip(uses);
     let changed = keys.filter(|(_, using)| !using.starts_with("RO"));

@@ -15,7 +15,7 @@ use infinicache_wire::front::{FrontCommand, Mark};
 use tokio::time;
 
 use super::{
-    super::{dispatch, session::RedisSession, table},
+    super::{session::RedisSession, table},
     again,
     again::Repeat,
     description,
@@ -24,7 +24,7 @@ use super::{
 use crate::{
     acl::accounts::Accounts,
     commands::{connection::auth, server::config},
-    dispatch::admission::admit,
+    dispatch::{admission::admit, route},
     notify::message::Message,
     session::{
         presence::ReplyMode,
@@ -89,7 +89,7 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
         _ => Repeat::Run,
     };
     let flow = match repeat {
-        Repeat::Run => dispatch::execute(session, command).await?,
+        Repeat::Run => route::execute(session, command).await?,
         answered => answer(session, spec, &command, answered).await?,
     };
     let keeps_session_state =
@@ -154,7 +154,7 @@ async fn restore<R: Input, W: Output>(
         return Ok(Flow::Away);
     }
     let queued = session.connection.replies().take_all();
-    Box::pin(dispatch::execute(session, command)).await?;
+    Box::pin(route::execute(session, command)).await?;
     *session.connection.replies() = queued;
     session.connection.replies().protocol = session.client.protocol;
     let (is_begun, taken) = (session.transaction.is_begun(), session.connection.taken());

@@ -17,7 +17,7 @@ use crate::{
         server::{encoding_bounds::EncodingBounds, runtime_changes::RuntimeChanges},
     },
     notify::Hub,
-    server::ServerSettings,
+    settings::ServerSettings,
     stats::{info::Meter, latency::LatencyMonitor, observer::RedisObserver, slow_log::SlowLog},
 };
 

@@ -7,8 +7,6 @@
 
 use bytes::Bytes;
 
-use super::spec::Spec;
-
 /// The way a command accesses its keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum KeyUse {
@@ -117,8 +115,8 @@ impl Access {
 }
 
 /// Returns the flags of the first key in the call `args`, and the flags of all its other keys.
-pub(crate) fn of(spec: &Spec, args: &[Bytes]) -> [&'static str; 2] {
-    match spec.key_use {
+pub(crate) fn of(key_use: KeyUse, args: &[Bytes]) -> [&'static str; 2] {
+    match key_use {
         KeyUse::Fixed(first, others) => [first.flags, others.flags],
         KeyUse::ByOptions { flags, .. } => [flags(args); 2],
         KeyUse::Unchecked | KeyUse::AnyKey => [INSPECT.flags; 2],

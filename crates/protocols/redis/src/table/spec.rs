@@ -228,6 +228,14 @@ impl Verb {
 }
 
 impl Spec {
+    /// Returns whether the command runs immediately inside `MULTI` instead of being queued.
+    pub(crate) fn bypasses_queue(&self) -> bool {
+        let Verb::Transaction(verb) = self.verb else {
+            return matches!(self.verb, Verb::Quit | Verb::Reset);
+        };
+        verb != TransactionVerb::Unwatch
+    }
+
     /// Returns whether the reply depends on the keyspace.
     pub(crate) fn needs_values(&self) -> bool {
         matches!(self.verb, Verb::Values(_) | Verb::Smart(true))

@@ -12,7 +12,7 @@ use super::harness::{Running, bulk, error, simple};
 use crate::{
     acl::{accounts::Accounts, users::Users},
     fixture::secret,
-    server::ServerConfig,
+    settings::ServerConfig,
 };
 
 /// The placeholder that `Front::line` returns after the server closes the connection.

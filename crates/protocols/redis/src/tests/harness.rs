@@ -22,8 +22,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     acl::accounts::Accounts,
     fixture::{Sizes, TestCache, eventually},
-    server::{Server, ServerConfig, ServerSettings},
+    server::Server,
     session::ServerContext,
+    settings::{ServerConfig, ServerSettings},
 };
 
 /// A running server with its own cache and node.

@@ -3,7 +3,7 @@
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Running, bulk, error, request, simple};
-use crate::{acl::accounts::Accounts, arguments::MAX_KEY, server::ServerConfig};
+use crate::{acl::accounts::Accounts, arguments::MAX_KEY, settings::ServerConfig};
 
 const KEY_TOO_LONG: &str = "ERR key exceeds maximum allowed size (261120 bytes)";
 

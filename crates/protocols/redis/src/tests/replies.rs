@@ -5,7 +5,7 @@ use std::time::Instant;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::harness::{Peer, Running, assert_ttl, bulk, error, simple};
-use crate::{acl::accounts::Accounts, server::ServerConfig};
+use crate::{acl::accounts::Accounts, settings::ServerConfig};
 
 /// Sends `line` and checks the reply. A positive `TTL` may have counted down since `start`.
 async fn check_reply(peer: &mut Peer, line: &str, expected: BytesFrame, start: Instant) {

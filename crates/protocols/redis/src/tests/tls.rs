@@ -10,7 +10,7 @@ use super::harness::Running;
 use crate::{
     acl::accounts::Accounts,
     options::tls::{AuthClients, AuthClientsUser, TlsOptions},
-    server::ServerConfig,
+    settings::ServerConfig,
 };
 
 /// A self-signed certificate and its key, in a temporary directory that is removed on drop.

@@ -6,7 +6,7 @@ use infinicache_connection::Timeouts;
 use infinicache_engine::WriteOptions;
 
 use super::harness::{Peer, Running, bulk, request, simple};
-use crate::server::ServerConfig;
+use crate::settings::ServerConfig;
 
 /// Returns a value of `length` bytes that starts with `number`.
 fn value(number: usize, length: usize) -> Vec<u8> {

@@ -15,8 +15,8 @@ use infinicache_engine::{Expiry, WriteOptions};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
+    arguments,
     arguments::{key, word},
-    commands::connection,
     error_reply::{Answer, ErrorReply},
     session::reply::ok,
     table::spec::Overwrite,
@@ -51,7 +51,7 @@ pub(crate) async fn copy(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 pub(crate) async fn move_to(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
-    let (key, database) = (key(&args[1])?, connection::database(&args[2])?);
+    let (key, database) = (key(&args[1])?, arguments::database(&args[2])?);
     let here = lock_both(keyspace, key, database, key).await?;
     here.admit(key).await?;
     let is_copied = copy_to(&here, key, &here.select(database), key, false).await?;
@@ -101,7 +101,7 @@ pub(crate) fn destination(here: Database, args: &[Bytes]) -> Option<(Database, B
     let there = if is_copy {
         parse(here, &args[3..]).ok()?.database
     } else {
-        connection::database(&args[2]).ok()?
+        arguments::database(&args[2]).ok()?
     };
     let key = if is_copy { &args[2] } else { &args[1] };
     Some((there, key.clone()))
@@ -124,7 +124,7 @@ fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorRep
                 rest
             }
             ("DB", [database, rest @ ..]) => {
-                options.database = connection::database(database)?;
+                options.database = arguments::database(database)?;
                 rest
             }
             _ => return Err(ErrorReply::SYNTAX),

@@ -67,7 +67,7 @@ pub(crate) fn run(table: &[Spec], args: &[Bytes]) -> Answer {
         }
         Action::GetKeysAndFlags => {
             let (spec, keys) = keys(table, names)?;
-            keys_and_flags(key_flags::of(spec, names), keys)
+            keys_and_flags(key_flags::of(spec.key_use, names), keys)
         }
         Action::Help => subcommand::help("COMMAND", HELP),
         Action::Info if names.is_empty() => BytesFrame::Array(table.iter().map(entry).collect()),

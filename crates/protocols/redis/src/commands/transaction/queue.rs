@@ -8,10 +8,8 @@ use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 
 use crate::{
-    commands::{
-        connection,
-        strings::{mset, mset::ReceivedMSet, set, set::ReceivedSet},
-    },
+    arguments,
+    commands::strings::{mset, mset::ReceivedMSet, set, set::ReceivedSet},
     dispatch::{large_keys, named_keys::named_keys},
     error_reply::ErrorReply,
     table::spec::{Spec, ValueVerb, Verb},
@@ -93,7 +91,7 @@ impl Queued {
         };
         keys.extend(named_keys(self.spec, args, here));
         if self.spec.verb == Verb::Select {
-            *database = connection::database(&args[1]).unwrap_or(here);
+            *database = arguments::database(&args[1]).unwrap_or(here);
         }
     }
 }
