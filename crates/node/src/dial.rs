@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    /// How a fake proxy responds to a node's hello.
+    /// The response of a fake proxy to a node's hello.
     enum Proxy {
         Refuses,
         Welcomes { epoch: u64 },

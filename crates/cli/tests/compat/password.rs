@@ -24,7 +24,7 @@ use crate::{
 
 const CONFIG_MAP: &str = include_str!("../../../../deploy/k8s/configuration.yaml");
 
-/// Where the Deployment mounts the Secret.
+/// The path at which the Deployment mounts the Secret.
 const MOUNT: &str = "/etc/infinicache/secret";
 
 /// The setting that `docs/guide/access.md` recommends, and that the ConfigMap of ef2c92a had.

@@ -14,7 +14,7 @@ use infinicache_host::{clock, fail_point};
 /// The wall clock of a pool. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct PoolClock {
-    /// How far the host's clock is behind that of a previous leader, in milliseconds.
+    /// The lag of the host's clock behind that of a previous leader, in milliseconds.
     behind: Arc<AtomicU64>,
 }
 

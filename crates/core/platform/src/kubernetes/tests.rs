@@ -63,7 +63,7 @@ impl Server {
             selector: "infinicache.io/pool=default".into(),
             host_dead_after: Duration::from_secs(30),
         };
-        let (sender, told) = mpsc::unbounded_channel();
+        let (sender, observations) = mpsc::unbounded_channel();
         let failures = Arc::new(Mutex::new(Vec::new()));
         let counted = failures.clone();
         let failed = move |reason| counted.lock().unwrap().push(reason);
@@ -73,7 +73,7 @@ impl Server {
         Self {
             handle,
             waiting: VecDeque::new(),
-            observations: told,
+            observations,
             failures,
             watching: tokio::spawn(watching),
         }

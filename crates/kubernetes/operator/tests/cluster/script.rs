@@ -28,7 +28,7 @@ struct Step {
     ask: String,
     #[serde(default)]
     body: Value,
-    tells: Option<Vec<String>>,
+    fields: Option<Vec<String>>,
     known: Option<String>,
     until: Option<u16>,
     #[serde(default)]
@@ -40,7 +40,7 @@ struct Step {
 pub(crate) struct Answer {
     what: String,
     status: u16,
-    tells: Value,
+    fields: Value,
 }
 
 #[tokio::test(start_paused = true)]
@@ -153,7 +153,7 @@ impl Player {
         let response = self.client.send(request.body(Body::from(body)).unwrap());
         let (head, body) = response.await.unwrap().into_parts();
         let status = head.status.as_u16();
-        let tells = if step.events > 0 {
+        let fields = if step.events > 0 {
             let events = events(body, step.events).await;
             let events = events
                 .iter()
@@ -168,7 +168,7 @@ impl Player {
         Answer {
             what: step.what.clone(),
             status,
-            tells,
+            fields,
         }
     }
 
@@ -192,9 +192,9 @@ impl Player {
 
     fn select_fields(&self, step: &Step, status: u16, document: &Value) -> Value {
         let refusal = || vec!["/reason".to_owned(), "/message".to_owned()];
-        let tells = step.tells.clone();
-        let tells = tells.unwrap_or_else(|| if status < 400 { Vec::new() } else { refusal() });
-        let selected = tells.into_iter().map(|field| {
+        let fields = step.fields.clone();
+        let fields = fields.unwrap_or_else(|| if status < 400 { Vec::new() } else { refusal() });
+        let selected = fields.into_iter().map(|field| {
             let value = document.pointer(&field).cloned().unwrap_or(Value::Null);
             let value = self.named(&field, value);
             (field, value)

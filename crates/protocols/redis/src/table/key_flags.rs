@@ -1,4 +1,4 @@
-//! How commands access their keys: the flags that `COMMAND GETKEYSANDFLAGS` reports, and the
+//! Key access by commands: the flags that `COMMAND GETKEYSANDFLAGS` reports, and the
 //! permissions that ACL key patterns must grant.
 //!
 //! The first flag is `RO` (the value is unchanged), `RW` (modified), `OW` (overwritten regardless

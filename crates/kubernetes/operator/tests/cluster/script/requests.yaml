@@ -2,13 +2,13 @@
 #
 # ask:    the verb, the path (group, version, collection, name, subresource) and the query
 # body:   the request body
-# tells:  the response fields to compare; for an error, the default is its reason and message
+# fields: the response fields to compare; for an error, the default is its reason and message
 # known:  a name for the response, so that later steps can use {NAME.uid} and {NAME.version}
 # until:  repeat the request until it returns this status
 # events: the number of watch events to read
 
 # --- Create
-- what: an object is made, and gets what its maker has left out
+- what: create fills in defaults
   ask: create apps/v1/deployments?fieldManager=ours
   body: &proxy
     apiVersion: apps/v1
@@ -19,7 +19,7 @@
       template:
         metadata: {labels: {app: proxy}}
         spec: {containers: [{name: proxy, image: "proxy:1", ports: [{containerPort: 1}]}]}
-  tells:
+  fields:
     - /metadata/generation
     - /metadata/managedFields/0/manager
     - /metadata/managedFields/0/operation
@@ -27,23 +27,23 @@
     - /spec/progressDeadlineSeconds
     - /spec/template/spec/containers/0/terminationMessagePath
     - /spec/template/spec/containers/0/ports/0/protocol
-- what: there is one object of a name
+- what: create with a duplicate name
   ask: create apps/v1/deployments
   body: *proxy
-- what: a dry run makes nothing
+- what: create as a dry run
   ask: create v1/configmaps?dryRun=All
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: dry}, data: {a: "1"}}
-  tells: [/data]
-- what: nor is it there then
+  fields: [/data]
+- what: get after a dry run
   ask: get v1/configmaps/dry
-- what: a custom object that is not there
+- what: get a missing custom object
   ask: get infinicache.io/v1alpha1/caches/nothing
-- what: a group that is not there
+- what: get from an unknown API group
   ask: list nothing.io/v1/things
-  tells: []
+  fields: []
 
 # --- Patches and their preconditions
-- what: a map is made
+- what: create a ConfigMap
   ask: create v1/configmaps?fieldManager=ours
   body:
     apiVersion: v1
@@ -51,70 +51,70 @@
     metadata: {name: map, labels: {app: a, tier: b}}
     data: {a: "1", b: "1"}
   known: made
-  tells: [/data, /metadata/resourceVersion]
-- what: a patch changes what it names, and null removes
+  fields: [/data, /metadata/resourceVersion]
+- what: patch changes the given fields and null removes a field
   ask: merge v1/configmaps/map?fieldManager=theirs
   body: {data: {a: "2", b: null}}
   known: patched
-  tells: [/data, /metadata/uid, /metadata/resourceVersion]
-- what: a patch that changes nothing makes no new version
+  fields: [/data, /metadata/uid, /metadata/resourceVersion]
+- what: no-op patch keeps the resource version
   ask: merge v1/configmaps/map?fieldManager=theirs
   body: {data: {a: "2"}}
-  tells: [/metadata/resourceVersion]
-- what: a patch of an older version
+  fields: [/metadata/resourceVersion]
+- what: patch with a stale resource version
   ask: merge v1/configmaps/map
   body: {metadata: {resourceVersion: "{made.version}"}, data: {a: "3"}}
-- what: a patch of an object that had the name before
+- what: patch with a stale UID
   ask: merge v1/configmaps/map
   body: {metadata: {uid: 11111111-1111-1111-1111-111111111111}, data: {a: "3"}}
-  tells: [/reason, /message, /details/causes/0/field]
-- what: a patch of an older version of an object that had the name before
+  fields: [/reason, /message, /details/causes/0/field]
+- what: patch with a stale UID and resource version
   ask: merge v1/configmaps/map
   body:
     metadata: {uid: 11111111-1111-1111-1111-111111111111, resourceVersion: "{made.version}"}
     data: {a: "3"}
-- what: a patch of what was seen
+- what: patch with matching preconditions
   ask: merge v1/configmaps/map
   body: {metadata: {uid: "{made.uid}", resourceVersion: "{patched.version}"}, data: {a: "3"}}
-  tells: [/data]
-- what: a patch of nothing
+  fields: [/data]
+- what: patch a missing object
   ask: merge v1/configmaps/nothing
   body: {data: {a: "3"}}
 
 # --- Server-side apply
-- what: to apply what is not there makes it
+- what: apply creates a missing object
   ask: apply v1/configmaps/applied?fieldManager=ours
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: applied}, data: {a: "1", b: "1"}}
   known: applied
-  tells: [/data, /metadata/managedFields/0/manager, /metadata/managedFields/0/operation]
-- what: to apply something again makes no new version
+  fields: [/data, /metadata/managedFields/0/manager, /metadata/managedFields/0/operation]
+- what: repeated apply keeps the resource version
   ask: apply v1/configmaps/applied?fieldManager=ours
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: applied}, data: {a: "1", b: "1"}}
-  tells: [/metadata/resourceVersion]
-- what: a field that another has applied
+  fields: [/metadata/resourceVersion]
+- what: apply conflicts with another field manager
   ask: apply v1/configmaps/applied?fieldManager=theirs
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: applied}, data: {a: "2"}}
-- what: the same by force
+- what: forced apply overrides the conflict
   ask: apply v1/configmaps/applied?fieldManager=theirs&force=true
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: applied}, data: {a: "2"}}
-  tells: [/data]
-- what: a field goes when who has it does not say it any more
+  fields: [/data]
+- what: apply removes a field that its manager omits
   ask: apply v1/configmaps/applied?fieldManager=ours&force=true
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: applied}, data: {c: "1"}}
-  tells: [/data]
-- what: a field stays that its maker has, though the same one applies without it
+  fields: [/data]
+- what: apply keeps a field that the same manager set by create
   ask: apply v1/configmaps/map?fieldManager=ours&force=true
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: map}, data: {c: "1"}}
-  tells: [/data]
-- what: to apply something to an object that had the name before
+  fields: [/data]
+- what: apply with a stale UID
   ask: apply v1/configmaps/applied?fieldManager=ours&force=true
   body:
     apiVersion: v1
     kind: ConfigMap
     metadata: {name: applied, uid: 11111111-1111-1111-1111-111111111111}
     data: {c: "2"}
-  tells: [/reason, /message, /details/causes/0/field]
-- what: to apply something to an object that is gone
+  fields: [/reason, /message, /details/causes/0/field]
+- what: apply with the UID of a deleted object
   ask: apply v1/configmaps/gone?fieldManager=ours&force=true
   body:
     apiVersion: v1
@@ -123,84 +123,84 @@
     data: {c: "2"}
 
 # --- Defaulting and validation of caches
-- what: a cache without a word more
+- what: cache with an empty spec
   ask: create infinicache.io/v1alpha1/caches
   body: {apiVersion: infinicache.io/v1alpha1, kind: Cache, metadata: {name: media}, spec: {}}
   known: cache
-  tells: [/spec, /metadata/generation]
-- what: a quantity without quotes
+  fields: [/spec, /metadata/generation]
+- what: unquoted quantity
   ask: create infinicache.io/v1alpha1/caches?dryRun=All
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: dry}
     spec: {nodes: {cpu: 1}}
-  tells: [/spec/nodes/cpu]
-- what: a field that there is not is left out
+  fields: [/spec/nodes/cpu]
+- what: unknown field is pruned
   ask: create infinicache.io/v1alpha1/caches?dryRun=All
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: dry}
     spec: {nodes: {most: 20}}
-  tells: [/spec/nodes]
-- what: too few nodes for a value
+  fields: [/spec/nodes]
+- what: too few nodes for the code
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {max: 3}}
-- what: more nodes at least than at most
+- what: min nodes above max nodes
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {min: 20}}
-- what: more nodes than there may be
+- what: max nodes above the limit
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {max: 501}}
-- what: nodes that are too small
+- what: node memory too small
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {memory: 1Mi}}
-- what: a memory that is none
+- what: invalid memory size
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {memory: much}}
-- what: a duration that is too long
+- what: duration too long
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {surviveOutage: 2h}}
-- what: a duration that is none
+- what: invalid duration
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {idle: {hibernateAfter: soon}}
-- what: a duration that is too short
+- what: duration too short
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {idle: {hibernateAfter: 1s}}
-- what: sizes, durations and dates in other spellings
+- what: alternative formats of sizes, durations and dates
   ask: create infinicache.io/v1alpha1/caches?dryRun=All
   body:
     apiVersion: infinicache.io/v1alpha1
@@ -213,8 +213,8 @@
       classes: [{name: disk, max: 3, disk: 1.5Gi, memory: 1G}]
       store: {url: "s3://b", backupAfter: 1h30m, parkAfter: Never, capacity: "1e12"}
       policies: [{prefix: a/, ttl: 7 days, quota: 1gb, until: "2027-01-31T14:00:00+02:00"}]
-  tells: [/spec/nodes/memory, /spec/policies]
-- what: a quota with an unknown unit
+  fields: [/spec/nodes/memory, /spec/policies]
+- what: quota with an unknown unit
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
@@ -228,56 +228,56 @@
     kind: Cache
     metadata: {name: media2}
     spec: {code: {data: 200, parity: 100}, nodes: {max: 300}}
-- what: a password that nobody asks for
+- what: password with authentication disabled
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {access: {authentication: None, passwordSecretRef: {name: a}}}
-- what: a password beside those of users
+- what: password together with users
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {access: {usersSecretRef: {name: a}, passwordSecretRef: {name: a}}}
-- what: clients that are nobody
+- what: empty client selector
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {access: {clients: [{}]}}
-- what: a hibernating cache without a password
+- what: hibernating cache without a password
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
     spec: {idle: {hibernateAfter: 1h}, access: {authentication: None}}
-- what: a name that begins with a digit
+- what: name starts with a digit
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: 9lives}
     spec: {}
-- what: a name with a dot
+- what: name contains a dot
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: a.dot}
     spec: {}
-- what: a name that is too long
+- what: name too long
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn}
     spec: {}
-- what: the name of a node
+- what: name collides with a node name
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
@@ -286,99 +286,99 @@
     spec: {}
 
 # --- Subresources
-- what: a spec that changes is a new generation
+- what: spec change increments the generation
   ask: merge infinicache.io/v1alpha1/caches/media
   body: {spec: {nodes: {max: 20}}, status: {version: "1"}}
-  tells: [/metadata/generation, /spec/nodes/max, /status]
-- what: a status that changes is none
+  fields: [/metadata/generation, /spec/nodes/max, /status]
+- what: status change keeps the generation
   ask: merge infinicache.io/v1alpha1/caches/media/status
   body: {spec: {nodes: {max: 40}}, status: {version: "1", nodes: {awake: 3}}}
-  tells: [/metadata/generation, /spec/nodes/max, /status]
-- what: a label that changes is none
+  fields: [/metadata/generation, /spec/nodes/max, /status]
+- what: label change keeps the generation
   ask: merge infinicache.io/v1alpha1/caches/media
   body: {metadata: {labels: {a: b}}}
-  tells: [/metadata/generation, /status]
-- what: how many nodes there may be, and how many are awake
+  fields: [/metadata/generation, /status]
+- what: get the scale of a cache
   ask: get infinicache.io/v1alpha1/caches/media/scale
-  tells: [/kind, /spec, /status]
-- what: a cache is scaled
+  fields: [/kind, /spec, /status]
+- what: scale a cache
   ask: merge infinicache.io/v1alpha1/caches/media/scale
   body: {spec: {replicas: 30}}
-  tells: [/kind, /spec, /status]
-- what: that is in its spec
+  fields: [/kind, /spec, /status]
+- what: scaling updates the spec
   ask: get infinicache.io/v1alpha1/caches/media
-  tells: [/metadata/generation, /spec/nodes/max]
-- what: a cache is scaled to too few nodes
+  fields: [/metadata/generation, /spec/nodes/max]
+- what: scale a cache to too few nodes
   ask: merge infinicache.io/v1alpha1/caches/media/scale
   body: {spec: {replicas: 3}}
-- what: a Deployment is scaled
+- what: scale a Deployment
   ask: merge apps/v1/deployments/proxy/scale
   body: {spec: {replicas: 0}}
-  tells: [/kind, /spec]
-- what: a Deployment is scaled that has changed
+  fields: [/kind, /spec]
+- what: scale a Deployment with a stale resource version
   ask: merge apps/v1/deployments/proxy/scale
   body: {metadata: {resourceVersion: "1"}, spec: {replicas: 2}}
 
 # --- Lists and watches
-- what: a list
+- what: list
   ask: list v1/configmaps?labelSelector=app=a
-  tells: [/items/0/metadata/name, /items/1]
-- what: a list by several labels, one of any value
+  fields: [/items/0/metadata/name, /items/1]
+- what: list with several label selectors, one for existence
   ask: list v1/configmaps?labelSelector=app,tier=b
-  tells: [/items/0/metadata/name, /items/1]
-- what: a list by name
+  fields: [/items/0/metadata/name, /items/1]
+- what: list by name
   ask: list v1/configmaps?fieldSelector=metadata.name=map
-  tells: [/items/0/metadata/name, /items/1]
-- what: a list without a match
+  fields: [/items/0/metadata/name, /items/1]
+- what: list without a match
   ask: list v1/configmaps?labelSelector=app=c
-  tells: [/items]
-- what: an object is made to be watched
+  fields: [/items]
+- what: create an object to watch
   ask: create v1/secrets
   body: {apiVersion: v1, kind: Secret, metadata: {name: seen, labels: {app: seen}}}
   known: seen
-  tells: []
-- what: it changes
+  fields: []
+- what: modify the watched object
   ask: merge v1/secrets/seen
   body: {metadata: {annotations: {a: b}}}
-  tells: []
-- what: it loses its label
+  fields: []
+- what: remove its label
   ask: merge v1/secrets/seen
   body: {metadata: {labels: {app: null}}}
-  tells: []
-- what: it gets its label back
+  fields: []
+- what: restore its label
   ask: merge v1/secrets/seen
   body: {metadata: {labels: {app: seen}}}
-  tells: []
-- what: it goes
+  fields: []
+- what: delete the watched object
   ask: delete v1/secrets/seen
-  tells: [/kind, /status, /details/name, /details/kind]
-- what: those who watch a label hear of what leaves it
+  fields: [/kind, /status, /details/name, /details/kind]
+- what: watch by label reports objects that stop matching
   ask: watch v1/secrets?labelSelector=app=seen&resourceVersion={seen.version}
   events: 4
-  tells: [/type, /object/metadata/name, /object/metadata/labels/app]
-- what: those who watch all hear of everything
+  fields: [/type, /object/metadata/name, /object/metadata/labels/app]
+- what: watch without a selector reports every change
   ask: watch v1/secrets?resourceVersion={seen.version}
   events: 4
-  tells: [/type, /object/metadata/name, /object/metadata/labels/app]
-- what: a watch from before what is remembered
+  fields: [/type, /object/metadata/name, /object/metadata/labels/app]
+- what: watch from an expired resource version
   ask: watch infinicache.io/v1alpha1/caches?resourceVersion=1
   events: 1
-  tells: [/type, /object/code, /object/reason]
+  fields: [/type, /object/code, /object/reason]
 
 # --- Deletion
-- what: the deletion of an object that had the name before
+- what: delete with a stale UID
   ask: delete v1/configmaps/map
   body: {preconditions: {uid: 11111111-1111-1111-1111-111111111111}}
-- what: the deletion of an older version
+- what: delete with a stale resource version
   ask: delete v1/configmaps/map
   body: {preconditions: {uid: "{made.uid}", resourceVersion: "{made.version}"}}
-- what: the deletion of what was seen
+- what: delete with matching preconditions
   ask: delete v1/configmaps/map
   body: {preconditions: {uid: "{made.uid}"}}
-  tells: [/kind, /status]
-- what: the deletion of nothing
+  fields: [/kind, /status]
+- what: delete a missing object
   ask: delete v1/configmaps/map
-- what: something belongs to a cache
+- what: create an object owned by a cache
   ask: create v1/configmaps
   body:
     apiVersion: v1
@@ -386,8 +386,8 @@
     metadata:
       name: part
       ownerReferences: [{apiVersion: infinicache.io/v1alpha1, kind: Cache, name: media, uid: "{cache.uid}"}]
-  tells: []
-- what: something belongs to it and to a map
+  fields: []
+- what: create an object owned by the cache and a ConfigMap
   ask: create v1/configmaps
   body:
     apiVersion: v1
@@ -397,29 +397,29 @@
       ownerReferences:
         - {apiVersion: infinicache.io/v1alpha1, kind: Cache, name: media, uid: "{cache.uid}"}
         - {apiVersion: v1, kind: ConfigMap, name: applied, uid: "{applied.uid}"}
-  tells: []
-- what: the cache goes
+  fields: []
+- what: delete the cache
   ask: delete infinicache.io/v1alpha1/caches/media
-  tells: [/kind, /status]
-- what: its part goes after it
+  fields: [/kind, /status]
+- what: its dependent is garbage collected
   ask: get v1/configmaps/part
   until: 404
-- what: what has another owner stays
+- what: dependent with another owner remains
   ask: get v1/configmaps/shared
-  tells: [/metadata/name]
-- what: an object that somebody has to finish is marked only
+  fields: [/metadata/name]
+- what: create an object with a finalizer
   ask: create v1/configmaps
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: kept, finalizers: [example.com/a]}}
-  tells: []
-- what: it is deleted
+  fields: []
+- what: delete an object with a finalizer
   ask: delete v1/configmaps/kept
-  tells: [/kind, /metadata/finalizers]
-- what: it is still there
+  fields: [/kind, /metadata/finalizers]
+- what: object remains until it is finalized
   ask: get v1/configmaps/kept
-  tells: [/metadata/finalizers]
-- what: it is finished
+  fields: [/metadata/finalizers]
+- what: remove the finalizer
   ask: merge v1/configmaps/kept
   body: {metadata: {finalizers: null}}
-  tells: [/metadata/name]
-- what: it is gone
+  fields: [/metadata/name]
+- what: object is deleted after finalization
   ask: get v1/configmaps/kept
