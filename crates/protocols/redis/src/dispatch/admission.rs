@@ -75,6 +75,12 @@ pub(crate) fn admit(
     if !client.is_authenticated(state.accounts()) && !spec.flags.contains(&"no_auth") {
         return Err(Rejection::Unauthenticated);
     }
+    authorize(client, spec, args)
+}
+
+/// The part of [`admit`] that applies inside a transaction or a script. Its client was
+/// authenticated when it started, and a password that is set meanwhile must not stop it halfway.
+pub(crate) fn authorize(client: &Client, spec: &Spec, args: &[Bytes]) -> Result<(), Rejection> {
     if spec.verb == Verb::Refuse && args.len() > 1 {
         return Err(Rejection::ByFront);
     }
@@ -84,7 +90,7 @@ pub(crate) fn admit(
     })
 }
 
-/// Calls [`admit`], records a denial in `ACL LOG`, and returns the error reply for `caller`.
+/// Checks a command from `caller`, records a denial in `ACL LOG`, and returns the error reply.
 pub(crate) fn enforce(
     state: &ServerContext,
     client: &Client,
@@ -92,7 +98,11 @@ pub(crate) fn enforce(
     args: &[Bytes],
     caller: Caller,
 ) -> Result<(), ErrorReply> {
-    let denied = match admit(state, client, spec, args) {
+    let admitted = match caller {
+        Caller::Client => admit(state, client, spec, args),
+        Caller::Exec | Caller::Script => authorize(client, spec, args),
+    };
+    let denied = match admitted {
         Ok(()) => return Ok(()),
         Err(Rejection::Unauthenticated) => return Err(ErrorReply::NO_AUTH),
         Err(Rejection::ByFront) => return Err(ErrorReply::quoting(&args[1][..])),

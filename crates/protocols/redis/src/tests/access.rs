@@ -160,6 +160,28 @@ async fn disabled_or_unknown_user_cannot_authenticate() {
 }
 
 #[tokio::test]
+async fn setting_a_password_does_not_stop_a_transaction_halfway() {
+    let (server, mut admin, _) = with_user("+@all").await;
+    admin.ask("ACL SETUSER default resetpass >old").await;
+    // This client never authenticates. It is let in only while no password is set.
+    let mut peer = server.connect().await;
+    assert_eq!(
+        peer.ask("PING").await,
+        error("NOAUTH Authentication required.")
+    );
+    admin.ask("ACL SETUSER default nopass").await;
+    for line in ["MULTI", "ACL SETUSER default resetpass >new", "SET k v"] {
+        peer.ask(line).await;
+    }
+    let both = BytesFrame::Array(vec![simple("OK"), simple("OK")]);
+    assert_eq!(peer.ask("EXEC").await, both);
+    assert_eq!(
+        peer.ask("GET k").await,
+        error("NOAUTH Authentication required.")
+    );
+}
+
+#[tokio::test]
 async fn transaction_is_checked_on_queue_and_on_exec() {
     let (_server, mut admin, mut user) = with_user("~app:* +@all -flushall").await;
     user.ask("MULTI").await;

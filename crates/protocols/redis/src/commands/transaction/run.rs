@@ -185,7 +185,7 @@ async fn run_locked<R: Input, W: Output>(
         }
         let mut together = vec![first];
         let mut joins = |next: &Queued| {
-            admission::admit(state, client, next.spec, &next.call()).is_ok()
+            admission::authorize(client, next.spec, &next.call()).is_ok()
                 && next.try_join(&mut batch)
         };
         while let Some(next) = commands.next_if(&mut joins) {
