@@ -54,7 +54,7 @@ fn proxy_idle_window_matches_knative_window() {
     for name in OVERLAYS {
         let all = overlay(name);
         let window = &node(&all)["metadata"]["annotations"]["autoscaling.knative.dev/window"];
-        let known = of_proxy(&all, "INFINICACHE_NODE_IDLE_WINDOW");
+        let known = proxy_variable(&all, "INFINICACHE_NODE_IDLE_WINDOW");
         assert_eq!(time(known), time(window.as_str().unwrap()));
     }
 }
@@ -83,7 +83,10 @@ fn assumed_node_memory_matches_the_limit() {
         let all = overlay(name);
         let limit = &node(&all)["spec"]["containers"][0]["resources"]["limits"]["memory"];
         let capacity = capacity_within(bytes(limit.as_str().unwrap()).unwrap());
-        assert_eq!(size(of_proxy(&all, "INFINICACHE_NODE_MEMORY")), capacity);
+        assert_eq!(
+            size(proxy_variable(&all, "INFINICACHE_NODE_MEMORY")),
+            capacity
+        );
     }
 }
 
@@ -92,7 +95,7 @@ fn buffers_take_at_most_half_of_proxy_memory() {
     for name in OVERLAYS {
         let all = overlay(name);
         let limit = &proxy(&all)["spec"]["containers"][0]["resources"]["limits"]["memory"];
-        let buffers = size(of_proxy(&all, "INFINICACHE_BUFFER_BYTES"));
+        let buffers = size(proxy_variable(&all, "INFINICACHE_BUFFER_BYTES"));
         assert!(buffers * 2 <= bytes(limit.as_str().unwrap()).unwrap());
     }
 }
@@ -101,7 +104,7 @@ fn buffers_take_at_most_half_of_proxy_memory() {
 fn pool_has_two_nodes_more_than_the_code_width() {
     for name in OVERLAYS {
         let all = overlay(name);
-        let count = |name| of_proxy(&all, name).parse::<usize>().unwrap();
+        let count = |name| proxy_variable(&all, name).parse::<usize>().unwrap();
         let width = count("INFINICACHE_DATA") + count("INFINICACHE_PARITY");
         assert!(of_kind(&all, "serving.knative.dev/v1", "Service").len() >= width + 2);
     }
@@ -112,7 +115,7 @@ fn node_drain_fits_the_grace_period() {
     for name in OVERLAYS {
         let all = overlay(name);
         let grace = node(&all)["spec"]["timeoutSeconds"].as_u64().unwrap();
-        let drain = time(of_node(&all, "INFINICACHE_DRAIN")).as_secs();
+        let drain = time(node_variable(&all, "INFINICACHE_DRAIN")).as_secs();
         // SIGTERM arrives 30 s after the pod is deleted.
         assert!(
             30 + drain < grace && grace < 30 + drain + 30,
@@ -171,7 +174,7 @@ fn services_and_probes_match_the_proxy_ports() {
                 expected.iter().map(|(port, _)| *port).collect::<Vec<_>>()
             );
             for (port_name, variable) in expected {
-                assert_eq!(port(of_proxy(&all, variable)), listens(port_name));
+                assert_eq!(port(proxy_variable(&all, variable)), listens(port_name));
             }
             let is_early = spec["publishNotReadyAddresses"] == true && spec["clusterIP"] == "None";
             assert_eq!(is_early, service == "infinicache-nodes");
@@ -206,7 +209,7 @@ fn prometheus_scrapes_the_proxy_but_no_node() {
         let annotation = |key: &str| &metadata["annotations"][format!("prometheus.io/{key}")];
         assert_eq!(annotation("scrape"), "true");
         assert_eq!(annotation("path"), "/metrics");
-        let admin = port(of_proxy(&all, "INFINICACHE_ADMIN_LISTEN"));
+        let admin = port(proxy_variable(&all, "INFINICACHE_ADMIN_LISTEN"));
         assert_eq!(annotation("port"), &admin.to_string());
         let annotations = node(&all)["metadata"]["annotations"].as_object().unwrap();
         assert!(
@@ -269,8 +272,8 @@ fn secret_paths_match_the_mounts() {
         let all = overlay(name);
         let (node, proxy) = (&node(&all)["spec"], &proxy(&all)["spec"]);
         for (spec, file) in [
-            (node, of_node(&all, "INFINICACHE_SECRET_FILE")),
-            (proxy, of_proxy(&all, "INFINICACHE_SECRET_FILE")),
+            (node, node_variable(&all, "INFINICACHE_SECRET_FILE")),
+            (proxy, proxy_variable(&all, "INFINICACHE_SECRET_FILE")),
         ] {
             let mount = &spec["containers"][0]["volumeMounts"][0];
             assert_eq!(

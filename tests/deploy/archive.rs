@@ -30,7 +30,7 @@ fn unpack(archive: &Path, directory: &Path) {
     let mut tar = Command::new("tar");
     tar.arg("-xf").arg(archive).arg("-C").arg(directory);
     let output = outside::run(&mut tar);
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
 }
 
 fn read(path: &Path) -> Value {
@@ -73,7 +73,7 @@ fn image_has_everything_its_program_needs() {
     let program = inside(config["config"]["Entrypoint"][0].as_str().unwrap());
     let sections = |program: &Path| {
         let output = outside::run(Command::new("objdump").arg("-h").arg(program));
-        outside::said(&output)
+        outside::output_text(&output)
     };
     assert!(sections(&binary).contains(".debug_info"));
     assert!(!sections(&program).contains(".debug_info"));
@@ -92,7 +92,7 @@ fn image_has_everything_its_program_needs() {
         .arg(program);
     let output = outside::run(run.arg("--version"));
     let version = format!("infinicache {}\n", env!("CARGO_PKG_VERSION"));
-    assert_eq!(outside::said(&output), version);
+    assert_eq!(outside::output_text(&output), version);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn archive_is_reproducible() {
 fn missing_arguments_print_the_usage() {
     let output = outside::run(&mut Command::new(repository("docker/archive")));
     assert_eq!(output.status.code(), Some(2));
-    assert!(outside::said(&output).contains("Usage: docker/archive BINARY NAME:TAG"));
+    assert!(outside::output_text(&output).contains("Usage: docker/archive BINARY NAME:TAG"));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn archive_is_written_to_the_given_file() {
     let file = scratch.0.join("image.tar");
     let mut script = Command::new(repository("docker/archive"));
     let output = outside::run(script.arg(outside::infinicache()).arg(IMAGE).arg(&file));
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     assert!(output.stdout.is_empty());
     assert!(fs::read(file).unwrap() == archive());
 }
@@ -126,7 +126,7 @@ fn missing_binary_reports_the_build_command() {
     let missing = scratch.0.join("infinicache-node");
     let output = outside::run(script.arg(&missing).arg(IMAGE).arg(&file));
     assert_eq!(output.status.code(), Some(1));
-    let said = outside::said(&output);
+    let said = outside::output_text(&output);
     assert!(said.contains(missing.to_str().unwrap()), "{said}");
     assert!(
         said.contains("cargo build --release -p infinicache-node"),
@@ -155,7 +155,7 @@ fn documented_build_has_all_programs_and_features() {
     tree.args(build.unwrap().split(' '))
         .current_dir(repository(""));
     let output = outside::run(&mut tree);
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     let packages = String::from_utf8(output.stdout).unwrap();
     let features = |name: &str| {
         let line = packages

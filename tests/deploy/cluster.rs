@@ -52,7 +52,7 @@ impl Cluster {
 }
 
 fn checked_output(output: &Output, should_succeed: bool) -> String {
-    let said = outside::said(output);
+    let said = outside::output_text(output);
     assert_eq!(output.status.success(), should_succeed, "{said}");
     said
 }
@@ -67,7 +67,7 @@ fn assert_in_order(said: &str, expected: &[&str]) {
 #[test]
 fn all_steps_pass_on_a_healthy_cluster() {
     let cluster = Cluster::new("all-steps");
-    let said = said_by(&outside::run(&mut cluster.script()), true);
+    let said = checked_output(&outside::run(&mut cluster.script()), true);
     assert!(
         said.contains("done: install values doctor pods rolling"),
         "{said}"
@@ -87,7 +87,7 @@ fn all_steps_pass_on_a_healthy_cluster() {
 fn pod_list_larger_than_a_pipe_buffer_works() {
     let cluster = Cluster::with_nodes("long-list");
     let output = outside::run(cluster.script().env("NODES", "4000").arg("refused"));
-    let said = said_by(&output, true);
+    let said = checked_output(&output, true);
     assert!(
         said.contains("a wake without the secret is refused"),
         "{said}"
@@ -106,7 +106,7 @@ fn failed_step_prints_its_name_and_diagnostics() {
     ] {
         let cluster = Cluster::with_nodes(step);
         let output = outside::run(cluster.script().env("REFUSES", refused).arg(step));
-        let said = said_by(&output, false);
+        let said = checked_output(&output, false);
         let diagnostics = [
             "infinicache-node-13 ",
             "infinicache-node-13-00001-deployment-abc ",
@@ -123,7 +123,7 @@ fn failed_step_prints_its_name_and_diagnostics() {
 fn script_uses_the_given_namespace() {
     let cluster = Cluster::new("namespace");
     let output = outside::run(cluster.script().env("NAMESPACE", "other"));
-    said_by(&output, true);
+    checked_output(&output, true);
     let calls = cluster.calls();
     let elsewhere = [
         "other: ",
@@ -139,7 +139,7 @@ fn script_uses_the_given_namespace() {
         "{calls}"
     );
     let output = outside::run(cluster.script().env("NAMESPACE", "other").arg("install"));
-    said_by(&output, true);
+    checked_output(&output, true);
     let overlay = fs::read_to_string(cluster.0.0.join("kustomization.yaml")).unwrap();
     assert!(overlay.contains("\nnamespace: other\n"), "{overlay}");
 }

@@ -30,7 +30,7 @@ fn with_component(name: &str) -> Vec<Value> {
     )
     .unwrap();
     let output = outside::run(Command::new("kubectl").arg("kustomize").arg(&scratch.0));
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
 }
 

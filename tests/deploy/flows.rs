@@ -246,7 +246,7 @@ fn policies_allow_exactly_the_documented_flows() {
     for name in OVERLAYS {
         let all = overlay(name);
         let parties = parties(&all, name == "local");
-        let (expected, allowed) = (told(&parties), allowed(&all, &parties));
+        let (expected, allowed) = (documented(&parties), allowed(&all, &parties));
         let missing: Vec<_> = expected.difference(&allowed).collect();
         assert!(
             missing.is_empty(),
@@ -264,7 +264,7 @@ fn policies_allow_exactly_the_documented_flows() {
 fn every_policy_rule_is_needed() {
     let all = overlay("production");
     let parties = parties(&all, false);
-    let expected = told(&parties);
+    let expected = documented(&parties);
     for (index, policy) in all
         .iter()
         .enumerate()

@@ -62,7 +62,7 @@ fn node_requests(service: &Value) -> Amount {
         &template["metadata"]["annotations"]
             [format!("queue.sidecar.serving.knative.dev/{what}-resource-request")]
     };
-    of_pod(&template["spec"]).plus(Amount::read(sidecar("cpu"), sidecar("memory")), 1)
+    pod_requests(&template["spec"]).plus(Amount::read(sidecar("cpu"), sidecar("memory")), 1)
 }
 
 /// Returns the total requests of an overlay with `pods` pods per node.
@@ -76,7 +76,7 @@ fn requested(name: &str, pods: u64) -> Amount {
         .and_then(|it| it["spec"]["minReplicas"].as_u64());
     let sum = proxies.iter().fold(sum, |sum, proxy| {
         sum.plus(
-            of_pod(&proxy["spec"]["template"]["spec"]),
+            pod_requests(&proxy["spec"]["template"]["spec"]),
             proxy["spec"]["replicas"].as_u64().or(fewest).unwrap(),
         )
     });
@@ -84,7 +84,7 @@ fn requested(name: &str, pods: u64) -> Amount {
     assert!(!nodes.is_empty() && !proxies.is_empty());
     nodes
         .iter()
-        .fold(sum, |sum, node| sum.plus(of_node(node), pods))
+        .fold(sum, |sum, node| sum.plus(node_requests(node), pods))
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn user_tolerations_precede_the_defaults() {
         let mut helm = Command::new("helm");
         helm.arg("template").arg(repository("deploy/chart"));
         let output = outside::run(helm.arg(format!("--set-json=tolerations={value}")));
-        assert!(output.status.success(), "{}", outside::said(&output));
+        assert!(output.status.success(), "{}", outside::output_text(&output));
         let text = String::from_utf8(output.stdout).unwrap();
         let all: Vec<Value> = serde_saphyr::from_multiple(&text).unwrap();
         for name in ["infinicache-operator", "infinicache-doorman"] {

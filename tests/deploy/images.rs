@@ -57,7 +57,7 @@ fn node_image_contains_no_proxy_code() {
     tree.args(["--edges", "normal,build", "--prefix", "none"])
         .current_dir(repository("."));
     let output = outside::run(&mut tree);
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     let text = String::from_utf8(output.stdout).unwrap();
     let ours: std::collections::BTreeSet<&str> = text
         .lines()

@@ -14,7 +14,7 @@ use crate::{
     footprint::{bytes, millicores},
     shape::{
         Need::{May, Must},
-        Shape::{self, Fields, List, Map, OneOf, Only, Spelt, Text, Truth, Whole},
+        Shape::{self, Boolean, Fields, Integer, List, Map, Matching, OneOf, Only, Text},
     },
 };
 
@@ -24,7 +24,7 @@ const MAX_TIMEOUT: i64 = 600;
 /// The ports of Knative's sidecar.
 const RESERVED_PORTS: [i64; 7] = [8008, 8012, 8013, 8022, 8112, 9090, 9091];
 
-const NAME: Shape = Spelt("a DNS label", |text| {
+const NAME: Shape = Matching("a DNS label", |text| {
     text.len() <= 63
         && text.starts_with(|first: char| first.is_ascii_lowercase())
         && !text.ends_with('-')
@@ -33,8 +33,8 @@ const NAME: Shape = Spelt("a DNS label", |text| {
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
 });
 const LABELS: Shape = Map(&Text);
-const CPU: Shape = Spelt("an amount of CPU", |text| millicores(text).is_some());
-const MEMORY: Shape = Spelt("an amount of memory", |text| bytes(text).is_some());
+const CPU: Shape = Matching("an amount of CPU", |text| millicores(text).is_some());
+const MEMORY: Shape = Matching("an amount of memory", |text| bytes(text).is_some());
 
 fn is_integer_in(text: &str, low: i64, high: i64) -> bool {
     text.parse()
@@ -53,33 +53,33 @@ const ANNOTATIONS: Shape = Fields(&[
     (
         "autoscaling.knative.dev/min-scale",
         May,
-        Spelt("0 or more", |text| whole(text, 0, i64::MAX)),
+        Matching("0 or more", |text| is_integer_in(text, 0, i64::MAX)),
     ),
     ("autoscaling.knative.dev/max-scale", Must, OneOf(&["1"])),
     (
         "autoscaling.knative.dev/initial-scale",
         May,
-        Spelt("0 or more", |text| whole(text, 0, i64::MAX)),
+        Matching("0 or more", |text| is_integer_in(text, 0, i64::MAX)),
     ),
     (
         "autoscaling.knative.dev/target-burst-capacity",
         May,
-        Spelt("-1 or more", |text| whole(text, -1, i64::MAX)),
+        Matching("-1 or more", |text| is_integer_in(text, -1, i64::MAX)),
     ),
     (
         "autoscaling.knative.dev/window",
         May,
-        Spelt("6s to 1h", |text| seconds(text, 6, 3600)),
+        Matching("6s to 1h", |text| seconds(text, 6, 3600)),
     ),
     (
         "autoscaling.knative.dev/scale-down-delay",
         May,
-        Spelt("0s to 1h", |text| seconds(text, 0, 3600)),
+        Matching("0s to 1h", |text| seconds(text, 0, 3600)),
     ),
     (
         "autoscaling.knative.dev/scale-to-zero-pod-retention-period",
         May,
-        Spelt("0s to 1h", |text| seconds(text, 0, 3600)),
+        Matching("0s to 1h", |text| seconds(text, 0, 3600)),
     ),
     (
         "queue.sidecar.serving.knative.dev/cpu-resource-request",
@@ -129,11 +129,11 @@ const TEMPLATE: Shape = Fields(&[
         "spec",
         Must,
         Fields(&[
-            ("containerConcurrency", May, Whole(0, 1000)),
-            ("timeoutSeconds", Must, Whole(1, MAX_TIMEOUT)),
-            ("responseStartTimeoutSeconds", May, Whole(0, MAX_TIMEOUT)),
-            ("idleTimeoutSeconds", May, Whole(0, MAX_TIMEOUT)),
-            ("enableServiceLinks", May, Truth),
+            ("containerConcurrency", May, Integer(0, 1000)),
+            ("timeoutSeconds", Must, Integer(1, MAX_TIMEOUT)),
+            ("responseStartTimeoutSeconds", May, Integer(0, MAX_TIMEOUT)),
+            ("idleTimeoutSeconds", May, Integer(0, MAX_TIMEOUT)),
+            ("enableServiceLinks", May, Boolean),
             ("automountServiceAccountToken", May, Only(false)),
             ("serviceAccountName", May, NAME),
             (
@@ -150,7 +150,7 @@ const TEMPLATE: Shape = Fields(&[
 /// Returns one line for each part of `service` that Knative would reject or that would not work as
 /// intended.
 pub(crate) fn violations(service: &Value) -> Vec<String> {
-    let mut complaints = SERVICE.complaints("", service);
+    let mut complaints = SERVICE.violations("", service);
     let template = &service["spec"]["template"];
     let spec = &template["spec"];
     let container = &spec["containers"][0];

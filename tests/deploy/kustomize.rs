@@ -19,7 +19,7 @@ pub(crate) fn documents(path: &Path) -> Vec<Value> {
 pub(crate) fn overlay(name: &str) -> Vec<Value> {
     let directory = repository("deploy/overlays").join(name);
     let output = outside::run(Command::new("kubectl").arg("kustomize").arg(directory));
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
 }
 

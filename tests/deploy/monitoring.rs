@@ -46,7 +46,7 @@ fn prometheus_accepts_all_rules_and_queries() {
     // JSON is YAML too.
     fs::write(&file, json!({ "groups": groups }).to_string()).unwrap();
     let output = outside::run(Command::new("promtool").args(["check", "rules"]).arg(&file));
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn check_loss_alert(metric: &str, values: &str, firing: &[(u32, bool)]) {
     let file = scratch.0.join("test.yaml");
     fs::write(&file, test.to_string()).unwrap();
     let output = outside::run(Command::new("promtool").args(["test", "rules"]).arg(&file));
-    let said = outside::said(&output);
+    let said = outside::output_text(&output);
     assert!(output.status.success(), "{metric} {values}: {said}");
 }
 

@@ -14,7 +14,7 @@ use crate::{
 fn written(arguments: &[&str]) -> String {
     let mut command = Command::new(outside::infinicache());
     let output = outside::run(command.arg("manifests").args(arguments));
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -37,7 +37,7 @@ fn checked_in_nodes_are_up_to_date() {
 fn knative_accepts_all_overlay_nodes() {
     for name in OVERLAYS {
         for node in of_kind(&overlay(name), "serving.knative.dev/v1", "Service") {
-            assert_eq!(knative::complaints(node), [""; 0], "{name}");
+            assert_eq!(knative::violations(node), [""; 0], "{name}");
         }
     }
 }
@@ -51,7 +51,7 @@ fn knative_accepts_nodes_with_extreme_options() {
     ] {
         let arguments: Vec<&str> = arguments.split(' ').collect();
         for node in parsed(&written(&arguments)) {
-            assert_eq!(knative::complaints(&node), [""; 0], "{arguments:?}");
+            assert_eq!(knative::violations(&node), [""; 0], "{arguments:?}");
         }
     }
 }
@@ -59,7 +59,7 @@ fn knative_accepts_nodes_with_extreme_options() {
 #[test]
 fn only_spread_hosts_needs_a_feature_flag() {
     let nodes = parsed(&written(&["--spread-hosts", "--nodes", "1"]));
-    let complaints = knative::complaints(&nodes[0]);
+    let complaints = knative::violations(&nodes[0]);
     assert_eq!(
         complaints,
         [".spec.template.spec.topologySpreadConstraints: not allowed"]
@@ -72,5 +72,5 @@ fn invalid_option_fails_without_output() {
     let output = outside::run(command.args(["manifests", "--survive-outage", "2h"]));
     assert!(!output.status.success());
     assert!(output.stdout.is_empty());
-    assert!(outside::said(&output).contains("at most 3600s"));
+    assert!(outside::output_text(&output).contains("at most 3600s"));
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Command};
 use infinicache_operator::{
     Cache, OperatorSettings,
-    desired::{Desired, secrets::Fresh},
+    desired::{Desired, secrets::NewSecrets},
     install::{self, Installation},
     kinds::Kind,
 };
@@ -61,9 +61,9 @@ fn settings() -> OperatorSettings {
 fn objects_except_nodes(cache: &Cache) -> Vec<Value> {
     let settings = settings();
     let desired = Desired::new(cache, &settings).unwrap();
-    let fresh = Fresh::draw().unwrap();
+    let fresh = NewSecrets::generate().unwrap();
     let secrets = [desired.pool_secret(&fresh), desired.binding(Some("a"))];
-    let parts = desired.around().into_iter().chain(secrets);
+    let parts = desired.base_parts().into_iter().chain(secrets);
     parts.map(|part| json!(part.object)).collect()
 }
 
@@ -72,7 +72,7 @@ fn kubernetes_accepts_all_operator_objects() {
     let mut all = install::documents(&Installation::default());
     all.push(install::definition());
     for cache in caches() {
-        all.extend(around(&cache));
+        all.extend(objects_except_nodes(&cache));
     }
     for version in VERSIONS {
         let (is_valid, said) = validated(&all, version, "operator");
@@ -90,7 +90,7 @@ fn knative_accepts_all_operator_nodes() {
             // These fields record ownership by the cache, and mean nothing to Knative.
             let metadata = node["metadata"].as_object_mut().unwrap();
             metadata.retain(|field, _| !["ownerReferences", "annotations"].contains(&&**field));
-            assert_eq!(knative::complaints(&node), [""; 0]);
+            assert_eq!(knative::violations(&node), [""; 0]);
         }
     }
 }
@@ -103,7 +103,7 @@ fn proxy_accepts_the_operators_configuration() {
         .filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned()))
         .collect();
     for cache in caches() {
-        let all = around(&cache);
+        let all = objects_except_nodes(&cache);
         let proxy = all
             .iter()
             .find(|it| it["kind"] == Kind::DEPLOYMENT.kind)
@@ -136,7 +136,7 @@ fn operator_meets_the_restricted_profile() {
 #[test]
 fn policies_admit_external_clients_and_activator() {
     let [_, cache, _] = caches();
-    let all = around(&cache);
+    let all = objects_except_nodes(&cache);
     let policies: Vec<&Value> = all
         .iter()
         .filter(|it| it["kind"] == Kind::POLICY.kind)

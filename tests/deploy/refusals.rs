@@ -159,7 +159,7 @@ fn knative_rejects_each_invalid_node() {
             .replace("/A/", "/spec/template/metadata/annotations/");
         let mut node = good.clone();
         put(&mut node, &place, value);
-        let complaints = knative::complaints(&node);
+        let complaints = knative::violations(&node);
         assert_eq!(complaints.len(), 1, "{what}: {complaints:?}");
         assert!(complaints[0].contains(said), "{what}: {complaints:?}");
     }
@@ -174,7 +174,7 @@ pub(crate) fn validated(documents: &[Value], version: &str, name: &str) -> (bool
     let mut command = Command::new("kubernetes-validate");
     let output = outside::run(command.args(["--strict", "-k", version]).arg(&file));
     fs::remove_file(&file).unwrap();
-    (output.status.success(), outside::said(&output))
+    (output.status.success(), outside::output_text(&output))
 }
 
 /// Returns the documents that are not Knative Services.
@@ -187,7 +187,7 @@ fn without_knative(overlay: &[Value]) -> Vec<Value> {
 fn kubernetes_accepts_all_overlay_documents() {
     let doctor = documents(&repository("deploy/doctor.yaml"));
     for name in OVERLAYS {
-        let documents = [of_kubernetes(&overlay(name)), doctor.clone()].concat();
+        let documents = [without_knative(&overlay(name)), doctor.clone()].concat();
         assert!(documents.len() >= 11);
         for version in VERSIONS {
             let (is_valid, said) = validated(&documents, version, name);

@@ -11,7 +11,7 @@ fn script_fails_without_kubeconfig() {
     let mut script = Command::new(repository("tests/cluster/run"));
     let output = outside::run(script.env_remove("KUBECONFIG"));
     assert_eq!(output.status.code(), Some(2));
-    assert!(outside::said(&output).contains("KUBECONFIG"));
+    assert!(outside::output_text(&output).contains("KUBECONFIG"));
 }
 
 #[test]

@@ -42,11 +42,11 @@ impl Shape {
         let is_valid = match (self, value) {
             (Self::Text, Value::String(text)) => !text.is_empty(),
             (Self::OneOf(texts), Value::String(text)) => texts.contains(&text.as_str()),
-            (Self::Spelt(_, test), Value::String(text)) => test(text),
-            (Self::Whole(low, high), Value::Number(number)) => number
+            (Self::Matching(_, test), Value::String(text)) => test(text),
+            (Self::Integer(low, high), Value::Number(number)) => number
                 .as_i64()
                 .is_some_and(|number| (*low..=*high).contains(&number)),
-            (Self::Truth, Value::Bool(_)) => true,
+            (Self::Boolean, Value::Bool(_)) => true,
             (Self::Only(expected), Value::Bool(actual)) => expected == actual,
             (Self::List(least, most, shape), Value::Array(items)) => {
                 let mut complaints = Vec::new();
@@ -57,13 +57,13 @@ impl Shape {
                     ));
                 }
                 for (index, item) in items.iter().enumerate() {
-                    complaints.extend(shape.complaints(&format!("{path}[{index}]"), item));
+                    complaints.extend(shape.violations(&format!("{path}[{index}]"), item));
                 }
                 return complaints;
             }
             (Self::Map(shape), Value::Object(entries)) => {
                 let of_entry = |(key, value): (&String, &Value)| {
-                    shape.complaints(&format!("{path}.{key}"), value)
+                    shape.violations(&format!("{path}.{key}"), value)
                 };
                 return entries.iter().flat_map(of_entry).collect();
             }
@@ -86,9 +86,9 @@ impl Shape {
         match self {
             Self::Text => "a string".into(),
             Self::OneOf(texts) => texts.join(" or "),
-            Self::Spelt(what, _) => (*what).to_owned(),
-            Self::Whole(low, high) => format!("{low} to {high}"),
-            Self::Truth => "true or false".into(),
+            Self::Matching(what, _) => (*what).to_owned(),
+            Self::Integer(low, high) => format!("{low} to {high}"),
+            Self::Boolean => "true or false".into(),
             Self::Only(truth) => truth.to_string(),
             Self::List(..) => "a list".into(),
             Self::Map(_) | Self::Fields(_) | Self::Choice(_) => "an object".into(),
@@ -103,7 +103,7 @@ fn fields_of(fields: &[(&str, Need, Shape)], path: &str, entries: &Entries) -> V
     for (key, value) in entries {
         match fields.iter().find(|(name, ..)| name == key) {
             Some((.., shape)) => {
-                complaints.extend(shape.complaints(&format!("{path}.{key}"), value));
+                complaints.extend(shape.violations(&format!("{path}.{key}"), value));
             }
             None => complaints.push(format!("{path}.{key}: not allowed")),
         }
@@ -127,7 +127,7 @@ fn choice_of(choices: &[(&str, Shape)], path: &str, entries: &Entries) -> Vec<St
     for (key, value) in entries {
         match choices.iter().find(|(name, _)| name == key) {
             Some((_, shape)) => {
-                complaints.extend(shape.complaints(&format!("{path}.{key}"), value));
+                complaints.extend(shape.violations(&format!("{path}.{key}"), value));
             }
             None => complaints.push(format!("{path}.{key}: not allowed")),
         }

@@ -42,7 +42,7 @@ pub(crate) async fn proxy_metric(cluster: &Cluster, name: &str) -> usize {
 /// Waits until the metric `infinicache_proxy_{name}` equals `expected`.
 pub(crate) async fn until_proxy_metric(cluster: &Cluster, name: &str, expected: usize) {
     until(name, async || {
-        (figure(cluster, name).await == expected).then_some(())
+        (proxy_metric(cluster, name).await == expected).then_some(())
     })
     .await;
 }
@@ -88,26 +88,26 @@ async fn backed_up_values_survive_the_loss_of_all_nodes() {
     let store = Scratch::new("outlives");
     let cluster = Cluster::start(|up| backing_up(up, store.0.display())).await;
     let mut stored = Stored::new(&cluster, 1).await;
-    until_figure(&cluster, "objects_backed_up", SIZES.len()).await;
+    until_proxy_metric(&cluster, "objects_backed_up", SIZES.len()).await;
     let nodes = cluster.awake().await;
     nodes.iter().for_each(Node::freeze);
     nodes.iter().for_each(Node::kill);
-    until_figure(&cluster, "objects_parked", SIZES.len()).await;
+    until_proxy_metric(&cluster, "objects_parked", SIZES.len()).await;
     until("the cache is ready", async || cluster.is_ready().await).await;
     stored.assert_all().await;
-    assert_eq!(figure(&cluster, "objects_lost_total").await, 0);
+    assert_eq!(proxy_metric(&cluster, "objects_lost_total").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cache_sees_parked_values_and_changes_in_s3() {
     let s3 = Minio::start().await;
-    let start = || Cluster::start(|up| parking(s3.admit(up), "s3://bucket/cache"));
+    let start = || Cluster::start(|up| parking(s3.configure(up), "s3://bucket/cache"));
     let (cluster, large) = (start().await, Value::new(1, (17 << 20) + 5));
     let mut raw = cluster.raw().await;
     raw.set("large", &large).await;
     raw.ask("MSET deleted 1 overwritten 1 dated 1 moved 1")
         .await;
-    until_figure(&cluster, "objects_parked", 5).await;
+    until_proxy_metric(&cluster, "objects_parked", 5).await;
     for change in [
         "DEL deleted",
         "SETBIT overwritten 2 0",
@@ -136,10 +136,10 @@ async fn new_cache_sees_parked_values_and_changes_in_s3() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_store_fails_only_changes_to_backed_up_keys() {
     let s3 = Minio::start().await;
-    let cluster = Cluster::start(|up| backing_up(s3.admit(up), "s3://bucket")).await;
+    let cluster = Cluster::start(|up| backing_up(s3.configure(up), "s3://bucket")).await;
     let mut raw = cluster.raw().await;
     raw.ask("MSET first 1 second 1").await;
-    until_figure(&cluster, "objects_backed_up", 2).await;
+    until_proxy_metric(&cluster, "objects_backed_up", 2).await;
     s3.signal(Signal::STOP);
     for (command, expected) in [
         ("DEL first", "is unknown"),
@@ -153,9 +153,9 @@ async fn frozen_store_fails_only_changes_to_backed_up_keys() {
         let reply = raw.ask(command).await;
         assert!(reply.ends_with(expected), "{command}: {reply}");
     }
-    until_figure(&cluster, "store_failing", 1).await;
+    until_proxy_metric(&cluster, "store_failing", 1).await;
     s3.signal(Signal::CONT);
-    until_answer(&mut raw, "GET first", "$-1").await;
+    until_reply(&mut raw, "GET first", "$-1").await;
     assert_eq!(raw.ask("SET second 22").await, "+OK");
 }
 
@@ -168,17 +168,20 @@ async fn readers_share_one_fetch_and_restore_keeps_watch() {
     let (mut raw, value) = (cluster.raw().await, Value::new(1, 10 << 20));
     raw.set("key", &value).await;
     raw.ask("WATCH key").await;
-    until_figure(&cluster, "objects_parked", 1).await;
+    until_proxy_metric(&cluster, "objects_parked", 1).await;
     assert_eq!(
         join_all([(); 8].map(|()| value_of(&cluster, "key"))).await,
         [Some(value); 8]
     );
     // The value is parked again after a second, so a slow reader can restore it a second time.
     until("the value is restored", async || {
-        (figure(&cluster, "restored_objects_total").await >= 1).then_some(())
+        (proxy_metric(&cluster, "restored_objects_total").await >= 1).then_some(())
     })
     .await;
-    assert_eq!(figure(&cluster, "store_read_bytes_total").await >> 20, 10);
+    assert_eq!(
+        proxy_metric(&cluster, "store_read_bytes_total").await >> 20,
+        10
+    );
     raw.ask("MULTI").await;
     assert_eq!(raw.ask("EXEC").await, "*0");
 }
@@ -191,12 +194,12 @@ async fn full_pool_parks_and_full_store_evicts() {
     let (mut raw, value) = (cluster.raw().await, Value::new(1, 3 << 20));
     for count in 1..=5 {
         raw.set(&count.to_string(), &value).await;
-        until_figure(&cluster, "objects_backed_up", count).await;
+        until_proxy_metric(&cluster, "objects_backed_up", count).await;
     }
     assert_eq!(raw.ask("DBSIZE").await, ":5");
-    assert_eq!(figure(&cluster, "objects_parked").await, 3);
+    assert_eq!(proxy_metric(&cluster, "objects_parked").await, 3);
     raw.set("6", &value).await;
-    until_answer(&mut raw, "DBSIZE", ":5").await;
+    until_reply(&mut raw, "DBSIZE", ":5").await;
     let left = join_all(["1", "2", "3", "4", "5"].map(|key| value_of(&cluster, key))).await;
     assert_eq!(Vec::from_iter(left.into_iter().flatten()), [value; 4]);
 
@@ -213,7 +216,7 @@ async fn corrupt_blob_is_a_miss_and_absent_store_an_error() {
     let store = Scratch::new("damaged");
     let cluster = Cluster::start(|up| parking(up, store.0.display())).await;
     cluster.raw().await.set("key", &Value::new(1, 1_000)).await;
-    until_figure(&cluster, "objects_parked", 1).await;
+    until_proxy_metric(&cluster, "objects_parked", 1).await;
     let moved = store.0.with_extension("moved");
     fs::rename(&store.0, &moved).unwrap();
     assert!(
@@ -227,8 +230,8 @@ async fn corrupt_blob_is_a_miss_and_absent_store_an_error() {
     fs::rename(&moved, &store.0).unwrap();
     assert_eq!(cluster.raw().await.ask("EXISTS key").await, ":1");
     fs::write(store.0.join("blobs/1-0"), [0; 1_008]).unwrap();
-    until_answer(&mut cluster.raw().await, "GET key", "$-1").await;
-    until_figure(&cluster, "objects_lost_total", 1).await;
+    until_reply(&mut cluster.raw().await, "GET key", "$-1").await;
+    until_proxy_metric(&cluster, "objects_lost_total", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -277,10 +280,10 @@ async fn store_evicts_nothing_if_the_value_cannot_fit() {
         Cluster::start(|up| small(up).env("INFINICACHE_POLICY_FILE", policies.display())).await;
     let mut raw = cluster.raw().await;
     raw.ask("MSET cold 1 warm 123456789").await;
-    until_figure(&cluster, "objects_backed_up", 2).await;
+    until_proxy_metric(&cluster, "objects_backed_up", 2).await;
     raw.ask("SET new 12").await;
     until("the backup is overdue", async || {
-        (figure(&cluster, "backup_lag_seconds").await >= 3).then_some(())
+        (proxy_metric(&cluster, "backup_lag_seconds").await >= 3).then_some(())
     })
     .await;
     assert_eq!(raw.ask("DBSIZE").await, ":3");
@@ -293,7 +296,7 @@ async fn parking_is_preferred_to_evicting_without_a_backup() {
     let cluster = Cluster::start(|up| small(up).env("INFINICACHE_STORE_MAX_OBJECTS", 1)).await;
     let (mut raw, value) = (cluster.raw().await, Value::new(1, 3 << 20));
     raw.set("backed-up", &value).await;
-    until_figure(&cluster, "objects_backed_up", 1).await;
+    until_proxy_metric(&cluster, "objects_backed_up", 1).await;
     raw.ask("TOUCH backed-up").await;
     raw.set("waiting", &value).await;
     raw.set("new", &value).await;

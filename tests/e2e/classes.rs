@@ -37,7 +37,11 @@ async fn placement(cluster: &Cluster, key: &str) -> (String, String) {
 /// Waits until a value's first chunk is on a node whose name starts with `nodes`.
 async fn until_on(cluster: &Cluster, key: &str, nodes: &str) {
     until(nodes, async || {
-        place(cluster, key).await.0.starts_with(nodes).then_some(())
+        placement(cluster, key)
+            .await
+            .0
+            .starts_with(nodes)
+            .then_some(())
     })
     .await;
 }
@@ -75,7 +79,7 @@ async fn demotion_and_promotion_are_invisible_to_clients() {
     let mut stored = Stored::new(&cluster, 0).await;
     until("the value is demoted", async || {
         add(&mut stored, 1).await;
-        place(&cluster, "cold")
+        placement(&cluster, "cold")
             .await
             .0
             .starts_with("disk")
@@ -88,7 +92,7 @@ async fn demotion_and_promotion_are_invisible_to_clients() {
             raw.end_get(length, async || ()).await,
             Value::new(1, 500_000)
         );
-        place(&cluster, "cold")
+        placement(&cluster, "cold")
             .await
             .0
             .starts_with("node")
@@ -125,7 +129,7 @@ async fn disk_class_survives_node_and_disk_failures() {
     let holder = async || {
         // If the disk nodes wake slowly, the value is written to memory first.
         until_on(&cluster, "stored-6", "disk").await;
-        cluster.node(&place(&cluster, "stored-6").await.0).await
+        cluster.node(&placement(&cluster, "stored-6").await.0).await
     };
     for end in [Node::terminate, Node::kill] {
         let node = holder().await;
@@ -148,7 +152,7 @@ async fn disk_class_survives_node_and_disk_failures() {
                 .then_some(())
         })
         .await;
-        cluster.until_whole(stored.keys()).await;
+        cluster.until_fully_redundant(stored.keys()).await;
     }
     // Simulate a disk failure by truncating the node's open files.
     for open in fs::read_dir(format!("/proc/{}/fd", holder().await.pids[0])).unwrap() {
@@ -229,7 +233,7 @@ async fn new_policy_applies_class_and_code_to_old_values() {
     .unwrap();
     until_on(&cluster, "stored-0", "disk").await;
     until("the value is re-encoded", async || {
-        (place(&cluster, "stored-1").await.1 == "1+2").then_some(())
+        (placement(&cluster, "stored-1").await.1 == "1+2").then_some(())
     })
     .await;
     stored.assert_all().await;
@@ -275,6 +279,10 @@ async fn unit_min_is_set_by_flag_and_by_policy() {
         ("thin", 20_000, "2+1"),
     ] {
         raw.set(key, &Value::new(1, size)).await;
-        assert_eq!(place(&cluster, key).await.1, code, "{key}, {size} bytes");
+        assert_eq!(
+            placement(&cluster, key).await.1,
+            code,
+            "{key}, {size} bytes"
+        );
     }
 }

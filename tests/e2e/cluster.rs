@@ -97,7 +97,7 @@ impl Cluster {
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             up,
-            _said: stdout,
+            _stdout: stdout,
             log,
             redis: local(redis),
             admin: local(admin),
@@ -206,7 +206,7 @@ impl Cluster {
     /// Returns the process ID of the first proxy, waiting until it is running.
     pub(crate) async fn proxy(&self) -> u64 {
         until("the proxy is running", async || {
-            self.told("/proxy").await["pid"].as_u64()
+            self.activator_page("/proxy").await["pid"].as_u64()
         })
         .await
     }
@@ -321,7 +321,7 @@ pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<
             Instant::now() < deadline,
             "timed out after {PATIENCE:?} waiting until: {what}"
         );
-        time::sleep(LOOK).await;
+        time::sleep(POLL_INTERVAL).await;
     }
 }
 

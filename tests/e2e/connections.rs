@@ -29,7 +29,7 @@ async fn connect_many(cluster: &Cluster, count: usize) -> (Vec<Raw>, Vec<String>
 #[tokio::test]
 async fn clients_may_exceed_the_soft_open_file_limit() {
     let cluster = Cluster::start(|up| up.open_files(256, 4096)).await;
-    let (_clients, replies) = crowd(&cluster, 300).await;
+    let (_clients, replies) = connect_many(&cluster, 300).await;
     assert!(replies.iter().all(|line| line == "+PONG"), "{replies:?}");
     assert_eq!(cluster.page("/readyz").await.0, 200);
 }
@@ -49,7 +49,7 @@ async fn hard_open_file_limit_reserves_nodes_and_probes() {
     ];
     assert_eq!(lines, ["$10", "maxclients", "$3", "128"]);
 
-    let (_clients, replies) = crowd(&cluster, 200).await;
+    let (_clients, replies) = connect_many(&cluster, 200).await;
     let served = replies.iter().filter(|line| *line == "+PONG").count();
     let refused = replies.iter().filter(|line| *line == TOO_MANY).count();
     assert_eq!((served, refused), (127, 73), "{replies:?}");

@@ -129,12 +129,12 @@ async fn terminate_concurrently(count: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_to_more_nodes_than_parity_loses_nothing() {
-    terminate_at_once(5).await;
+    terminate_concurrently(5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_to_all_nodes_loses_nothing() {
-    terminate_at_once(usize::MAX).await;
+    terminate_concurrently(usize::MAX).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -296,7 +296,7 @@ impl Cache<'_> {
                 let mut command = Command::new(outside::infinicache());
                 let flags = self.setup.connection_flags(*address, self.is_tls);
                 let output = command.args(arguments).args(flags).output().await.unwrap();
-                assert!(output.status.success(), "{}", outside::said(&output));
+                assert!(output.status.success(), "{}", outside::output_text(&output));
                 output.stdout
             };
             run(&["put", "file", file.to_str().unwrap()]).await;

@@ -223,7 +223,7 @@ fn proxy_rejects_empty_oversized_and_invalid_files() {
                 .args(["--nodes", &format!("n=http://127.0.0.1:{admin}"), flag])
                 .arg(file),
         );
-        let text = outside::said(&output);
+        let text = outside::output_text(&output);
         assert!(!output.status.success());
         assert!(text.contains(file.to_str().unwrap()), "{flag}: {text}");
         assert!(text.contains(reason), "{flag}: {text}");
@@ -245,7 +245,7 @@ async fn files_accept_utf16_comments_and_any_unit() {
             .args(["job", "start", "sort", "--capacity", "1.5Mi", "--ttl", "2d"])
             .env("INFINICACHE_POLICY_FILE", &policies),
     );
-    assert!(job.status.success(), "{}", outside::said(&job));
+    assert!(job.status.success(), "{}", outside::output_text(&job));
     let edited = fs::read_to_string(&policies).unwrap();
     assert!(edited.starts_with("a/*\tTTL=1d  # a day\n"), "{edited}");
     write(&files, "policies", utf16(&edited));
@@ -288,5 +288,5 @@ async fn byte_order_mark_is_not_part_of_a_password() {
             .arg("--password-file")
             .arg(write(&files, "of-client", utf16("hunter2\n"))),
     );
-    assert_eq!(get.stdout, b"value", "{}", outside::said(&get));
+    assert_eq!(get.stdout, b"value", "{}", outside::output_text(&get));
 }

@@ -110,7 +110,7 @@ async fn flushed_values_do_not_return_from_the_store() {
     let mut redis = cluster.redis().await;
     fill(&mut redis, 100).await;
     until("all are backed up", async || {
-        (figure(&cluster, "objects_backed_up").await == 100.0).then_some(())
+        (proxy_metric(&cluster, "objects_backed_up").await == 100.0).then_some(())
     })
     .await;
     let nodes = cluster.awake().await;

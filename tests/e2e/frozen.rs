@@ -35,7 +35,7 @@ async fn freeze(cluster: &Cluster, stored: &mut Stored, until_lost: bool) {
     stored.assert_all().await;
     node.thaw();
     stored.assert_all().await;
-    cluster.until_whole(stored.keys()).await;
+    cluster.until_fully_redundant(stored.keys()).await;
     stored.assert_all().await;
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
@@ -83,7 +83,7 @@ async fn indispensable_frozen_nodes_are_not_declared_lost() {
         })
         .await;
         frozen.iter().for_each(Node::thaw);
-        cluster.until_whole(stored.keys()).await;
+        cluster.until_fully_redundant(stored.keys()).await;
         stored.assert_all().await;
     }
     let metrics = cluster.metrics().await;

@@ -68,7 +68,7 @@ async fn disconnect_mid_value_keeps_the_old_value() {
     raw.send_part(&new, 0, SIZE / 2).await;
     old.assert_is(&cluster.client().await.get("key").await.unwrap());
     drop(raw);
-    until_given_up(&cluster, &old).await;
+    until_aborted(&cluster, &old).await;
 }
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn disconnect_before_final_crlf_keeps_the_old_value() {
     // Everything except the CRLF that ends the command.
     raw.send_part(&Value::new(2, SIZE), 0, SIZE).await;
     drop(raw);
-    until_given_up(&cluster, &old).await;
+    until_aborted(&cluster, &old).await;
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn stalled_writer_is_dropped_and_old_value_kept() {
     raw.begin_set("key", SIZE).await;
     raw.send_part(&Value::new(2, SIZE), 0, SIZE / 2).await;
     raw.closed().await;
-    until_given_up(&cluster, &old).await;
+    until_aborted(&cluster, &old).await;
     let stalled = until("the dropped client is counted", async || {
         let metrics = cluster.metrics().await;
         let name = "infinicache_proxy_connections_closed_total";
@@ -136,7 +136,7 @@ async fn cancelled_put_keeps_the_old_value() {
             (open > 0.0).then_some(())
         }) => {}
     }
-    until_given_up(&cluster, &old).await;
+    until_aborted(&cluster, &old).await;
 }
 
 #[tokio::test]
@@ -159,5 +159,5 @@ async fn killed_smart_client_keeps_the_old_value() {
     })
     .await;
     put.kill().await.unwrap();
-    until_given_up(&cluster, &old).await;
+    until_aborted(&cluster, &old).await;
 }

@@ -120,7 +120,7 @@ async fn replaced_nodes_leave_the_view_while_pods_remain() {
         "departing members should acknowledge the view change"
     );
     // Keep running for longer than a lease.
-    until_answered(&platform, 1500.0).await;
+    until_served(&platform, 1500.0).await;
     traffic.stop().await.assert_clean();
     stored.assert_all().await;
     assert_nothing_lost(&platform).await;
@@ -179,7 +179,7 @@ async fn api_server_outage_does_not_affect_clients() {
     assert!(platform.node("infinicache-node-13").await.is_some());
     assert!(platform.node("infinicache-node-14").await.is_none());
 
-    platform.api.start_again().await;
+    platform.api.restart().await;
     until("the proxy learns about the new node", async || {
         platform.node("infinicache-node-14").await
     })
@@ -190,7 +190,7 @@ async fn api_server_outage_does_not_affect_clients() {
         (platform.metrics().await.of(FAILURES, "reason", "gone") >= 1.0).then_some(())
     })
     .await;
-    until_answered(&platform, 1000.0).await;
+    until_served(&platform, 1000.0).await;
     traffic.stop().await.assert_clean();
     stored.assert_all().await;
     assert_nothing_lost(&platform).await;
@@ -347,13 +347,13 @@ fn install_prerequisites(platform: &Platform) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_accepts_manifests_and_finds_missing_rights() {
     let platform = Platform::start().await;
-    administered(&platform);
+    install_prerequisites(&platform);
     let expected = [
         "doubtful secret infinicache no client password is set",
         "unknown wakes skipped for 14 nodes: their names do not resolve outside the cluster",
     ];
     assert_eq!(
-        examined(&platform).await,
+        run_doctor(&platform).await,
         (true, expected.map(String::from).to_vec())
     );
 
@@ -361,7 +361,7 @@ async fn doctor_accepts_manifests_and_finds_missing_rights() {
     platform.api.change(&role, |role| {
         role["rules"][1]["verbs"] = json!(["get", "list"]);
     });
-    let (is_good, problems) = examined(&platform).await;
+    let (is_good, problems) = run_doctor(&platform).await;
     assert!(!is_good);
     let expected = "bad rights of the proxy not allowed to watch pods";
     assert!(problems.iter().any(|it| it == expected), "{problems:?}");

@@ -181,7 +181,7 @@ async fn bench_compares_two_targets() {
     let document = json.json();
     let workload = &document["workloads"][0];
     assert_eq!(workload["rounds"].as_array().unwrap().len(), 4);
-    assert!(stretch(workload) >= 1.5, "of 2+1");
+    assert!(memory_overhead(workload) >= 1.5, "of 2+1");
     for memory in workload["memory"].as_array().unwrap() {
         assert!(memory["used"].as_u64() > workload["bytes"].as_u64());
         assert!(memory["resident"].as_u64().unwrap() > 0);
@@ -220,7 +220,7 @@ async fn bench_starts_and_stops_its_own_caches() {
     let nodes: Vec<_> = workloads.iter().map(|it| place(it, "nodes")).collect();
     assert_eq!(nodes, [3, 3, 5, 5]);
     // Three nodes hold full copies; five use the widest code that fits.
-    let used: Vec<_> = workloads.iter().map(stretch).collect();
+    let used: Vec<_> = workloads.iter().map(memory_overhead).collect();
     assert!(used[1] > 2.9 && used[3] < 2.0, "{used:?}");
     let page = fs::read_to_string(&html.0).unwrap();
     for curve in [

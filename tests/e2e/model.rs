@@ -56,7 +56,7 @@ struct Test {
     client: Client,
     random: Random,
     entries: HashMap<String, Entry>,
-    failed: Vec<Hurt>,
+    failed: Vec<FailedNode>,
     /// The number of misses that no delete or expiry explains.
     missed: u32,
     last: Value,
@@ -71,7 +71,7 @@ async fn reads_match_the_model_under_node_failures() {
         cluster,
         random: Random::new("model"),
         entries: HashMap::new(),
-        hurt: Vec::new(),
+        failed: Vec::new(),
         missed: 0,
         last: Value::new(1, 0),
     };
@@ -257,7 +257,7 @@ impl Test {
 
     /// Kills or freezes a node. If `PARITY` nodes have already failed, recovers instead.
     async fn disturb(&mut self) {
-        if self.hurt.len() == PARITY {
+        if self.failed.len() == PARITY {
             self.recover().await;
             return;
         }
@@ -269,7 +269,7 @@ impl Test {
                 .iter()
                 .find(|seen| seen.name == node.name)
                 .unwrap();
-            let is_hurt = self.hurt.iter().any(|hurt| hurt.node.name == node.name);
+            let is_hurt = self.failed.iter().any(|hurt| hurt.node.name == node.name);
             if let (false, NodeState::Active, Some(instance)) = (is_hurt, seen.state, seen.instance)
             {
                 candidates.push((node, instance));
@@ -285,17 +285,17 @@ impl Test {
         } else {
             node.kill();
         }
-        let hurt = Hurt {
+        let hurt = FailedNode {
             node,
             instance,
             frozen,
         };
-        self.hurt.push(hurt);
+        self.failed.push(hurt);
     }
 
     /// Thaws the frozen nodes and waits until all values are repaired.
     async fn recover(&mut self) {
-        for hurt in std::mem::take(&mut self.hurt) {
+        for hurt in std::mem::take(&mut self.failed) {
             let thawed_at = Instant::now();
             if hurt.frozen {
                 hurt.node.thaw();
@@ -315,7 +315,7 @@ impl Test {
             .await;
         }
         self.cluster
-            .until_whole(self.entries.keys().map(String::as_str))
+            .until_fully_redundant(self.entries.keys().map(String::as_str))
             .await;
     }
 }

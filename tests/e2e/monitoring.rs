@@ -64,7 +64,7 @@ async fn alerts_and_dashboards_use_existing_metrics() {
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     });
     let ready = serde_json::from_value(ready).unwrap();
-    operator.tell("acme", "media", Some(&[ready]));
+    operator.set_conditions("acme", "media", Some(&[ready]));
     let pages = [
         of_leader,
         Lobby::default().metrics.render(),

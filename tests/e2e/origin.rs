@@ -47,7 +47,7 @@ async fn respond(
     let writer = site.writer.load(SeqCst);
     site.requests.fetch_add(1, SeqCst);
     let _open = site.gate.read().await;
-    let (short, long) = (Value::new(writer, SHORT).bytes(), Value::new(writer, LONG));
+    let (short, long) = (Value::new(writer, SMALL).bytes(), Value::new(writer, LARGE));
     let plain = Response::builder();
     let tagged = Response::builder()
         .header("etag", format!("\"{writer}\""))
@@ -74,7 +74,7 @@ async fn respond(
             let part = long.part(first.parse().unwrap(), last.parse::<u64>().unwrap() + 1);
             tagged
                 .status(206)
-                .header("content-range", format!("bytes {first}-{last}/{LONG}"))
+                .header("content-range", format!("bytes {first}-{last}/{LARGE}"))
                 .body(part.into())
         }
         _ => plain.status(500).body(Body::empty()),
@@ -92,7 +92,7 @@ async fn start_with_site() -> (Cluster, Arc<Site>, Scratch) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let routes = Router::new()
-        .route("/{name}", get(answer))
+        .route("/{name}", get(respond))
         .with_state(site.clone());
     tokio::spawn(axum::serve(listener, routes).into_future());
     let files = Scratch::new(&format!("site-{}", address.port()));
@@ -119,7 +119,7 @@ async fn writer_of(cluster: &Cluster, key: &str) -> RedisResult<Option<u32>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_readers_share_one_fetch() {
-    let (cluster, site, _files) = before_site().await;
+    let (cluster, site, _files) = start_with_site().await;
     for (key, requests) in [
         ("web/short", 1),
         ("web/a b?#%", 1),
@@ -139,7 +139,7 @@ async fn all_readers_share_one_fetch() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delete_invalidates_a_fill_in_progress() {
-    let (cluster, site, _files) = before_site().await;
+    let (cluster, site, _files) = start_with_site().await;
     let mut raw = cluster.raw().await;
     for (writer, delete) in [(2, "DEL web/short"), (3, "FLUSHDB")] {
         raw.ask(delete).await;
@@ -167,7 +167,7 @@ async fn delete_invalidates_a_fill_in_progress() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn range_read_fetches_current_origin_version() {
-    let (cluster, site, _files) = before_site().await;
+    let (cluster, site, _files) = start_with_site().await;
     for (writer, start) in [(1, 3_000_000), (2, 7_000_000)] {
         site.writer.store(writer, SeqCst);
         let part: Vec<u8> = cluster
@@ -176,7 +176,7 @@ async fn range_read_fetches_current_origin_version() {
             .getrange("web/long", start as isize, start as isize + 99)
             .await
             .unwrap();
-        assert_eq!(part, Value::new(writer, LONG).part(start, start + 100));
+        assert_eq!(part, Value::new(writer, LARGE).part(start, start + 100));
     }
     let read = cluster
         .metrics()
@@ -188,7 +188,7 @@ async fn range_read_fetches_current_origin_version() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn origin_errors_are_not_misses_and_writes_fail() {
-    let (cluster, site, _files) = before_site().await;
+    let (cluster, site, _files) = start_with_site().await;
     let mut raw = cluster.raw().await;
     for (command, expected) in [
         ("GET web/broken", "-TRYAGAIN"),
@@ -217,8 +217,8 @@ async fn origin_errors_are_not_misses_and_writes_fail() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_reload_unless_the_file_is_invalid() {
-    let (cluster, _, files) = before_site().await;
-    fs::write(files.0.join("long"), Value::new(7, LONG).bytes()).unwrap();
+    let (cluster, _, files) = start_with_site().await;
+    fs::write(files.0.join("long"), Value::new(7, LARGE).bytes()).unwrap();
     let policies = files.0.join("policies");
     replace_file(
         &policies,
@@ -268,7 +268,7 @@ async fn s3_origin_serves_objects_and_reports_bad_bucket() {
     // The origin object is the cache's own backup blob, which starts with the value's first block.
     let cluster = Cluster::start(|up| {
         let up = s3
-            .admit(up)
+            .configure(up)
             .nodes(3)
             .code(2, 1)
             .env("INFINICACHE_POLICY_FILE", policies.display());
@@ -276,13 +276,13 @@ async fn s3_origin_serves_objects_and_reports_bad_bucket() {
             .env("INFINICACHE_BACKUP_AFTER", "0s")
     })
     .await;
-    let (mut redis, value) = (cluster.redis().await, Value::new(1, LONG));
+    let (mut redis, value) = (cluster.redis().await, Value::new(1, LARGE));
     cluster.raw().await.set("key", &value).await;
     let blob = until("the backup is in S3", async || {
         redis.get::<_, Option<Vec<u8>>>("s3/1-0").await.unwrap()
     })
     .await;
-    assert_eq!(blob.len() as u64, LONG + 80);
+    assert_eq!(blob.len() as u64, LARGE + 80);
     value.assert_part(0, &blob[..1 << 20]);
     assert_eq!(writer_of(&cluster, "s3/none").await, Ok(None));
     assert!(writer_of(&cluster, "wrong/hidden").await.is_err());
@@ -295,7 +295,7 @@ async fn s3_origin_serves_objects_and_reports_bad_bucket() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transaction_does_not_deadlock_with_fills() {
-    let (cluster, site, _files) = before_site().await;
+    let (cluster, site, _files) = start_with_site().await;
     let keys: Vec<String> = (0..100).map(|it| format!("web/tiny{it}")).collect();
     let closed = site.gate.write().await;
     let readers = join_all(

@@ -14,7 +14,7 @@ use redis::AsyncCommands;
 
 use crate::{
     cluster::{Cluster, until},
-    outside::{self, said},
+    outside::{self, output_text},
     processes::ports,
 };
 
@@ -43,8 +43,8 @@ fn client(program: &str) -> Command {
 fn run(command: &mut Command, server: SocketAddr) -> String {
     let port = server.port().to_string();
     let output = outside::run(command.env("REDIS_PORT", port));
-    assert!(output.status.success(), "{}", said(&output));
-    said(&output)
+    assert!(output.status.success(), "{}", output_text(&output));
+    output_text(&output)
 }
 
 /// Runs a Python script against a new cache.
@@ -181,7 +181,7 @@ fn pip_program(program: &str) -> Option<PathBuf> {
 /// A repeated compilation hits the cache, and sccache's entries have the configured TTL.
 #[tokio::test]
 async fn sccache() {
-    let program = of_pip("sccache").expect("sccache must be installed from PyPI");
+    let program = pip_program("sccache").expect("sccache must be installed from PyPI");
     let cluster = Cluster::start(|up| up).await;
     // sccache turns read-only if its first write times out, so wake the nodes before it starts.
     let mut redis = cluster.redis().await;

@@ -69,7 +69,7 @@ fn check(text: &str) {
     let mut input = tool.stdin.take().unwrap();
     input.write_all(text.as_bytes()).unwrap();
     drop(input);
-    assert_eq!(outside::said(&tool.wait_with_output().unwrap()), "");
+    assert_eq!(outside::output_text(&tool.wait_with_output().unwrap()), "");
 }
 
 #[tokio::test]

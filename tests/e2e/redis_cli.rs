@@ -176,15 +176,15 @@ async fn interactive_mode_has_hints_and_help() {
         ("SELECT 3\r", "[3]> "),
     ] {
         if !keys.starts_with('\x15') {
-            terminal.sees(&prompt).await;
+            terminal.wait_for(&prompt).await;
         }
-        terminal.types(keys).await;
-        terminal.sees(text).await;
+        terminal.type_keys(keys).await;
+        terminal.wait_for(text).await;
     }
 
     let mut stats = Terminal::open(&format!("{program} --stat -i 0.1"));
-    stats.sees("keys").await;
-    stats.sees("(+1)").await;
+    stats.wait_for("keys").await;
+    stats.wait_for("(+1)").await;
     let mut latency = Terminal::open(&format!("{program} --latency"));
-    latency.sees("samples)").await;
+    latency.wait_for("samples)").await;
 }

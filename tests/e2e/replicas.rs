@@ -44,7 +44,7 @@ pub(crate) async fn roles(cluster: &Cluster) -> (Replica, Vec<Replica>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_proxy_serves_the_same_data() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     let mut clients = Vec::new();
     for replica in others.iter().chain([&leader]) {
@@ -68,7 +68,7 @@ async fn every_proxy_serves_the_same_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn smart_client_can_use_any_proxy() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, mut all) = roles(&cluster).await;
     all.push(leader);
     for (number, replica) in (0..).zip(&all) {
@@ -84,7 +84,7 @@ async fn smart_client_can_use_any_proxy() {
 /// Sends `signal` to the leader while clients of the followers are active. Returns how many of
 /// their commands got `INDOUBT`.
 async fn lose_leader_by(signal: Signal) -> u64 {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     let load = Load::default();
     let clients = (0..6).map(|client| work(others[client % 2].redis, client, &load));
@@ -130,7 +130,7 @@ async fn leader_sigterm_leaves_no_command_in_doubt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_fails_no_request() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     let ports = [leader.redis, others[0].redis, others[1].redis];
     let value = Value::new(1, 5_000_000);
@@ -176,7 +176,7 @@ async fn until_write_is_open(leader: &Replica) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_follower_commits_at_the_next_leader() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     let mut slow = Raw::connect(others[0].redis).await;
     let value = Value::new(1, 3_000_000);
@@ -200,7 +200,7 @@ async fn draining_follower_commits_at_the_next_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxies_share_scripts_users_and_settings() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (_, others) = roles(&cluster).await;
     let mut one = Raw::connect(others[0].redis).await;
     let mut other = Raw::connect(others[1].redis).await;
@@ -220,7 +220,7 @@ async fn proxies_share_scripts_users_and_settings() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn front_does_not_leave_a_paused_leader() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (_, others) = roles(&cluster).await;
     let front = Front::start_at(others[0].redis, &[]).await;
     let mut client = front.raw().await;
@@ -249,7 +249,7 @@ async fn scan(client: &mut Raw, cursor: &str, seen: &mut BTreeSet<String>) -> St
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cursors_watches_and_ttls_survive_failover() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     let mut one = Raw::connect(others[0].redis).await;
     let mut other = Raw::connect(others[1].redis).await;
@@ -286,7 +286,7 @@ async fn cursors_watches_and_ttls_survive_failover() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn front_finds_the_leader_through_a_follower() {
     for signal in [Signal::KILL, Signal::STOP] {
-        let cluster = three().await;
+        let cluster = start_three_proxies().await;
         let (leader, others) = roles(&cluster).await;
         let front = Front::start_at(others[0].redis, &[]).await;
         let (mut client, value) = (front.raw().await, Value::new(1, 5_000_000));
@@ -303,7 +303,7 @@ async fn front_finds_the_leader_through_a_follower() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn freezing_all_nodes_loses_no_value() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (_, others) = roles(&cluster).await;
     let (mut client, value) = (
         Raw::connect(others[0].redis).await,
@@ -328,7 +328,7 @@ async fn freezing_all_nodes_loses_no_value() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failover_of_an_empty_cache_wakes_no_node() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     kill(leader.process, Signal::KILL);
     let mut client = Raw::connect(others[0].redis).await;
@@ -341,7 +341,7 @@ async fn failover_of_an_empty_cache_wakes_no_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_transfers_survive_failover() {
     for signal in [Signal::TERM, Signal::KILL, Signal::STOP] {
-        let cluster = three().await;
+        let cluster = start_three_proxies().await;
         let (leader, others) = roles(&cluster).await;
         transfer_across(others[1].redis, async { kill(leader.process, signal) }).await;
         if signal == Signal::STOP {
@@ -352,7 +352,7 @@ async fn large_transfers_survive_failover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_leader_serves_new_follower_clients() {
-    let cluster = three().await;
+    let cluster = start_three_proxies().await;
     let (leader, others) = roles(&cluster).await;
     let mut slow = Raw::connect(leader.redis).await;
     let value = Value::new(1, 20_000_000);

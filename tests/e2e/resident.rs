@@ -55,7 +55,7 @@ async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
         let metrics = cluster.metrics().await;
         let accounted = metrics.total("infinicache_node_used_bytes") as u64;
         let resident = metrics.total("infinicache_node_resident_bytes") as u64;
-        let is_bounded = resident <= accounted / 10 * 11 + BESIDES;
+        let is_bounded = resident <= accounted / 10 * 11 + OVERHEAD;
         println!("{when}: {accounted} bytes accounted, {resident} resident");
         (held.contains(&accounted) && is_bounded).then_some(())
     })
@@ -68,7 +68,7 @@ async fn resident_memory_tracks_accounted_bytes() {
     let cluster = Cluster::start(|up| up.nodes(1).code(1, 0).memory(&memory)).await;
     let mut redis = cluster.redis().await;
     let mut random = Random::new("resident");
-    for (shortest, longest) in SORTS {
+    for (shortest, longest) in SIZE_RANGES {
         let mut length = || (shortest + random.below(longest - shortest + 1)) as usize;
         let (mut values, mut bytes) = (Vec::new(), 0);
         while bytes < CAPACITY {

@@ -131,7 +131,7 @@ async fn restart_tolerates_failed_nodes() {
     stored.reconnect(&cluster).await;
     stored.assert_all().await;
     frozen.thaw();
-    cluster.until_whole(stored.keys()).await;
+    cluster.until_fully_redundant(stored.keys()).await;
     stored.assert_all().await;
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
@@ -143,7 +143,11 @@ async fn second_proxy_is_refused_and_exits() {
         Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut stored = Stored::new(&cluster, 3).await;
     for _ in 0..2 {
-        let (succeeded, log) = cluster.start_another_proxy(&[LEASE]).await.ended().await;
+        let (succeeded, log) = cluster
+            .start_another_proxy(&[LEASE])
+            .await
+            .wait_for_exit()
+            .await;
         assert!(!succeeded);
         assert!(log.contains("another proxy leads this pool"), "{log}");
         stored.assert_all().await;

@@ -29,7 +29,7 @@ async fn try_set(redis: &mut MultiplexedConnection, key: &str, value: &Value) ->
 async fn fill(redis: &mut MultiplexedConnection, values: u32) {
     for number in 0..values {
         let value = Value::new(number, MIB);
-        assert!(stored(redis, &number.to_string(), &value).await);
+        assert!(try_set(redis, &number.to_string(), &value).await);
     }
 }
 
@@ -46,7 +46,7 @@ async fn value_being_scrubbed_can_be_evicted() {
     })
     .await;
     let other = Value::new(2, size);
-    assert!(stored(&mut redis, "b", &other).await);
+    assert!(try_set(&mut redis, "b", &other).await);
     other.assert_is(&redis.get::<_, Vec<u8>>("b").await.unwrap());
     assert_eq!(redis.get::<_, Option<Vec<u8>>>("a").await.unwrap(), None);
     assert_eq!(removed(&cluster, "evicted").await, 1);
@@ -69,14 +69,14 @@ async fn stalled_reader_causes_no_needless_eviction() {
     }
 
     // Each node can hold 7.7 MiB, of which the reader pins 2 MiB.
-    assert!(!stored(&mut redis, "large", &Value::new(200, 24 * MIB)).await);
+    assert!(!try_set(&mut redis, "large", &Value::new(200, 24 * MIB)).await);
     assert_eq!(
         removed(&cluster, "evicted").await,
         0,
         "the value could never fit"
     );
     // The other values take 0.25 MiB each per node, so some of them must be evicted for this one.
-    assert!(stored(&mut redis, "large", &Value::new(201, 16 * MIB)).await);
+    assert!(try_set(&mut redis, "large", &Value::new(201, 16 * MIB)).await);
     let evicted = removed(&cluster, "evicted").await;
     assert!((1..=4).contains(&evicted), "{evicted} values were evicted");
     // The reader can still finish.
@@ -89,10 +89,10 @@ async fn large_overwrite_evicts_old_value_unless_needed() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
     let mut redis = cluster.redis().await;
     let mut value = Value::new(1, 20 * MIB);
-    assert!(stored(&mut redis, "key", &value).await);
+    assert!(try_set(&mut redis, "key", &value).await);
     for times in 1..=2 {
         value = value.next(value.size);
-        assert!(stored(&mut redis, "key", &value).await);
+        assert!(try_set(&mut redis, "key", &value).await);
         value.assert_is(&redis.get::<_, Vec<u8>>("key").await.unwrap());
         assert_eq!(removed(&cluster, "evicted").await, times);
     }
@@ -132,7 +132,7 @@ async fn stalled_writes_do_not_evict_for_unsent_bytes() {
     }
     // A complete write still succeeds.
     let value = Value::new(200, MIB);
-    assert!(stored(&mut redis, "whole", &value).await);
+    assert!(try_set(&mut redis, "whole", &value).await);
     value.assert_is(&redis.get::<_, Vec<u8>>("whole").await.unwrap());
     let evicted = removed(&cluster, "evicted").await;
     // Only the complete write may have evicted values.
@@ -162,5 +162,5 @@ async fn unfinished_writes_evict_at_most_half_the_pool() {
     .await;
     let evicted = removed(&cluster, "evicted").await;
     assert!(evicted <= 20, "{evicted} of {VALUES} values were evicted");
-    assert!(stored(&mut redis, "whole", &Value::new(200, MIB)).await);
+    assert!(try_set(&mut redis, "whole", &Value::new(200, MIB)).await);
 }

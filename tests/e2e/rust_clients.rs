@@ -218,11 +218,11 @@ async fn opendal() {
     for (path, size) in [("small", 100), ("folder/large", 4 * MIB)] {
         let value = Value::new(1, size);
         let bytes = Bytes::from(value.bytes());
-        in_time(async || operator.write(path, bytes.clone()).await).await;
-        value.assert_is(&in_time(async || operator.read(path).await).await.to_vec());
-        let part = in_time(async || operator.read_with(path).range(20..90).await).await;
+        retry(async || operator.write(path, bytes.clone()).await).await;
+        value.assert_is(&retry(async || operator.read(path).await).await.to_vec());
+        let part = retry(async || operator.read_with(path).range(20..90).await).await;
         value.assert_part(20, &part.to_vec());
-        let stat = in_time(async || operator.stat(path).await).await;
+        let stat = retry(async || operator.stat(path).await).await;
         assert_eq!(stat.content_length(), size);
 
         let mut redis = cluster.redis().await;
@@ -230,8 +230,8 @@ async fn opendal() {
         assert!((1..=100).contains(&ttl), "{path}: {ttl}");
         // A write that timed out can still complete after the first delete.
         until("the value is deleted", async || {
-            in_time(async || operator.delete(path).await).await;
-            let exists = in_time(async || operator.exists(path).await).await;
+            retry(async || operator.delete(path).await).await;
+            let exists = retry(async || operator.exists(path).await).await;
             (!exists).then_some(())
         })
         .await;

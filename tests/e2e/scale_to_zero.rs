@@ -145,7 +145,7 @@ async fn write_survives_sigterm_of_its_empty_nodes() {
         for pid in nodes.iter().flat_map(|node| &node.pids) {
             until_gone(*pid).await;
         }
-        cluster.until_whole(["key"]).await;
+        cluster.until_fully_redundant(["key"]).await;
     }
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);

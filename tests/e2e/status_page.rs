@@ -42,7 +42,7 @@ async fn browse(admin: SocketAddr) -> String {
     let output = time::timeout(2 * PATIENCE, browser.output()).await;
     let output = output.unwrap().unwrap();
     let _ = fs::remove_dir_all(profile);
-    assert!(output.status.success(), "{}", outside::said(&output));
+    assert!(output.status.success(), "{}", outside::output_text(&output));
     let document = String::from_utf8(output.stdout).unwrap();
     let texts = document.split('<').filter_map(|it| it.split_once('>'));
     let words: Vec<&str> = texts

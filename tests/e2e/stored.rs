@@ -113,7 +113,7 @@ impl Stored {
     }
 
     /// Starts a task that reads all values in a loop.
-    pub(crate) fn keep_reading(&self) -> KeptReading {
+    pub(crate) fn keep_reading(&self) -> BackgroundReader {
         let stop = Arc::new(AtomicBool::new(false));
         let (mut stored, stopped) = (self.clone(), stop.clone());
         let task = tokio::spawn(async move {
@@ -121,7 +121,7 @@ impl Stored {
                 stored.assert_all().await;
             }
         });
-        KeptReading { stop, task }
+        BackgroundReader { stop, task }
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) struct BackgroundReader {
     task: JoinHandle<()>,
 }
 
-impl KeptReading {
+impl BackgroundReader {
     /// Stops the task, and panics if any read failed.
     pub(crate) async fn stop(self) {
         self.stop.store(true, Relaxed);

@@ -15,7 +15,7 @@ async fn until_recovered(cluster: &Cluster, stored: &Stored, lost: f64) {
         (seen >= lost).then_some(())
     })
     .await;
-    cluster.until_whole(stored.keys()).await;
+    cluster.until_fully_redundant(stored.keys()).await;
 }
 
 /// Kills `nodes` as if at the same instant: no repair or read can use one after another has died.

@@ -60,7 +60,7 @@ impl Traffic {
     /// Stops the clients and returns their combined results. Each first rereads all its values.
     pub(crate) async fn stop(self) -> Tally {
         until("the clients have sent enough requests", async || {
-            (self.requests.load(Relaxed) > ENOUGH).then_some(())
+            (self.requests.load(Relaxed) > MIN_REQUESTS).then_some(())
         })
         .await;
         self.stop.store(true, Relaxed);
@@ -81,7 +81,7 @@ impl Tally {
     pub(crate) fn assert_clean(&self) {
         assert!(self.failed.is_empty(), "{self:?}");
         assert!(self.lost.is_empty(), "{self:?}");
-        assert!(self.requests > ENOUGH, "{self:?}");
+        assert!(self.requests > MIN_REQUESTS, "{self:?}");
     }
 }
 
@@ -101,7 +101,7 @@ async fn client(
             let value = Value::new(number << 20 | turn, size);
             let began = time::Instant::now();
             let set: Result<(), _> = redis.set(&key, value.bytes()).await;
-            tally.note(began, &key, set.err());
+            tally.record(began, &key, set.err());
             written.insert(key, value);
         } else if let Some(value) = written.get(&key) {
             read(&mut redis, &key, value, &mut tally).await;
@@ -122,10 +122,10 @@ async fn read(redis: &mut MultiplexedConnection, key: &str, value: &Value, tally
     match found {
         Ok(Some(bytes)) => {
             value.assert_is(&bytes);
-            tally.note(began, key, None);
+            tally.record(began, key, None);
         }
         Ok(None) => tally.lost.push(key.to_owned()),
-        Err(error) => tally.note(began, key, Some(error)),
+        Err(error) => tally.record(began, key, Some(error)),
     }
 }
 

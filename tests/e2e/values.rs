@@ -189,7 +189,7 @@ fn any_changed_byte_is_detected() {
     let mut check = Check::default();
     bytes.chunks(7).for_each(|piece| check.feed(piece));
     assert_eq!(check.finish(), value);
-    assert_eq!(Value::tell(&bytes), Ok(value));
+    assert_eq!(Value::identify(&bytes), Ok(value));
     for at in 0..bytes.len() {
         let mut wrong = bytes.clone();
         wrong[at] ^= 1;
@@ -197,7 +197,7 @@ fn any_changed_byte_is_detected() {
             std::panic::catch_unwind(|| Value::of(&wrong)).is_err(),
             "{at}"
         );
-        assert!(Value::tell(&wrong).is_err(), "{at}");
+        assert!(Value::identify(&wrong).is_err(), "{at}");
     }
     assert!(std::panic::catch_unwind(|| Value::of(&bytes[..1000])).is_err());
 }

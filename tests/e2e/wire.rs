@@ -104,7 +104,7 @@ impl Wire {
 
     /// Clears all faults.
     pub(crate) fn heal(&self) {
-        self.harm_all(Fault::None);
+        self.inject_all(Fault::None);
     }
 }
 

@@ -47,7 +47,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Servers {
     /// Address of the cache; with a comma-separated list, keys are sharded over several caches
     ///
-    /// HOST:PORT, or a URL as in REDIS_URL: redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS.
+    /// HOST:PORT, or a URL as in REDIS_URL: `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or rediss:// for TLS.
     #[arg(
         long = "server",
         env = "INFINICACHE_SERVERS",

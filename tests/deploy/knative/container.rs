@@ -4,7 +4,7 @@ use crate::{
     knative::{CPU, MEMORY, NAME},
     shape::{
         Need::{May, Must},
-        Shape::{self, Choice, Fields, List, OneOf, Only, Spelt, Text, Truth, Whole},
+        Shape::{self, Boolean, Choice, Fields, Integer, List, Matching, OneOf, Only, Text},
     },
 };
 
@@ -31,7 +31,7 @@ pub(super) const CONTAINER: Shape = Fields(&[
             1,
             &Fields(&[
                 ("name", May, OneOf(&["", "http1", "h2c"])),
-                ("containerPort", Must, Whole(1, 65535)),
+                ("containerPort", Must, Integer(1, 65535)),
             ]),
         ),
     ),
@@ -55,7 +55,7 @@ pub(super) const CONTAINER: Shape = Fields(&[
                 (
                     "mountPath",
                     Must,
-                    Spelt("an absolute path that is not reserved", |path| {
+                    Matching("an absolute path that is not reserved", |path| {
                         path.starts_with('/') && !RESERVED_PATHS.contains(&path)
                     }),
                 ),
@@ -69,7 +69,7 @@ const VARIABLE: Shape = Fields(&[
     (
         "name",
         Must,
-        Spelt("a variable that Knative does not set", |name| {
+        Matching("a variable that Knative does not set", |name| {
             !RESERVED_VARIABLES.contains(&name)
         }),
     ),
@@ -85,20 +85,20 @@ const VARIABLE: Shape = Fields(&[
 const KEY: Shape = Fields(&[
     ("name", Must, NAME),
     ("key", Must, Text),
-    ("optional", May, Truth),
+    ("optional", May, Boolean),
 ]);
 
 const PROBE: Shape = Fields(&[
     (
         "httpGet",
         Must,
-        Fields(&[("path", Must, Text), ("port", May, Whole(1, 65535))]),
+        Fields(&[("path", Must, Text), ("port", May, Integer(1, 65535))]),
     ),
-    ("initialDelaySeconds", May, Whole(0, 3600)),
-    ("periodSeconds", May, Whole(0, 3600)),
-    ("timeoutSeconds", May, Whole(1, 3600)),
-    ("successThreshold", May, Whole(1, 100)),
-    ("failureThreshold", May, Whole(1, 100)),
+    ("initialDelaySeconds", May, Integer(0, 3600)),
+    ("periodSeconds", May, Integer(0, 3600)),
+    ("timeoutSeconds", May, Integer(1, 3600)),
+    ("successThreshold", May, Integer(1, 100)),
+    ("failureThreshold", May, Integer(1, 100)),
 ]);
 
 const AMOUNTS: Shape = Fields(&[
@@ -110,8 +110,8 @@ const AMOUNTS: Shape = Fields(&[
 /// The security context that the restricted Pod Security profile requires. Knative allows more.
 const SECURITY: Shape = Fields(&[
     ("runAsNonRoot", Must, Only(true)),
-    ("runAsUser", May, Whole(1, 65535)),
-    ("runAsGroup", May, Whole(1, 65535)),
+    ("runAsUser", May, Integer(1, 65535)),
+    ("runAsGroup", May, Integer(1, 65535)),
     ("allowPrivilegeEscalation", Must, Only(false)),
     ("readOnlyRootFilesystem", Must, Only(true)),
     (
@@ -133,7 +133,7 @@ pub(super) const VOLUME: Shape = Fields(&[
         May,
         Fields(&[
             ("secretName", Must, NAME),
-            ("optional", May, Truth),
+            ("optional", May, Boolean),
             ("items", May, ITEMS),
         ]),
     ),
@@ -154,7 +154,7 @@ pub(super) const VOLUME: Shape = Fields(&[
 
 const PROJECTION: Shape = Fields(&[
     ("name", Must, NAME),
-    ("optional", May, Truth),
+    ("optional", May, Boolean),
     ("items", May, ITEMS),
 ]);
 

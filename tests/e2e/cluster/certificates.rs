@@ -63,7 +63,8 @@ impl Certificates {
 
     /// Connects, and verifies the server's certificate.
     pub(crate) async fn connect(&self, address: SocketAddr) -> Raw {
-        let stream = infinicache_socket::connect_to(address, Keepalive::PROMPT, &|_| Ok(())).await;
+        let stream =
+            infinicache_socket::connect_to(address, Keepalive::INTERNAL, &|_| Ok(())).await;
         let client = TlsClient::new(Some(&self.ca_file)).unwrap();
         let handshake = client.connect(stream.unwrap(), "127.0.0.1");
         let (reader, writer) = time::timeout(PATIENCE, handshake).await.unwrap().unwrap();

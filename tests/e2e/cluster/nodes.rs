@@ -25,7 +25,7 @@ pub(crate) struct Node {
 impl Cluster {
     /// Returns all nodes.
     pub(crate) async fn nodes(&self) -> Vec<Node> {
-        let page = self.told("/").await;
+        let page = self.activator_page("/").await;
         let nodes = page["nodes"].as_array().unwrap().iter();
         nodes
             .map(|node| Node {

@@ -33,7 +33,7 @@ impl Cluster {
         let old = self.proxy().await;
         kill(old, Signal::KILL);
         until("the proxy is restarted", async || {
-            let pid = self.told("/proxy").await["pid"].as_u64();
+            let pid = self.activator_page("/proxy").await["pid"].as_u64();
             pid.filter(|pid| *pid != old)
         })
         .await;
@@ -42,7 +42,7 @@ impl Cluster {
 
     /// Returns all running proxies.
     pub(crate) async fn replicas(&self) -> Vec<Replica> {
-        let page = self.told("/proxies").await;
+        let page = self.activator_page("/proxies").await;
         let address = |of: &serde_json::Value| of.as_str()?.parse().ok();
         let replica = |of: &serde_json::Value| {
             Some(Replica {
@@ -61,7 +61,12 @@ impl Cluster {
     /// Returns the plain or the TLS address of every proxy, whether it runs or not.
     pub(crate) async fn client_addresses(&self, is_tls: bool) -> Vec<SocketAddr> {
         let first = if is_tls { self.tls } else { self.redis };
-        let count = self.told("/proxies").await.as_array().unwrap().len() as u16;
+        let count = self
+            .activator_page("/proxies")
+            .await
+            .as_array()
+            .unwrap()
+            .len() as u16;
         let address = |number| SocketAddr::new(first.ip(), first.port() + 10 * number);
         (0..count).map(address).collect()
     }
@@ -109,7 +114,9 @@ impl Cluster {
 
     /// Returns how often the first proxy was restarted.
     pub(crate) async fn proxy_restarts(&self) -> u64 {
-        self.told("/proxy").await["restarts"].as_u64().unwrap_or(0)
+        self.activator_page("/proxy").await["restarts"]
+            .as_u64()
+            .unwrap_or(0)
     }
 
     /// Returns `Some` if the first proxy is ready, for use with [`until`].

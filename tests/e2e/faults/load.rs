@@ -14,7 +14,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::way::Way;
+use super::way::AnyClient;
 use crate::{
     cluster::{Cluster, PATIENCE},
     history::{History, Only, Operation, Outcome},
@@ -72,7 +72,7 @@ impl Load {
         });
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
-            for way in Way::all(cluster).await {
+            for way in AnyClient::all(cluster).await {
                 clients.push(Worker::new(way, shared.clone(), random.fork()));
             }
         }
@@ -112,7 +112,7 @@ impl Load {
         while let Some(ended) = self.tasks.join_next().await {
             ended.unwrap();
         }
-        for way in Way::all(cluster).await {
+        for way in AnyClient::all(cluster).await {
             let mut worker = Worker::new(way, self.shared.clone(), Random::new("last"));
             for key in 0..self.shared.keys {
                 worker.run(key, Operation::Get).await;
@@ -149,14 +149,14 @@ fn name(key: u64) -> String {
 
 /// A client that runs operations sequentially.
 struct Worker {
-    way: Way,
+    way: AnyClient,
     shared: Arc<Shared>,
     random: Random,
     last: Value,
 }
 
 impl Worker {
-    fn new(way: Way, shared: Arc<Shared>, random: Random) -> Self {
+    fn new(way: AnyClient, shared: Arc<Shared>, random: Random) -> Self {
         let writer = shared.writers.fetch_add(1, Relaxed);
         Self {
             way,
@@ -206,7 +206,7 @@ impl Worker {
         }
         shared.operations.fetch_add(1, Relaxed);
         let failed = matches!(outcome, Outcome::Failed | Outcome::Unknown);
-        shared.history.note(&key, operation, invoked, outcome);
+        shared.history.record(&key, operation, invoked, outcome);
         shared.progress.notify_waiters();
         if failed {
             shared.failed.fetch_add(1, Relaxed);

@@ -6,7 +6,7 @@ use super::stage::Scenario;
 async fn pool_too_small() {
     Scenario::new("too small")
         .with(|up| up.memory("1MiB"))
-        .play(async |stage| {
+        .run(async |stage| {
             for _ in 0..4 {
                 stage.work().await;
             }

@@ -15,21 +15,21 @@ const MIB: u64 = 1 << 20;
 /// Injects `fault` into the links of some nodes under load, and returns those nodes.
 async fn inject(stage: &mut Stage, fault: Fault) -> Vec<Node> {
     let victims = stage.victims().await;
-    harm_these(stage, &victims, fault).await;
+    inject_into(stage, &victims, fault).await;
     victims
 }
 
 async fn inject_into(stage: &mut Stage, victims: &[Node], fault: Fault) {
-    let harmed = stage.wire.harmed();
+    let harmed = stage.wire.injected();
     for node in victims {
-        stage.wire.harm(&node.name, fault);
+        stage.wire.inject(&node.name, fault);
     }
     stage.work().await;
     stage.work().await;
     // The load keeps running, so the fault is triggered eventually.
     let wire = &stage.wire;
     until(&format!("{fault:?} is triggered"), async || {
-        (wire.harmed() > harmed).then_some(())
+        (wire.injected() > harmed).then_some(())
     })
     .await;
 }
@@ -39,12 +39,12 @@ async fn inject_into(stage: &mut Stage, victims: &[Node], fault: Fault) {
 async fn corrupt(name: &'static str, part: Part, one_in: u64) {
     let mut victims = None;
     Scenario::new(name)
-        .play(async |stage| {
+        .run(async |stage| {
             if victims.is_none() {
                 victims = Some(stage.victims().await);
             }
             let victims = victims.as_deref().expect("victims were chosen above");
-            harm_these(stage, victims, Fault::Corrupt(part, one_in)).await;
+            inject_into(stage, victims, Fault::Corrupt(part, one_in)).await;
             heal(stage).await;
         })
         .await;
@@ -59,10 +59,10 @@ async fn heal(stage: &mut Stage) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_and_slow_links() {
     Scenario::new("late and slow links")
-        .play(async |stage| {
-            harm(stage, Fault::Late(Duration::from_millis(40))).await;
+        .run(async |stage| {
+            inject(stage, Fault::Late(Duration::from_millis(40))).await;
             heal(stage).await;
-            harm(stage, Fault::Slow(MIB / 2)).await;
+            inject(stage, Fault::Slow(MIB / 2)).await;
             heal(stage).await;
         })
         .await;
@@ -71,8 +71,8 @@ async fn late_and_slow_links() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_links() {
     Scenario::new("paused links")
-        .play(async |stage| {
-            harm(stage, Fault::Paused).await;
+        .run(async |stage| {
+            inject(stage, Fault::Paused).await;
             heal(stage).await;
         })
         .await;
@@ -81,9 +81,9 @@ async fn paused_links() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_open_links() {
     Scenario::new("half-open links")
-        .play(async |stage| {
+        .run(async |stage| {
             let lost = stage.lost_nodes().await;
-            let victims = harm(stage, Fault::HalfOpen).await;
+            let victims = inject(stage, Fault::HalfOpen).await;
             stage.until_lost(lost, victims.len()).await;
             stage.work().await;
             heal(stage).await;
@@ -94,8 +94,8 @@ async fn half_open_links() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resets() {
     Scenario::new("resets")
-        .play(async |stage| {
-            harm(stage, Fault::Reset(MIB)).await;
+        .run(async |stage| {
+            inject(stage, Fault::Reset(MIB)).await;
             heal(stage).await;
         })
         .await;
@@ -104,8 +104,8 @@ async fn resets() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncated_frames() {
     Scenario::new("cut-off frames")
-        .play(async |stage| {
-            harm(stage, Fault::CutOff(MIB)).await;
+        .run(async |stage| {
+            inject(stage, Fault::CutOff(MIB)).await;
             heal(stage).await;
         })
         .await;
@@ -124,8 +124,8 @@ async fn corrupted_headers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_links_break_repeatedly() {
     Scenario::new("all links")
-        .play(async |stage| {
-            stage.wire.harm_all(Fault::CutOff(2 * MIB));
+        .run(async |stage| {
+            stage.wire.inject_all(Fault::CutOff(2 * MIB));
             stage.work().await;
             heal(stage).await;
         })

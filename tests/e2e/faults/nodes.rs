@@ -6,7 +6,7 @@ use crate::cluster::Node;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills() {
     Scenario::new("kills")
-        .play(async |stage| {
+        .run(async |stage| {
             for _ in 0..2 {
                 let lost = stage.lost_nodes().await;
                 let victims = stage.victims().await;
@@ -22,7 +22,7 @@ async fn kills() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn freezes() {
     Scenario::new("freezes")
-        .play(async |stage| {
+        .run(async |stage| {
             let victims = stage.victims().await;
             victims.iter().for_each(Node::freeze);
             stage.work().await;
@@ -44,8 +44,8 @@ async fn freezes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_killed() {
     Scenario::new("all gone")
-        .that_may_lose()
-        .play(async |stage| {
+        .allow_loss()
+        .run(async |stage| {
             let lost = stage.lost_nodes().await;
             // Only members count as lost, and a node that has just started is not one yet.
             let members = stage.cluster.active_nodes().await.len();

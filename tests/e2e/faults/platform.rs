@@ -17,18 +17,18 @@ async fn failing_wakes() {
         json!({"start": {"slow_ms": 700}}),
     ];
     Scenario::new("wakes that fail")
-        .play(async |stage| {
+        .run(async |stage| {
             let lost = stage.lost_nodes().await;
             let victims = stage.victims().await;
             for node in &victims {
                 let fault = stage.random.pick(&faults).clone();
                 println!("{}: injecting {fault}", node.name);
-                stage.cluster.harm(&node.name, &fault).await;
+                stage.cluster.set_faults(&node.name, &fault).await;
                 node.kill();
             }
             stage.work().await;
             for node in &victims {
-                stage.cluster.harm(&node.name, &json!({})).await;
+                stage.cluster.set_faults(&node.name, &json!({})).await;
             }
             stage.until_lost(lost, victims.len()).await;
             stage.until_repaired().await;
@@ -40,7 +40,7 @@ async fn failing_wakes() {
 async fn rolling_restart() {
     Scenario::new("rolling restart")
         .with(|up| up.stop_after("200ms", "8s"))
-        .play(async |stage| {
+        .run(async |stage| {
             for node in stage.cluster.awake().await {
                 stage.cluster.replace(&node.name).await;
                 stage.cluster.until_left(&[node]).await;
@@ -54,11 +54,11 @@ async fn rolling_restart() {
 async fn two_instances_of_one_name() {
     Scenario::new("two of a name")
         .with(|up| up.idle_window("2s").stop_after("1s", "8s"))
-        .play(async |stage| {
+        .run(async |stage| {
             let victims = stage.victims().await;
             for node in &victims {
                 let fault = json!({"wakes": "refused"});
-                stage.cluster.harm(&node.name, &fault).await;
+                stage.cluster.set_faults(&node.name, &fault).await;
             }
             // No request reaches them, so the activator considers them idle.
             for node in &victims {
@@ -73,7 +73,7 @@ async fn two_instances_of_one_name() {
             }
             // The next wake finds no process that accepts requests, so it starts a second one.
             for node in &victims {
-                stage.cluster.harm(&node.name, &json!({})).await;
+                stage.cluster.set_faults(&node.name, &json!({})).await;
             }
             stage.work().await;
             stage.cluster.until_left(&victims).await;
@@ -86,7 +86,7 @@ async fn two_instances_of_one_name() {
 async fn all_nodes_replaced_concurrently() {
     Scenario::new("all replaced")
         .with(|up| up.stop_after("500ms", "15s"))
-        .play(async |stage| {
+        .run(async |stage| {
             let nodes: Vec<Node> = stage.cluster.awake().await;
             stage.cluster.replace_all().await;
             stage.work().await;

@@ -14,7 +14,7 @@ const LONG: Duration = Duration::from_secs(3);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_proxies() {
     Scenario::new("killed proxies")
-        .play(async |stage| {
+        .run(async |stage| {
             for _ in 0..3 {
                 stage.cluster.restart_proxy().await;
                 stage.work().await;
@@ -28,7 +28,7 @@ async fn killed_proxies() {
 async fn killed_proxies_with_killed_and_frozen_nodes() {
     Scenario::new("killed proxies and nodes")
         .with(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", "5s"))
-        .play(async |stage| {
+        .run(async |stage| {
             let victims = stage.victims().await;
             victims[0].kill();
             victims[1].freeze();
@@ -53,7 +53,7 @@ async fn killed_proxies_with_killed_and_frozen_nodes() {
 async fn frozen_proxies() {
     Scenario::new("frozen proxies")
         .with(|up| up.env("INFINICACHE_LEASE", "2s"))
-        .play(async |stage| {
+        .run(async |stage| {
             freeze(stage, Duration::from_millis(500)).await;
             stage.work().await;
             freeze(stage, LONG).await;

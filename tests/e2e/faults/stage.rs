@@ -64,8 +64,8 @@ impl Scenario {
 
     /// Runs the scenario. `round` injects faults, and must remove them before it returns.
     pub(super) async fn run(self, mut round: impl AsyncFnMut(&mut Stage)) {
-        let mut stage = Stage::set(self.name, self.change).await;
-        let end = Instant::now() + long();
+        let mut stage = Stage::start(self.name, self.change).await;
+        let end = Instant::now() + scenario_duration();
         let mut rounds = 0;
         while rounds == 0 || Instant::now() < end {
             stage.work().await;
@@ -100,15 +100,15 @@ impl Stage {
             wire,
             random,
             load,
-            hurt_until: Instant::now(),
-            whole_after: Duration::ZERO,
+            fault_end: Instant::now(),
+            longest_repair: Duration::ZERO,
         }
     }
 
     /// Waits until the clients have completed one phase of operations.
     pub(super) async fn work(&mut self) {
-        self.load.goes_on(SOME).await;
-        self.hurt_until = Instant::now();
+        self.load.until_progress(OPERATIONS_PER_PHASE).await;
+        self.fault_end = Instant::now();
     }
 
     /// Picks as many random active nodes as parity tolerates.
@@ -130,9 +130,9 @@ impl Stage {
         // The gauge alone is not enough: a background task queues the repairs after a loss.
         let keys: Vec<String> = self.load.keys().collect();
         self.cluster
-            .until_whole(keys.iter().map(String::as_str))
+            .until_fully_redundant(keys.iter().map(String::as_str))
             .await;
-        self.whole_after = self.whole_after.max(self.hurt_until.elapsed());
+        self.longest_repair = self.longest_repair.max(self.fault_end.elapsed());
     }
 
     /// Returns the number of instances lost so far.
@@ -155,7 +155,7 @@ impl Stage {
         let keys: Vec<String> = self.load.keys().collect();
         self.load.stop(&self.cluster).await;
         self.cluster
-            .until_whole(keys.iter().map(String::as_str))
+            .until_fully_redundant(keys.iter().map(String::as_str))
             .await;
 
         let metrics = self.cluster.metrics().await;
@@ -171,10 +171,10 @@ impl Stage {
              {evicted} evicted, {lost} lost, worst {:?}, repaired after {:?}\n    worst: {}",
             self.load.operations(),
             self.load.failed(),
-            self.wire.harmed(),
+            self.wire.injected(),
             violations.iter().filter(is_wrong).count(),
             worst.elapsed,
-            self.whole_after,
+            self.longest_repair,
             worst.what,
         );
         for violation in &violations {

@@ -24,7 +24,7 @@ pub(super) struct Redis {
     connection: Option<MultiplexedConnection>,
 }
 
-impl Way {
+impl AnyClient {
     /// Returns one client of each kind.
     pub(super) async fn all(cluster: &Cluster) -> [Self; 2] {
         let redis = Redis {
@@ -57,7 +57,11 @@ impl Way {
 }
 
 fn found(exists: bool) -> Outcome {
-    if exists { Outcome::Done } else { Outcome::Not }
+    if exists {
+        Outcome::Done
+    } else {
+        Outcome::NotApplied
+    }
 }
 
 impl Redis {
@@ -97,8 +101,8 @@ impl Redis {
                 found(set.is_some())
             }
             Operation::Get => match redis.get::<_, Option<Vec<u8>>>(key).await? {
-                Some(bytes) => Outcome::Read(Value::tell(&bytes)),
-                None => Outcome::Not,
+                Some(bytes) => Outcome::Read(Value::identify(&bytes)),
+                None => Outcome::NotApplied,
             },
             Operation::Delete => found(redis.del::<_, u64>(key).await? == 1),
             Operation::Expire(ttl) => found(redis.pexpire(key, ttl.as_millis() as i64).await?),
@@ -133,7 +137,7 @@ async fn by_library(
             let put = client.put_with(key, bytes, options);
             found(put.await.map(|_| true)?)
         }
-        Operation::Get => Outcome::Read(Value::tell(&client.get(key).await?)),
+        Operation::Get => Outcome::Read(Value::identify(&client.get(key).await?)),
         Operation::Delete => found(client.delete(key).await?),
         Operation::Expire(ttl) => found(client.expire(key, ttl).await?),
     })
@@ -143,7 +147,9 @@ async fn by_library(
 fn library_outcome(error: &Error) -> Outcome {
     match error.kind() {
         // Redis clients see a lost value as a miss, so treat it the same here.
-        ErrorKind::NotFound | ErrorKind::Lost | ErrorKind::PreconditionFailed => Outcome::Not,
+        ErrorKind::NotFound | ErrorKind::Lost | ErrorKind::PreconditionFailed => {
+            Outcome::NotApplied
+        }
         ErrorKind::OutcomeUnknown => Outcome::Unknown,
         // The client guarantees that any other error changed nothing.
         _ => Outcome::Failed,

@@ -146,7 +146,7 @@ impl Version<'_> {
 
     /// Returns whether it certainly took effect after `time` and before `end`.
     fn is_between(&self, time: Time, end: Time) -> bool {
-        self.write.invoked > time && self.first_over < end
+        self.write.invoked > time && self.first_completed < end
     }
 }
 
@@ -174,7 +174,7 @@ impl<'a> Key<'a> {
             expires: Vec::new(),
         };
         for &event in &events {
-            key.sort(event);
+            key.classify(event);
         }
         let index: HashMap<Value, usize> = key.versions.iter().map(|v| v.value).zip(0..).collect();
         for &event in &events {
@@ -183,8 +183,8 @@ impl<'a> Key<'a> {
                     Some(at) if key.versions[at].write.invoked <= event.completed => {
                         let version = &mut key.versions[at];
                         version.reads.push(event);
-                        version.first_over = version.first_over.min(event.completed);
-                        version.last_begun = version.last_begun.max(event.invoked);
+                        version.first_completed = version.first_completed.min(event.completed);
+                        version.last_invoked = version.last_invoked.max(event.invoked);
                     }
                     _ => violations.push(Violation::NeverWritten {
                         key: name.to_owned(),
@@ -212,15 +212,17 @@ impl<'a> Key<'a> {
                         value,
                         write: event,
                         reads: Vec::new(),
-                        first_over: if is_done { event.completed } else { NEVER },
-                        last_begun: event.invoked,
+                        first_completed: if is_done { event.completed } else { NEVER },
+                        last_invoked: event.invoked,
                     });
                 }
                 match (only_if, &event.outcome) {
-                    (Some(Only::Absent), Outcome::Done) | (Some(Only::Present), Outcome::Not) => {
+                    (Some(Only::Absent), Outcome::Done)
+                    | (Some(Only::Present), Outcome::NotApplied) => {
                         self.absences.push(event);
                     }
-                    (Some(Only::Present), Outcome::Done) | (Some(Only::Absent), Outcome::Not) => {
+                    (Some(Only::Present), Outcome::Done)
+                    | (Some(Only::Absent), Outcome::NotApplied) => {
                         self.presences.push(event);
                     }
                     _ => {}
@@ -231,7 +233,7 @@ impl<'a> Key<'a> {
             _ => {}
         }
         match (event.operation, &event.outcome) {
-            (Operation::Get | Operation::Delete | Operation::Expire(_), Outcome::Not) => {
+            (Operation::Get | Operation::Delete | Operation::Expire(_), Outcome::NotApplied) => {
                 self.absences.push(event);
             }
             (Operation::Delete | Operation::Expire(_), Outcome::Done) => {
@@ -250,14 +252,14 @@ impl<'a> Key<'a> {
                 between,
             });
         };
-        let lasting = |version: &&Version<'_>| version.first_over < version.last_begun;
+        let lasting = |version: &&Version<'_>| version.first_completed < version.last_invoked;
         for version in self.versions.iter().filter(lasting) {
-            let (from, to) = (version.first_over, version.last_begun);
+            let (from, to) = (version.first_completed, version.last_invoked);
             for other in &self.versions {
-                if other.value == version.value || other.first_over == NEVER {
+                if other.value == version.value || other.first_completed == NEVER {
                     continue;
                 }
-                let (start, end) = (other.first_over, other.last_begun);
+                let (start, end) = (other.first_completed, other.last_invoked);
                 let is_wrong = if start < end {
                     // The zones overlap. The ordering reports each pair only once.
                     from.max(start) < to.min(end) && (from, start) <= (start, from)
@@ -301,15 +303,15 @@ impl<'a> Key<'a> {
         let is_superseded = |time: Time| {
             self.expires.iter().any(|(expire, _)| {
                 expire.outcome == Outcome::Done
-                    && expire.invoked > time.max(version.first_over)
+                    && expire.invoked > time.max(version.first_completed)
                     && expire.completed < read.invoked
             })
         };
         let mut latest = Time::ZERO;
-        if !is_superseded(version.first_over) {
+        if !is_superseded(version.first_completed) {
             latest = match version.ttl() {
                 None => return NEVER - SKEW,
-                Some(ttl) => after(version.first_over, ttl),
+                Some(ttl) => after(version.first_completed, ttl),
             };
         }
         for (expire, ttl) in &self.expires {
@@ -330,7 +332,7 @@ impl<'a> Key<'a> {
     fn check_presence(&mut self, violations: &mut Vec<Violation>) {
         for presence in &self.presences {
             let can_be_found = |version: &Version<'_>| {
-                let since = version.first_over;
+                let since = version.first_completed;
                 let is_gone = |event: &&&Event| {
                     event.invoked > since
                         && event.completed < presence.invoked
@@ -376,7 +378,7 @@ impl<'a> Key<'a> {
         let was_never_set = !self
             .versions
             .iter()
-            .any(|version| version.first_over < absence.invoked);
+            .any(|version| version.first_completed < absence.invoked);
         let was_deleted = self.deletes.iter().any(|delete| {
             let over = match delete.outcome {
                 Outcome::Done => delete.completed,
@@ -386,7 +388,7 @@ impl<'a> Key<'a> {
         });
         let has_expired = self.versions.iter().any(|version| {
             version.write.invoked < absence.completed
-                && !self.versions_between(version.first_over, absence.invoked)
+                && !self.versions_between(version.first_completed, absence.invoked)
                 && self
                     .earliest_end(version, absence)
                     .is_some_and(|end| end <= absence.completed + SKEW)

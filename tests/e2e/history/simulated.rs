@@ -49,9 +49,9 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
         1 => Just(Kind::Evict),
     ];
     let fate = prop_oneof![
-        8 => Just(Fate::Told),
-        1 => (0..2_000u64).prop_map(Fate::TakenUntold),
-        1 => Just(Fate::LostUntold),
+        8 => Just(Fate::Acknowledged),
+        1 => (0..2_000u64).prop_map(Fate::AppliedAfterTimeout),
+        1 => Just(Fate::Dropped),
     ];
     let plan = (
         kind,
@@ -66,7 +66,7 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
         ttl,
         invoked,
         effect,
-        answer,
+        reply_delay: answer,
         fate,
     });
     prop::collection::vec(plan, 1..60)
@@ -77,8 +77,8 @@ fn run(plans: &[Plan]) -> (Vec<Event>, u64) {
     // The index breaks ties. An acknowledged operation takes effect within its recorded interval.
     let effect = |index: usize, plan: &Plan| {
         let late = match plan.fate {
-            Fate::TakenUntold(late) => plan.answer + late,
-            Fate::Told | Fate::LostUntold => 0,
+            Fate::AppliedAfterTimeout(late) => plan.reply_delay + late,
+            Fate::Acknowledged | Fate::Dropped => 0,
         };
         (plan.invoked + plan.effect + late) * 1_000 + index as u64
     };
@@ -93,8 +93,14 @@ fn run(plans: &[Plan]) -> (Vec<Event>, u64) {
         let end = plan.ttl.map(|ttl| now + ttl * 1_000);
         let ttl = plan.ttl.map(Duration::from_millis);
         let was_there = current.is_some();
-        let found = |is: bool| if is { Outcome::Done } else { Outcome::Not };
-        let taken = plan.fate != Fate::LostUntold;
+        let found = |is: bool| {
+            if is {
+                Outcome::Done
+            } else {
+                Outcome::NotApplied
+            }
+        };
+        let taken = plan.fate != Fate::Dropped;
         let (operation, outcome) = match plan.kind {
             Kind::Evict => {
                 evicted += u64::from(current.take().is_some());
@@ -115,7 +121,7 @@ fn run(plans: &[Plan]) -> (Vec<Event>, u64) {
             }
             Kind::Get => {
                 let read = |(value, _)| Outcome::Read(Ok(value));
-                (Operation::Get, current.map_or(Outcome::Not, read))
+                (Operation::Get, current.map_or(Outcome::NotApplied, read))
             }
             Kind::Delete => {
                 if taken {
@@ -132,10 +138,10 @@ fn run(plans: &[Plan]) -> (Vec<Event>, u64) {
             }
         };
         let outcome = match plan.fate {
-            Fate::Told => outcome,
+            Fate::Acknowledged => outcome,
             _ => Outcome::Unknown,
         };
-        let completed = plan.invoked + plan.effect + plan.answer;
+        let completed = plan.invoked + plan.effect + plan.reply_delay;
         events.push(Event {
             key: "key".into(),
             operation,

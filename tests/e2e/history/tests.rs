@@ -8,7 +8,7 @@ use super::{check::Violation, *};
 #[derive(Default)]
 struct HistoryBuilder(Vec<Event>);
 
-impl Story {
+impl HistoryBuilder {
     fn then(
         mut self,
         (invoked, completed): (u64, u64),
@@ -34,7 +34,7 @@ impl Story {
     }
 
     fn miss(self, at: (u64, u64)) -> Self {
-        self.then(at, Operation::Get, Outcome::Not)
+        self.then(at, Operation::Get, Outcome::NotApplied)
     }
 
     fn delete(self, at: (u64, u64), outcome: Outcome) -> Self {
@@ -42,7 +42,7 @@ impl Story {
     }
 
     fn wrong(self, at: (u64, u64), bytes: &[u8]) -> Self {
-        let read = Outcome::Read(Value::tell(bytes));
+        let read = Outcome::Read(Value::identify(bytes));
         self.then(at, Operation::Get, read)
     }
 
@@ -99,8 +99,8 @@ fn set_only_if(number: u32, only: Only) -> Operation {
     }
 }
 
-fn begin() -> Story {
-    Story::default().set((0, 10), 1, Outcome::Done)
+fn begin() -> HistoryBuilder {
+    HistoryBuilder::default().set((0, 10), 1, Outcome::Done)
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn read_during_a_write_may_return_either_value() {
         .get((24, 50), 2)
         .get((25, 55), 1)
         .get((70, 80), 2)
-        .is_right();
+        .assert_valid();
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn stale_read_after_overwrite_is_detected() {
     begin()
         .set((20, 30), 2, Outcome::Done)
         .get((40, 50), 1)
-        .came_back();
+        .assert_came_back();
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn old_value_after_new_value_is_detected() {
         .set((20, 100), 2, Outcome::Done)
         .get((30, 40), 2)
         .get((50, 60), 1)
-        .came_back();
+        .assert_came_back();
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn read_after_delete_is_detected() {
     begin()
         .delete((20, 30), Outcome::Done)
         .get((40, 50), 1)
-        .came_back();
+        .assert_came_back();
 }
 
 #[test]
@@ -145,14 +145,14 @@ fn value_returning_after_a_miss_is_detected() {
         .delete((20, 200), Outcome::Done)
         .miss((40, 50))
         .get((60, 70), 1)
-        .came_back();
+        .assert_came_back();
 }
 
 #[test]
 fn unwritten_value_is_detected() {
     let violation = begin().get((20, 30), 7).violation();
     assert!(matches!(violation, Violation::NeverWritten { .. }));
-    let early = Story::default()
+    let early = HistoryBuilder::default()
         .get((0, 10), 1)
         .set((20, 30), 1, Outcome::Done);
     assert!(matches!(early.violation(), Violation::NeverWritten { .. }));
@@ -170,16 +170,16 @@ fn mixed_and_truncated_values_are_detected() {
 
 #[test]
 fn miss_needs_a_delete_or_a_counted_removal() {
-    Story::default().miss((0, 10)).is_right();
-    begin().miss((5, 20)).is_right();
+    HistoryBuilder::default().miss((0, 10)).assert_valid();
+    begin().miss((5, 20)).assert_valid();
     begin()
         .delete((20, 30), Outcome::Done)
         .miss((40, 50))
-        .is_right();
+        .assert_valid();
     begin()
         .delete((20, 60), Outcome::Done)
         .miss((30, 50))
-        .is_right();
+        .assert_valid();
     let unexplained = begin().miss((20, 30)).miss((40, 50));
     let violation = unexplained.violation();
     assert!(matches!(
@@ -195,8 +195,8 @@ fn miss_needs_a_delete_or_a_counted_removal() {
 
 #[test]
 fn delete_before_a_write_does_not_explain_a_miss() {
-    let violation = Story::default()
-        .delete((0, 5), Outcome::Not)
+    let violation = HistoryBuilder::default()
+        .delete((0, 5), Outcome::NotApplied)
         .set((10, 20), 1, Outcome::Done)
         .miss((30, 40))
         .violation();
@@ -205,13 +205,13 @@ fn delete_before_a_write_does_not_explain_a_miss() {
 
 #[test]
 fn read_after_expiry_is_detected() {
-    let story = Story::default().then((0, 10), set_for(1, 500), Outcome::Done);
+    let story = HistoryBuilder::default().then((0, 10), set_for(1, 500), Outcome::Done);
     story.get((1000, 1010), 1).violation();
-    let story = Story::default()
+    let story = HistoryBuilder::default()
         .then((0, 10), set_for(1, 500), Outcome::Done)
         .get((400, 410), 1)
         .miss((600, 610));
-    story.is_right();
+    story.assert_valid();
     let violation = begin()
         .then(
             (20, 30),
@@ -233,12 +233,12 @@ fn read_after_expiry_is_detected() {
             Outcome::Done,
         )
         .get((500, 510), 1)
-        .is_right();
+        .assert_valid();
 }
 
 #[test]
 fn unexpired_ttl_does_not_explain_a_miss() {
-    let violation = Story::default()
+    let violation = HistoryBuilder::default()
         .then((0, 10), set_for(1, 5_000), Outcome::Done)
         .miss((600, 610))
         .violation();
@@ -249,7 +249,7 @@ fn unexpired_ttl_does_not_explain_a_miss() {
 fn read_of_a_rejected_write_is_detected() {
     let refused = set_only_if(2, Only::Absent);
     let violation = begin()
-        .then((20, 30), refused, Outcome::Not)
+        .then((20, 30), refused, Outcome::NotApplied)
         .get((40, 50), 2)
         .violation();
     assert!(matches!(violation, Violation::NeverWritten { .. }));
@@ -266,7 +266,7 @@ fn impossible_condition_is_detected() {
         .then((20, 30), set_only_if(2, Only::Absent), Outcome::Done)
         .violation();
     assert!(matches!(violation, Violation::Unexplained { .. }));
-    let violation = Story::default()
+    let violation = HistoryBuilder::default()
         .then((20, 30), set_only_if(2, Only::Present), Outcome::Done)
         .violation();
     assert!(matches!(violation, Violation::FromNowhere { .. }));
@@ -280,12 +280,12 @@ fn impossible_condition_is_detected() {
 #[test]
 fn write_with_unknown_outcome_may_appear_or_not() {
     let story = || begin().set((20, 30), 2, Outcome::Unknown);
-    story().get((40, 50), 1).get((60, 70), 1).is_right();
-    story().get((40, 50), 1).get((60, 70), 2).is_right();
-    story().get((40, 50), 2).get((60, 70), 1).came_back();
+    story().get((40, 50), 1).get((60, 70), 1).assert_valid();
+    story().get((40, 50), 1).get((60, 70), 2).assert_valid();
+    story().get((40, 50), 2).get((60, 70), 1).assert_came_back();
     begin()
         .delete((20, 30), Outcome::Unknown)
         .get((40, 50), 1)
         .miss((60, 70))
-        .is_right();
+        .assert_valid();
 }

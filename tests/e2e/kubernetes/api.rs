@@ -195,7 +195,7 @@ async fn serve(address: SocketAddr, tls: &TlsAcceptor, shared: &Arc<Shared>) -> 
                 let Ok(stream) = tls.accept(stream).await else {
                     return;
                 };
-                let service = service_fn(move |request| answer(shared.clone(), request));
+                let service = service_fn(move |request| handle(shared.clone(), request));
                 let connection = http1::Builder::new();
                 let _ = connection
                     .serve_connection(TokioIo::new(stream), service)
@@ -235,7 +235,7 @@ async fn handle(
     let (path, selector) = (request.uri().path(), Selector::parse(of("labelSelector")));
     if of("watch") == "true" {
         let version = of("resourceVersion").parse().unwrap();
-        return Ok(Response::new(watched(shared, path, selector, version)));
+        return Ok(Response::new(watch_stream(shared, path, selector, version)));
     }
     let store = shared.store();
     Ok(match (store.get(path), is_collection(path)) {

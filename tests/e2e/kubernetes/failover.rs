@@ -5,7 +5,7 @@ use rustix::process::Signal;
 
 use super::{
     api::Outage,
-    platform::{Platform, Seen},
+    platform::{Platform, PodHandle},
     proxies::Proxy,
 };
 use crate::{
@@ -30,7 +30,9 @@ fn large_value(number: u32) -> Value {
 async fn fill(proxy: &Proxy) {
     let mut client = proxy.connect().await;
     for number in VALUES {
-        client.set(&format!("long-{number}"), &long(number)).await;
+        client
+            .set(&format!("long-{number}"), &large_value(number))
+            .await;
         assert_eq!(client.ask(&format!("SET short-{number} 1")).await, "+OK");
     }
 }
@@ -39,7 +41,10 @@ async fn assert_filled(proxy: &Proxy) {
     let mut client = proxy.connect().await;
     for number in VALUES {
         let length = client.begin_get(&format!("long-{number}")).await.unwrap();
-        assert_eq!(client.end_get(length, async || {}).await, long(number));
+        assert_eq!(
+            client.end_get(length, async || {}).await,
+            large_value(number)
+        );
     }
     assert_eq!(client.ask("DBSIZE").await, ":10");
 }
@@ -67,9 +72,9 @@ fn recorded_epoch(platform: &Platform) -> u64 {
 }
 
 /// Freezes the leader and the first `nodes` nodes, to simulate the failure of their host.
-fn lose_host(platform: &Platform, leader: &Proxy, nodes: usize) -> Vec<Seen> {
+fn lose_host(platform: &Platform, leader: &Proxy, nodes: usize) -> Vec<PodHandle> {
     kill(leader.pid(), Signal::STOP);
-    let pods: Vec<Seen> = (0..nodes).map(|it| platform.pod(&node(it))).collect();
+    let pods: Vec<PodHandle> = (0..nodes).map(|it| platform.pod(&node(it))).collect();
     pods.iter().for_each(|pod| kill(pod.pid, Signal::STOP));
     pods
 }
@@ -115,7 +120,7 @@ async fn fail_over_during(outage: Option<Outage>) {
 
     platform.api.set_outage(None);
     if outage.is_none() {
-        platform.api.start_again().await;
+        platform.api.restart().await;
     }
     let recorded = until("a new leader is in the Lease", async || {
         Some(recorded_epoch(&platform)).filter(|it| *it >= report.epoch)

@@ -64,7 +64,7 @@ pub(crate) struct Platform {
     /// The checked-in manifests.
     documents: Vec<Value>,
     pods: Pods,
-    requested: Asked,
+    requested: RequestedNodes,
     ingress: SocketAddr,
     ingress_task: JoinHandle<()>,
     proxy: Option<Child>,
@@ -147,18 +147,18 @@ impl Platform {
         let pods = Pods::default();
         let listener = TcpListener::bind(local(0)).await.unwrap();
         let ingress = listener.local_addr().unwrap();
-        let asked = Asked::default();
+        let asked = RequestedNodes::default();
         let state = (pods.clone(), asked.clone());
-        let router = Router::new().fallback(pass).with_state(state);
+        let router = Router::new().fallback(forward).with_state(state);
         let passing = tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
         let [redis, admin, nodes] = ports();
         let platform = Self {
             api: Api::start(&directory).await,
             documents: ["k8s", "knative"].map(checked_in).concat(),
             pods,
-            asked,
+            requested: asked,
             ingress,
-            passing,
+            ingress_task: passing,
             proxy: None,
             redis: local(redis),
             admin: local(admin),
@@ -208,7 +208,7 @@ impl Platform {
     }
 
     /// Marks a pod as Kubernetes does when its host has been unreachable for a long time.
-    pub(crate) fn mark_unreachable(&self, pod: &Seen) {
+    pub(crate) fn mark_unreachable(&self, pod: &PodHandle) {
         self.api.change(&pod_document(&pod.name), |pod| {
             let since = "2020-01-01T00:00:00Z";
             let conditions = json!([
@@ -241,7 +241,7 @@ impl Platform {
         command.arg("node");
         for variable in template["spec"]["containers"][0]["env"].as_array().unwrap() {
             let text = |field: &str| variable[field].as_str().unwrap();
-            command.env(text("name"), self.here(text("value")));
+            command.env(text("name"), self.localize(text("value")));
         }
         let process = command
             // Variables that Knative and Kubernetes add.
@@ -281,7 +281,7 @@ impl Platform {
 
     /// Starts a pod for each node that got a wake, as Knative's activator does.
     async fn start_requested_pods(&self) {
-        let asked = std::mem::take(&mut *self.asked.lock().unwrap());
+        let asked = std::mem::take(&mut *self.requested.lock().unwrap());
         for node in asked {
             self.run_pod(&self.service(&node)).await;
         }
@@ -300,7 +300,7 @@ impl Platform {
 
     /// Marks a node's pod as terminating and starts its replacement. The old process gets no
     /// signal yet.
-    pub(crate) async fn delete_pod(&self, node: &str) -> Seen {
+    pub(crate) async fn delete_pod(&self, node: &str) -> PodHandle {
         let seen = self.pod(node);
         let is_it = |pod: &&mut Pod| pod.name == seen.name;
         self.pods
@@ -318,7 +318,7 @@ impl Platform {
     }
 
     /// Deletes the Services of all nodes. Returns their pods, which keep running.
-    pub(crate) fn remove_all(&self) -> Vec<Seen> {
+    pub(crate) fn remove_all(&self) -> Vec<PodHandle> {
         let nodes = self.documents.iter();
         let nodes = nodes.filter(|it| it["apiVersion"] == KNATIVE);
         nodes
@@ -331,7 +331,7 @@ impl Platform {
 
     /// Rolls out a new revision of all nodes, and returns the old pods. They keep running, as they
     /// do on Knative for about a minute.
-    pub(crate) async fn revise_all(&self) -> Vec<Seen> {
+    pub(crate) async fn revise_all(&self) -> Vec<PodHandle> {
         let nodes = self
             .documents
             .iter()
@@ -345,7 +345,7 @@ impl Platform {
     }
 
     /// Sends SIGTERM to a pod, waits for it to exit, and removes it from the API.
-    pub(crate) async fn end_pod(&self, pod: &Seen) {
+    pub(crate) async fn end_pod(&self, pod: &PodHandle) {
         kill(pod.pid, Signal::TERM);
         until_gone(pod.pid).await;
         self.api.remove(&pod_document(&pod.name));
@@ -357,10 +357,10 @@ impl Platform {
     }
 
     /// Returns the pod that receives a node's requests.
-    pub(crate) fn pod(&self, node: &str) -> Seen {
+    pub(crate) fn pod(&self, node: &str) -> PodHandle {
         let pods = self.pods.lock().unwrap();
         let pod = youngest(&pods, node).expect("the node has a pod");
-        Seen {
+        PodHandle {
             name: pod.name.clone(),
             pid: pod.process.id().expect("the process is running").into(),
             address: pod.address,
@@ -368,7 +368,7 @@ impl Platform {
     }
 
     /// Waits until a pod's own metrics show no complete chunks.
-    pub(crate) async fn until_empty(&self, pod: &Seen) {
+    pub(crate) async fn until_empty(&self, pod: &PodHandle) {
         until("a pod is empty", async || {
             let page = self.page(pod.address, "/metrics").await?;
             let metrics = Metrics::parse(&page).unwrap();
@@ -394,7 +394,7 @@ impl Platform {
         let mut command = Command::new(crate::outside::infinicache());
         command.arg("proxy").args(arguments);
         for (name, value) in configuration["data"].as_object().unwrap() {
-            command.env(name, self.here(value.as_str().unwrap()));
+            command.env(name, self.localize(value.as_str().unwrap()));
         }
         let process = command
             .env("KUBECONFIG", self.api.kubeconfig())
@@ -408,7 +408,7 @@ impl Platform {
             .unwrap();
         self.proxy = Some(process);
         until("the proxy is ready", async || {
-            self.run_asked().await;
+            self.start_requested_pods().await;
             self.page(self.admin, "/readyz").await
         })
         .await;
@@ -501,7 +501,7 @@ impl Platform {
 
 impl Drop for Platform {
     fn drop(&mut self) {
-        self.passing.abort();
+        self.ingress_task.abort();
         if thread::panicking() {
             let log = fs::read_to_string(self.directory.join("proxy.log")).unwrap_or_default();
             println!("the proxy logged:\n{log}");
@@ -524,7 +524,10 @@ fn youngest<'a>(pods: &'a [Pod], node: &str) -> Option<&'a Pod> {
 }
 
 /// Forwards a request for `/node/...` to that node's pod.
-async fn forward(State((pods, asked)): State<(Pods, Asked)>, mut request: Request) -> Response {
+async fn forward(
+    State((pods, asked)): State<(Pods, RequestedNodes)>,
+    mut request: Request,
+) -> Response {
     let path = request.uri().path().to_owned();
     let (node, rest) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
     let address = youngest(&pods.lock().unwrap(), node).map(|pod| pod.address);

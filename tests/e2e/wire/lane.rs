@@ -48,7 +48,7 @@ impl<'a> Lane<'a> {
 
     /// Forwards from `from` to `to` until the connection ends.
     pub(super) async fn carry(self, from: ReadHalf<'_>, to: WriteHalf<'_>) -> End {
-        let (give, take) = mpsc::channel(ON_THEIR_WAY);
+        let (give, take) = mpsc::channel(MAX_IN_FLIGHT);
         let writer = Writer {
             name: self.name,
             faults: self.handle.faults.clone(),

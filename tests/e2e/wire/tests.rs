@@ -66,31 +66,31 @@ async fn traffic_passes_without_a_fault() {
     sent.unwrap();
     read.unwrap();
     assert_eq!(answer, bytes);
-    assert_eq!(wire.harmed(), 0);
+    assert_eq!(wire.injected(), 0);
 }
 
 #[tokio::test]
 async fn late_and_slow_delay_traffic() {
     let wire = wire().await;
     let mut stream = node(&wire, "a").await;
-    wire.harm("a", Fault::Late(A_WHILE));
+    wire.inject("a", Fault::Late(DELAY));
     let begun = Instant::now();
     echo(&mut stream, b"ping").await.unwrap();
-    assert!(begun.elapsed() >= 2 * A_WHILE);
+    assert!(begun.elapsed() >= 2 * DELAY);
 
-    wire.harm("a", Fault::Slow(10_000));
+    wire.inject("a", Fault::Slow(10_000));
     let begun = Instant::now();
     echo(&mut stream, &[1; 1_000]).await.unwrap();
     echo(&mut stream, &[1; 1]).await.unwrap();
-    assert!(begun.elapsed() >= A_WHILE);
+    assert!(begun.elapsed() >= DELAY);
 }
 
 #[tokio::test]
 async fn fault_affects_only_its_node() {
     let wire = wire().await;
     let (mut a, mut b) = (node(&wire, "a").await, node(&wire, "b").await);
-    wire.harm("a", Fault::Paused);
-    let paused = time::timeout(A_WHILE, echo(&mut a, b"ping"));
+    wire.inject("a", Fault::Paused);
+    let paused = time::timeout(DELAY, echo(&mut a, b"ping"));
     assert!(paused.await.is_err());
     assert_eq!(echo(&mut b, b"pong").await.unwrap(), b"pong");
     // The paused traffic resumes.
@@ -104,14 +104,14 @@ async fn fault_affects_only_its_node() {
 async fn half_open_discards_traffic_then_resets() {
     let wire = wire().await;
     let mut a = node(&wire, "a").await;
-    wire.harm_all(Fault::HalfOpen);
-    let swallowed = time::timeout(A_WHILE, echo(&mut a, b"ping"));
+    wire.inject_all(Fault::HalfOpen);
+    let swallowed = time::timeout(DELAY, echo(&mut a, b"ping"));
     assert!(
         swallowed.await.is_err(),
         "expected neither a reply nor a close"
     );
     until("the bytes are discarded", async || {
-        (wire.harmed() > 0).then_some(())
+        (wire.injected() > 0).then_some(())
     })
     .await;
     wire.heal();
@@ -123,7 +123,7 @@ async fn half_open_discards_traffic_then_resets() {
 async fn reset_returns_connection_reset() {
     let wire = wire().await;
     let mut a = node(&wire, "a").await;
-    wire.harm("a", Fault::Reset(1));
+    wire.inject("a", Fault::Reset(1));
     let error = echo(&mut a, b"ping").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }
@@ -133,7 +133,7 @@ async fn cut_off_ends_inside_a_frame() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let target = listener.local_addr().unwrap();
     let wire = Wire::start(target, Random::new("cut off")).await;
-    wire.harm_all(Fault::CutOff(200));
+    wire.inject_all(Fault::CutOff(200));
     let frame = hello("a");
     for _ in 0..20 {
         let mut node = TcpStream::connect(wire.address()).await.unwrap();
@@ -152,7 +152,7 @@ async fn cut_off_ends_inside_a_frame() {
 async fn corrupt_flips_one_payload_bit() {
     let wire = wire().await;
     let mut a = node(&wire, "a").await;
-    wire.harm("a", Fault::Corrupt(Part::Payload, 1));
+    wire.inject("a", Fault::Corrupt(Part::Payload, 1));
     let sent = hello("a");
     let answer = echo(&mut a, &sent).await.unwrap();
     assert_eq!(answer[..48], sent[..48]);
@@ -160,5 +160,5 @@ async fn corrupt_flips_one_payload_bit() {
     let flipped: u32 = answer.iter().zip(&sent).map(flipped).sum();
     // One bit per direction. If both pick the same bit, they cancel out.
     assert!(flipped == 2 || flipped == 0, "{flipped} bits");
-    assert_eq!(wire.harmed(), 2);
+    assert_eq!(wire.injected(), 2);
 }

@@ -2,7 +2,7 @@
 //! crate makes no caching decisions.
 //!
 //! - [`units`]: parsing of sizes, durations and dates;
-//! - [`follow`]: reloads files when they change; [`LastGood`]: their last valid content;
+//! - [`follow()`]: reloads files when they change; [`LastGood`]: their last valid content;
 //! - [`secret`]: loads the pool's secret;
 //! - [`telemetry`]: log setup; [`traces`]: OpenTelemetry export;
 //! - [`signals`]: shutdown signals;
@@ -11,7 +11,7 @@
 //! - [`pages`]: the admin port's HTTP server and the status page;
 //! - [`metrics`]: common labels, and registration; [`exposition`]: the metrics text format;
 //!   [`deprecated`]: former metric names;
-//! - [`process_metrics`]: standard process metrics.
+//! - [`process_metrics()`]: standard process metrics.
 #![forbid(unsafe_code)]
 
 mod chain;

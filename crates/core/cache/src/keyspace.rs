@@ -391,7 +391,7 @@ impl Keyspace {
     }
 
     /// Returns the number of unexpired keys in the selected database.
-    pub async fn len(&self) -> Result<u64, Error> {
+    pub async fn key_count(&self) -> Result<u64, Error> {
         let metadata = self.cache.metadata();
         Ok(metadata.catalog.count_live(&self.keys, metadata.now_ms()))
     }

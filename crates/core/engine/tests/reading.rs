@@ -273,7 +273,7 @@ async fn stalled_eager_reader_does_not_mark_members_slow() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(10 * stripe(4))).await.unwrap();
     (1..4).for_each(|node| {
-        pool.nodes()[node].set(Behavior::Slow(Duration::from_millis(node as u64)))
+        pool.nodes()[node].set(Behavior::Slow(Duration::from_millis(node as u64)));
     });
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX).eager();
     while reader.next().await.unwrap().is_some() {

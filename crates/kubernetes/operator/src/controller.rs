@@ -98,7 +98,7 @@ async fn follow_demand(context: &Context<impl Proxies>) {
                     Ok(done) => _ = context.metrics.steps.inc_by(done.steps as u64),
                     // The periodic reconcile retries, and reports the error if it persists.
                     Err(error) => {
-                        debug!(namespace, name, error = chain(&error), "reconcile failed")
+                        debug!(namespace, name, error = chain(&error), "reconcile failed");
                     }
                 }
             });

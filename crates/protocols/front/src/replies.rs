@@ -82,7 +82,7 @@ impl<W: Output> Replies<'_, W> {
                         self.is_authenticated.send_replace(is_known);
                     }
                     Piece::Mark(Mark::Committed(committed)) => {
-                        self.counters.record_commit(committed)
+                        self.counters.record_commit(committed);
                     }
                     Piece::Mark(Mark::Bound) => lock(self.journal).set_session(None),
                     Piece::Session(session, is_silent) => {

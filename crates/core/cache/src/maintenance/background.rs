@@ -61,7 +61,7 @@ pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
             GcTask::Evacuate(object) => repair_queue.add(&object, QueueKind::Draining),
             GcTask::Free(chunk, member) => send(Request::Free { chunk, removed }, chunk, member),
             GcTask::Delete(chunk, member) => {
-                send(Request::Delete { chunk, removed }, chunk, member)
+                send(Request::Delete { chunk, removed }, chunk, member);
             }
             GcTask::Reconcile(member) => reconcile(&cache, member),
         }

@@ -22,7 +22,7 @@ pub enum TieredReader {
 
 impl TieredReader {
     /// Returns the total number of bytes that the reader yields.
-    pub fn len(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         match self {
             Self::Nodes(reader) => reader.len(),
             Self::External(reader) => reader.length,

@@ -97,7 +97,7 @@ fn service(object: &DynamicObject, known: Option<&ObservedService>) -> Option<Ob
     match error {
         ServiceError::NoUrl => debug!(node, %error, "Service is not usable as a node"),
         ServiceError::Url(_) | ServiceError::Class(_) => {
-            warn!(node, %error, "Service is not usable as a node")
+            warn!(node, %error, "Service is not usable as a node");
         }
     }
     known.map(|known| ObservedService {

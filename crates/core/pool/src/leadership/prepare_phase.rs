@@ -67,8 +67,7 @@ impl PreparePhase {
 
     /// Locks the state of the prepare phase, which is `None` after [`end`](Self::end).
     pub fn current(&self) -> MutexGuard<'_, Option<Prepare>> {
-        let current = self.current.lock();
-        current
+        self.current.lock()
     }
 
     /// Returns whether the prepare phase is in progress.

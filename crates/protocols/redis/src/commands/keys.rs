@@ -80,7 +80,7 @@ pub(crate) async fn key_type(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 ///
 /// Returns the number of keys.
 pub(crate) async fn dbsize(keyspace: &Keyspace) -> Answer {
-    Ok(BytesFrame::Integer(keyspace.len().await? as i64))
+    Ok(BytesFrame::Integer(keyspace.key_count().await? as i64))
 }
 
 /// ```text

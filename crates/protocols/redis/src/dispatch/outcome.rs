@@ -138,7 +138,7 @@ impl ToSend {
     pub(crate) fn held(&self) -> u64 {
         match self {
             Self::Readable(readable) => readable.value_size(),
-            Self::Begun(Reading::Stream(stream)) => stream.len(),
+            Self::Begun(Reading::Stream(stream)) => stream.size(),
             Self::Begun(Reading::Done(_)) => 0,
             Self::Referred(_, length) => *length,
             Self::Many(values) => values.iter().flatten().map(ObjectRef::size).sum(),

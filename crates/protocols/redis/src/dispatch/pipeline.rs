@@ -149,7 +149,7 @@ async fn finish(held: Buffering<'_>, begun: Begun<'_>) -> Outcome {
 async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
     Outcome::Done(match readable.begin(keyspace).await {
         // A large value has replaced the small one since the lookup.
-        Reading::Stream(stream) if stream.len() > 0 && !keyspace.is_small(stream.len()) => {
+        Reading::Stream(stream) if stream.size() > 0 && !keyspace.is_small(stream.size()) => {
             return Outcome::Value {
                 value: ToSend::Begun(Reading::Stream(stream)),
                 moved: 0,

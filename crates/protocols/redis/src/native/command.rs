@@ -26,7 +26,7 @@ pub(crate) async fn run(
             key(name)?;
         }
         ControlCommand::Commit { terms, .. } => {
-            *terms = with_absolute_expiry(*terms, keyspace.now())?
+            *terms = with_absolute_expiry(*terms, keyspace.now())?;
         }
         ControlCommand::Link => {
             return Ok((ok(), Flow::Takeover));

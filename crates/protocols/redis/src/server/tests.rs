@@ -1,5 +1,6 @@
-use std::io::ErrorKind;
+use std::{io::ErrorKind, time::Duration};
 
+use infinicache_connection::Timeouts;
 use infinicache_wire::control::Opened;
 use redis_protocol::resp2::types::BytesFrame;
 

@@ -164,7 +164,7 @@ impl<W: Output> ReplySender<W> {
         mut reading: TieredReader,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
-        let length = reading.len();
+        let length = reading.size();
         let first = match length {
             0 => Vec::new(),
             _ => match reading.next().await {
@@ -190,7 +190,7 @@ impl<W: Output> ReplySender<W> {
         reading: &mut TieredReader,
         mut parts: Vec<Bytes>,
     ) -> Result<(), Error> {
-        let mut left = reading.len();
+        let mut left = reading.size();
         while left > 0 {
             let here = parts.iter().map(|part| part.len() as u64).sum();
             match left.checked_sub(here) {

@@ -316,7 +316,7 @@ async fn read_retries_lookup_if_value_was_replaced() {
 async fn keyspace_lookups_complete_immediately() {
     let keyspace = &TestCache::start(Sizes::default()).await.keyspace;
     assert_eq!(keyspace.stat(b"k").now_or_never().unwrap().unwrap(), None);
-    assert_eq!(keyspace.len().now_or_never().unwrap().unwrap(), 0);
+    assert_eq!(keyspace.key_count().now_or_never().unwrap().unwrap(), 0);
     let found = keyspace.find(b"k").now_or_never().unwrap().unwrap();
     assert!(found.is_none());
 }

@@ -305,7 +305,7 @@ async fn buffer_reply(keyspace: &Keyspace, value: ToSend) -> Answer {
         value => value,
     };
     match value {
-        ToSend::Begun(Reading::Stream(stream)) if stream.len() > MAX_VALUE_BYTES => Err(TOO_LARGE),
+        ToSend::Begun(Reading::Stream(stream)) if stream.size() > MAX_VALUE_BYTES => Err(TOO_LARGE),
         ToSend::Begun(Reading::Stream(stream)) => {
             Ok(BytesFrame::BulkString(read::read_to_end(stream).await?))
         }
