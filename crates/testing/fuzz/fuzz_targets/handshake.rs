@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use infinicache_wire::{
-    Frame, Header, Kind, LaterFields, MAX_PAYLOAD, MemberId, Secret,
+    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Secret, UnknownFields,
     handshake::{Hello, Welcome},
 };
 use libfuzzer_sys::fuzz_target;
@@ -43,7 +43,7 @@ fn welcome(hello: &Hello) -> Welcome {
         run: hello.run,
         lease_ms: 5000,
         fresh: hello.used == 0,
-        later: LaterFields::new(),
+        later: UnknownFields::new(),
         proof: String::new(),
     }
 }

@@ -88,7 +88,7 @@ fn parse(stream: &[u8], step: usize, treatment: Large) -> Parsed {
             let here = parser.large().min(input.len() as u64) as usize;
             if let Some(large) = &mut large {
                 large.extend_from_slice(&input.split_to(here));
-                parser.took(here);
+                parser.consume(here);
             }
             parser.parse(&mut input)
         };
@@ -116,7 +116,7 @@ fn parse(stream: &[u8], step: usize, treatment: Large) -> Parsed {
             }
             Ok(None) => {
                 assert!(input.len() <= MOST_AHEAD);
-                assert!((1..=MOST_AHEAD).contains(&parser.wanted(&input)));
+                assert!((1..=MOST_AHEAD).contains(&parser.bytes_needed(&input)));
                 let Some(piece) = pieces.next() else {
                     return parsed;
                 };
