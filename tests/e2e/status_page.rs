@@ -88,7 +88,7 @@ async fn page_shows_activity_but_no_keys() {
         "objects 1 used, with parity 3.0 MiB",
         "hit ratio 50.0 %",
         "capacity of all nodes",
-        "objects evicted 0 last eviction never",
+        "objects evicted 0 last out of space never",
         "written to nodes",
         "Tolerates 1 more node failure.",
         "1.0 MiB, chunks: 1",

@@ -413,7 +413,7 @@ impl Cache {
         if is_log_loading || self.shared.nodes.prepare_phase().is_recovering() {
             return Err(Closed::Loading);
         }
-        if self.shared.nodes.lease().may_answer() {
+        if self.shared.nodes.lease().may_serve() {
             Ok(())
         } else {
             Err(Closed::NoLease)

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 use super::{member::Member, members::Members, membership::Membership, metrics::Metrics};
 use crate::{
     clock::PoolClock,
-    leadership::{lease::AnswerLease, prepare_phase::PreparePhase},
+    leadership::{lease::ServingLease, prepare_phase::PreparePhase},
     node::{actions::Actions, lifecycle::LifecycleAction, list::NodeList},
     platform::observe::PlatformObserver,
 };
@@ -65,7 +65,7 @@ pub struct Admission {
     pub(crate) epoch: Epoch,
     pub(crate) run: RunId,
     pub(crate) clock: PoolClock,
-    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) lease: Arc<ServingLease>,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
     pub(crate) membership: Arc<Membership>,

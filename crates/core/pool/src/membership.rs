@@ -28,7 +28,7 @@ use super::{
     metrics::{Metrics, ViewSummary},
     settings::Settings,
 };
-use crate::{leadership::lease::AnswerLease, node::list::NodeList};
+use crate::{leadership::lease::ServingLease, node::list::NodeList};
 
 /// The time allowed for committing a removal, in addition to `lost_after`. In a small pool, the
 /// quorum may need the unresponsive members until they are declared lost.
@@ -42,7 +42,7 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub struct Membership {
     state: Mutex<ViewState>,
     changed: watch::Sender<()>,
-    lease: Arc<AnswerLease>,
+    lease: Arc<ServingLease>,
     nodes: Arc<NodeList>,
     members: Arc<Members>,
     events: Arc<PoolEvents>,
@@ -56,7 +56,7 @@ impl Membership {
     /// Creates an empty view.
     pub(crate) fn new(
         settings: &Settings,
-        lease: &Arc<AnswerLease>,
+        lease: &Arc<ServingLease>,
         nodes: &Arc<NodeList>,
         members: &Arc<Members>,
         events: &Arc<PoolEvents>,
@@ -92,8 +92,8 @@ impl Membership {
     }
 
     /// Waits until the proxy may serve requests.
-    pub async fn until_may_answer(&self) {
-        while !self.lease.may_answer() {
+    pub async fn until_may_serve(&self) {
+        while !self.lease.may_serve() {
             // Ping replies renew the lease without a notification, so poll as well.
             let _ = time::timeout(LEASE_POLL_INTERVAL, self.changes().changed()).await;
         }
@@ -222,7 +222,7 @@ impl Membership {
                     .filter(|_| !fail_point("errors_wait_for_the_lease"))
                 {
                     time::sleep(lease).await;
-                    let _ = time::timeout(self.removal_deadline, self.until_may_answer()).await;
+                    let _ = time::timeout(self.removal_deadline, self.until_may_serve()).await;
                 }
                 return false;
             }

@@ -11,7 +11,7 @@ use crate::{
     events::PoolEvents,
     health::{departures::Departures, suspicion::Suspicion},
     leadership::{
-        leader_record::LeaderRecord, lease::AnswerLease, prepare_phase::PreparePhase,
+        leader_record::LeaderRecord, lease::ServingLease, prepare_phase::PreparePhase,
         resignation::Resignation, step_down::Termination,
     },
     members::Members,
@@ -111,7 +111,7 @@ impl Nodes {
     }
 
     /// Returns the leader lease.
-    pub fn lease(&self) -> &AnswerLease {
+    pub fn lease(&self) -> &ServingLease {
         &self.0.shared.lease
     }
 

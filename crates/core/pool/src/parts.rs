@@ -19,7 +19,7 @@ use crate::{
         departures::Departures, ping::Pings, predecessors::Predecessors, suspicion::Suspicion,
     },
     leadership::{
-        leader_record::LeaderRecord, lease::AnswerLease, prepare_phase::PreparePhase,
+        leader_record::LeaderRecord, lease::ServingLease, prepare_phase::PreparePhase,
         resignation::Resignation, step_down::Termination,
     },
     node::{
@@ -36,7 +36,7 @@ pub(crate) struct SharedState {
     pub(crate) settings: Settings,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
-    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) lease: Arc<ServingLease>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) prepare: Arc<PreparePhase>,
     pub(crate) platform: Arc<ObservedPlatform>,
@@ -63,7 +63,10 @@ impl SharedState {
         let shortage = Arc::<Shortage>::default();
         shortage.set_pool_size(nodes.classes());
         let (members, events) = (Arc::new(Members::new()), Arc::<PoolEvents>::default());
-        let lease = Arc::new(AnswerLease::new(settings.lease, settings.witness.is_some()));
+        let lease = Arc::new(ServingLease::new(
+            settings.lease,
+            settings.witness.is_some(),
+        ));
         let membership = Membership::new(&settings, &lease, &nodes, &members, &events, &metrics);
         let membership = Arc::new(membership);
         let prepare = PreparePhase::new(settings.epoch.clone(), &lease, &members, &membership);

@@ -90,10 +90,10 @@ async fn new_member_joins_the_view_only_after_replying() {
 async fn lease_is_granted_after_majority_ack() {
     let pool = Pool::new(TIMING).await;
     pool.nodes.membership().isolate();
-    let mut waiting = std::pin::pin!(pool.nodes.membership().until_may_answer());
+    let mut waiting = std::pin::pin!(pool.nodes.membership().until_may_serve());
     assert!(futures_util::poll!(&mut waiting).is_pending());
     tokio::join!(pool.awake(), waiting);
-    assert!(pool.nodes.lease().may_answer());
+    assert!(pool.nodes.lease().may_serve());
 }
 
 #[tokio::test]

@@ -66,14 +66,15 @@ fn page(class: &str, state: &str, body: &str) -> Response {
 fn capacity(report: &CacheReport) -> String {
     // A draining node still holds data, but its capacity no longer counts as usable.
     let total = report.total_capacity_bytes.max(report.capacity_bytes);
-    let last_eviction = report.last_eviction_seconds;
+    // With a backing store, values are parked rather than evicted when space runs out.
+    let last_full = report.last_eviction_seconds;
     cards(&[
         ("objects", report.objects.to_string()),
         ("used, with parity", bytes(report.used_bytes)),
         ("capacity of all nodes", bytes(total)),
         ("full", percent(report.used_bytes, total)),
         ("objects evicted", report.evicted_objects.to_string()),
-        ("last eviction", last_eviction.map_or("never".into(), ago)),
+        ("last out of space", last_full.map_or("never".into(), ago)),
     ])
 }
 

@@ -1,7 +1,7 @@
 //! Commits a write atomically: it becomes the value of its key, or leaves no trace.
 //!
-//! A new leader recovers the highest version that has k complete chunks. So a commit has three
-//! steps, all under the key lock:
+//! A new leader recovers the highest version that has enough complete chunks to be decoded. So a
+//! commit has three steps, all under the key lock:
 //!
 //! 1. Every member completes its chunk. From here on the write can be recovered.
 //! 2. The catalog points to the new object.
@@ -58,7 +58,7 @@ pub(super) struct CommitRecord {
     expiry: inventory::Expiry,
     /// The object that this write rewrites, keeping its version.
     rewrites: Option<Arc<Object>>,
-    /// The parts of the value, if the write is its head.
+    /// The parts of an edited value, if this write is the head object that lists them.
     parts: Option<Parts>,
 }
 
@@ -73,7 +73,8 @@ impl CommitRecord {
         }
     }
 
-    /// Returns the cover that this value provides once it is complete on `members`.
+    /// Describes this version as complete on `members`. It then covers older versions: recovery
+    /// finds it instead of them.
     pub(super) fn cover_on<'a>(&self, members: &'a [Arc<Member>]) -> Cover<'a> {
         Cover {
             version: self.version,
@@ -114,11 +115,11 @@ impl Commits {
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         sync_point("commit").await;
-        let deciding = pin!(self.decide(write, size, options, held));
+        let deciding = pin!(self.try_commit(write, size, options, held));
         deciding.instrument(span(write, size)).await
     }
 
-    async fn decide(
+    async fn try_commit(
         &self,
         write: WriteId,
         size: u64,
@@ -137,7 +138,7 @@ impl Commits {
             ));
         }
         write.touch();
-        if write.state().evicted_own && !options.is_blind() {
+        if write.state().evicted_previous_value && !options.is_blind() {
             self.writes.abort(write.id);
             let text = "the write depends on the previous value, which was evicted to make space";
             return Err(Error::OutOfMemory(text.into()));

@@ -492,7 +492,7 @@ impl Writes {
     ) -> Result<(), InsufficientCapacity> {
         self.reservations
             .reserve_shares(shares, &write.key, write.blind, |victim| {
-                state.evicted_own |= victim.key() == write.key;
+                state.evicted_previous_value |= victim.key() == write.key;
             })
     }
 

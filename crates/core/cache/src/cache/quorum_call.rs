@@ -130,7 +130,7 @@ impl QuorumCaller {
         if fail_point("lease_again") {
             return Ok(());
         }
-        let is_leader = self.membership.until_may_answer();
+        let is_leader = self.membership.until_may_serve();
         let in_time = clock::within(LEASE_WAIT, is_leader).await;
         in_time.ok_or(UNKNOWN_OUTCOME)
     }

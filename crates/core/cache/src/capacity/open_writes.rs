@@ -74,7 +74,7 @@ pub(crate) struct OpenWriteState {
     /// The bytes that count toward each quota.
     pub(crate) incoming: Vec<Incoming>,
     /// True if the key's previous value was evicted to make space for this one.
-    pub(crate) evicted_own: bool,
+    pub(crate) evicted_previous_value: bool,
     /// True once members were asked to complete their chunks, so the write may be recoverable.
     pub(crate) finishing: bool,
     /// True if this rewrites the key's current value instead of storing a new one.
@@ -121,7 +121,7 @@ impl OpenWrite {
             replaced: Vec::new(),
             reserved: 0,
             incoming: Vec::new(),
-            evicted_own: false,
+            evicted_previous_value: false,
             finishing: false,
             keeps_version: false,
             parts: None,

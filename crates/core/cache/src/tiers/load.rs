@@ -19,7 +19,7 @@ pub(crate) async fn run(
     opened: CancellationToken,
 ) -> StepDown {
     let (started, nodes) = (clock::now(), cache.nodes());
-    nodes.membership().until_may_answer().await;
+    nodes.membership().until_may_serve().await;
     stall_point("read_log").await;
     let (writer, index) = match LogWriter::open(log).await {
         Ok(opened) => opened,
@@ -31,7 +31,7 @@ pub(crate) async fn run(
     // Confirm the lease again. Any later leader then opens the log after this point, and so fences
     // this one before changing anything.
     if !fail_point("log_opened_by_leader") {
-        nodes.membership().until_may_answer().await;
+        nodes.membership().until_may_serve().await;
     }
     let (objects, merging, merged) = (index.entries.len(), cache.clone(), log.clone());
     if task::spawn_blocking(move || merge(&merging, &merged, index))

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 use crate::{
     clock::PoolClock,
-    leadership::{lease::AnswerLease, prepare_phase::PreparePhase},
+    leadership::{lease::ServingLease, prepare_phase::PreparePhase},
     member::Member,
     members::Members,
     membership::Membership,
@@ -40,7 +40,7 @@ const PREFLIGHT_TIMEOUT: Bounds = Bounds {
 pub(crate) struct Pings {
     pub(crate) timeout: Mutex<AdaptiveTimeout>,
     pub(crate) clock: PoolClock,
-    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) lease: Arc<ServingLease>,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
     pub(crate) membership: Arc<Membership>,
@@ -135,7 +135,7 @@ impl Pings {
         let now_ms = self.clock.unix_ms();
         let lease = LeaseOffer {
             ms: self.lease.length_ms(),
-            leads: !self.prepare.is_recovering() && self.lease.may_answer(),
+            leads: !self.prepare.is_recovering() && self.lease.may_serve(),
         };
         let reply = link.call(Request::Ping { now_ms, lease }).await;
         let Reply::Done { bytes, .. } = reply else {

@@ -18,7 +18,7 @@ use tracing::{debug, info};
 use super::departures::Departures;
 use crate::{
     events::{PoolEvent, PoolEvents},
-    leadership::lease::AnswerLease,
+    leadership::lease::ServingLease,
     member::Member,
     members::Members,
     metrics::Metrics,
@@ -30,7 +30,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Suspicion {
     pub(crate) timing: LifecycleTimings,
-    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) lease: Arc<ServingLease>,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
     pub(crate) platform: Arc<ObservedPlatform>,
@@ -82,7 +82,7 @@ impl Suspicion {
     /// must have checked that no value depends on the member.
     pub fn declare_lost(&self, member: &Arc<Member>) {
         // Without a majority this proxy may be the partitioned one, and the member may be healthy.
-        if self.lease.may_answer() && !self.lease.is_fenced() {
+        if self.lease.may_serve() && !self.lease.is_fenced() {
             self.lose_if_unresponsive(member);
         } else {
             debug!(member = %member.id, "keeping an unresponsive member: this proxy is fenced or has no lease");

@@ -25,7 +25,7 @@ use tokio::time;
 use tracing::{info, warn};
 
 use super::{
-    lease::AnswerLease,
+    lease::ServingLease,
     step_down::{StepDown, Termination},
 };
 use crate::{
@@ -56,7 +56,7 @@ pub struct LeaderRecord {
     pub(crate) epoch: Epoch,
     pub(crate) run: RunId,
     pub(crate) clock: PoolClock,
-    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) lease: Arc<ServingLease>,
     pub(crate) membership: WitnessedMembership,
     pub(crate) termination: Arc<Termination>,
     pub(crate) last: Mutex<Option<LastRecord>>,
@@ -299,7 +299,7 @@ impl LeaderRecord {
         };
         wanted.electorate == Electorate::Members
             && self.last().as_ref().is_none_or(is_of_predecessor)
-            && self.lease.may_answer()
+            && self.lease.may_serve()
             && !fail_point("witness_entered_late")
     }
 

@@ -15,16 +15,16 @@ use tracing::warn;
 /// The expiry time of a lease that is not required.
 const NO_LEASE_NEEDED: u64 = u64::MAX;
 /// The expiry time of a lease that has not been granted.
-const NEVER: u64 = 0;
+const NOT_GRANTED: u64 = 0;
 
 /// The leader's right to serve requests. Every request checks it.
 #[derive(Debug)]
-pub struct AnswerLease {
-    /// The expiry of the members' lease, in milliseconds after `began`.
+pub struct ServingLease {
+    /// The expiry of the members' lease, in milliseconds after `created_at`.
     valid_until: AtomicU64,
-    /// The time of the last tick, in milliseconds after `began`.
-    beat: AtomicU64,
-    /// The expiry of the witness's lease, in milliseconds after `began`. It applies only while
+    /// The time of the last tick, in milliseconds after `created_at`.
+    last_tick: AtomicU64,
+    /// The expiry of the witness's lease, in milliseconds after `created_at`. It applies only while
     /// there are no members.
     witnessed_until: AtomicU64,
     /// True if a node follows a newer leader.
@@ -32,28 +32,32 @@ pub struct AnswerLease {
     /// True if this leader has resigned.
     resigned: AtomicBool,
     length: Duration,
-    began: Instant,
+    created_at: Instant,
 }
 
-impl AnswerLease {
+impl ServingLease {
     /// Creates the lease of a pool without members. A member's reply extends it by `length`. With a
     /// `witness`, the proxy may not serve requests until that has confirmed it as the leader.
     pub(crate) fn new(length: Duration, witness: bool) -> Self {
         Self {
             valid_until: AtomicU64::new(NO_LEASE_NEEDED),
-            beat: AtomicU64::new(0),
-            witnessed_until: AtomicU64::new(if witness { NEVER } else { NO_LEASE_NEEDED }),
+            last_tick: AtomicU64::new(0),
+            witnessed_until: AtomicU64::new(if witness {
+                NOT_GRANTED
+            } else {
+                NO_LEASE_NEEDED
+            }),
             fenced: AtomicBool::new(false),
             resigned: AtomicBool::new(false),
             length,
             // This precedes every ping, so no expiry time is before it.
-            began: clock::boottime(),
+            created_at: clock::boottime(),
         }
     }
 
     /// Returns whether the proxy may serve requests. With members, that requires a lease from a
     /// majority of them.
-    pub fn may_answer(&self) -> bool {
+    pub fn may_serve(&self) -> bool {
         if fail_point("lease") {
             return true;
         }
@@ -67,7 +71,7 @@ impl AnswerLease {
                 // After a pause of a full lease, another leader may have taken over unnoticed. The
                 // next tick detects that, but a request could be handled before it.
                 let lease = u64::try_from(self.length.as_millis()).unwrap_or(u64::MAX);
-                now < self.beat.load(Relaxed).saturating_add(lease)
+                now < self.last_tick.load(Relaxed).saturating_add(lease)
             }
             until => now < until,
         }
@@ -119,7 +123,7 @@ impl AnswerLease {
     /// Ends the lease permanently. Later replies from members do not renew it.
     pub(crate) fn resign(&self) {
         self.resigned.store(true, Relaxed);
-        self.valid_until.store(NEVER, Relaxed);
+        self.valid_until.store(NOT_GRANTED, Relaxed);
     }
 
     /// Returns whether this leader has resigned.
@@ -129,16 +133,16 @@ impl AnswerLease {
 
     /// Records that the process is running. The caller must have checked for a pause first.
     pub(crate) fn beat(&self) {
-        self.beat.store(self.elapsed_ms(), Relaxed);
+        self.last_tick.store(self.elapsed_ms(), Relaxed);
     }
 
     /// Sets the expiry of the members' lease. Call this under the same lock as [`Self::resign`], or
     /// a concurrent renewal could undo the resignation.
     pub(crate) fn renew(&self, status: LeaseStatus) {
         let valid_until = match status {
-            _ if self.has_resigned() => NEVER,
+            _ if self.has_resigned() => NOT_GRANTED,
             LeaseStatus::NotNeeded => NO_LEASE_NEEDED,
-            LeaseStatus::None => NEVER,
+            LeaseStatus::None => NOT_GRANTED,
             LeaseStatus::Until(until) => self.millis(until),
         };
         self.valid_until.store(valid_until, Relaxed);
@@ -148,9 +152,9 @@ impl AnswerLease {
         self.millis(clock::boottime())
     }
 
-    /// Converts a time to milliseconds after `began`.
+    /// Converts a time to milliseconds after `created_at`.
     fn millis(&self, at: Instant) -> u64 {
-        let after = at.saturating_duration_since(self.began);
+        let after = at.saturating_duration_since(self.created_at);
         u64::try_from(after.as_millis()).unwrap_or(u64::MAX)
     }
 }

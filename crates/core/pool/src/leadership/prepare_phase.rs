@@ -17,7 +17,7 @@ use infinicache_wire::view::PromiseInfo;
 use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
-use super::lease::AnswerLease;
+use super::lease::ServingLease;
 use crate::{member::Member, members::Members, membership::Membership};
 
 /// The promises that a new leader has collected before it starts serving requests.
@@ -27,7 +27,7 @@ pub struct PreparePhase {
     /// True if `current` is set. Every request checks this, so it must not require the lock.
     is_recovering: AtomicBool,
     epoch: Epoch,
-    lease: Arc<AnswerLease>,
+    lease: Arc<ServingLease>,
     members: Arc<Members>,
     membership: Arc<Membership>,
 }
@@ -36,7 +36,7 @@ impl PreparePhase {
     /// Creates the state with no prepare phase in progress.
     pub(crate) fn new(
         epoch: Epoch,
-        lease: &Arc<AnswerLease>,
+        lease: &Arc<ServingLease>,
         members: &Arc<Members>,
         membership: &Arc<Membership>,
     ) -> Self {

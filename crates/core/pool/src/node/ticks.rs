@@ -17,7 +17,7 @@ use super::{
 use crate::{
     health::predecessors::Predecessors,
     leadership::{
-        lease::AnswerLease,
+        lease::ServingLease,
         step_down::{StepDown, Termination},
     },
     members::Members,
@@ -38,7 +38,7 @@ const ISOLATED_WAKE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Ticker {
     pub(crate) timing: LifecycleTimings,
-    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) lease: Arc<ServingLease>,
     pub(crate) nodes: Arc<NodeList>,
     pub(crate) members: Arc<Members>,
     pub(crate) membership: Arc<Membership>,
@@ -132,7 +132,7 @@ impl Ticker {
         if !self.lease.is_fenced() {
             return None;
         }
-        if !self.lease.may_answer() {
+        if !self.lease.may_serve() {
             return Some(self.lease.length());
         }
         // Members that switched to a newer leader never return to this epoch, even if that leader

@@ -23,7 +23,7 @@ use tracing::{Instrument, debug, info_span, warn};
 
 use super::{HeldWake, WakeClient, WakeError, Woken};
 use crate::{
-    leadership::{lease::AnswerLease, prepare_phase::PreparePhase},
+    leadership::{lease::ServingLease, prepare_phase::PreparePhase},
     metrics::Metrics,
     node::{
         lifecycle::LifecycleAction,
@@ -75,7 +75,7 @@ pub struct Wakes {
     deadline: Duration,
     nodes: Arc<NodeList>,
     prepare: Arc<PreparePhase>,
-    lease: Arc<AnswerLease>,
+    lease: Arc<ServingLease>,
     metrics: Arc<Metrics>,
 }
 
@@ -84,7 +84,7 @@ impl Wakes {
         settings: &Settings,
         nodes: &Arc<NodeList>,
         prepare: &Arc<PreparePhase>,
-        lease: &Arc<AnswerLease>,
+        lease: &Arc<ServingLease>,
         metrics: &Arc<Metrics>,
     ) -> Self {
         let deadline = settings.timing.wake_deadline;

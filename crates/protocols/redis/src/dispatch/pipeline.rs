@@ -5,7 +5,8 @@
 //! the replies into few socket writes.
 //!
 //! Each command first runs as far as it can without waiting. That completes a read of a cached
-//! value, here or on an event loop. A large value is read only when it is next to be sent.
+//! value, which is why event loops use the same step. A large value is read only when it is next to
+//! be sent.
 
 use std::{pin::pin, task::Poll, time::Duration};
 
@@ -70,7 +71,7 @@ fn is_on_keys(spec: &Spec, command: &Command) -> bool {
 
 /// Runs the part of a command that needs no node.
 async fn begin<'a>(
-    held: Buffering<'_>,
+    buffering: Buffering<'_>,
     spec: &'a Spec,
     verb: ValueVerb,
     args: &'a [Bytes],
@@ -78,7 +79,7 @@ async fn begin<'a>(
     let read = match verb {
         ValueVerb::Get => strings::parse_get(args),
         ValueVerb::GetRange => strings::parse_getrange(args),
-        ValueVerb::Set(form) => match set::parse(spec.name, form, args, held.keyspace.now()) {
+        ValueVerb::Set(form) => match set::parse(spec.name, form, args, buffering.keyspace.now()) {
             Ok(set) => return Begun::Write(set),
             Err(refused) => Err(refused),
         },
@@ -88,8 +89,8 @@ async fn begin<'a>(
         Ok(read) => read,
         Err(refused) => return Begun::Done(Done::refused(refused, None)),
     };
-    Begun::Done(match read.find(held.keyspace).await {
-        Ok(Found::Stored(readable)) => match held.cached_bytes(&readable) {
+    Begun::Done(match read.find(buffering.keyspace).await {
+        Ok(Found::Stored(readable)) => match buffering.cached_bytes(&readable) {
             Some(bytes) => Done::value(bytes),
             None => return Begun::Read(readable),
         },
@@ -106,8 +107,9 @@ pub(crate) async fn run_one(
     verb: ValueVerb,
     args: &[Bytes],
 ) -> Outcome {
-    let held = Buffering::new(keyspace, true);
-    match finish(held, begin(held, spec, verb, args).await).await {
+    // The reply is not sent right away, so buffer as little as for a client that is behind.
+    let buffering = Buffering::new(keyspace, true);
+    match finish(buffering, begin(buffering, spec, verb, args).await).await {
         Outcome::Value { value, moved, hit } => Outcome::Value {
             value: value.pinned(),
             moved,
@@ -127,16 +129,22 @@ pub(crate) async fn run_batch(
 }
 
 /// Completes a command, except for reading a value that is too large to buffer.
-async fn finish(held: Buffering<'_>, begun: Begun<'_>) -> Outcome {
+async fn finish(buffering: Buffering<'_>, begun: Begun<'_>) -> Outcome {
     match begun {
         Begun::Done(done) => Outcome::Done(done),
-        Begun::Write(set) => set.run(held.keyspace).await,
+        Begun::Write(set) => set.run(buffering.keyspace).await,
         // Boxed, or it would enlarge the future of every read.
         Begun::Other(spec, verb, args) => {
-            Box::pin(values::run_value_command(held.keyspace, spec, verb, args)).await
+            Box::pin(values::run_value_command(
+                buffering.keyspace,
+                spec,
+                verb,
+                args,
+            ))
+            .await
         }
-        Begun::Read(readable) if held.allows(readable.value_size()) => {
-            read_small(held.keyspace, readable).await
+        Begun::Read(readable) if buffering.allows(readable.value_size()) => {
+            read_small(buffering.keyspace, readable).await
         }
         Begun::Read(readable) => Outcome::Value {
             value: ToSend::Readable(readable),
@@ -171,27 +179,30 @@ async fn read_small(keyspace: &Keyspace, readable: Readable) -> Outcome {
 struct Buffering<'a> {
     keyspace: &'a Keyspace,
     /// Maximum size in bytes, in addition to the keyspace's limit for small values.
-    longest: u64,
+    max_bytes: u64,
 }
 
 impl<'a> Buffering<'a> {
     fn new(keyspace: &'a Keyspace, is_behind: bool) -> Self {
-        let longest = if is_behind {
+        let max_bytes = if is_behind {
             MAX_BUFFERED_WHEN_BEHIND
         } else {
             u64::MAX
         };
-        Self { keyspace, longest }
+        Self {
+            keyspace,
+            max_bytes,
+        }
     }
 
     /// Returns whether a value of `size` bytes is buffered.
     fn allows(self, size: u64) -> bool {
-        size <= self.longest && self.keyspace.is_small(size)
+        size <= self.max_bytes && self.keyspace.is_small(size)
     }
 
     /// Returns the requested bytes if they are in the proxy's memory and small enough to buffer.
     fn cached_bytes(self, readable: &Readable) -> Option<Bytes> {
-        let is_held = readable.length() <= self.longest;
+        let is_held = readable.length() <= self.max_bytes;
         is_held
             .then(|| readable.cached_bytes(self.keyspace))
             .flatten()
@@ -211,8 +222,8 @@ pub(crate) fn answer_cached<R: Input, W: Output>(
     if keyspace.check_open().is_err() {
         return false;
     }
-    let held = Buffering::new(keyspace, false);
-    match begin(held, spec, verb, &command.args).now_or_never() {
+    let buffering = Buffering::new(keyspace, false);
+    match begin(buffering, spec, verb, &command.args).now_or_never() {
         Some(Begun::Done(done)) => {
             answer_done(session, spec.name, done);
             session.record_slow_log(spec, &command.args, command.count);
@@ -228,7 +239,7 @@ pub(crate) fn answer_cached<R: Input, W: Output>(
 /// # Errors
 ///
 /// Fails if the connection cannot continue.
-pub(crate) async fn run_with_followers<R: Input, W: Output>(
+pub(crate) async fn run_pipelined<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
     verb: ValueVerb,
@@ -237,20 +248,20 @@ pub(crate) async fn run_with_followers<R: Input, W: Output>(
     if command.large.is_some() {
         return run_large(session, spec, verb, command).await;
     }
-    let held = Buffering::new(&session.keyspace, session.is_behind());
-    let together = session.presence.is_plain();
+    let buffering = Buffering::new(&session.keyspace, session.is_behind());
+    let may_batch = session.presence.is_plain();
     let (state, client) = (&session.state, &session.client);
     let is_admitted =
         |spec: &Spec, args: &[Bytes]| admission::admit(state, client, spec, args).is_ok();
     let connection = &mut session.connection;
     let ran = run_concurrently(
-        held,
+        buffering,
         connection,
         is_admitted,
         spec,
         verb,
         &command,
-        together,
+        may_batch,
     )
     .await;
     let (first, rest) = match ran {
@@ -325,8 +336,8 @@ async fn run_large<R: Input, W: Output>(
         if let Err(refused) = recheck(&args) {
             return Ok(Outcome::Done(Done::refused(refused, None)));
         };
-        let held = Buffering::new(keyspace, is_behind);
-        Ok(finish(held, begin(held, spec, verb, &args).await).await)
+        let buffering = Buffering::new(keyspace, is_behind);
+        Ok(finish(buffering, begin(buffering, spec, verb, &args).await).await)
     };
     match running.await {
         Ok(outcome) => {
@@ -353,23 +364,23 @@ enum Ran {
 type Received = (&'static Spec, ValueVerb, Command);
 
 async fn run_concurrently<R: Input, W: Output>(
-    held: Buffering<'_>,
+    buffering: Buffering<'_>,
     connection: &mut Connection<R, W>,
     is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
     spec: &'static Spec,
     verb: ValueVerb,
     command: &Command,
-    together: bool,
+    may_batch: bool,
 ) -> Ran {
-    let mut beginning = pin!(begin(held, spec, verb, &command.args));
+    let mut beginning = pin!(begin(buffering, spec, verb, &command.args));
     let begun = match poll!(beginning.as_mut()) {
         Poll::Ready(Begun::Done(done)) => return Ran::Immediate(done),
         Poll::Ready(begun) => Some(begun),
         Poll::Pending => None,
     };
     // A large value runs alone, so that sending it does not wait for other commands.
-    let is_large = |readable: &Readable| !held.keyspace.is_small(readable.value_size());
-    let is_alone = !together
+    let is_large = |readable: &Readable| !buffering.keyspace.is_small(readable.value_size());
+    let is_alone = !may_batch
         || !is_on_keys(spec, command)
         || matches!(&begun, Some(Begun::Read(readable)) if is_large(readable));
     let mut first = pin!(async {
@@ -377,22 +388,22 @@ async fn run_concurrently<R: Input, W: Output>(
             Some(begun) => begun,
             None => beginning.await,
         };
-        finish(held, begun).await
+        finish(buffering, begun).await
     });
     if is_alone || !connection.is_ready() {
         return Ran::Waited(first.as_mut().await, Vec::new());
     }
-    let others = take_followers(connection, is_admitted, spec, &command.args);
+    let others = take_batch(connection, is_admitted, spec, &command.args);
     let rest = others.iter().map(async |(spec, verb, command)| {
-        let begun = begin(held, spec, *verb, &command.args).await;
-        finish(held, begun).await
+        let begun = begin(buffering, spec, *verb, &command.args).await;
+        finish(buffering, begun).await
     });
     let (first, rest) = join(first, join_all(rest)).await;
     Ran::Waited(first, others.into_iter().zip(rest).collect())
 }
 
 /// Takes the received commands that can run concurrently with the command `args` and each other.
-fn take_followers<R: Input, W: Output>(
+fn take_batch<R: Input, W: Output>(
     connection: &mut Connection<R, W>,
     is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
     spec: &Spec,

@@ -91,7 +91,7 @@ async fn route<R: Input, W: Output>(
     let flow = match spec.verb {
         Verb::Values(verb) => {
             // Pin first, or this large future would be copied into the instrumented one.
-            let running = pin!(pipeline::run_with_followers(session, spec, verb, command));
+            let running = pin!(pipeline::run_pipelined(session, spec, verb, command));
             running.instrument(span).await
         }
         Verb::Transaction(verb) => {
