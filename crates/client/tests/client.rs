@@ -188,7 +188,8 @@ async fn returned_values_do_not_count_against_budget() {
         kept.push(client.get("key").await.unwrap());
     }
     assert_eq!(client.buffered_bytes(), 0);
-    assert!(kept.iter().all(|kept| *kept == kept[..]));
+    let expected = value(30_000);
+    assert!(kept.iter().all(|kept| *kept == expected));
 }
 
 #[tokio::test]

@@ -255,7 +255,6 @@ mod tests {
         let (own, now) = (replica.own.clone(), replica.now);
         let next = replica.election.next(&own, &[], false, 0, now);
         assert_eq!(next, Next::Wait(now + POLL_INTERVAL));
-        replica.now += AFTER;
     }
 
     #[test]
