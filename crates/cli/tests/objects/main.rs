@@ -440,7 +440,7 @@ async fn full_output_fails_and_closed_output_is_quiet() {
         "completions bash",
         "pool",
         "pool --json",
-        &format!("bench {target} --size 1KiB -n 10 --warm-up 0s"),
+        &format!("bench {target} --size 1KiB --keys 10 -n 10 --warm-up 0s"),
         &format!("replay trace.csv {target} --speed max"),
     ] {
         let full = fs::File::create("/dev/full").unwrap();
