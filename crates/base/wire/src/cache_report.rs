@@ -29,6 +29,9 @@ pub struct CacheReport {
     /// The backing store, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreReport>,
+    /// The reads of keys that have an origin, if there have been any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origins: Option<OriginReport>,
     /// Number of objects that are missing chunks.
     pub degraded_objects: u64,
     /// Number of nodes that can fail simultaneously without data loss.
@@ -92,6 +95,28 @@ pub struct StoreReport {
     pub lag_seconds: u64,
     /// The current error, if requests are failing.
     pub failure: Option<String>,
+}
+
+/// The reads of keys that have an origin, through any process, since the leader took over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OriginReport {
+    /// Reads whose bytes were all cached.
+    pub hits: u64,
+    /// Reads that needed bytes from an origin.
+    pub misses: u64,
+    /// Requested bytes that were cached.
+    pub hit_bytes: u64,
+    /// Requested bytes that were not.
+    pub miss_bytes: u64,
+    /// Bytes received from origins.
+    pub fetched_bytes: u64,
+    /// Fetches that failed after all their retries.
+    pub errors: u64,
+    /// Expired objects that their origin confirmed to be unchanged.
+    pub revalidations: u64,
+    /// Lookups that returned an expired object because its origin was unavailable.
+    pub stale_reads: u64,
 }
 
 /// Per-second throughput, averaged over [`ThroughputSample::SPAN`].

@@ -13,7 +13,9 @@
 //! IC.COMMIT write size [REPLACES version] [option ...]
 //!                                                 -> CommitReply   the options of SET, except GET
 //! IC.ABORT write                                  -> OK
-//! IC.LOCATE key [DIRECT] [PEEK]                   -> Located, or nil
+//! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]]
+//!                                                 -> Located, or nil
+//! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways
@@ -25,7 +27,8 @@
 //! and its leases are released.
 //!
 //! With `DIRECT`, the reply also includes routes and tokens for the members. With `PEEK`, the value
-//! will not be read: the lookup does not count as an access and takes no lease.
+//! will not be read: the lookup does not count as an access and takes no lease. With `RANGE`, a
+//! value that is not on the nodes as one object is described by its record instead of restored.
 //!
 //! Times are sent as remaining durations, so the client's clock does not matter: the `PX` of a
 //! commit counts from when the proxy decides the commit.
@@ -48,6 +51,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     class::NodeClass,
     id::{InstanceId, MemberId, Version, WriteId},
+    pages::Record,
 };
 
 /// The reply to `IC.OPEN`.
@@ -139,6 +143,9 @@ pub struct Located {
     /// True if the value is not on any node, but in the backing store or at its origin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub parked: bool,
+    /// Set if the value is not one object on the nodes, and must be read [by pages](crate::pages).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<Box<Record>>,
     /// The [level](NodeClass::level) of its members' class.
     #[serde(default)]
     pub level: u8,
@@ -147,6 +154,24 @@ pub struct Located {
     /// Direct routes to the members, if requested.
     #[serde(rename = "ways", default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
+}
+
+/// The reply to `IC.PAGE` and `IC.FETCH`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PageReply {
+    /// The page is on the nodes.
+    Stored(Located),
+    /// The caller should fetch the page. It stores the page if it got a lease.
+    Missing(Option<u64>),
+    /// The page is not available yet.
+    Busy,
+    /// The caller should use `IC.READ` up to this offset.
+    Relayed(u64),
+    /// The write of a page is open.
+    Opened(Opened),
+    /// The request was carried out.
+    Done,
 }
 
 /// The reply to `IC.NODES`: the state of the pool as seen by the proxy.

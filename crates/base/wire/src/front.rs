@@ -5,7 +5,8 @@
 //! and references take their place.
 //!
 //! ```text
-//! IC.FRONT address       -> the leader's run; starts a session for the client at this address
+//! IC.FRONT address [PAGES]
+//!                        -> the leader's run; starts a session for the client at this address
 //! ...                       commands that restore the client's session from another proxy;
 //!                           they get no replies
 //! IC.AHEAD position ...     one of those: announces a command that the front will retry
@@ -39,10 +40,13 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::command::FrontCommand;
-use crate::{control::Located, id::Version, secret::Secret};
+use crate::{control::Located, id::Version, pages::PagedReference, secret::Secret};
 
 /// The command that starts a forwarded session for a client.
 pub const COMMAND: &str = "IC.FRONT";
+
+/// The option of [`COMMAND`] by which a front announces that it can read [by pages](crate::pages).
+pub const PAGES: &str = "PAGES";
 
 /// The command that echoes an error, so that a front's own error keeps its place among the replies.
 pub const REFUSE: &str = "IC.REFUSE";
@@ -72,6 +76,9 @@ pub struct ValueReference {
     pub length: u64,
     /// The value's location. The front must release its lease.
     pub located: Located,
+    /// Set if `located` has a record. Only a front that has announced [`PAGES`] gets those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paged: Option<PagedReference>,
 }
 
 /// A control message from the leader to a front, sent between replies.

@@ -20,6 +20,7 @@
 //! - [`bye`]: the reasons that a node ends its session;
 //! - [`WriteOptions`]: the options of `SET`;
 //! - [`control`]: the `IC.*` commands and their replies;
+//! - [`pages`]: the commands that read objects of origins and parked values;
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`class`]: node classes;
@@ -43,6 +44,7 @@ pub mod inventory;
 pub mod labelled_unit;
 pub mod message;
 pub mod outbox;
+pub mod pages;
 pub mod protocol;
 pub mod secret;
 pub mod token;

@@ -433,6 +433,7 @@ impl Cache {
         if !fail_point("tombstones_stay_covered") {
             self.shared.deletes.until_cleared(key).await?;
         }
+        self.shared.metadata.origin_records.retire(key);
         let found = self.shared.metadata.find(key);
         let removed = match &found {
             Some(ObjectRef(object))
@@ -487,6 +488,9 @@ impl Cache {
             self.shared.deletes.until_cleared(key).await?;
         }
         self.shared.metadata.catalog.set_expiry(&object, at_ms);
+        if let Some(record) = object.origin_record() {
+            record.state().expires_at = at_ms;
+        }
         let expiry = object.expiration().entry();
         let request = |index| Request::Expire {
             chunk: object.chunk(usize::from(index)),

@@ -5,6 +5,7 @@
 
 pub(crate) mod connection_resources;
 mod cursor;
+mod remote_pages;
 pub(crate) mod smart_client;
 mod watch;
 
@@ -12,7 +13,7 @@ use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, ReadError, Source, Upload, WriteOptions};
-use infinicache_wire::{Version, write_reference::WriteReference};
+use infinicache_wire::{Version, pages::Offsets, write_reference::WriteReference};
 use parking_lot::Mutex;
 
 pub use self::watch::KeyWatch;
@@ -29,7 +30,7 @@ use crate::{
         tenant::PerTenant,
     },
     metadata::{catalog::ObjectRef, key_changes::KeyChanges},
-    tiers::{TieredReader, Tiers, check_writable},
+    tiers::{self, TieredReader, Tiers, check_writable},
 };
 
 /// The result of a write. The cache replies only once the commit is decided.
@@ -88,16 +89,19 @@ pub struct Keyspace {
     keys: Namespace,
     /// The read leases granted to the client's front, if it is connected through one.
     front_resources: Option<Arc<Mutex<ConnectionResources>>>,
+    /// True if that front can read page by page.
+    front_reads_pages: bool,
 }
 
 impl Keyspace {
     /// Returns a handle to database 0, without a tenant.
     pub fn new(cache: Cache) -> Self {
         Self {
+            tiers: Arc::new(Tiers::new(&cache)),
             cache,
-            tiers: Arc::default(),
             keys: Namespace::default(),
             front_resources: None,
+            front_reads_pages: false,
         }
     }
 
@@ -141,9 +145,9 @@ impl Keyspace {
 
     /// Returns the size and expiry of a value. Does not count as an access for eviction.
     pub async fn stat(&self, key: &[u8]) -> Result<Option<ValueInfo>, Error> {
-        let info = |ObjectRef(object): ObjectRef| ValueInfo {
-            size: object.size(),
-            expires_at: object.expiration().at_ms(),
+        let info = |found: ObjectRef| ValueInfo {
+            size: found.size(),
+            expires_at: found.0.expiration().at_ms(),
         };
         let (metadata, key) = (self.cache.metadata(), self.keys.encode(key));
         metadata
@@ -166,11 +170,17 @@ impl Keyspace {
     ///
     /// Cancelling this call is safe.
     pub async fn find(&self, key: &[u8]) -> Result<Option<ObjectRef>, Error> {
+        self.find_part(key, Offsets::ALL).await
+    }
+
+    /// Like [`Self::find`], for a caller that reads only `offsets`. If the key has an origin, the
+    /// lookup then downloads nothing that the caller does not need.
+    pub async fn find_part(&self, key: &[u8], offsets: Offsets) -> Result<Option<ObjectRef>, Error> {
         let (metadata, held) = (self.cache.metadata(), self.cache.held_locks());
         let key = self.keys.encode(key);
         metadata.wait_for_atomic_change(&key, held).await;
         self.tiers
-            .resolve(&self.cache, &key, metadata.find(&key))
+            .resolve(&self.cache, &key, metadata.find(&key), offsets)
             .await
     }
 
@@ -220,7 +230,20 @@ impl Keyspace {
 
     /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
     pub fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
-        self.cache.cached_bytes(found, range)
+        let Some(record) = found.0.origin_record() else {
+            return self.cache.cached_bytes(found, range);
+        };
+        let is_candidate = self.is_small(found.size()) && self.is_hit(found, &range);
+        let page = is_candidate.then(|| tiers::only_page(&self.cache, record))??;
+        let bytes = self.cache.cached_bytes(&page, range)?;
+        self.cache.metrics().origins.read(bytes.len() as u64, 0);
+        Some(bytes)
+    }
+
+    /// Returns `false` if a read of `range` is a miss, because it needs bytes from an origin.
+    pub fn is_hit(&self, found: &ObjectRef, range: &Range<u64>) -> bool {
+        let record = found.0.origin_record();
+        record.is_none_or(|it| tiers::is_hit(&self.cache, it, range))
     }
 
     /// Returns whether a value of `size` bytes is small, so that many can be buffered in full.
@@ -230,10 +253,11 @@ impl Keyspace {
 
     /// Returns a handle for a client whose front reads large values from the nodes itself. See
     /// [`Self::reference`].
-    pub fn through_front(&self) -> Self {
+    pub fn through_front(&self, reads_pages: bool) -> Self {
         let owned = ConnectionResources::new(self.cache.clone());
         Self {
             front_resources: Some(Arc::new(Mutex::new(owned))),
+            front_reads_pages: reads_pages,
             ..self.clone()
         }
     }

@@ -5,6 +5,7 @@
 //! - [`key_changes`]: notifies watchers and listeners of changes;
 //! - [`parts`]: values that are being written in pieces;
 //! - [`heads`]: when those values were last used;
+//! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
 //! - [`tombstones`]: deleted values that a new leader could still recover;
 //! - [`read_leases`]: keeps objects alive during remote reads;
 //! - [`quotas`]: size limits for tenants, policies and the whole cache;
@@ -14,6 +15,8 @@ pub(crate) mod catalog;
 pub(crate) mod heads;
 pub mod key_changes;
 pub(crate) mod key_locks;
+pub(crate) mod origin_record;
+pub(crate) mod origin_records;
 pub(crate) mod parts;
 pub(crate) mod quotas;
 pub(crate) mod read_leases;
@@ -35,6 +38,8 @@ use self::{
     catalog::{Catalog, Object, ObjectRef, Tally},
     heads::Heads,
     key_locks::{HeldKeys, KeyLocks},
+    origin_record::OriginRecord,
+    origin_records::OriginRecords,
     parts::Chains,
     quotas::{QuotaOwner, Quotas},
     read_leases::ReadLeases,
@@ -60,6 +65,7 @@ pub(crate) struct Metadata {
     pub(crate) key_locks: KeyLocks,
     pub(crate) chains: Chains,
     pub(crate) heads: Heads,
+    pub(crate) origin_records: OriginRecords,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) quotas: Quotas,
@@ -93,6 +99,7 @@ impl Metadata {
             key_locks: KeyLocks::default(),
             chains: Chains::default(),
             heads: Heads::default(),
+            origin_records: OriginRecords::default(),
             tombstones,
             read_leases: ReadLeases::default(),
             quotas: Quotas::default(),
@@ -122,7 +129,7 @@ impl Metadata {
     pub(crate) fn backup_lag(&self, object: &Object) -> Option<Duration> {
         self.log
             .as_ref()
-            .filter(|_| !object.residence.is_backed_up() && self.catalog.is_visible(object))?;
+            .filter(|_| !object.residence.is_backed_up() && self.catalog.may_back_up(object))?;
         let after = self.policies.backup_after(object.key());
         self.age(object).checked_sub(after)
     }
@@ -169,6 +176,18 @@ impl Metadata {
         };
         let head = self.catalog.peek(&key)?;
         head.parts()?.has(part).then_some(head)
+    }
+
+    /// Returns whether any page of `record` is on the nodes or in the backing store.
+    pub(crate) fn has_pages(&self, record: &OriginRecord) -> bool {
+        let mut pages = record.page_keys();
+        pages.any(|key| self.catalog.peek(&key).is_some())
+    }
+
+    /// Rebuilds the records of the pages among `objects`, given as stored keys and lengths.
+    pub(crate) fn recover_pages<'a>(&self, objects: impl Iterator<Item = (&'a [u8], u64)>) {
+        self.origin_records
+            .recover(objects, |key| self.default_expiry(key));
     }
 
     /// Returns whether older versions of `key` may still be on the nodes. Recovery would find one

@@ -1,6 +1,7 @@
 //! The cache's metrics. `docs/reference/metrics.md` lists all metrics of a proxy.
 
 mod maintenance;
+mod origins;
 mod recovery;
 mod requests;
 mod tiers;
@@ -31,6 +32,7 @@ pub(crate) struct Metrics {
     recovery: recovery::RecoveryMetrics,
     maintenance: maintenance::MaintenanceMetrics,
     pub(crate) tiers: tiers::TieringMetrics,
+    pub(crate) origins: origins::OriginMetrics,
 }
 
 /// Gauges that are updated when metrics are scraped.
@@ -64,6 +66,7 @@ impl Metrics {
             recovery: recovery::RecoveryMetrics::default(),
             maintenance: maintenance::MaintenanceMetrics::default(),
             tiers: tiers::TieringMetrics::new(tier_requests),
+            origins: origins::OriginMetrics::default(),
         }
     }
 
@@ -71,6 +74,7 @@ impl Metrics {
         self.requests.register(registry);
         self.recovery.register(registry);
         self.tiers.register(registry);
+        self.origins.register(registry);
         self.maintenance.register(registry);
         register_metrics! { registry, self;
             incidents: "read_incidents", "Faults that reads recovered from, by reason";

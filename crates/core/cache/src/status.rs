@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use infinicache_engine::Pool;
-use infinicache_pool::Usable;
 use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     NodeClass,
-    cache_report::{CacheReport, ClosedReason, StoreReport},
+    cache_report::{CacheReport, ClosedReason, OriginReport, StoreReport},
     control::{ClassUsage, NodeState},
 };
 use prometheus_client::registry::Registry;
@@ -54,6 +53,8 @@ pub struct Usage {
     pub store: Option<StoreReport>,
     /// Objects that are in the backing store only.
     pub parked: u64,
+    /// The reads of keys that have an origin.
+    pub origins: OriginReport,
     /// The policies in effect.
     pub policies: Vec<KeyPolicy>,
 }
@@ -79,6 +80,7 @@ impl Cache {
             parked_objects: all.parked,
             parked_bytes: all.parked_bytes,
             store: tiers::report(self),
+            origins: Some(self.metrics().origins.report()).filter(|it| *it != OriginReport::default()),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,
             epoch: self.settings().epoch.get(),
@@ -88,7 +90,7 @@ impl Cache {
             misses,
             capacity_bytes: awake().map(|node| node.capacity).sum(),
             used_bytes: awake().map(|node| node.used).sum(),
-            total_capacity_bytes: self.total_capacity(self.settings().presumed_capacity),
+            total_capacity_bytes: tiers::capacity(self, NodeClass::Memory, self.settings().presumed_capacity),
             evicted_objects: self.metrics().removals("evicted"),
             released: released(self),
             wanted_nodes: Some(self.writes().growth.update(|it| it.wanted_nodes())),
@@ -134,7 +136,7 @@ impl Cache {
             databases: all.databases,
             memory_limit: metadata.quotas.limit(),
             used_bytes: in_memory.map(|member| member.memory.used()).sum(),
-            capacity_bytes: self.total_capacity(0),
+            capacity_bytes: tiers::capacity(self, NodeClass::Memory, 0),
             nodes: [
                 NodeState::Active,
                 NodeState::Asleep,
@@ -146,22 +148,9 @@ impl Cache {
             classes: ClassUsage::of(&nodes.availability().status()),
             store: tiers::report(self),
             parked: all.parked,
+            origins: metrics.origins.report(),
             policies: metadata.policies.all(),
         }
-    }
-
-    /// Returns the capacity of all usable memory nodes, including those that are asleep. A node that
-    /// has never reported its capacity counts as `unknown` bytes.
-    fn total_capacity(&self, unknown: u64) -> u64 {
-        let capacity = |usable: Usable| {
-            let of_member = usable.member.map(|member| member.memory.capacity());
-            match of_member.unwrap_or(usable.capacity) {
-                0 => unknown,
-                known => known,
-            }
-        };
-        let usable = self.nodes().availability().usable_in(NodeClass::Memory);
-        usable.into_iter().map(capacity).sum()
     }
 
     /// Returns the usage and quota of each tenant.

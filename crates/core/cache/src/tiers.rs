@@ -8,16 +8,27 @@
 //! - [`backup`]: copies values to the store;
 //! - [`final_backup`]: backs up the remaining values at shutdown;
 //! - [`store_limits`]: evicts values from the store;
-//! - `read`: reads a value from whichever tier has it;
-//! - `restore`: copies a parked value back to the nodes;
-//! - `fill`: fetches a missing value from its origin.
+//! - `read`: streams a value from whichever tier has it;
+//! - [`parked`] and `restore`: read a parked value, and copy it back to the nodes;
+//! - `fill` and `lookup`: ask an origin about a missing key;
+//! - `heads`: the lifetime of the key of an origin's object;
+//! - [`origin_pages`]: finds its pages for readers;
+//! - [`page_lease`] and `admission`: decide who fetches a page, and whether it is stored;
+//! - `download`: reads an object from its start.
 
+mod admission;
 pub(crate) mod backup;
 pub(crate) mod demotion;
+mod download;
 mod fill;
 pub(crate) mod final_backup;
+mod heads;
 pub(crate) mod jobs;
 pub(crate) mod load;
+mod lookup;
+pub(crate) mod origin_pages;
+pub(crate) mod page_lease;
+pub(crate) mod parked;
 pub(crate) mod parking;
 pub(crate) mod policy_file;
 pub(crate) mod promotion;
@@ -26,31 +37,58 @@ mod restore;
 mod round;
 pub(crate) mod store_limits;
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use infinicache_engine::{Error, ReadError};
+use futures_util::{StreamExt, TryStreamExt, future::try_join_all};
+use infinicache_engine::{Error, Pool, ReadError};
 use infinicache_host::fail_point;
-use infinicache_wire::cache_report::StoreReport;
+use infinicache_pages::{Chunks, PageError, Pages};
+use infinicache_wire::{cache_report::StoreReport, pages::Offsets};
 
+pub(crate) use self::admission::capacity;
 pub use self::read::TieredReader;
-use self::{fill::Fills, read::ExternalReader, restore::Restores};
-use crate::{cache::Cache, metadata::catalog::ObjectRef};
+use self::{
+    fill::Fills,
+    origin_pages::{OriginPages, missing_bytes},
+    page_lease::RemoteLeases,
+    restore::Restores,
+};
+use crate::{
+    cache::Cache,
+    metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+};
+
+/// A lookup also fetches the first page if the read starts before this offset.
+const NEAR_START: i64 = 1 << 20;
 
 /// The number of keys that `resolve_all` resolves concurrently.
 const RESOLVE_BATCH: usize = 16;
 
-/// The restores and fills in progress, which client requests start and wait for.
-#[derive(Default)]
+/// The restores, fills and fetches in progress, which client requests start and wait for.
 pub(crate) struct Tiers {
-    pub(crate) restores: Arc<Restores>,
+    pages: Pages,
+    restores: Arc<Restores>,
     pub(crate) fills: Arc<Fills>,
+    pub(crate) leases: RemoteLeases,
 }
 
 impl Tiers {
+    pub(crate) fn new(cache: &Cache) -> Self {
+        let pages = Pages::new(cache.budget().clone());
+        Self {
+            fills: Arc::new(Fills::new(pages.clone())),
+            pages,
+            restores: Arc::default(),
+            leases: RemoteLeases::default(),
+        }
+    }
+
     /// Turns the catalog's result for `key` into one that a client may see: waits until the store's
-    /// log agrees with it, and fills a miss from the key's origin.
+    /// log agrees with it, and fills a miss from the key's origin. The caller will read `offsets`.
     ///
     /// # Errors
     ///
@@ -60,12 +98,17 @@ impl Tiers {
         cache: &Cache,
         key: &[u8],
         found: Option<ObjectRef>,
+        offsets: Offsets,
     ) -> Result<Option<ObjectRef>, Error> {
         if !fail_point("reads_wait_for_the_log") {
             cache.metadata().until_logged(key).await?;
         }
-        if found.is_none() && cache.metadata().policies.origin(key).is_some() {
-            return Box::pin(self.fills.read_through(cache, key)).await;
+        let found = found.filter(fill::is_usable);
+        if found.is_none()
+            && let Some((source, _)) = cache.metadata().policies.origin(key)
+        {
+            let wants_start = (0..NEAR_START).contains(&offsets.0);
+            return Box::pin(self.fills.read_through(cache, &source, key, wants_start)).await;
         }
         Ok(found)
     }
@@ -84,7 +127,7 @@ impl Tiers {
             let mut resolving = Vec::with_capacity(keys.len());
             for (key, value) in keys.iter().zip(values) {
                 resolving.push(async {
-                    self.resolve(cache, key, value.take())
+                    self.resolve(cache, key, value.take(), Offsets::ALL)
                         .await
                         .map(|it| *value = it)
                 });
@@ -103,20 +146,137 @@ impl Tiers {
         range: Range<u64>,
     ) -> Result<Option<TieredReader>, ReadError> {
         let ObjectRef(object) = found;
-        if !object.residence.is_parked() {
-            let read = cache.read(found, range.clone()).await;
-            if matches!(read, Ok(Some(_))) || !object.residence.is_backed_up() {
-                return Ok(read?.map(TieredReader::Nodes));
-            }
-        } else if object.residence.backup().is_some() || range == (0..object.size()) {
-            self.restores.begin(cache, object);
+        if object.origin_record().is_some() || object.residence.is_parked() {
+            return Box::pin(self.read_pages(cache, found, range)).await;
         }
+        let read = cache.read(found, range.clone()).await;
+        if matches!(read, Ok(Some(_))) || !object.residence.is_backed_up() {
+            return Ok(read?.map(TieredReader::Nodes));
+        }
+        Box::pin(self.read_pages(cache, found, range)).await
+    }
+
+    async fn read_pages(
+        &self,
+        cache: &Cache,
+        found: &ObjectRef,
+        range: Range<u64>,
+    ) -> Result<Option<TieredReader>, ReadError> {
+        let length = range.end - range.start;
+        let chunks = match found.0.origin_record() {
+            Some(record) => {
+                count_read(cache, record, &range);
+                if let Some(page) = only_page(cache, record)
+                    && let Ok(Some(reader)) = cache.read(&page, range.clone()).await
+                {
+                    return Ok(Some(TieredReader::Nodes(reader)));
+                }
+                Some(self.read_origin(cache, record, range, length, false))
+            }
+            None => self.read_backup(cache, found, range),
+        };
         // A full store may have just dropped the backup of a value on nodes.
-        let Some(reader) = ExternalReader::new(cache, &self.restores.blocks, object, range) else {
+        let Some(chunks) = chunks else {
             return Ok(None);
         };
-        Box::pin(reader.begin()).await
+        match TieredReader::begin(cache, chunks, length).await {
+            Ok(reader) => Ok(Some(reader)),
+            Err(error @ PageError::Changed) => Err(ReadError::Replaced(error.into())),
+            Err(error) => Err(ReadError::Final(error.into())),
+        }
     }
+
+    /// Returns `range` of a value from the backing store, or `None` if it has no backup.
+    pub(crate) fn read_backup(
+        &self,
+        cache: &Cache,
+        found: &ObjectRef,
+        range: Range<u64>,
+    ) -> Option<Chunks> {
+        self.restores.read(cache, &self.pages, &found.0, range)
+    }
+
+    /// Returns `range` of an origin's object, as part of a read of `length` bytes. With `bypass`,
+    /// the nodes are not used.
+    pub(crate) fn read_origin(
+        &self,
+        cache: &Cache,
+        record: &Arc<OriginRecord>,
+        range: Range<u64>,
+        length: u64,
+        bypass: bool,
+    ) -> Chunks {
+        let directory = OriginPages {
+            cache: cache.without_locks(),
+            pages: self.pages.clone(),
+            restores: self.restores.clone(),
+            record: record.clone(),
+            length,
+            bypass,
+            has_started_pass: false.into(),
+        };
+        // Fail before the first byte if the read is certain to fail later.
+        let is_doomed = !download::is_repeatable(record) && missing_bytes(cache, record, &range) > 0;
+        let chunks = if is_doomed {
+            futures_util::stream::iter([Err(PageError::Changed)]).boxed()
+        } else {
+            self.pages.read(Arc::new(directory), range)
+        };
+        let (cache, fills, record) = (cache.without_locks(), self.fills.clone(), record.clone());
+        let on_error = move |error: &PageError| {
+            if *error == PageError::Changed {
+                fills.changed(&cache, &record);
+            }
+        };
+        chunks.inspect_err(on_error).boxed()
+    }
+
+    /// Returns an object on the nodes with the bytes of `found`, for a client that cannot read
+    /// pages. It is the key's current value if `found` had to be restored.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unreachable`] if that takes too long, [`Error::OutOfMemory`] if it does not fit.
+    pub(crate) async fn on_nodes(
+        &self,
+        cache: &Cache,
+        found: ObjectRef,
+    ) -> Result<Option<ObjectRef>, Error> {
+        let size = found.size();
+        let bytes = match found.0.origin_record() {
+            Some(record) => Some(self.read_origin(cache, record, 0..size, size, false)),
+            None if found.0.residence.is_parked() => parked::read(cache, &self.pages, &found.0, 0..size),
+            None => None,
+        };
+        match bytes {
+            Some(bytes) if size > 0 || found.0.origin_record().is_none() => {
+                Box::pin(self.restores.on_nodes(cache, &found, bytes)).await
+            }
+            _ => Ok(Some(found)),
+        }
+    }
+}
+
+/// Returns the page of an object that has only one, if it is on the nodes. Counts an access.
+pub(crate) fn only_page(cache: &Cache, record: &OriginRecord) -> Option<ObjectRef> {
+    let key = (record.record.pages() == 1).then(|| record.page_key(0))?;
+    let page = cache.metadata().find(&key)?;
+    (!page.0.residence.is_parked()).then_some(page)
+}
+
+/// Returns whether `range` of an origin's object was cached before the lookup that found it.
+pub(crate) fn is_hit(cache: &Cache, record: &OriginRecord, range: &Range<u64>) -> bool {
+    record.uncounted.load(Relaxed) == 0 && missing_bytes(cache, record, range) == 0
+}
+
+/// Counts a read of an origin's object, and returns whether it is a hit.
+pub(crate) fn count_read(cache: &Cache, record: &OriginRecord, range: &Range<u64>) -> bool {
+    let length = range.end - range.start;
+    // The lookup's download may be stored by now, but it was not when the client asked.
+    let downloaded = record.uncounted.swap(0, Relaxed).min(length);
+    let missing = missing_bytes(cache, record, range).max(downloaded);
+    cache.metrics().origins.read(length, missing);
+    missing == 0
 }
 
 /// Checks that clients may write `key`.

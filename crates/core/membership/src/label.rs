@@ -11,7 +11,7 @@
 //! `changes` is the number of expiry changes made before the chunk was completed. Recovery uses the
 //! expiry with the highest count on any member.
 //!
-//! Formats 2 and 3 are for the other [kinds](Kind) of object. They start with
+//! Formats 2 to 4 are for the other [kinds](Kind) of object. They start with
 //! `0, format, data, parity` and continue as above. A release that knows only format 1 refuses to
 //! start if the first byte is greater than 1, but frees the chunk if it is 0. After a rollback
 //! these objects are therefore misses.
@@ -23,9 +23,10 @@ use infinicache_wire::{Version, inventory::Expiry};
 /// The format of [`Kind::Value`], shown in the module documentation.
 const FORMAT: u8 = 1;
 
-/// The formats of [`Kind::Internal`] and [`Kind::Head`].
+/// The formats of [`Kind::Internal`], [`Kind::Head`] and [`Kind::Paged`].
 const INTERNAL: u8 = 2;
 const HEAD_OF_PARTS: u8 = 3;
+const HEAD_OF_PAGES: u8 = 4;
 
 /// The kind of an object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +39,9 @@ pub enum Kind {
     /// An empty object that represents a value made of internal parts. Its label stores the ID of
     /// the last part instead of the size.
     Head(u64),
+    /// An empty object that represents an origin's object, whose pages are internal objects. Its
+    /// label stores the counter of the pages' record instead of the size.
+    Paged(u64),
 }
 
 /// The number of bytes before the key.
@@ -68,6 +72,7 @@ pub fn encode_kind(
         Kind::Value => ([FORMAT, data, parity, 0], geometry.size()),
         Kind::Internal => ([0, INTERNAL, data, parity], geometry.size()),
         Kind::Head(last_part) => ([0, HEAD_OF_PARTS, data, parity], last_part),
+        Kind::Paged(record) => ([0, HEAD_OF_PAGES, data, parity], record),
     };
     label.put_slice(&first);
     label.put_u64_le(size);
@@ -121,6 +126,7 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
         [FORMAT, data, parity, _] => (Kind::Value, data, parity, size),
         [0, INTERNAL, data, parity] => (Kind::Internal, data, parity, size),
         [0, HEAD_OF_PARTS, data, parity] => (Kind::Head(size), data, parity, 0),
+        [0, HEAD_OF_PAGES, data, parity] => (Kind::Paged(size), data, parity, 0),
         _ => return Err(LabelError::Malformed),
     };
     let code = Code::new(usize::from(data), usize::from(parity));

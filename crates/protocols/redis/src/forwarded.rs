@@ -24,7 +24,7 @@ pub(crate) mod turn;
 
 use bytes::Bytes;
 use infinicache_connection::{Input, Output};
-use infinicache_wire::write_reference::WriteReference;
+use infinicache_wire::{front::PAGES, write_reference::WriteReference};
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::link::FrontLink;
@@ -48,9 +48,14 @@ pub(crate) fn attach_front<R: Input, W: Output>(
             "ERR a front is already attached to this connection",
         ));
     }
+    let reads_pages = match &args[2..] {
+        [] => false,
+        [option] if option.eq_ignore_ascii_case(PAGES.as_bytes()) => true,
+        _ => return Err(ErrorReply::SYNTAX),
+    };
     let link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
     connection::reset(&session.state, &mut session.keyspace, &mut session.client);
-    session.keyspace = session.keyspace.through_front();
+    session.keyspace = session.keyspace.through_front(reads_pages);
     session.front = Some(Box::new(link));
     session.connection.limits().allows_references = true;
     session.client.peer = excerpt(&args[1], MAX_ADDRESS_LEN);

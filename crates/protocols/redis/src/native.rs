@@ -6,3 +6,4 @@
 pub(crate) mod command;
 pub(crate) mod control;
 pub(crate) mod relay;
+pub(crate) mod read_version;

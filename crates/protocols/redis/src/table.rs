@@ -137,7 +137,7 @@ const fn smart(
 ) -> Spec {
     let needs_values = !matches!(verb, control::Verb::Nodes | control::Verb::Link);
     let flags: &[&str] = match verb {
-        control::Verb::Nodes | control::Verb::Locate | control::Verb::Release => {
+        control::Verb::Nodes | control::Verb::Locate | control::Verb::Page | control::Verb::Release => {
             &["readonly", "noscript"]
         }
         control::Verb::Link => &["readonly", "write", "noscript"],
@@ -485,6 +485,10 @@ pub(crate) static COMMANDS: &[Spec] = &[
         "",
         "Undo READONLY (no effect)"),
     smart("ic.locate", control::Verb::Locate, keys(ONE, INSPECT.requiring(Access::READ)), "key [DIRECT]", "Get the location of a value's chunks"),
+    smart("ic.page", control::Verb::Page, keys(ONE, INSPECT.requiring(Access::READ)), "", "Get the location of a page of an origin's object"),
+    row("ic.read", 3, &["readonly", "noscript"], keys(ONE, READ), 0, "infinicache", "", Values(ReadVersion),
+        "", "Get a range of one version of a value"),
+    smart("ic.fetch", control::Verb::Fetch, ANY_KEY, "", "Lease a missing page, and store it"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
@@ -492,7 +496,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.replace", control::Verb::Replace, ANY_KEY, "", "Move a chunk of a write to another node"),
     smart("ic.abort", control::Verb::Abort, ANY_KEY, "", "Abort a write"),
     smart("ic.nodes", control::Verb::Nodes, NO_KEYS, "", "Describe the pool"),
-    row("ic.front", 2, &["readonly", "write", "noscript"], ANY_KEY, 0, "infinicache", "", Front,
+    row("ic.front", -2, &["readonly", "write", "noscript"], ANY_KEY, 0, "infinicache", "", Front,
         "", "Start forwarding a client's commands"),
     row("ic.refuse", 2, &["noscript", "no_auth"], NO_KEYS, 0, "infinicache", "", Refuse,
         "", "Reply with the error that a front supplies"),

@@ -27,6 +27,7 @@ pub fn leader_page(report: &CacheReport) -> Response {
     let sections = [
         ("Capacity", capacity(report)),
         ("Traffic", traffic(report)),
+        ("Origins", origins(report)),
         ("Redundancy", redundancy(report)),
         ("Backing store", backing_store(report)),
         ("Nodes", nodes(report)),
@@ -104,6 +105,23 @@ fn traffic(report: &CacheReport) -> String {
          <small>Charts show the last {seconds} s. Totals count since this proxy became leader.</small>",
         charts.concat()
     )
+}
+
+fn origins(report: &CacheReport) -> String {
+    let Some(origins) = &report.origins else {
+        return String::new();
+    };
+    let requested = origins.hit_bytes + origins.miss_bytes;
+    cards(&[
+        ("hits", origins.hits.to_string()),
+        ("misses", origins.misses.to_string()),
+        ("bytes that hit", bytes(origins.hit_bytes)),
+        ("bytes that missed", bytes(origins.miss_bytes)),
+        ("byte hit ratio", percent(origins.hit_bytes, requested)),
+        ("fetched from origins", bytes(origins.fetched_bytes)),
+        ("origin errors", origins.errors.to_string()),
+        ("stale reads", origins.stale_reads.to_string()),
+    ])
 }
 
 fn redundancy(report: &CacheReport) -> String {

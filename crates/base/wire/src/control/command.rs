@@ -1,9 +1,11 @@
 //! Encodes and parses the `IC.*` commands.
 
 use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     id::{MemberId, Version, WriteId},
+    pages::{FetchRequest, FindPage, Offsets, Wanted},
     write_options::{WriteOptions, WriteOptionsError},
 };
 
@@ -63,6 +65,22 @@ pub enum ControlCommand {
         direct: bool,
         /// True if only the metadata is needed, and the value will not be read.
         peek: bool,
+        /// Set if the caller can read the value page by page.
+        wanted: Option<Wanted>,
+    },
+    /// `IC.PAGE`: returns the location of a page.
+    Page {
+        /// The key of the page's object.
+        key: Bytes,
+        /// The page.
+        request: Box<FindPage>,
+    },
+    /// `IC.FETCH`: leases a missing page, or uses such a lease.
+    Fetch {
+        /// The key of the page's object.
+        key: Bytes,
+        /// The operation.
+        request: Box<FetchRequest>,
     },
     /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
     Release {
@@ -89,6 +107,8 @@ pub enum Verb {
     Commit,
     Abort,
     Locate,
+    Page,
+    Fetch,
     Release,
     Link,
 }
@@ -117,7 +137,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -125,6 +145,8 @@ impl Verb {
         Self::Commit,
         Self::Abort,
         Self::Locate,
+        Self::Page,
+        Self::Fetch,
         Self::Release,
         Self::Link,
     ];
@@ -139,6 +161,8 @@ impl Verb {
             Self::Commit => "IC.COMMIT",
             Self::Abort => "IC.ABORT",
             Self::Locate => "IC.LOCATE",
+            Self::Page => "IC.PAGE",
+            Self::Fetch => "IC.FETCH",
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
         }
@@ -149,7 +173,7 @@ impl Verb {
         match self {
             Self::Nodes | Self::Link => 1,
             Self::Abort | Self::Release => 2,
-            Self::Reserve => 3,
+            Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
             Self::Open | Self::Replace | Self::Commit => -3,
         }
@@ -173,6 +197,8 @@ impl ControlCommand {
             Self::Commit { .. } => Verb::Commit,
             Self::Abort { .. } => Verb::Abort,
             Self::Locate { .. } => Verb::Locate,
+            Self::Page { .. } => Verb::Page,
+            Self::Fetch { .. } => Verb::Fetch,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
         }
@@ -217,11 +243,17 @@ impl ControlCommand {
                 words.extend(terms.options());
             }
             Self::Abort { write } | Self::ReleaseWrite { write } => words.push(text(write)),
-            Self::Locate { key, direct, peek } => {
+            Self::Locate { key, direct, peek, wanted } => {
                 words.push(key.clone());
                 words.extend(direct.then(|| word(DIRECT)));
                 words.extend(peek.then(|| word(PEEK)));
+                if let Some(Wanted { offsets, database }) = wanted {
+                    words.extend([word(RANGE), text(offsets.0), text(offsets.1)]);
+                    words.extend(database.iter().flat_map(|it| [word(DB), text(it)]));
+                }
             }
+            Self::Page { key, request } => words.extend([key.clone(), json(request)]),
+            Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::Release { lease } => words.push(text(lease)),
         }
         words
@@ -293,8 +325,17 @@ impl ControlCommand {
                     key: key.clone(),
                     direct: take(&mut rest, DIRECT),
                     peek: take(&mut rest, PEEK),
+                    wanted: wanted(&mut rest)?,
                 };
                 (locate, rest)
+            }
+            (Verb::Page, [key, request, rest @ ..]) => {
+                let (key, request) = (key.clone(), document(request)?);
+                (Self::Page { key, request }, rest)
+            }
+            (Verb::Fetch, [key, request, rest @ ..]) => {
+                let (key, request) = (key.clone(), document(request)?);
+                (Self::Fetch { key, request }, rest)
             }
             (Verb::Release, [id, rest @ ..]) => match write_id(id) {
                 Ok(write) => (Self::ReleaseWrite { write }, rest),
@@ -315,6 +356,8 @@ impl ControlCommand {
 const DIRECT: &str = "DIRECT";
 const BLIND: &str = "BLIND";
 const PEEK: &str = "PEEK";
+const RANGE: &str = "RANGE";
+const DB: &str = "DB";
 const REPLACES: &str = "REPLACES";
 
 fn word(word: &'static str) -> Bytes {
@@ -323,6 +366,32 @@ fn word(word: &'static str) -> Bytes {
 
 fn text(value: impl ToString) -> Bytes {
     value.to_string().into()
+}
+
+fn json(request: &impl Serialize) -> Bytes {
+    let json = serde_json::to_vec(request);
+    json.expect("plain data serializes to JSON").into()
+}
+
+fn document<T: DeserializeOwned>(json: &[u8]) -> Result<T, CommandError> {
+    serde_json::from_slice(json).map_err(|_| CommandError::SYNTAX)
+}
+
+/// Consumes and parses the `RANGE` option, if it is next.
+fn wanted(options: &mut &[Bytes]) -> Result<Option<Wanted>, CommandError> {
+    if !take(options, RANGE) {
+        return Ok(None);
+    }
+    let offsets = Offsets(next_number(options)?, next_number(options)?);
+    let database = take(options, DB).then(|| next_number(options));
+    let database = database.transpose()?;
+    Ok(Some(Wanted { offsets, database }))
+}
+
+fn next_number<N: std::str::FromStr>(options: &mut &[Bytes]) -> Result<N, CommandError> {
+    let (first, rest) = options.split_first().ok_or(CommandError::SYNTAX)?;
+    *options = rest;
+    number(first)
 }
 
 /// Consumes `option` if it is next, and returns whether it was.

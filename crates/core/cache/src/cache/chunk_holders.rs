@@ -100,7 +100,7 @@ impl ChunkHolders {
         } else {
             object.expiration().entry()
         };
-        let kind = label_kind(object.key(), object.parts());
+        let kind = label_kind(object.key(), object.content());
         let label = label::encode_kind(kind, object.key(), &geometry, object.version(), expiry);
         let finish = Request::Finish {
             chunk,
@@ -141,7 +141,7 @@ impl ChunkHolders {
     }
 
     /// Removes `object` if too few of its chunks are left, or parks it if it has a backup.
-    pub(super) fn drop_if_lost(&self, object: &Arc<Object>) {
+    pub(crate) fn drop_if_lost(&self, object: &Arc<Object>) {
         if object.chunks_left() >= object.code().data() {
             return;
         }

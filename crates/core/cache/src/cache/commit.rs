@@ -39,9 +39,8 @@ use crate::{
     keys::database::Database,
     metadata::{
         Metadata,
-        catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
+        catalog::{ChunkReclaimer, Object, ObjectRef, object::{Content, label_kind}},
         key_locks::HeldKeys,
-        parts::Parts,
     },
 };
 
@@ -58,18 +57,20 @@ pub(super) struct CommitRecord {
     expiry: inventory::Expiry,
     /// The object that this write rewrites, keeping its version.
     rewrites: Option<Arc<Object>>,
-    /// The parts of an edited value, if this write is the head object that lists them.
-    parts: Option<Parts>,
+    /// The data of the value, if this write is its head.
+    content: Option<Content>,
 }
 
 impl CommitRecord {
-    fn in_place_of(before: Arc<Object>, code: Code) -> Self {
+    fn in_place_of(before: Arc<Object>, size: u64, code: Code) -> Self {
+        // An empty copy of an origin's head is that head again. Any other copy has all the bytes.
+        let pages = before.origin_record().filter(|_| size == 0).cloned();
         Self {
-            geometry: Geometry::new(before.size(), code),
+            geometry: Geometry::new(size, code),
             version: before.version(),
             expiry: before.expiration().entry(),
             rewrites: Some(before),
-            parts: None,
+            content: pages.map(Content::Pages),
         }
     }
 
@@ -85,7 +86,7 @@ impl CommitRecord {
 
     /// Returns the label that members store with the chunks.
     pub(super) fn label(&self, key: &[u8]) -> Bytes {
-        let kind = label_kind(key, self.parts.as_ref());
+        let kind = label_kind(key, self.content.as_ref());
         label::encode_kind(kind, key, &self.geometry, self.version, self.expiry)
     }
 }
@@ -169,11 +170,13 @@ impl Commits {
             parts.is_none() || current.as_ref().is_some_and(|it| it.0.parts().is_some());
         let mut commit_record = match current {
             Some(ObjectRef(before)) if keeps_version => {
-                CommitRecord::in_place_of(before, write.code)
+                CommitRecord::in_place_of(before, size, write.code)
             }
             current => self.commit_record(&write.key, size, write.code, options, current.as_ref()),
         };
-        commit_record.parts = parts;
+        if let Some(parts) = parts {
+            commit_record.content = Some(Content::Parts(parts));
+        }
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
         // Chunks that an earlier attempt completed keep that attempt's version, which may be below
@@ -250,7 +253,7 @@ impl Commits {
                 at_ms: at_ms.unwrap_or(0),
             },
             rewrites: None,
-            parts: None,
+            content: None,
         }
     }
 
@@ -291,7 +294,7 @@ impl Commits {
             commit_record.expiry.into(),
             self.reclaimer.clone(),
         )
-        .with_parts(commit_record.parts.clone());
+        .with_content(commit_record.content.clone());
         self.metadata.heads.insert(&object);
         object.residence.set_class(write.class);
         self.writes.settle_reservation(&write, &object);

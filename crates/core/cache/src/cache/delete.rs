@@ -26,7 +26,7 @@ use crate::{
     gc_queue::{GcQueue, GcTask},
     hot_cache::HotCache,
     metadata::{
-        Metadata, catalog::Object, key_changes::Change as KeyChange, tombstones::KeyTombstones,
+        Metadata, catalog::{Object, object::Content}, key_changes::Change as KeyChange, tombstones::KeyTombstones,
     },
     metrics::Metrics,
 };
@@ -218,21 +218,21 @@ impl Deletes {
         }
     }
 
-    /// Deletes a part that no value needs, if it is still in the catalog.
+    /// Deletes a part or a page that no value needs, if it is still in the catalog.
     pub(crate) fn delete_part(&self, part: &Arc<Object>) {
         if self.metadata.catalog.remove(part, KeyChange::Evicted) {
             self.delete_in_background(part, "part");
         }
     }
 
-    /// Removes a backed-up object from its members, but keeps its key. Returns whether it did,
-    /// which it does not while the key is locked.
+    /// Removes a backed-up object or an origin's head from its members, but keeps its key. Returns
+    /// whether it did, which it does not while the key is locked.
     pub(crate) fn park(&self, object: &Arc<Object>) -> bool {
         let (key, residence) = (object.key(), &object.residence);
-        let copy = residence
-            .copy()
-            .filter(|_| residence.is_backed_up() && !residence.is_parked());
-        let (Some(copy), Some(_lock)) = (copy, self.metadata.key_locks.try_lock(key)) else {
+        let backup = residence.backup().filter(|it| it.is_durable());
+        let content = object.origin_record().cloned().map(Content::Pages);
+        let can_park = !residence.is_parked() && (backup.is_some() || content.is_some());
+        let Some(_lock) = can_park.then(|| self.metadata.key_locks.try_lock(key)).flatten() else {
             return false;
         };
         let expiration = object.expiration().entry().into();
@@ -240,10 +240,11 @@ impl Deletes {
             key,
             object.write(),
             object.version(),
-            copy,
+            backup,
             expiration,
             self.reclaimer.clone(),
-        );
+        )
+        .with_content(content);
         parked.reference_bit().inherit(object.reference_bit());
         let is_parked = self.metadata.catalog.swap(object, &parked);
         if is_parked {

@@ -53,6 +53,7 @@ impl Cache {
             prefix: prefix.clone(),
             database,
         };
+        self.retire_origin_records(&scope);
         self.delete_all(prefix, |object| scope.contains(object.key()))
             .await?;
         self.confirm_flush().await
@@ -88,6 +89,7 @@ impl Cache {
         let Some((flush, locked)) = is_worthwhile.then(begin).flatten() else {
             return self.clear(prefix, database).await;
         };
+        self.retire_origin_records(&flush.scope);
         if let Err(error) = self.store_marker(&flush).await {
             debug!(%error, "cannot store the flush marker; deleting the values now");
             self.delete_all(prefix, |object| catalog.is_flushed(object))
@@ -129,6 +131,14 @@ impl Cache {
             catalog.end_flush(&flush);
         }
         Ok(())
+    }
+
+    /// Keeps the pages of flushed keys from being revalidated, and has them deleted.
+    fn retire_origin_records(&self, scope: &FlushScope) {
+        let records = &self.metadata().origin_records;
+        for key in records.keys(|key| scope.contains(key)) {
+            records.retire(&key);
+        }
     }
 
     async fn store_marker(&self, flush: &Flush) -> Result<(), Error> {

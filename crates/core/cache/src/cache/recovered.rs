@@ -37,9 +37,9 @@ impl ChunkHolders {
                 self.delete_obsolete(&recovered);
                 continue;
             }
-            let parts = internal.parts_of(&recovered);
+            let content = internal.content_of(&recovered);
             let object =
-                Object::from_recovered(recovered, self.reclaimer.clone()).with_parts(parts);
+                Object::from_recovered(recovered, self.reclaimer.clone()).with_content(content);
             self.metadata.heads.insert(&object);
             holders.clear();
             object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));

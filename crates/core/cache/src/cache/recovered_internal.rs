@@ -1,4 +1,5 @@
-//! Rebuilds chains of parts and flushes from the internal objects that an earlier leader left.
+//! Rebuilds chains of parts, records of pages and flushes from the internal objects that an earlier
+//! leader left.
 
 use std::sync::OnceLock;
 
@@ -8,18 +9,18 @@ use infinicache_membership::{label::Kind, recovered_state::RecoveredObject};
 use infinicache_wire::MemberId;
 
 use crate::{
-    keys::internal_key::InternalKey,
+    keys::{internal_key::InternalKey, page_key},
     metadata::{
         Metadata,
-        catalog::flushes::Flush,
-        parts::{Part, Parts},
+        catalog::{flushes::Flush, object::Content},
+        parts::Part,
     },
 };
 
 /// The recovered heads and internal objects that are still needed.
 pub(super) struct RecoveredInternal {
-    /// The values whose parts were all found, by key.
-    values: HashMap<Bytes, Parts>,
+    /// The values whose parts were all found, and the origins' objects with a page, by key.
+    values: HashMap<Bytes, Content>,
     /// The keys of those parts, and of flush markers.
     needed: HashSet<Bytes>,
 }
@@ -65,7 +66,19 @@ impl RecoveredInternal {
                 .into_iter()
                 .rfold(base, |value, piece| value.push(piece));
             needed.extend(value.keys());
-            values.insert(key, value);
+            values.insert(key, Content::Parts(value));
+        }
+        metadata.recover_pages(recovered.iter().map(|it| (&it.key[..], it.geometry.size())));
+        for head in recovered {
+            // A head that is older than the newest pages is left out, and the object revalidated.
+            if let Kind::Paged(counter) = head.kind
+                && let Some(record) = metadata.origin_records.current(&head.key)
+                && record.record.id.counter == counter
+            {
+                let mut state = record.state();
+                (state.expires_at, state.is_confirmed) = (head.expires_at, true);
+                values.insert(record.key.clone(), Content::Pages(record.clone()));
+            }
         }
         Self { values, needed }
     }
@@ -74,14 +87,16 @@ impl RecoveredInternal {
     pub(super) fn is_needed(&self, object: &RecoveredObject<MemberId>) -> bool {
         match object.kind {
             Kind::Value => true,
-            Kind::Internal => self.needed.contains(&object.key[..]),
-            Kind::Head(_) => self.values.contains_key(&object.key[..]),
+            Kind::Internal => {
+                self.needed.contains(&object.key[..]) || page_key::decode(&object.key).is_some()
+            }
+            Kind::Head(_) | Kind::Paged(_) => self.values.contains_key(&object.key[..]),
         }
     }
 
-    /// Returns the parts of `object` if it is a head.
-    pub(super) fn parts_of(&self, object: &RecoveredObject<MemberId>) -> Option<Parts> {
-        let is_head = matches!(object.kind, Kind::Head(_));
+    /// Returns the data of `object` if it is a head.
+    pub(super) fn content_of(&self, object: &RecoveredObject<MemberId>) -> Option<Content> {
+        let is_head = matches!(object.kind, Kind::Head(_) | Kind::Paged(_));
         is_head.then(|| self.values.get(&object.key[..]).cloned())?
     }
 }

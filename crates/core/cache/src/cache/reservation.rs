@@ -24,7 +24,7 @@ use crate::{
         open_writes::OpenWrite,
         pressure::Pressures,
     },
-    keys::{database::Database, internal_key::InternalKey, tenant::Prefix},
+    keys::{database::Database, internal_key::InternalKey, page_key::is_page, tenant::Prefix},
     metadata::{
         Metadata,
         catalog::{
@@ -171,7 +171,8 @@ impl Reservations {
             .metadata
             .quotas
             .of(&write.key)
-            .filter(|_| !write.migrates && !Database::is_internal(&write.key))
+            .filter(|_| !write.migrates)
+            .filter(|_| !Database::is_internal(&write.key) || is_page(&write.key))
         {
             let size = write.size.unwrap_or(bytes);
             if quota.max_bytes.is_some_and(|most| size > most) {
@@ -234,8 +235,7 @@ impl Reservations {
     fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> Result<(), Outlook> {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
         self.metadata.catalog.visit_coldest(scope, |object| {
-            // Internal objects do not count toward quotas.
-            let class = (!object.is_internal()).then(|| self.eviction_class(object, spared, false));
+            let class = object.counts_for_quotas().then(|| self.eviction_class(object, spared, false));
             if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
                 victim = Some(object.clone());
             }
@@ -303,7 +303,7 @@ impl Reservations {
             self.backups.request(victim);
             return false;
         }
-        if victim.is_internal() {
+        if victim.is_internal() && !victim.is_page() {
             return self.evict_part(victim);
         }
         debug!(size = victim.size(), "evicted");

@@ -30,7 +30,7 @@ const MAX_QUEUED: usize = 1_024;
 /// Returns whether `object` is only on nodes, although its policy backs it up sooner or later.
 pub(crate) fn awaits_backup(metadata: &Metadata, object: &Object) -> bool {
     metadata.log.is_some()
-        && metadata.catalog.is_visible(object)
+        && metadata.catalog.may_back_up(object)
         && !object.residence.is_parked()
         && !object.residence.is_backed_up()
         && metadata.policies.backup_after(object.key()) != Duration::MAX

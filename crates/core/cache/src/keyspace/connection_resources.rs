@@ -1,15 +1,17 @@
-//! Tracks the open writes and read leases of a smart client's connection. They are released when
+//! Tracks the open writes and the leases of a smart client's connection. They are released when
 //! the connection closes, unless the leader closes it to hand over.
 //!
 //! So a client that crashes frees its resources immediately, like one that sends its value over the
 //! connection. Writes and leases can also be finished over another connection. Such stale entries
 //! are pruned periodically.
 
+use std::sync::Arc;
+
 use infinicache_engine::Pool;
 use infinicache_host::hash::HashSet;
 use infinicache_wire::WriteId;
 
-use crate::cache::Cache;
+use crate::{cache::Cache, tiers::page_lease::RemoteLease};
 
 /// The minimum number of entries that triggers pruning.
 const MIN_PRUNE_AT: usize = 64;
@@ -19,6 +21,7 @@ pub struct ConnectionResources {
     cache: Cache,
     writes: HashSet<WriteId>,
     leases: HashSet<u64>,
+    fetches: Vec<Arc<RemoteLease>>,
     /// The number of entries that triggers the next pruning.
     prune_at: usize,
 }
@@ -30,6 +33,7 @@ impl ConnectionResources {
             cache,
             writes: HashSet::default(),
             leases: HashSet::default(),
+            fetches: Vec::new(),
             prune_at: MIN_PRUNE_AT,
         }
     }
@@ -44,6 +48,12 @@ impl ConnectionResources {
     pub(crate) fn add_lease(&mut self, lease: u64) {
         self.leases.insert(lease);
         self.prune_if_needed();
+    }
+
+    /// Adds a lease on a page that the connection fetches.
+    pub(crate) fn add_fetch(&mut self, lease: Arc<RemoteLease>) {
+        self.fetches.retain(|it| it.is_active());
+        self.fetches.push(lease);
     }
 
     /// Releases one lease on the value of `write`, for a client that does not know the lease's ID.
@@ -62,7 +72,7 @@ impl ConnectionResources {
     /// Returns whether all writes and leases of the connection have ended.
     pub fn is_empty(&mut self) -> bool {
         self.prune();
-        self.writes.is_empty() && self.leases.is_empty()
+        self.writes.is_empty() && self.leases.is_empty() && self.fetches.is_empty()
     }
 
     /// Prunes whenever the number of entries has doubled, which takes amortized constant time.
@@ -80,6 +90,7 @@ impl ConnectionResources {
         );
         self.writes.retain(|write| writes.get(*write).is_some());
         self.leases.retain(|lease| leases.is_active(*lease));
+        self.fetches.retain(|it| it.is_active());
     }
 }
 

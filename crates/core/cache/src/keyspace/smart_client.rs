@@ -1,6 +1,6 @@
 //! Operations for smart clients and fronts, which exchange chunks with the nodes themselves.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, WriteOptions};
@@ -9,16 +9,21 @@ use infinicache_wire::{
     MemberId, WriteId,
     control::{CommitReply, Located, Opened, Placed, PoolStatus},
     front::ValueReference,
+    pages::{Offsets, PagedReference, Wanted},
     token::Permission,
 };
 
 use super::{Keyspace, connection_resources::ConnectionResources};
 use crate::{
-    capacity::open_writes::ReserveMode, metadata::catalog::ObjectRef, tiers::check_writable,
+    capacity::open_writes::ReserveMode, keys::database::Database, metadata::catalog::ObjectRef, tiers::{self, check_writable, parked},
 };
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
-const RESERVE_MODE: ReserveMode = ReserveMode::Ahead(16 << 20);
+pub(super) const RESERVE_MODE: ReserveMode = ReserveMode::Ahead(16 << 20);
+
+/// A front gets no reference to pages for a reply of up to this many bytes. It buffers such a reply,
+/// so a failover cannot cut it.
+const MAX_INLINE_BYTES: u64 = 128 << 10;
 
 /// The location of a value's chunks.
 pub struct Location {
@@ -111,38 +116,68 @@ impl Keyspace {
         let (metadata, key) = (self.cache.metadata(), self.keys.encode(key));
         let found = metadata.peek(&key);
         metadata.until_logged(&key).await?;
-        Ok(found.map(|found| self.location(&found, None, false)))
+        Ok(found.map(|found| {
+            let key = found.0.origin_record().filter(|it| it.record.pages() == 1);
+            let page = key.and_then(|it| metadata.peek(&it.page_key(0)));
+            self.location(&found, page.as_ref(), None, false)
+        }))
     }
 
-    /// Brings a value onto the nodes if necessary, and locates it. `owned` gets the read lease.
+    /// Locates a value. Unless the caller can read what it `wanted` page by page, the value is first
+    /// brought onto the nodes. `owned` gets the read lease.
     pub async fn locate(
         &self,
         owned: &mut ConnectionResources,
         key: &[u8],
         direct: bool,
+        wanted: Option<Wanted>,
     ) -> Result<Option<Location>, Error> {
-        let (cache, tiers, key) = (&self.cache, &self.tiers, &*self.keys.encode(key));
-        let mut found = tiers
-            .resolve(cache, key, cache.metadata().find(key))
-            .await?;
+        let key = &*self.encode_in(wanted.and_then(|it| it.database), key)?;
+        let (cache, offsets) = (&self.cache, wanted.map_or(Offsets::ALL, |it| it.offsets));
+        let resolving = self.tiers.resolve(cache, key, cache.metadata().find(key), offsets);
+        let mut found = resolving.await?;
         if found.as_ref().is_some_and(|it| it.0.parts().is_some()) {
             found = Box::pin(cache.merge_parts(&Bytes::copy_from_slice(key))).await?;
         }
-        let found = match found {
-            Some(found) => tiers.restores.on_nodes(cache, found).await?,
-            None => None,
-        };
-        cache.metrics().requests().read(found.is_some());
+        let (mut is_hit, mut page) = (true, None);
+        if let Some(found) = &found
+            && let Some(record) = found.0.origin_record()
+        {
+            let range = offsets.range(found.size());
+            is_hit = range.is_empty() || tiers::count_read(cache, record, &range);
+            page = tiers::only_page(cache, record);
+        }
+        if wanted.is_none()
+            && page.is_none()
+            && let Some(elsewhere) = found.take()
+        {
+            found = self.tiers.on_nodes(cache, elsewhere).await?;
+        }
+        cache.metrics().requests().read(found.is_some() && is_hit);
         let Some(found) = found else {
             return Ok(None);
         };
         // A single-stripe value needs no lease: if it is replaced, the client simply reads again.
-        let lease = match found.geometry().stripes() {
-            ..=1 => None,
-            _ => cache.metadata().read_leases.grant(&found, clock::now()),
-        };
+        let leased = page.as_ref().unwrap_or(&found);
+        let needs_lease = leased.geometry().stripes() > 1 || leased.0.origin_record().is_some();
+        let leases = &cache.metadata().read_leases;
+        let lease = needs_lease.then(|| leases.grant(leased, clock::now())).flatten();
         lease.into_iter().for_each(|lease| owned.add_lease(lease));
-        Ok(Some(self.location(&found, lease, direct)))
+        Ok(Some(self.location(&found, page.as_ref(), lease, direct)))
+    }
+
+    /// Returns the stored form of a key in `database`, or in the selected one.
+    pub(super) fn encode_in<'a>(
+        &self,
+        database: Option<u8>,
+        key: &'a [u8],
+    ) -> Result<Cow<'a, [u8]>, Error> {
+        let Some(number) = database else {
+            return Ok(self.keys.encode(key));
+        };
+        let database = Database::new(number.into());
+        let database = database.ok_or_else(|| Error::Refused("DB index is out of range".into()))?;
+        Ok(self.keys.with_database(database).encode(key))
     }
 
     /// Releases a read lease.
@@ -150,55 +185,90 @@ impl Keyspace {
         self.cache.metadata().read_leases.release(lease);
     }
 
-    /// Returns a reference by which the client's front can read `range` from the nodes, or `None`
-    /// if the value has to be read here.
-    pub fn reference(&self, found: &ObjectRef, range: Range<u64>) -> Option<ValueReference> {
+    /// Returns a reference by which the client's front can read `range` itself, or `None` if the
+    /// value has to be read here. With `offsets`, the front may read a newer value instead.
+    pub fn reference(
+        &self,
+        found: &ObjectRef,
+        range: Range<u64>,
+        offsets: Option<Offsets>,
+    ) -> Option<ValueReference> {
         let (cache, mut owned) = (&self.cache, self.front_resources.as_ref()?.lock());
-        let is_one_object = found.0.parts().is_none();
-        let has_enough = is_one_object && found.0.chunks_left() >= found.geometry().code().data();
+        let (object, length) = (&found.0, range.end - range.start);
+        let record = object.origin_record();
+        let page = record.and_then(|it| tiers::only_page(cache, it));
+        let leased = page.as_ref().unwrap_or(found);
+        let is_paged = leased.0.origin_record().is_some() || leased.0.residence.is_parked();
+        let is_readable = if is_paged {
+            self.front_reads_pages && length > MAX_INLINE_BYTES
+        } else {
+            leased.0.parts().is_none() && leased.0.chunks_left() >= leased.0.code().data()
+        };
         let lease =
-            has_enough.then(|| cache.metadata().read_leases.grant(found, clock::now()))??;
+            is_readable.then(|| cache.metadata().read_leases.grant(leased, clock::now()))??;
         owned.add_lease(lease);
+        if let Some(record) = record {
+            tiers::count_read(cache, record, &range);
+        }
         Some(ValueReference {
             offset: range.start,
-            length: range.end - range.start,
-            located: self.location(found, Some(lease), true).located,
+            length,
+            located: self.location(found, page.as_ref(), Some(lease), true).located,
+            paged: is_paged.then(|| PagedReference {
+                database: Database::of(object.key()).number(),
+                key: Database::key(object.key()).to_vec(),
+                offsets,
+            }),
         })
     }
 
-    fn location(&self, found: &ObjectRef, lease: Option<u64>, direct: bool) -> Location {
-        let cache = &self.cache;
-        let ObjectRef(object) = found;
-        let code = found.geometry().code();
-        let members = object.members();
+    /// Describes `found`, or its only `page` in its place.
+    pub(super) fn location(
+        &self,
+        found: &ObjectRef,
+        page: Option<&ObjectRef>,
+        lease: Option<u64>,
+        direct: bool,
+    ) -> Location {
+        let (cache, holder) = (&self.cache, page.unwrap_or(found));
+        let is_parked = holder.0.residence.is_parked();
+        let origin = found.0.origin_record().map(|it| &it.record);
+        let record = match origin {
+            Some(record) if page.is_none() || is_parked => Some(record.clone()),
+            _ => is_parked.then(|| parked::record(&found.0)),
+        };
+        let (code, members) = match &record {
+            Some(_) => ((1, 0), vec![None]),
+            None => {
+                let code = holder.0.code();
+                ((code.data() as u8, code.parity() as u8), holder.0.members())
+            }
+        };
         let routes = if direct {
-            let holders = members.iter().copied().flatten();
-            cache
-                .nodes()
-                .routes()
-                .to(holders, found.write(), Permission::Get)
+            let (routes, holders) = (cache.nodes().routes(), members.iter().copied().flatten());
+            routes.to(holders, holder.write(), Permission::Get)
         } else {
             Vec::new()
         };
+        let expires_at = found.0.expiration().at_ms();
         let located = Located {
-            write: found.write(),
-            version: object.version(),
-            size: object.size(),
-            data: code.data() as u8,
-            parity: code.parity() as u8,
-            ttl_ms: object
-                .expiration()
-                .at_ms()
-                .map(|at| at.saturating_sub(cache.metadata().now_ms())),
+            write: holder.write(),
+            // A revalidation gives the key a new head, but does not change its value.
+            version: origin.map_or(found.0.version(), |it| it.id),
+            size: found.size(),
+            data: code.0,
+            parity: code.1,
+            ttl_ms: expires_at.map(|at| at.saturating_sub(cache.metadata().now_ms())),
             lease,
-            parked: object.residence.is_parked(),
-            level: found.level(),
+            parked: record.is_some(),
+            record: record.map(Box::new),
+            level: holder.level(),
             members,
             routes,
         };
         Location {
             located,
-            expires_at: object.expiration().at_ms(),
+            expires_at,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Maintains values that are written in pieces: merges idle ones, drops those that have lost a
-//! part, and deletes unreferenced parts.
+//! part, and deletes unreferenced parts and pages.
 
 use std::{
     sync::{Arc, Weak},
@@ -32,7 +32,7 @@ pub(crate) async fn run(cache: Cache) {
     tokio::join!(collect(&cache), check(&cache), merge(&cache));
 }
 
-/// Deletes the parts of chains that no head refers to.
+/// Deletes the parts of chains that no head refers to, and the pages of retired records.
 async fn collect(cache: &Cache) {
     let (metadata, deletes) = (cache.metadata(), cache.deletes());
     // While the old head has a tombstone, the next leader may still find it and need its parts.
@@ -41,7 +41,12 @@ async fn collect(cache: &Cache) {
         time::sleep(COLLECT_EVERY).await;
         let chains = metadata.chains.take_unused(can_delete);
         chains.iter().for_each(|it| metadata.heads.forget(it.key()));
-        let keys: Vec<_> = chains.iter().flat_map(|it| it.part_keys()).collect();
+        let mut keys: Vec<_> = chains.iter().flat_map(|it| it.part_keys()).collect();
+        // Until the backing store's log is loaded, a record does not know all of its pages.
+        if cache.check_open().is_ok() {
+            let records = metadata.origin_records.take_unused();
+            keys.extend(records.iter().flat_map(|it| it.page_keys()));
+        }
         for batch in keys.chunks(BATCH) {
             for key in batch {
                 // A migration may swap the object between the two calls.

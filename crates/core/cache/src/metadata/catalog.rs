@@ -133,6 +133,11 @@ impl Catalog {
         !object.is_internal() && !self.is_flushed(object)
     }
 
+    /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
+    pub(crate) fn may_back_up(&self, object: &Object) -> bool {
+        object.is_page() || self.is_visible(object) && object.origin_record().is_none()
+    }
+
     /// Returns whether `object` was flushed and is waiting to be deleted.
     pub(crate) fn is_flushed(&self, object: &Object) -> bool {
         self.flushes.cover(object)
@@ -220,9 +225,8 @@ impl Catalog {
         match self.objects.entry(ByKey(moved.clone())) {
             Entry::Occupied(entry) if Arc::ptr_eq(&entry.key().0, object) => {
                 // The entry is locked, so no backup can be recorded concurrently.
-                let is_logged = object.residence.backup().is_some();
-                if let Some(copy) = object.residence.copy().filter(|_| is_logged) {
-                    moved.residence.set_copy(copy);
+                if let Some(backup) = object.residence.backup() {
+                    moved.residence.set_backup(backup);
                 }
                 let mut ring = self.ring();
                 ring.insert(moved);

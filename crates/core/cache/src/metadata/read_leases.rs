@@ -82,6 +82,12 @@ impl ReadLeases {
         leases.map(|leases| leases.clone()).unwrap_or_default()
     }
 
+    /// Returns the object that `write` stored, if a lease keeps it alive.
+    pub(crate) fn leased(&self, write: WriteId) -> Option<ObjectRef> {
+        let mut leases = self.of_write(write).into_iter();
+        leases.find_map(|lease| Some(self.active.get(&lease)?.found.clone()))
+    }
+
     /// Revokes the leases on the object that `write` stored, because its memory is needed.
     pub(crate) fn revoke(&self, write: WriteId) {
         let leases = self.by_write.remove(&write);

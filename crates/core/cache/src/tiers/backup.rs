@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use infinicache_engine::Pool;
 use infinicache_host::{clock, stall_point, task};
-use infinicache_tiers::{Backup, ExternalCopy, Log, PART, TierError};
+use infinicache_tiers::{Backup, Log, PART, TierError};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, mpsc},
@@ -117,10 +117,9 @@ impl Backups {
         let in_progress = self.in_progress.token();
         let work = async move {
             match back_up(&cache, &claim.object, backup, &pace).await {
-                Ok(Some(copy)) => {
+                Ok(Some(backup)) => {
                     drop(permits);
-                    if let ExternalCopy::Backup(backup) = &*copy
-                        && backup.until_durable().await
+                    if backup.until_durable().await
                     {
                         requests(&cache).finished();
                     }
@@ -164,7 +163,7 @@ async fn back_up(
     object: &Weak<Object>,
     backup: Backup,
     pace: &Pace,
-) -> anyhow::Result<Option<Arc<ExternalCopy>>> {
+) -> anyhow::Result<Option<Arc<Backup>>> {
     let (sender, mut receiver) = mpsc::channel(1);
     // If the value cannot be read, the stream ends early. That is not a failure of the store.
     let stripes = stream::poll_fn(move |context| receiver.poll_recv(context));
@@ -183,10 +182,9 @@ async fn back_up(
     cache.deletes().until_cleared(key).await?;
     metadata.catalog.while_current(&object, || {
         backup.record(key, object.version(), object.expiration().entry());
-        let copy = Arc::new(ExternalCopy::Backup(backup));
-        object.residence.set_copy(copy);
+        object.residence.set_backup(Arc::new(backup));
     });
-    Ok(object.residence.copy())
+    Ok(object.residence.backup())
 }
 
 /// Sends the stripes of a value. Drops the object as soon as it is fully read or removed, so that a

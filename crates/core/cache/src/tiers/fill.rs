@@ -1,56 +1,58 @@
-//! Fetches missing values from their origins. Concurrent readers of a key share one fetch.
+//! Gives a key without a value a head, after a [lookup](super::lookup) at its origin. Concurrent
+//! readers of a key share one such fill.
 //!
 //! A fill commits only while it holds the key's fill token, which a delete revokes (the leases of
-//! Nishtala et al., "Scaling Memcache at Facebook", 2013). A value that was fetched before a delete
-//! is therefore never cached after it.
-//!
-//! A large value is inserted as a parked object whose copy is at the origin. Clients read ranges
-//! from there, and a restore copies it to the nodes.
+//! Nishtala et al., "Scaling Memcache at Facebook", 2013). A version that was looked up before a
+//! delete is therefore never cached after it.
 
 use std::{
     collections::BTreeMap,
-    io, slice,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
+    slice,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
-use infinicache_engine::{Error, Stream, Upload, WriteOptions, upload};
+use infinicache_engine::Error;
 use infinicache_host::{clock, task};
-use infinicache_tiers::{ExternalCopy, Fetched, OriginObject, TierError};
+use infinicache_pages::{PageError, Pages};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::Semaphore, time};
-use tokio_util::{io::StreamReader, sync::CancellationToken};
-use tracing::{Instrument, debug_span, warn};
+use tokio::time;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, debug_span};
 
+use super::{heads, lookup::Lookup};
 use crate::{
     cache::Cache,
-    metadata::catalog::{Object, ObjectRef, expiration::Expiration},
+    metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+    origin_source::{OriginSource, PendingLookup},
 };
 
-/// The maximum number of concurrent fills.
-const PARALLEL: usize = 64;
-/// The maximum number of fill tokens, including those of waiting fills and cached misses.
-const MAX_TOKENS: usize = 20_000;
+/// The maximum number of misses that are cached.
+const MAX_MISSES: usize = 10_000;
 
-/// How long a miss at the origin is cached, provided that half of the tokens are free.
+/// How long a miss at the origin is cached.
 const NEGATIVE_TTL: Duration = Duration::from_secs(3);
 
-/// How long a client waits for a fill. The fill continues after the timeout.
-const DEADLINE: Duration = Duration::from_secs(50);
+/// How long a read waits for a revalidation if its policy allows a stale value instead.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+
 /// The maximum number of fills that a client waits for, since each one can be revoked.
 const ATTEMPTS: usize = 8;
 
+/// A key whose object changes this often in a row during reads is downloaded in one request. Its
+/// origin may be several servers that give the same bytes different validators.
+const MAX_CHANGES: u32 = 2;
+
+/// How long such changes are remembered, and for how many keys.
+const CHANGES_KEPT: (Duration, usize) = (Duration::from_secs(10), 1_024);
+
 /// The fills in progress, and recent misses.
 pub(crate) struct Fills {
+    pages: Pages,
     tokens: Mutex<BTreeMap<Bytes, Arc<FillToken>>>,
-    running: Semaphore,
-    /// The Unix time of the last logged failure, in seconds.
-    warned: AtomicU64,
+    /// For each key, the number of versions that changed soon after their lookup, and the last time.
+    changes: Mutex<BTreeMap<Bytes, (u32, Instant)>>,
 }
 
 #[derive(Default)]
@@ -60,59 +62,86 @@ struct FillToken {
     ended: CancellationToken,
     /// True if the command that started the fill holds the key's lock.
     is_held: bool,
-    /// The reason why the fill failed. [`Error::Miss`] if the origin does not have the key.
-    failure: OnceLock<Error>,
+    /// The key's value, or `None` if the origin does not have it. Not set if the fill was revoked.
+    result: OnceLock<Result<Option<ObjectRef>, PageError>>,
 }
 
-/// A fetched value that is ready to be committed.
-enum FetchedValue {
-    AtOrigin(OriginObject),
-    OnNodes(Box<Upload<Cache>>),
-}
-
-impl Default for Fills {
-    fn default() -> Self {
-        Self {
-            tokens: Mutex::default(),
-            running: Semaphore::new(PARALLEL),
-            warned: AtomicU64::new(0),
-        }
-    }
+/// Returns whether `found` may be served, as opposed to being the head of a version that is gone.
+pub(super) fn is_usable(found: &ObjectRef) -> bool {
+    found.0.origin_record().is_none_or(|it| !it.has_changed())
 }
 
 impl Fills {
-    /// Fills a key after a miss, and returns its value.
+    pub(super) fn new(pages: Pages) -> Self {
+        Self {
+            pages,
+            tokens: Mutex::default(),
+            changes: Mutex::default(),
+        }
+    }
+
+    /// Fills a key after a miss, and returns its value. With `wants_start`, the lookup also fetches
+    /// the first page. The origin client's timeouts bound the wait.
     pub(super) async fn read_through(
         self: &Arc<Self>,
         cache: &Cache,
+        source: &OriginSource,
         key: &[u8],
+        wants_start: bool,
     ) -> Result<Option<ObjectRef>, Error> {
         // An event loop polls this future once, in case the result is ready. Yield first, or the
         // fill would be spawned on that event loop.
         tokio::task::yield_now().await;
         for _ in 0..ATTEMPTS {
-            let token = self.join(cache, key)?;
+            let token = self.join(cache, source, key, wants_start)?;
             // A fill that uses a command's locks must end with that command.
             let _own = cache
                 .held_locks()
                 .contains(key)
                 .then(|| token.revoked.drop_guard_ref());
-            let ended = time::timeout(DEADLINE, token.ended.cancelled()).await;
-            ended.map_err(|_| {
-                Error::Unreachable("the value is still being fetched from the origin".into())
-            })?;
-            match (token.failure.get(), cache.metadata().find(key)) {
-                (_, Some(found)) => return Ok(Some(found)),
-                (None, None) => {}
-                (Some(Error::Miss), _) => return Ok(None),
-                (Some(Error::Refused(why)), _) => return Err(Error::Refused(why.clone())),
-                (Some(Error::OutOfMemory(why)), _) => return Err(Error::OutOfMemory(why.clone())),
-                (Some(_), _) => break,
+            if let Some(stale) = stale(cache, source, key) {
+                let is_failing = stale.state().is_origin_failing;
+                let wait = if is_failing { Duration::ZERO } else { STALE_AFTER };
+                let is_late = clock::within(wait, token.ended.cancelled()).await.is_none();
+                let has_failed = matches!(token.result.get(), Some(Err(PageError::Unavailable(_))));
+                if (is_late || has_failed) && !token.revoked.is_cancelled() {
+                    stale.state().is_origin_failing = true;
+                    cache.metrics().origins.stale_reads.inc();
+                    return Ok(Some(heads::detached(cache, &stale)));
+                }
+            }
+            token.ended.cancelled().await;
+            match token.result.get() {
+                None | Some(Err(PageError::Changed)) => {}
+                Some(result) => return Ok(result.clone()?),
             }
         }
         Err(Error::Unreachable(
-            "cannot fetch the value from the origin".into(),
+            "the key was repeatedly deleted or changed while it was fetched".into(),
         ))
+    }
+
+    /// Removes a version that its origin no longer has.
+    pub(super) fn changed(&self, cache: &Cache, record: &Arc<OriginRecord>) {
+        if !record.mark_changed() {
+            return;
+        }
+        heads::remove_changed(cache, record);
+        let age = cache.metadata().now_ms().saturating_sub(record.record.id.counter / 1000);
+        if record.is_tracked && Duration::from_millis(age) < CHANGES_KEPT.0 {
+            let count = self.recent_changes(&record.key) + 1;
+            let mut changes = self.changes.lock();
+            if changes.len() >= CHANGES_KEPT.1 {
+                changes.pop_first();
+            }
+            changes.insert(record.key.clone(), (count, clock::now()));
+        }
+    }
+
+    fn recent_changes(&self, key: &[u8]) -> u32 {
+        let changes = self.changes.lock().get(key).copied();
+        let recent = changes.filter(|(_, at)| clock::now() < *at + CHANGES_KEPT.0);
+        recent.map_or(0, |(count, _)| count)
     }
 
     /// Revokes a key's token. The caller must take the key's lock next: once it has the lock, the
@@ -140,7 +169,13 @@ impl Fills {
         }
     }
 
-    fn join(self: &Arc<Self>, cache: &Cache, key: &[u8]) -> Result<Arc<FillToken>, Error> {
+    fn join(
+        self: &Arc<Self>,
+        cache: &Cache,
+        source: &OriginSource,
+        key: &[u8],
+        wants_start: bool,
+    ) -> Result<Arc<FillToken>, Error> {
         let (mut tokens, is_held) = (self.tokens(), cache.held_locks().contains(key));
         match tokens.get(key).filter(|it| !it.revoked.is_cancelled()) {
             // Another command's fill would wait for the lock that this command holds.
@@ -148,13 +183,11 @@ impl Fills {
                 token.revoked.cancel();
             }
             Some(token) => return Ok(token.clone()),
-            None if tokens.len() >= MAX_TOKENS => {
-                return Err(Error::Unreachable(
-                    "too many origin fetches are pending".into(),
-                ));
-            }
             None => {}
         }
+        let pending = source.begin_lookup().ok_or_else(|| {
+            Error::Unreachable("too many requests to the origin are pending".into())
+        })?;
         let (key, token) = (
             Bytes::copy_from_slice(key),
             Arc::new(FillToken {
@@ -168,24 +201,27 @@ impl Fills {
         } else {
             cache.without_locks()
         };
-        task::spawn(
-            self.clone()
-                .run(cache, key, token.clone())
-                .instrument(debug_span!("fill")),
-        );
+        let run = self.clone().run(cache, key, token.clone(), wants_start, pending);
+        task::spawn(run.instrument(debug_span!("fill")));
         Ok(token)
     }
 
-    async fn run(self: Arc<Self>, cache: Cache, key: Bytes, token: Arc<FillToken>) {
-        if let Err(error) = self.fill(cache, &key, &token).await {
-            match token.failure.get_or_init(|| error) {
-                Error::Miss if self.tokens().len() < MAX_TOKENS / 2 => {
-                    token.ended.cancel();
-                    let _ = time::timeout(NEGATIVE_TTL, token.revoked.cancelled()).await;
-                }
-                Error::Miss => {}
-                error => self.warn(error),
-            }
+    async fn run(
+        self: Arc<Self>,
+        cache: Cache,
+        key: Bytes,
+        token: Arc<FillToken>,
+        wants_start: bool,
+        pending: PendingLookup,
+    ) {
+        let result = self.fill(cache, &key, &token, wants_start).await;
+        drop(pending);
+        if let Some(result) = result
+            && matches!(token.result.get_or_init(|| result), Ok(None))
+            && self.tokens().len() < MAX_MISSES
+        {
+            token.ended.cancel();
+            let _ = time::timeout(NEGATIVE_TTL, token.revoked.cancelled()).await;
         }
         let mut tokens = self.tokens();
         if tokens.get(&key).is_some_and(|it| Arc::ptr_eq(it, &token)) {
@@ -194,38 +230,41 @@ impl Fills {
         token.ended.cancel();
     }
 
-    async fn fill(&self, cache: Cache, key: &Bytes, token: &FillToken) -> Result<(), Error> {
-        let preparing = async {
-            let running = self.running.acquire().await;
-            // A previous fill may have finished between the miss and the creation of this token.
-            if cache.metadata().peek(key).is_some() {
-                return Ok(None);
-            }
-            let filling = fetch(&cache, key).await?;
-            // Release the permit first: the command that holds the key may need one for its own
-            // fill.
-            drop(running);
-            Ok::<_, Error>(Some((filling, cache.lock(slice::from_ref(key)).await)))
+    /// Returns `None` if the token is revoked before the fill has committed.
+    async fn fill(
+        &self,
+        cache: Cache,
+        key: &Bytes,
+        token: &FillToken,
+        wants_start: bool,
+    ) -> Option<Result<Option<ObjectRef>, PageError>> {
+        // A previous fill may have finished between the miss and the creation of this token.
+        if let Some(found) = cache.metadata().find(key).filter(is_usable) {
+            return Some(Ok(Some(found)));
+        }
+        let lookup = Lookup {
+            cache: &cache,
+            pages: &self.pages,
+            key,
+            wants_start,
+            distrusts_validator: self.recent_changes(key) >= MAX_CHANGES,
         };
-        match token
-            .revoked
-            .run_until_cancelled(preparing)
-            .await
-            .transpose()?
-            .flatten()
-        {
-            Some((filling, held)) if !token.revoked.is_cancelled() => {
-                commit(held, key, filling).await
-            }
-            _ => Ok(()),
+        let record = match token.revoked.run_until_cancelled(lookup.run()).await? {
+            Ok(Some(record)) => record,
+            Ok(None) => return Some(Ok(None)),
+            Err(error) => return Some(Err(error)),
+        };
+        let locking = cache.lock(slice::from_ref(key));
+        let held = token.revoked.run_until_cancelled(locking).await?;
+        if token.revoked.is_cancelled() {
+            return None;
         }
-    }
-
-    fn warn(&self, error: &Error) {
-        let second = clock::unix_ms() / 1000;
-        if self.warned.swap(second, Relaxed) != second {
-            warn!(%error, "cannot fill a key from its origin");
-        }
+        // While older values of the key cannot be deleted, the object is served without a head.
+        let head = match held.deletes().until_cleared(key).await {
+            Ok(()) => heads::insert(&held, &record),
+            Err(_) => heads::detached(&held, &record),
+        };
+        Some(Ok(Some(head)))
     }
 
     fn tokens(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<FillToken>>> {
@@ -233,50 +272,17 @@ impl Fills {
     }
 }
 
-async fn fetch(cache: &Cache, key: &[u8]) -> Result<FetchedValue, Error> {
-    let (origin, name) = cache.metadata().policies.origin(key).ok_or(Error::Miss)?;
-    match origin.fetch(name).await {
-        Ok(Fetched::Ranged(object)) => Ok(FetchedValue::AtOrigin(object)),
-        Ok(Fetched::Whole(body, size)) => {
-            let source = Stream(StreamReader::new(body.map_err(io::Error::other)));
-            Ok(FetchedValue::OnNodes(Box::new(
-                upload(cache, key, size, source).await?,
-            )))
-        }
-        Err(TierError::Gone) => Err(Error::Miss),
-        Err(TierError::Unsupported(why)) => Err(Error::Refused(why.into())),
-        Err(error) => Err(Error::Unreachable(error.to_string())),
-    }
-}
-
-/// Commits a fetched value. `cache` must hold the key's lock.
-async fn commit(cache: Cache, key: &[u8], filling: FetchedValue) -> Result<(), Error> {
-    let copy = match filling {
-        FetchedValue::OnNodes(upload) => {
-            return upload
-                .through(cache)
-                .commit(&WriteOptions::default())
-                .await
-                .map(drop);
-        }
-        FetchedValue::AtOrigin(object) => Arc::new(ExternalCopy::Origin(Box::new(object))),
+/// Returns the expired version of a key, if its policy allows it while the origin is unavailable.
+fn stale(cache: &Cache, source: &OriginSource, key: &[u8]) -> Option<Arc<OriginRecord>> {
+    let (metadata, allowed) = (cache.metadata(), source.stale_if_error());
+    let record = metadata.origin_records.current(key).filter(|_| !allowed.is_zero())?;
+    let (expires_at, is_confirmed) = {
+        let state = record.state();
+        (state.expires_at.unwrap_or(u64::MAX), state.is_confirmed)
     };
-    cache.writes().check_length(copy.size())?;
-    cache.deletes().until_cleared(key).await?;
-    let (write, version) = (cache.writes().open().next_id(), cache.next_version());
-    let expiration = Expiration::new(cache.metadata().default_expiry(key), 0);
-    let parked = Object::parked(
-        key,
-        write,
-        version,
-        copy,
-        expiration,
-        cache.reclaimer().clone(),
-    );
-    if let Some(expired) = cache.metadata().catalog.insert(parked) {
-        cache.deletes().delete_in_background(&expired, "expired");
-    }
-    Ok(())
+    let expired_for = Duration::from_millis(metadata.now_ms().saturating_sub(expires_at));
+    let is_allowed = is_confirmed && expired_for < allowed && !record.has_changed();
+    (is_allowed && metadata.has_pages(&record)).then_some(record)
 }
 
 #[cfg(test)]
@@ -284,14 +290,17 @@ mod tests {
     use std::pin::pin;
 
     use futures_util::poll;
+    use infinicache_engine::Pool;
 
     use super::*;
     use crate::cache::fixture::OneNode;
 
     #[tokio::test]
     async fn first_poll_does_not_start_a_fill() {
-        let (one, fills) = (OneNode::new().await, Arc::new(Fills::default()));
-        let mut reading = pin!(fills.read_through(&one.cache, b"key"));
+        let one = OneNode::new().await;
+        let fills = Arc::new(Fills::new(Pages::new(one.cache.budget().clone())));
+        let source = OriginSource::of_directory(&std::env::temp_dir());
+        let mut reading = pin!(fills.read_through(&one.cache, &source, b"key", true));
         assert!(poll!(&mut reading).is_pending());
         assert_eq!(fills.tokens().len(), 0);
         assert!(poll!(&mut reading).is_pending());

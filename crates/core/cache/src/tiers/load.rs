@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use infinicache_host::{clock, fail_point, stall_point, task};
 use infinicache_pool::StepDown;
-use infinicache_tiers::{Backup, ExternalCopy, Index, Log, LogWriter, batch::IndexEntry};
+use infinicache_tiers::{Backup, Index, Log, LogWriter, batch::IndexEntry};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::{cache::Cache, metadata::catalog::Object};
+use crate::{cache::Cache, keys::page_key::is_page, metadata::catalog::Object};
 
 /// Merges the log into the catalog, cancels `opened`, and runs the log writer. Returns the reason
 /// why the leader must step down.
@@ -54,14 +54,20 @@ fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
     // Members do not see removals of parked values, so take those from the log.
     catalog.removals().remove(index.withdrawn);
     catalog.reserve(index.entries.len().saturating_sub(catalog.len()));
+    let mut pages = Vec::new();
     for (key, entry) in index.entries {
-        merge_entry(cache, &key, entry, Backup::recovered(log, entry.blob));
+        let backup = Arc::new(Backup::recovered(log, entry.blob));
+        let size = backup.size();
+        merge_entry(cache, &key, entry, backup);
+        pages.extend(is_page(&key).then_some((key, size)));
     }
+    let pages = pages.iter().map(|(key, size)| (&key[..], *size));
+    cache.metadata().recover_pages(pages);
 }
 
 /// Merges one log entry into the catalog. The newer version wins: if the nodes and the log differ,
 /// a change was in progress that no client has seen acknowledged.
-fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
+fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Arc<Backup>) {
     let catalog = &cache.metadata().catalog;
     let on_nodes = catalog.peek(key).filter(|it| it.version() >= entry.version);
     if let Some(object) = &on_nodes {
@@ -73,16 +79,15 @@ fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
             backup.record(key, entry.version, expiry);
         }
     }
-    let copy = Arc::new(ExternalCopy::Backup(backup));
     let expiry = on_nodes
         .as_ref()
         .map_or(entry.expiry, |it| it.expiration().entry());
-    if on_nodes.is_some_and(|it| catalog.while_current(&it, || it.residence.set_copy(copy.clone())))
+    if on_nodes.is_some_and(|it| catalog.while_current(&it, || it.residence.set_backup(backup.clone())))
     {
         return;
     }
     let (write, reclaimer) = (cache.writes().open().next_id(), cache.reclaimer().clone());
-    let parked = Object::parked(key, write, entry.version, copy, expiry.into(), reclaimer);
+    let parked = Object::parked(key, write, entry.version, Some(backup), expiry.into(), reclaimer);
     parked.reference_bit().rank_by_write(entry.version);
     if let Some(earlier) = catalog.insert(parked) {
         cache.deletes().delete_in_background(&earlier, "replaced");

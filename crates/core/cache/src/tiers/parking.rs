@@ -10,16 +10,13 @@ use infinicache_host::{stall_point, task};
 use infinicache_tiers::StoreUsage;
 use tokio::time;
 
-use super::{backup::Backups, round::round};
+use super::{backup::Backups, heads, round::round};
 use crate::{
     cache::Cache,
     capacity::backup_requests::awaits_backup,
-    metadata::catalog::{Catalog, Object},
+    metadata::catalog::Object,
     tier_options::TierOptions,
 };
-
-/// The idle time after which a value that exists only at its origin is dropped from the catalog.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// Runs a parking round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
@@ -48,7 +45,7 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     let metadata = cache.metadata();
     let (mut due, mut backed_up, mut longest) = (Vec::new(), StoreUsage::default(), Duration::ZERO);
     metadata.catalog.for_each(|object| {
-        if !metadata.catalog.is_visible(&object) {
+        if !metadata.catalog.is_visible(&object) && !object.is_page() {
             return;
         }
         let (residence, size) = (&object.residence, object.size());
@@ -59,7 +56,9 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             .saturating_sub(Duration::from_secs(1));
         let park_after = metadata.policies.of(object.key(), |it| it.park_after);
         let unread = idle.checked_sub(park_after.unwrap_or(options.park_after));
-        if residence.is_backed_up() {
+        if object.origin_record().is_some() {
+            heads::maintain(cache, &object, idle, unread.is_some());
+        } else if residence.is_backed_up() {
             backed_up.objects += 1;
             backed_up.bytes += size;
             if !residence.is_parked()
@@ -67,22 +66,19 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             {
                 cache.deletes().park(&object);
             }
-        } else if residence.is_parked() {
-            if idle >= FORGET_AFTER && Catalog::would_free(&object, 1) {
-                cache.deletes().discard(&object, "evicted");
-            }
-        } else if options.has_store() && size <= options.store_max_bytes.0 {
+        } else if !residence.is_parked() && options.has_store() && size <= options.store_max_bytes.0 {
             let is_urgent = is_pool_deleted && awaits_backup(metadata, &object);
             let lag = unread.max(metadata.backup_lag(&object));
             let Some(lag) = lag.or(is_urgent.then_some(Duration::ZERO)) else {
                 return;
             };
             longest = longest.max(lag);
-            if residence.copy().is_none() {
+            if residence.backup().is_none() {
                 due.push((lag, Arc::downgrade(&object)));
             }
         }
     });
+    heads::retire_abandoned(cache);
     let metrics = &cache.metrics().tiers;
     metrics.backed_up.set(backed_up.objects);
     metrics.backed_up_bytes.set(backed_up.bytes);

@@ -176,7 +176,7 @@ fn withdraw(cache: &Cache, object: &Arc<Object>) -> bool {
         return catalog.while_current(object, || {
             if let Some(backup) = object.residence.backup() {
                 backup.withdraw(object.key(), object.version());
-                object.residence.clear_copy();
+                object.residence.clear_backup();
             }
         });
     }

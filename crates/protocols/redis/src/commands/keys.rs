@@ -11,6 +11,7 @@ pub(crate) mod scan;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_cache::{ClearScope, Keyspace};
+use infinicache_wire::pages::Offsets;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -56,7 +57,7 @@ pub(crate) async fn exists(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 pub(crate) async fn touch(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     let mut present = 0;
     for key in keys(&args[1..])? {
-        present += i64::from(keyspace.find(key).await?.is_some());
+        present += i64::from(keyspace.find_part(key, Offsets::NONE).await?.is_some());
     }
     Ok(BytesFrame::Integer(present))
 }

@@ -14,6 +14,7 @@ use std::{hash::Hasher, ops::ControlFlow};
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
+use infinicache_wire::pages::Offsets;
 use redis_protocol::resp2::types::BytesFrame;
 use twox_hash::XxHash3_64;
 
@@ -93,7 +94,7 @@ pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome,
 ///
 /// Returns the length of the value, or 0 if the key does not exist.
 pub(crate) async fn strlen(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
-    let found = keyspace.find(key(&args[1])?).await?;
+    let found = keyspace.find_part(key(&args[1])?, Offsets::NONE).await?;
     let size = found.map_or(0, |found| found.size());
     Ok(BytesFrame::Integer(size as i64))
 }

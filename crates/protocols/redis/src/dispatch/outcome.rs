@@ -80,6 +80,13 @@ impl Outcome {
         Self::Done(Done::absent(frame, false))
     }
 
+    /// Marks this read as a hit or a miss.
+    pub(crate) fn with_hit(mut self, is_hit: bool) -> Self {
+        let (Self::Done(Done { hit, .. }) | Self::Value { hit, .. }) = &mut self;
+        *hit = Some(is_hit);
+        self
+    }
+
     /// Marks this as the result of a write that received `bytes`, and so neither a hit nor a miss.
     pub(crate) fn after_write(self, bytes: u64) -> Self {
         match self {
@@ -100,17 +107,19 @@ impl Outcome {
     /// A small value is read immediately.
     pub(crate) async fn found(keyspace: &Keyspace, value: ObjectRef) -> Result<Self, ErrorReply> {
         let size = value.size();
+        let is_hit = keyspace.is_hit(&value, &(0..size));
         if size == 0 || keyspace.is_small(size) {
             let read = read::all(keyspace, value).await?;
-            return Ok(Self::Done(match read {
+            let done = match read {
                 Some(bytes) => Done::value(bytes),
                 None => Done::absent(BytesFrame::Null, true),
-            }));
+            };
+            return Ok(Self::Done(done).with_hit(is_hit));
         }
         Ok(Self::Value {
             value: ToSend::Readable(Readable::replaced(value)),
             moved: 0,
-            hit: Some(true),
+            hit: Some(is_hit),
         })
     }
 }

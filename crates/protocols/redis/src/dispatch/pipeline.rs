@@ -144,12 +144,13 @@ async fn finish(buffering: Buffering<'_>, begun: Begun<'_>) -> Outcome {
             .await
         }
         Begun::Read(readable) if buffering.allows(readable.value_size()) => {
-            read_small(buffering.keyspace, readable).await
+            let is_hit = readable.is_hit(buffering.keyspace);
+            read_small(buffering.keyspace, readable).await.with_hit(is_hit)
         }
         Begun::Read(readable) => Outcome::Value {
+            hit: Some(readable.is_hit(buffering.keyspace)),
             value: ToSend::Readable(readable),
             moved: 0,
-            hit: Some(true),
         },
     }
 }

@@ -14,6 +14,7 @@ use crate::{
         strings::{comparison, edit, getdel, increment, lcs, mset},
     },
     error_reply::ErrorReply,
+    native::read_version,
     session::reply::Reply,
     table::spec::{Spec, ValueVerb},
 };
@@ -75,6 +76,7 @@ async fn call_handler(
         ValueVerb::Object => object::run(keyspace, args).await?,
         ValueVerb::Persist => expire::persist(keyspace, args).await?,
         ValueVerb::RandomKey => scan::random(keyspace).await?,
+        ValueVerb::ReadVersion => return read_version::run(keyspace, args).await,
         ValueVerb::Rename(overwrite) => rename::rename(keyspace, overwrite, args).await?,
         ValueVerb::Restore => dump::restore(keyspace, args).await?,
         ValueVerb::Scan => scan::scan(keyspace, args).await?,

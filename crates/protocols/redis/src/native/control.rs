@@ -56,8 +56,14 @@ pub(crate) async fn run(
         ControlCommand::Locate {
             key, peek: true, ..
         } => location(keyspace.peek_location(&key).await?),
-        ControlCommand::Locate { key, direct, .. } => {
-            location(keyspace.locate(owned, &key, direct).await?)
+        ControlCommand::Locate { key, direct, wanted, .. } => {
+            location(keyspace.locate(owned, &key, direct, wanted).await?)
+        }
+        ControlCommand::Page { key, request } => {
+            document(&keyspace.find_page(owned, &key, &request, false)?)
+        }
+        ControlCommand::Fetch { key, request } => {
+            document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);

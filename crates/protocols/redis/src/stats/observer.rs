@@ -153,6 +153,7 @@ impl RedisObserver {
             classes: usage.classes,
             store: usage.store,
             parked: usage.parked,
+            origins: usage.origins,
             policies: usage.policies,
         }
     }

@@ -130,6 +130,8 @@ pub(crate) enum ValueVerb {
     GetDel,
     GetEx,
     GetRange,
+    /// `IC.READ`, which streams its reply like `GETRANGE`.
+    ReadVersion,
     Add(Increment),
     AddFloat,
     AllKeys,

@@ -9,6 +9,7 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
 use infinicache_engine::{Error, ReadError, ReadRetry};
+use infinicache_wire::pages::Offsets;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -36,9 +37,16 @@ impl Part {
         match self {
             Self::All => Some(0..size),
             Self::Between(start, end) => {
-                let range = between(start, end, size);
+                let range = Offsets(start, end).range(size);
                 (!range.is_empty()).then_some(range)
             }
+        }
+    }
+
+    fn offsets(self) -> Offsets {
+        match self {
+            Self::All => Offsets::ALL,
+            Self::Between(start, end) => Offsets(start, end),
         }
     }
 
@@ -48,26 +56,6 @@ impl Part {
             Self::All => BytesFrame::Null,
             Self::Between(..) => BytesFrame::BulkString(Bytes::new()),
         }
-    }
-}
-
-/// Converts inclusive `GETRANGE` offsets to a byte range in a value of `size` bytes.
-fn between(start: i64, end: i64, size: u64) -> Range<u64> {
-    // Redis clamps an offset before the start of the value to the first byte, so (0, -9) of "abc"
-    // is "a". The exception is two negative offsets in the wrong order, which select nothing.
-    if size == 0 || (start < 0 && end < start) {
-        return 0..0;
-    }
-    let last = i128::from(size) - 1;
-    let position = |index: i64| match i128::from(index) {
-        index @ ..0 => (last + 1 + index).max(0),
-        index => index,
-    };
-    let (start, end) = (position(start), position(end).min(last));
-    if start <= end {
-        start as u64..end as u64 + 1
-    } else {
-        0..0
     }
 }
 
@@ -89,7 +77,7 @@ impl Read<'_> {
     ///
     /// Safe: the lookup changes nothing.
     pub(crate) async fn find(&self, keyspace: &Keyspace) -> Result<Found, Error> {
-        let Some(value) = keyspace.find(self.key).await? else {
+        let Some(value) = keyspace.find_part(self.key, self.part.offsets()).await? else {
             return Ok(Found::Nothing { hit: false });
         };
         Ok(match self.part.of(value.size()) {
@@ -158,9 +146,15 @@ impl Readable {
         keyspace.cached_bytes(&self.value, self.range.clone())
     }
 
+    /// Returns `false` if the read needs bytes from an origin.
+    pub(crate) fn is_hit(&self, keyspace: &Keyspace) -> bool {
+        keyspace.is_hit(&self.value, &self.range)
+    }
+
     /// Returns a reference to the range if the client's front should read it from the nodes itself.
     pub(crate) fn refer(&self, keyspace: &Keyspace) -> Option<Bytes> {
-        let reference = keyspace.reference(&self.value, self.range.clone())?;
+        let offsets = self.key.as_ref().map(|_| self.part.offsets());
+        let reference = keyspace.reference(&self.value, self.range.clone(), offsets)?;
         Some(control::json(&reference))
     }
 

@@ -17,13 +17,16 @@ use std::{
 use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
-use infinicache_tiers::ExternalCopy;
+use infinicache_tiers::Backup;
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
 use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Residence};
-use crate::{keys::database::Database, metadata::parts::Parts};
+use crate::{
+    keys::{database::Database, page_key},
+    metadata::{origin_record::OriginRecord, parts::Parts},
+};
 
 /// Marks a missing chunk in a list of holders. Smaller than using `Option<MemberId>`.
 const NO_MEMBER: MemberId = MemberId(u32::MAX);
@@ -49,6 +52,15 @@ pub(crate) trait ChunkReclaimer: Send + Sync {
     fn repair(&self, object: Arc<Object>);
 }
 
+/// The data of a head, which is itself empty.
+#[derive(Clone, Debug)]
+pub(crate) enum Content {
+    /// The parts of a value that is written in pieces.
+    Parts(Parts),
+    /// The pages of an origin's object.
+    Pages(Arc<OriginRecord>),
+}
+
 /// A committed value.
 ///
 /// The fields that every read needs come first, in this order, so that they fit in two cache lines.
@@ -64,8 +76,8 @@ pub(crate) struct Object {
     version: Version,
     holders: Mutex<Box<[MemberId]>>,
     pub(crate) residence: Residence,
-    /// The parts that hold the data, if this is the head of a value that is written in pieces.
-    parts: Option<Box<Parts>>,
+    /// The objects that hold the data, if this is a head.
+    content: Option<Box<Content>>,
     dead: AtomicBool,
     reclaimer: Arc<dyn ChunkReclaimer>,
 }
@@ -89,7 +101,7 @@ impl Object {
             expiration,
             reference_bit: ReferenceBit::new(),
             residence: Residence::default(),
-            parts: None,
+            content: None,
             dead: AtomicBool::new(false),
             slot: AtomicU32::new(u32::MAX),
             reclaimer,
@@ -115,16 +127,17 @@ impl Object {
         object
     }
 
-    /// Creates an object whose data is outside the pool.
+    /// Creates an object whose data is outside the pool. Without a backup, it is empty.
     pub(crate) fn parked(
         key: &[u8],
         write: WriteId,
         version: Version,
-        copy: Arc<ExternalCopy>,
+        backup: Option<Arc<Backup>>,
         expiration: Expiration,
         reclaimer: Arc<dyn ChunkReclaimer>,
     ) -> Arc<Self> {
-        let geometry = Geometry::new(copy.size(), Code::new(1, 0).expect("1+0 is a valid code"));
+        let size = backup.as_ref().map_or(0, |it| it.size());
+        let geometry = Geometry::new(size, Code::new(1, 0).expect("1+0 is a valid code"));
         let mut object = Self::new(
             key.into(),
             write,
@@ -136,7 +149,7 @@ impl Object {
         );
         Arc::get_mut(&mut object)
             .expect("a new object is not shared")
-            .residence = Residence::parked(copy);
+            .residence = Residence::parked(backup);
         object
     }
 
@@ -153,7 +166,8 @@ impl Object {
         self.version
     }
 
-    /// Returns the length of the value.
+    /// Returns the length of the value. This is 0 for the head of an origin's object, so that
+    /// everything that moves values treats it as the empty object that it is.
     pub(crate) fn size(&self) -> u64 {
         self.parts().map_or(self.stored_size(), Parts::size)
     }
@@ -163,21 +177,47 @@ impl Object {
         self.geometry.size()
     }
 
-    /// Makes a new, empty object the head of `parts`, if there are any.
-    pub(crate) fn with_parts(mut self: Arc<Self>, parts: Option<Parts>) -> Arc<Self> {
+    /// Makes a new, empty object the head of `content`, if there is any.
+    pub(crate) fn with_content(mut self: Arc<Self>, content: Option<Content>) -> Arc<Self> {
         Arc::get_mut(&mut self)
             .expect("a new object is not shared")
-            .parts = parts.map(Box::new);
+            .content = content.map(Box::new);
         self
     }
 
-    /// Returns the parts of the value if this is a head.
-    pub(crate) fn parts(&self) -> Option<&Parts> {
+    /// Returns the data of the value if this is a head.
+    pub(crate) fn content(&self) -> Option<&Content> {
         // Checking the size first keeps ordinary reads within the first two cache lines.
         if self.stored_size() > 0 {
             return None;
         }
-        self.parts.as_deref()
+        self.content.as_deref()
+    }
+
+    /// Returns the parts of the value if it is written in pieces.
+    pub(crate) fn parts(&self) -> Option<&Parts> {
+        match self.content()? {
+            Content::Parts(parts) => Some(parts),
+            Content::Pages(_) => None,
+        }
+    }
+
+    /// Returns the record if this is the head of an origin's object.
+    pub(crate) fn origin_record(&self) -> Option<&Arc<OriginRecord>> {
+        match self.content()? {
+            Content::Pages(record) => Some(record),
+            Content::Parts(_) => None,
+        }
+    }
+
+    /// Returns whether this is a page of an origin's object.
+    pub(crate) fn is_page(&self) -> bool {
+        page_key::is_page(&self.key)
+    }
+
+    /// Returns whether this is a value or a page, which quotas count and evict.
+    pub(crate) fn counts_for_quotas(&self) -> bool {
+        !self.is_internal() || self.is_page()
     }
 
     /// Returns whether its key is an [internal](crate::keys::internal_key) one.
@@ -339,10 +379,11 @@ impl Object {
     }
 }
 
-/// Returns the label kind for an object with this key and these parts.
-pub(crate) fn label_kind(key: &[u8], parts: Option<&Parts>) -> label::Kind {
-    match parts {
-        Some(parts) => label::Kind::Head(parts.last()),
+/// Returns the label kind for an object with this key and this content.
+pub(crate) fn label_kind(key: &[u8], content: Option<&Content>) -> label::Kind {
+    match content {
+        Some(Content::Parts(parts)) => label::Kind::Head(parts.last()),
+        Some(Content::Pages(origin)) => label::Kind::Paged(origin.record.id.counter),
         None if Database::is_internal(key) => label::Kind::Internal,
         None => label::Kind::Value,
     }
@@ -355,7 +396,8 @@ pub struct ObjectRef(pub(crate) Arc<Object>);
 impl ObjectRef {
     /// Returns the length of the value in bytes.
     pub fn size(&self) -> u64 {
-        self.0.size()
+        let record = self.0.origin_record();
+        record.map_or_else(|| self.0.size(), |it| it.record.size)
     }
 }
 

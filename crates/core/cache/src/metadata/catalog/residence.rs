@@ -1,14 +1,11 @@
 //! Tracks whether an object's data is on the nodes, outside the pool, or both.
 
-use std::{
-    ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
 };
 
-use infinicache_tiers::{Backup, ExternalCopy};
+use infinicache_tiers::Backup;
 use infinicache_wire::NodeClass;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -22,25 +19,11 @@ use parking_lot::{Mutex, MutexGuard};
 /// Parking, restoring and migrating replace the object with a new one of the same version.
 #[derive(Debug, Default)]
 pub(crate) struct Residence {
-    copy: Mutex<Option<Arc<ExternalCopy>>>,
+    backup: Mutex<Option<Arc<Backup>>>,
     is_parked: bool,
     level: AtomicU8,
     is_claimed_for_backup: AtomicBool,
     is_read_for_backup: AtomicBool,
-}
-
-/// The backup of an object.
-pub(crate) struct BackupRef(Arc<ExternalCopy>);
-
-impl Deref for BackupRef {
-    type Target = Backup;
-
-    fn deref(&self) -> &Backup {
-        match &*self.0 {
-            ExternalCopy::Backup(backup) => backup,
-            ExternalCopy::Origin(_) => unreachable!("a BackupRef always refers to a backup"),
-        }
-    }
 }
 
 /// A guard that marks an object as being read for its backup.
@@ -53,10 +36,11 @@ impl Drop for BackupRead<'_> {
 }
 
 impl Residence {
-    /// Returns the residence of an object that exists only as `copy`.
-    pub(super) fn parked(copy: Arc<ExternalCopy>) -> Self {
+    /// Returns the residence of an object without chunks. Only the head of an origin's object has
+    /// no `backup` either.
+    pub(super) fn parked(backup: Option<Arc<Backup>>) -> Self {
         Self {
-            copy: Mutex::new(Some(copy)),
+            backup: Mutex::new(backup),
             is_parked: true,
             ..Self::default()
         }
@@ -76,23 +60,18 @@ impl Residence {
         self.level.store(class.level(), Relaxed);
     }
 
-    pub(crate) fn copy(&self) -> Option<Arc<ExternalCopy>> {
-        self.lock_copy().clone()
-    }
-
-    pub(crate) fn set_copy(&self, copy: Arc<ExternalCopy>) {
-        self.lock_copy().get_or_insert(copy);
+    pub(crate) fn set_backup(&self, backup: Arc<Backup>) {
+        self.lock_backup().get_or_insert(backup);
     }
 
     /// Clears the withdrawn backup of an object on nodes, so that it can be backed up again.
-    pub(crate) fn clear_copy(&self) {
-        *self.lock_copy() = None;
+    pub(crate) fn clear_backup(&self) {
+        *self.lock_backup() = None;
     }
 
     /// Returns the backup that is recorded in the log or about to be.
-    pub(crate) fn backup(&self) -> Option<BackupRef> {
-        let copy = self.copy()?;
-        matches!(*copy, ExternalCopy::Backup(_)).then(|| BackupRef(copy))
+    pub(crate) fn backup(&self) -> Option<Arc<Backup>> {
+        self.lock_backup().clone()
     }
 
     /// Returns whether the value has a durable backup, and so survives the loss of its chunks.
@@ -103,7 +82,7 @@ impl Residence {
     /// Claims the exclusive right to back up the object. Returns `false` if it already has a copy
     /// or is already claimed.
     pub(crate) fn claim_backup(&self) -> bool {
-        let copy = self.lock_copy();
+        let copy = self.lock_backup();
         copy.is_none() && !self.is_claimed_for_backup.swap(true, Relaxed)
     }
 
@@ -122,7 +101,7 @@ impl Residence {
         self.is_read_for_backup.load(Relaxed)
     }
 
-    fn lock_copy(&self) -> MutexGuard<'_, Option<Arc<ExternalCopy>>> {
-        self.copy.lock()
+    fn lock_backup(&self) -> MutexGuard<'_, Option<Arc<Backup>>> {
+        self.backup.lock()
     }
 }

@@ -90,9 +90,9 @@ impl Tally {
 }
 
 /// Returns the bytes that count toward quotas. A head counts for its whole value, and parts count
-/// as 0.
+/// as 0. An origin's object counts by its pages.
 fn value_bytes(object: &Object) -> u64 {
-    if object.is_internal() {
+    if !object.counts_for_quotas() {
         0
     } else {
         object.size()

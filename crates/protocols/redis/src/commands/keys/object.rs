@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::{Keyspace, ObjectRef};
+use infinicache_wire::pages::Offsets;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -47,7 +48,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
             BytesFrame::Integer(idle.as_secs() as i64)
         }));
     }
-    let Some(value) = keyspace.find(key).await? else {
+    let Some(value) = keyspace.find_part(key, Offsets::NONE).await? else {
         return Ok(BytesFrame::Null);
     };
     Ok(match action {

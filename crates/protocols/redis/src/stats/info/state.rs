@@ -191,6 +191,19 @@ pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
         lines.put("backup_lag_seconds", store.lag_seconds);
     }
     lines.put("parked_keys", stats.parked);
+    let origins = &stats.origins;
+    for (name, count) in [
+        ("origin_hits", origins.hits),
+        ("origin_misses", origins.misses),
+        ("origin_hit_bytes", origins.hit_bytes),
+        ("origin_miss_bytes", origins.miss_bytes),
+        ("origin_fetched_bytes", origins.fetched_bytes),
+        ("origin_errors", origins.errors),
+        ("origin_revalidations", origins.revalidations),
+        ("origin_stale_reads", origins.stale_reads),
+    ] {
+        lines.put(name, count);
+    }
     for it in &stats.classes {
         lines.put(
             format_args!("class_{}", it.class),

@@ -1,0 +1,157 @@
+//! Operations for other processes that read [page by page](infinicache_wire::pages).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use infinicache_engine::{Error, Holders, Pool, ReadError};
+use infinicache_host::clock;
+use infinicache_pages::PageError;
+use infinicache_wire::{
+    control::PageReply,
+    pages::{FetchRequest, FindPage, ReadRequest, Record},
+    token::Permission,
+};
+
+use super::{Keyspace, connection_resources::ConnectionResources, smart_client::RESERVE_MODE};
+use crate::{
+    keys::page_key::MAX_VALIDATOR_LEN,
+    metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+    tiers::{
+        TieredReader,
+        origin_pages::{self, RemotePage},
+    },
+};
+
+impl Keyspace {
+    /// Locates a page. With `can_fetch`, a missing page is leased to `owned`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Refused`] if the request is invalid.
+    pub fn find_page(
+        &self,
+        owned: &mut ConnectionResources,
+        key: &[u8],
+        request: &FindPage,
+        can_fetch: bool,
+    ) -> Result<PageReply, Error> {
+        let (cache, key) = (&self.cache, self.encode_in(request.database, key)?);
+        let record = self.origin_record(&key, &request.record)?;
+        let FindPage { index, intent, length, .. } = *request;
+        if index >= record.record.pages() {
+            return Err(invalid());
+        }
+        Ok(match origin_pages::find_remote(cache, &record, index, intent, length, can_fetch) {
+            RemotePage::Stored(page) => {
+                let lease = match page.geometry().stripes() {
+                    ..=1 => None,
+                    _ => cache.metadata().read_leases.grant(&page, clock::now()),
+                };
+                lease.into_iter().for_each(|lease| owned.add_lease(lease));
+                PageReply::Stored(self.location(&page, None, lease, request.direct).located)
+            }
+            RemotePage::Missing(lease) => PageReply::Missing(lease.map(|lease| {
+                let lease = self.tiers.leases.grant(lease);
+                owned.add_fetch(lease.clone());
+                lease.id
+            })),
+            RemotePage::Busy => PageReply::Busy,
+            RemotePage::Relayed(end) => PageReply::Relayed(end),
+        })
+    }
+
+    /// Runs a request of a process that fetches pages itself.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoWrite`] if its lease has ended, or the error from opening the page's write.
+    pub async fn fetch_page(
+        &self,
+        owned: &mut ConnectionResources,
+        key: &[u8],
+        request: &FetchRequest,
+    ) -> Result<PageReply, Error> {
+        let (cache, leases) = (&self.cache, &self.tiers.leases);
+        match *request {
+            FetchRequest::Claim(ref request) => return self.find_page(owned, key, request, true),
+            FetchRequest::Renew(lease) => {
+                leases.get(lease).filter(|it| it.renew()).ok_or(Error::NoWrite)?;
+            }
+            FetchRequest::End(lease) => leases.get(lease).iter().for_each(|it| it.end()),
+            FetchRequest::Report { bytes, failed } => {
+                cache.metrics().origins.fetched_bytes.inc_by(bytes);
+                cache.metrics().origins.errors.inc_by(failed.into());
+            }
+            FetchRequest::Store { lease, direct } => {
+                let lease = leases.get(lease).ok_or(Error::NoWrite)?;
+                let (key, size) = lease.begin_store().ok_or(Error::NoWrite)?;
+                let opening = cache.writes().open_on(key, Some(size), false, RESERVE_MODE, &[]);
+                let mut opened = opening.await?;
+                if !lease.own(opened.write) {
+                    cache.abort(opened.write);
+                    return Err(Error::NoWrite);
+                }
+                if direct {
+                    let (routes, members) = (cache.nodes().routes(), opened.members.iter().copied());
+                    opened.routes = routes.to(members, opened.write, Permission::Put);
+                }
+                return Ok(PageReply::Opened(opened));
+            }
+        }
+        Ok(PageReply::Done)
+    }
+
+    /// Starts to read a range of one version of a value, which may be parked or an origin's.
+    ///
+    /// # Errors
+    ///
+    /// [`PageError::Changed`] if that version no longer exists.
+    pub async fn read_version(
+        &self,
+        key: &[u8],
+        request: &ReadRequest,
+    ) -> Result<TieredReader, PageError> {
+        let (cache, key) = (&self.cache, self.encode_in(request.database, key)?);
+        let (metadata, range) = (cache.metadata(), request.range.clone());
+        let check = |size| (range.start <= range.end && range.end <= size).then_some(()).ok_or_else(invalid);
+        if request.record.origin.is_some() {
+            let record = self.origin_record(&key, &request.record)?;
+            check(record.record.size)?;
+            let (length, bypass) = (request.length, request.bypass);
+            let chunks = self.tiers.read_origin(cache, &record, range.clone(), length, bypass);
+            return TieredReader::begin(cache, chunks, range.end - range.start).await;
+        }
+        let is_wanted = |it: &ObjectRef| it.0.key() == &key[..] && it.0.version() == request.record.id;
+        let current = metadata.find(&key).filter(is_wanted);
+        let leased = || metadata.read_leases.leased(request.write).filter(is_wanted);
+        let found = current.or_else(leased).ok_or(PageError::Changed)?;
+        check(found.size())?;
+        if found.0.residence.is_parked() {
+            let chunks = self.tiers.read_backup(cache, &found, range.clone());
+            let chunks = chunks.ok_or(PageError::Changed)?;
+            return TieredReader::begin(cache, chunks, range.end - range.start).await;
+        }
+        match self.read(&found, range).await {
+            Ok(reader) => reader.ok_or(PageError::Changed),
+            Err(ReadError::Final(error)) => Err(PageError::Unavailable(error.to_string())),
+            Err(ReadError::Replaced(error) | ReadError::Transient(error)) => Err(error.into()),
+        }
+    }
+
+    /// Returns the leader's record for a reader's. If it has none, the reader began under another
+    /// leader or outlived a delete, and its read continues without being cached.
+    fn origin_record(&self, key: &[u8], record: &Record) -> Result<Arc<OriginRecord>, Error> {
+        let validator = record.validator.as_deref().unwrap_or_default();
+        if !record.is_valid() || record.origin.is_none() || validator.len() > MAX_VALIDATOR_LEN {
+            return Err(invalid());
+        }
+        let known = self.cache.metadata().origin_records.find(key, record.id);
+        let untracked = || OriginRecord::untracked(Bytes::copy_from_slice(key), record.clone());
+        let known = known.filter(|it| it.record == *record);
+        Ok(known.unwrap_or_else(|| Arc::new(untracked())))
+    }
+}
+
+fn invalid() -> Error {
+    Error::Refused("invalid page request".into())
+}

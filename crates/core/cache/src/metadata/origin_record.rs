@@ -1,0 +1,126 @@
+//! What the leader knows about one version of an origin's object.
+//!
+//! The key's own object is an empty *head* that refers to the record, so expiry, deletion and
+//! recovery work as for any value. The bytes are in [pages](crate::keys::page_key), which are
+//! stored and evicted one by one, and outlive the head until the object is revalidated.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use infinicache_pages::PageError;
+use infinicache_wire::pages::Record;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::keys::page_key::{self, UNKNOWN_SIZE};
+
+/// One version of an origin's object. Its pages are not deleted while a reference to it exists.
+pub(crate) struct OriginRecord {
+    /// The stored key of the object.
+    pub(crate) key: Bytes,
+    pub(crate) record: Record,
+    /// The size in the keys of its pages.
+    key_size: u64,
+    /// False if only a reader of a previous leader knows it. Its pages are not stored then.
+    pub(crate) is_tracked: bool,
+    has_changed: AtomicBool,
+    /// The bytes that the lookup downloaded, until a read has counted them as a miss.
+    pub(crate) uncounted: AtomicU64,
+    state: Mutex<RecordState>,
+}
+
+/// The mutable part of an [`OriginRecord`].
+#[derive(Debug, Default)]
+pub(crate) struct RecordState {
+    /// The pages that may be in the catalog.
+    pub(crate) pages: BTreeSet<u64>,
+    /// The pages that are being fetched.
+    pub(crate) leases: BTreeMap<u64, LeaseState>,
+    pub(crate) last_lease: u64,
+    /// True if the last attempt to store a page failed.
+    pub(crate) is_store_failing: bool,
+    /// True while the head is being written to the nodes.
+    pub(crate) is_storing_head: bool,
+    /// True if the object can only be downloaded from its start.
+    pub(crate) is_sequential: bool,
+    /// The next page of the sequential download that is running.
+    pub(crate) pass: Option<u64>,
+    /// The error that ended the last such download, and its time.
+    pub(crate) pass_error: Option<(PageError, Instant)>,
+    /// The hashes of the blocks that were downloaded so far, if the origin cannot confirm the
+    /// version. `None` if they were lost with the previous leader.
+    pub(crate) hashes: Option<Vec<u64>>,
+    /// When the head expires or has expired, in Unix milliseconds.
+    pub(crate) expires_at: Option<u64>,
+    /// True if this leader has had a head for it, so it is known not to have been deleted.
+    pub(crate) is_confirmed: bool,
+    /// True while the origin fails to revalidate it.
+    pub(crate) is_origin_failing: bool,
+}
+
+/// The current lease on a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseState {
+    pub(crate) number: u64,
+    /// `None` for a fetch in this process, which cannot stop without ending its lease.
+    pub(crate) until: Option<Instant>,
+}
+
+impl OriginRecord {
+    /// Creates a record. With `is_sized` false, the keys of its pages do not contain its size.
+    pub(crate) fn new(key: Bytes, record: Record, is_sized: bool) -> Self {
+        Self {
+            key,
+            key_size: if is_sized { record.size } else { UNKNOWN_SIZE },
+            record,
+            is_tracked: true,
+            has_changed: AtomicBool::new(false),
+            uncounted: AtomicU64::new(0),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Creates a record from a reader's description of it.
+    pub(crate) fn untracked(key: Bytes, record: Record) -> Self {
+        Self {
+            is_tracked: false,
+            ..Self::new(key, record, true)
+        }
+    }
+
+    /// Returns the stored key of a page.
+    pub(crate) fn page_key(&self, index: u64) -> Bytes {
+        page_key::encode(&self.key, &self.record, self.key_size, index)
+    }
+
+    /// Returns the stored keys of the pages that may be in the catalog.
+    pub(crate) fn page_keys(&self) -> impl Iterator<Item = Bytes> {
+        let pages = self.state().pages.clone();
+        pages.into_iter().map(|index| self.page_key(index))
+    }
+
+    /// Returns whether the origin is known to have another version by now.
+    pub(crate) fn has_changed(&self) -> bool {
+        self.has_changed.load(Relaxed)
+    }
+
+    /// Records that the origin has another version. Returns `false` if that was known.
+    pub(crate) fn mark_changed(&self) -> bool {
+        !self.has_changed.swap(true, Relaxed)
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, RecordState> {
+        self.state.lock()
+    }
+}
+
+/// Omits the key, which may be a secret.
+impl fmt::Debug for OriginRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "OriginRecord({})", self.record.id)
+    }
+}

@@ -1,0 +1,222 @@
+//! Tells readers where the pages of an origin's object are, and what to do about missing ones.
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{self, BoxFuture},
+};
+use infinicache_host::clock;
+use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
+use infinicache_wire::pages::{Intent, Record};
+
+use super::{
+    admission,
+    download::{self, Pass},
+    page_lease::{Claim, PageLease, is_leased},
+    parked,
+    restore::Restores,
+};
+use crate::{
+    cache::Cache,
+    metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+    origin_source,
+};
+
+/// How long the error of a pass is reported to the readers that were waiting for it.
+const PASS_ERROR_TIME: Duration = Duration::from_millis(500);
+
+/// The maximum number of pages that are checked to find the end of a run of missing ones.
+const MAX_RUN: u64 = 1_024;
+
+/// The answer for a reader in another process.
+pub(crate) enum RemotePage {
+    Stored(ObjectRef),
+    Missing(Option<PageLease>),
+    Busy,
+    Relayed(u64),
+}
+
+/// Returns how many bytes of `range` are in pages that are not cached.
+pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<u64>) -> u64 {
+    let (record, catalog) = (&origin.record, &cache.metadata().catalog);
+    let known = Vec::from_iter(origin.state().pages.range(record.pages_of(range)).copied());
+    let stored = known.into_iter().filter(|it| catalog.peek(&origin.page_key(*it)).is_some());
+    let overlap = |page: Range<u64>| page.end.min(range.end) - page.start.max(range.start);
+    range.end - range.start - stored.map(|it| overlap(record.page(it))).sum::<u64>()
+}
+
+fn is_sequential(record: &OriginRecord) -> bool {
+    !origin_source::is_strong(&record.record) || record.state().is_sequential
+}
+
+/// Finds a page for another process. What that process cannot fetch, the leader relays.
+pub(crate) fn find_remote(
+    cache: &Cache,
+    record: &Arc<OriginRecord>,
+    index: u64,
+    intent: Intent,
+    length: u64,
+    can_fetch: bool,
+) -> RemotePage {
+    let (metadata, layout) = (cache.metadata(), &record.record);
+    let page_end = layout.page(index).end;
+    let stored = metadata.find(&record.page_key(index));
+    match stored.filter(|_| intent != Intent::Bypass) {
+        Some(page) if page.0.residence.is_parked() => return RemotePage::Relayed(page_end),
+        Some(page) => return RemotePage::Stored(page),
+        None if intent == Intent::Peek => return RemotePage::Busy,
+        None if is_sequential(record) => return RemotePage::Relayed(layout.size),
+        None => {}
+    }
+    if !can_fetch {
+        let is_stored = |it: &u64| metadata.catalog.peek(&record.page_key(*it)).is_some();
+        let later = index + 1..layout.pages().min(index + MAX_RUN);
+        let end = later.clone().find(is_stored).unwrap_or(later.end);
+        return RemotePage::Relayed(layout.page(end).start);
+    }
+    // The leader fetches the first page with its lookup, and can serve it before it is stored.
+    if index == 0 && record.state().leases.get(&0).is_some_and(|it| it.until.is_none()) {
+        return RemotePage::Relayed(page_end);
+    }
+    match claim(cache, record, index, intent, length) {
+        Some(lease) => RemotePage::Missing(lease),
+        None => RemotePage::Busy,
+    }
+}
+
+/// Returns `Some` if the caller should fetch a page, with a lease if it should store it too.
+fn claim(
+    cache: &Cache,
+    record: &Arc<OriginRecord>,
+    index: u64,
+    intent: Intent,
+    length: u64,
+) -> Option<Option<PageLease>> {
+    let length = match intent {
+        Intent::Bypass => return Some(None),
+        Intent::Peek => return None,
+        Intent::Speculate => u64::MAX,
+        Intent::Read | Intent::ReadAhead => length,
+    };
+    match PageLease::claim(cache, record, index, length) {
+        Claim::Granted(lease) => Some(Some(lease)),
+        Claim::Uncached if intent != Intent::Speculate => Some(None),
+        Claim::Uncached | Claim::Busy => None,
+    }
+}
+
+/// The pages of one object, for one read in the leader's process.
+pub(super) struct OriginPages {
+    pub(super) cache: Cache,
+    pub(super) pages: Pages,
+    pub(super) restores: Arc<Restores>,
+    pub(super) record: Arc<OriginRecord>,
+    /// The length of the whole read in bytes.
+    pub(super) length: u64,
+    /// True if the read should not use the nodes.
+    pub(super) bypass: bool,
+    /// True once the read has started a pass. It must not start one for each evicted page.
+    pub(super) has_started_pass: AtomicBool,
+}
+
+impl OriginPages {
+    fn find_now(&self, query: &PageQuery) -> Result<Page, PageError> {
+        let (cache, record, index) = (&self.cache, &self.record, query.index);
+        let intent = match query.intent {
+            Intent::Read | Intent::ReadAhead if self.bypass => Intent::Bypass,
+            intent => intent,
+        };
+        let is_bypassed = self.bypass || intent == Intent::Bypass;
+        let stored = cache.metadata().find(&record.page_key(index));
+        if let Some(page) = stored.filter(|_| !is_bypassed) {
+            return Ok(self.stored(page, query));
+        }
+        if is_sequential(record) {
+            return self.find_sequential(index, query.intent, is_bypassed);
+        }
+        Ok(match claim(cache, record, index, intent, self.length) {
+            Some(lease) => Page::Missing(lease.map(|it| Box::new(it) as _)),
+            None => Page::Busy,
+        })
+    }
+
+    fn stored(&self, ObjectRef(page): ObjectRef, query: &PageQuery) -> Page {
+        let start = self.record.record.page(query.index).start;
+        let range = query.range.start - start..query.range.end - start;
+        if !page.residence.is_parked() {
+            return Page::Stored(parked::from_nodes(&self.cache, page, range));
+        }
+        // Reading a parked page may start its restore, so do it only for a reader that needs it.
+        if matches!(query.intent, Intent::ReadAhead | Intent::Speculate) {
+            return Page::Busy;
+        }
+        // The origin still has a page that the backing store cannot provide.
+        let interrupted = |error: PageError| PageError::Interrupted(error.to_string());
+        match self.restores.read(&self.cache, &self.pages, &page, range) {
+            Some(chunks) => Page::Stored(chunks.map_err(interrupted).boxed()),
+            None => Page::Busy,
+        }
+    }
+
+    fn find_sequential(&self, index: u64, intent: Intent, is_bypassed: bool) -> Result<Page, PageError> {
+        let (cache, record) = (&self.cache, &self.record);
+        if !matches!(intent, Intent::Read | Intent::Bypass) {
+            return Ok(Page::Busy);
+        }
+        if !download::is_repeatable(record) {
+            return Err(PageError::Changed);
+        }
+        let uncached = Ok(Page::Relayed(record.record.size));
+        if is_bypassed {
+            return uncached;
+        }
+        let fits = record.is_tracked && admission::fits(cache, record);
+        {
+            let mut state = record.state();
+            let is_stored = cache.metadata().catalog.peek(&record.page_key(index)).is_some();
+            let is_coming = state.pass.is_some_and(|next| next <= index);
+            if is_stored || is_coming || is_leased(&mut state, index) {
+                return Ok(Page::Busy);
+            }
+            if let Some((error, at)) = &state.pass_error
+                && clock::now() < *at + PASS_ERROR_TIME
+            {
+                return Err(error.clone());
+            }
+            let is_useless = state.pass.is_some() || state.is_store_failing && !state.leases.is_empty();
+            if !fits || is_useless || self.has_started_pass.swap(true, Relaxed) {
+                return uncached;
+            }
+            state.pass = Some(0);
+        }
+        let body = download::request(cache, record, None);
+        Pass::new(cache, &self.pages, record).start(body, record.record.pages());
+        Ok(Page::Busy)
+    }
+}
+
+impl Directory for OriginPages {
+    fn record(&self) -> &Record {
+        &self.record.record
+    }
+
+    fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
+        future::ready(self.find_now(&query)).boxed()
+    }
+
+    fn fetch(&self, range: Range<u64>) -> Body {
+        download::request(&self.cache, &self.record, Some(range))
+    }
+
+    fn relay(&self, range: Range<u64>) -> Chunks {
+        download::uncached(&self.cache, &self.record, range)
+    }
+}

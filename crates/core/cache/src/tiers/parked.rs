@@ -1,0 +1,113 @@
+//! Reads a parked value from the backing store. Concurrent readers share their requests.
+
+use std::{ops::Range, sync::Arc};
+
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{self, BoxFuture},
+    stream,
+};
+use infinicache_engine::Error;
+use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
+use infinicache_tiers::{Backup, TierError};
+use infinicache_wire::pages::{Intent, PAGE_BYTES, Record};
+use tracing::warn;
+
+use crate::{
+    cache::{Cache, value_reader::ValueReader},
+    metadata::{catalog::Object, key_changes::Change},
+};
+
+/// Returns the record by which a value in the backing store is read.
+pub(crate) fn record(object: &Object) -> Record {
+    Record {
+        id: object.version(),
+        size: object.size(),
+        page_bytes: PAGE_BYTES,
+        origin: None,
+        validator: None,
+    }
+}
+
+/// Returns `range` of a parked or backed-up object, or `None` if it is neither.
+pub(super) fn read(
+    cache: &Cache,
+    pages: &Pages,
+    object: &Arc<Object>,
+    range: Range<u64>,
+) -> Option<Chunks> {
+    let value = ParkedValue {
+        backup: object.residence.backup()?,
+        cache: cache.without_locks(),
+        record: record(object),
+        object: object.clone(),
+    };
+    Some(pages.read(Arc::new(value), range))
+}
+
+/// Returns `range` of an object on the nodes. All errors are worth a retry.
+pub(super) fn from_nodes(cache: &Cache, object: Arc<Object>, range: Range<u64>) -> Chunks {
+    let interrupted = |error: Error| PageError::Interrupted(error.to_string());
+    let reader = match ValueReader::new(cache, &object, range) {
+        Ok(reader) => reader,
+        Err(error) => return stream::iter([Err(interrupted(error))]).boxed(),
+    };
+    let next = async |mut reader: ValueReader| Ok(reader.next().await?.map(|it| (it, reader)));
+    let cache = cache.clone();
+    stream::try_unfold(reader, next)
+        .inspect_err(move |_| cache.holders().drop_if_lost(&object))
+        .map_err(interrupted)
+        .boxed()
+}
+
+struct ParkedValue {
+    cache: Cache,
+    object: Arc<Object>,
+    backup: Arc<Backup>,
+    record: Record,
+}
+
+impl Directory for ParkedValue {
+    fn record(&self) -> &Record {
+        &self.record
+    }
+
+    fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
+        let current = self.cache.metadata().catalog.peek(self.object.key());
+        let restored = current.filter(|it| {
+            let is_copy = it.version() == self.record.id && !Arc::ptr_eq(it, &self.object);
+            is_copy && !it.residence.is_parked() && query.intent != Intent::Bypass
+        });
+        let page = match (restored, query.intent) {
+            (Some(restored), _) => Page::Stored(from_nodes(&self.cache, restored, query.range)),
+            (None, Intent::Peek | Intent::Speculate) => Page::Busy,
+            (None, _) => Page::Missing(None),
+        };
+        future::ok(page).boxed()
+    }
+
+    fn fetch(&self, range: Range<u64>) -> Body {
+        let (cache, object) = (self.cache.clone(), self.object.clone());
+        let failed = move |error| failed(&cache, &object, &error);
+        self.backup.stream(range).map_err(failed).boxed()
+    }
+
+    fn relay(&self, range: Range<u64>) -> Chunks {
+        self.fetch(range).map_ok(|piece| vec![piece]).boxed()
+    }
+}
+
+/// Handles a read error: removes a parked value whose backup is missing or corrupt. The result omits
+/// the details, which name internal locations and are logged instead.
+fn failed(cache: &Cache, object: &Arc<Object>, error: &TierError) -> PageError {
+    // If this proxy no longer leads, a newer leader may have deleted the backup.
+    if !matches!(error, TierError::Gone | TierError::Corrupt(_)) || cache.check_open().is_err() {
+        return PageError::Unavailable("cannot read the value from the backing store".into());
+    }
+    if object.residence.is_parked() && cache.metadata().catalog.remove(object, Change::Evicted) {
+        let backup = object.residence.backup();
+        warn!(event = "parked_object_lost", ?object, ?backup, %error, "parked object lost");
+        cache.deletes().delete_in_background(object, "lost");
+    }
+    PageError::Changed
+}

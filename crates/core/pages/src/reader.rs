@@ -1,0 +1,305 @@
+//! Reads a range of an object, one page after another.
+//!
+//! While pages are missing, a reader fetches a window of them concurrently. While they are stored,
+//! it only starts on the next one early.
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_host::{backoff::Backoff, clock, task};
+use infinicache_wire::pages::{Intent, Record};
+use tokio::{task::JoinHandle, time};
+
+use crate::{
+    directory::{Chunks, Directory, Page, PageError, PageQuery},
+    fetches::Pages,
+    flight::{End, Flight},
+    memory::Share,
+};
+
+/// The maximum number of pages that a reader fetches ahead.
+const WINDOW: u64 = 16;
+
+/// The maximum number of pages that are fetched beyond a request that continues earlier ones.
+const MAX_BEYOND: u64 = 8;
+
+/// The delay between questions about a page that another process is fetching. Polling keeps the
+/// connections to the leader free for that fetch.
+const POLL: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
+
+/// The delay before retrying after the leader or the nodes have failed.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+
+/// The number of consecutive failures after which a reader stops asking the nodes for a page.
+const BYPASS_AFTER: u32 = 3;
+
+impl Pages {
+    /// Returns the bytes of `range`, which is clamped to the object's size. They all belong to the
+    /// version that `directory` describes. Nothing happens until the stream is polled.
+    pub fn read(&self, directory: Arc<dyn Directory>, range: Range<u64>) -> Chunks {
+        let record = directory.record();
+        let end = range.end.min(record.size);
+        let range = range.start.min(end)..end;
+        let is_part = !range.is_empty() && range.end - range.start < record.size;
+        let run = is_part.then(|| self.runs().extend(record.id, &range));
+        let reader = Reader {
+            beyond: (run.unwrap_or(0) / record.page_bytes / 2).min(MAX_BEYOND),
+            finder: Finder {
+                pages: self.clone(),
+                directory,
+            },
+            range,
+            current: None,
+            ahead: BTreeMap::new(),
+            probed: 0,
+            window: WINDOW,
+            failures: 0,
+            failing_since: None,
+        };
+        let next = async |mut reader: Reader| Ok(reader.next().await?.map(|it| (it, reader)));
+        stream::try_unfold(reader, next).boxed()
+    }
+}
+
+/// The place from which a reader gets its next bytes.
+enum Supply {
+    Memory(Arc<Flight>),
+    Stored(Chunks),
+    Relayed(Chunks),
+}
+
+/// A supply, and the offset at which it ends.
+struct Segment {
+    supply: Supply,
+    end: u64,
+}
+
+struct Reader {
+    finder: Finder,
+    /// The bytes that are left to read.
+    range: Range<u64>,
+    /// The number of pages to fetch beyond the range.
+    beyond: u64,
+    current: Option<Segment>,
+    /// The read-ahead by page number. Its tasks are short, and are not aborted.
+    ahead: BTreeMap<u64, JoinHandle<Option<Segment>>>,
+    /// The first page that has not been considered for fetching ahead.
+    probed: u64,
+    window: u64,
+    /// The number of failures since the last progress, and the time of the first.
+    failures: u32,
+    failing_since: Option<Instant>,
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<Option<Vec<Bytes>>, PageError> {
+        while !self.range.is_empty() {
+            match self.advance().await {
+                Ok(None) => {}
+                Ok(Some(pieces)) => {
+                    (self.failures, self.failing_since) = (0, None);
+                    return Ok(Some(pieces));
+                }
+                Err(error @ PageError::Interrupted(_)) => {
+                    let since = *self.failing_since.get_or_insert_with(clock::now);
+                    if clock::now() - since >= self.finder.directory.patience() {
+                        return Err(error);
+                    }
+                    time::sleep(RETRY.wait(self.failures)).await;
+                    self.failures += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads from the current segment. Returns `None` if the page has to be found again.
+    async fn advance(&mut self) -> Result<Option<Vec<Bytes>>, PageError> {
+        let mut segment = match self.current.take() {
+            Some(segment) => segment,
+            None => self.open().await?,
+        };
+        let pieces = match &mut segment.supply {
+            Supply::Memory(flight) => match flight.read(self.range.start..segment.end).await {
+                Ok(pieces) => pieces,
+                Err(End::Failed(error)) => return Err(error),
+                Err(End::Released { .. }) => return Ok(None),
+            },
+            Supply::Stored(chunks) | Supply::Relayed(chunks) => {
+                let ended = || PageError::Interrupted("a page ended early".into());
+                chunks.try_next().await?.ok_or_else(ended)?
+            }
+        };
+        self.range.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
+        self.current = (self.range.start < segment.end).then_some(segment);
+        Ok(Some(pieces))
+    }
+
+    /// Finds the page at the current position, and starts reading ahead.
+    async fn open(&mut self) -> Result<Segment, PageError> {
+        let index = self.record().page_of(self.range.start);
+        self.ahead = self.ahead.split_off(&index);
+        let mut found = match self.ahead.remove(&index) {
+            Some(task) => task.await.ok().flatten(),
+            None => None,
+        };
+        let mut is_cold = false;
+        if let Some(Supply::Memory(flight)) = found.as_ref().map(|it| &it.supply) {
+            is_cold = true;
+            match flight.ended() {
+                // It was fetched in vain, because this reader is slow and memory is scarce.
+                Some(End::Released { was_stored: false }) => self.window = self.window.div_ceil(2),
+                Some(_) => {}
+                None => self.window = WINDOW.min(self.window + 1),
+            }
+            if flight.ended().is_some() {
+                found = None;
+            }
+        }
+        let intent = match self.failures {
+            ..BYPASS_AFTER => Intent::Read,
+            _ => Intent::Bypass,
+        };
+        let mut polls = 0;
+        let segment = loop {
+            if found.is_none() {
+                let query = self.query(index, intent);
+                found = self.finder.find(query, self.range.end, None).await?;
+            }
+            if let Some(segment) = found {
+                break segment;
+            }
+            is_cold = true;
+            self.fetch_ahead(index + 1);
+            time::sleep(POLL.wait(polls)).await;
+            polls += 1;
+        };
+        let next = self.record().page_of(segment.end - 1) + 1;
+        let is_stored = matches!(segment.supply, Supply::Stored(_));
+        if is_stored {
+            self.start_early(next);
+        }
+        if is_cold || !is_stored || self.beyond > 0 {
+            self.fetch_ahead(next);
+        }
+        Ok(segment)
+    }
+
+    /// Starts fetching the missing pages of the window that begins at `first`, while memory lasts.
+    fn fetch_ahead(&mut self, first: u64) {
+        if !self.finder.directory.can_fetch() {
+            return;
+        }
+        let record = self.record();
+        let (origin, in_range) = (record.origin, record.page_of(self.range.end - 1) + 1);
+        let end = record.pages().min(in_range + self.beyond);
+        for index in first.max(self.probed)..end.min(first + self.window) {
+            let intent = if index < in_range {
+                Intent::ReadAhead
+            } else {
+                Intent::Speculate
+            };
+            if !self.ahead.contains_key(&index) {
+                let (query, finder) = (self.query(index, intent), self.finder.clone());
+                let page = self.record().page(index);
+                let memory = finder.pages.memory();
+                let Some(share) = memory.take_spare(origin.unwrap_or(0), page.end - page.start)
+                else {
+                    return;
+                };
+                let task = task::spawn(async move {
+                    let end = query.range.end;
+                    let found = finder.find(query, end, Some(share)).await.ok()?;
+                    found.filter(|it| matches!(it.supply, Supply::Memory(_)))
+                });
+                if index < in_range {
+                    self.ahead.insert(index, task);
+                }
+            }
+            self.probed = index + 1;
+        }
+    }
+
+    /// Reads the first bytes of page `index` if it is stored, so that the nodes never fall idle.
+    fn start_early(&mut self, index: u64) {
+        let budget = self.finder.pages.budget();
+        if self.record().page(index).start >= self.range.end
+            || budget.used() >= budget.capacity() / 4
+            || self.ahead.contains_key(&index)
+        {
+            return;
+        }
+        let (query, finder) = (self.query(index, Intent::Peek), self.finder.clone());
+        let task = task::spawn(async move {
+            let end = query.range.end;
+            let Ok(Page::Stored(mut chunks)) = finder.directory.find(query).await else {
+                return None;
+            };
+            let first = chunks.next().await?;
+            let supply = Supply::Stored(stream::iter([first]).chain(chunks).boxed());
+            Some(Segment { supply, end })
+        });
+        self.ahead.insert(index, task);
+    }
+
+    fn query(&self, index: u64, intent: Intent) -> PageQuery {
+        let page = self.record().page(index);
+        let range = match intent {
+            Intent::Speculate => page,
+            _ => page.start.max(self.range.start)..page.end.min(self.range.end),
+        };
+        PageQuery {
+            index,
+            range,
+            intent,
+        }
+    }
+
+    fn record(&self) -> &Record {
+        self.finder.directory.record()
+    }
+}
+
+/// The part of a reader that its read-ahead tasks share.
+#[derive(Clone)]
+struct Finder {
+    pages: Pages,
+    directory: Arc<dyn Directory>,
+}
+
+impl Finder {
+    /// Returns the supply of a page, or `None` if it is busy. Starts its fetch if it is missing.
+    /// Relayed bytes may extend to `limit`.
+    async fn find(
+        &self,
+        query: PageQuery,
+        limit: u64,
+        share: Option<Share>,
+    ) -> Result<Option<Segment>, PageError> {
+        let Self { pages, directory } = self;
+        let (index, range) = (query.index, query.range.clone());
+        let mut end = range.end;
+        let supply = match pages.join(directory.record(), index, &range) {
+            Some(flight) => Supply::Memory(flight),
+            None => match directory.find(query).await? {
+                Page::Stored(chunks) => Supply::Stored(chunks),
+                Page::Missing(lease) => {
+                    Supply::Memory(pages.fetch(directory.clone(), index, range, lease, share))
+                }
+                Page::Busy => return Ok(None),
+                Page::Relayed(until) => {
+                    end = until.min(limit).max(end);
+                    Supply::Relayed(directory.relay(range.start..end))
+                }
+            },
+        };
+        Ok(Some(Segment { supply, end }))
+    }
+}
