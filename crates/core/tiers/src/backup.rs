@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -14,11 +15,11 @@ use infinicache_host::fail_point;
 use infinicache_wire::{Version, inventory::Expiry};
 
 use crate::{
-    batch::{self, IndexEntry, LogRecord},
+    batch::{IndexEntry, LogRecord},
     blob::Blob,
+    blob_reader::BlobReader,
     error::TierError,
     log::{Log, LogState, Withdrawal, checkpoint_share},
-    replay::{LOG, name},
 };
 
 /// The log position of a record that does not exist.
@@ -133,26 +134,15 @@ impl Backup {
         put != NEVER && self.log.until_durable_or(put, |_| false).await.is_ok()
     }
 
-    pub(crate) fn size(&self) -> u64 {
+    /// Returns the length of the value in bytes.
+    pub fn size(&self) -> u64 {
         self.blob.size
     }
 
-    pub(crate) async fn read(&self, block: u64) -> Result<Bytes, TierError> {
-        let read = self.blob.read(&*self.log.bucket, block).await;
-        if let Err(TierError::Gone | TierError::Corrupt(_)) = read {
-            // An unmounted volume or a broken gateway looks the same, so check for the log too.
-            let opening = self.log.bucket.get(&name(LOG, self.blob.term), None).await;
-            if opening
-                .ok()
-                .and_then(|it| batch::decode(it, drop))
-                .is_none()
-            {
-                return Err(TierError::Unavailable(
-                    "both the blob and the log are missing from the backing store".into(),
-                ));
-            }
-        }
-        read
+    /// Returns a reader for the part of `range` that lies within the value. Keep this handle until
+    /// the read is over, or the blob may be deleted.
+    pub fn read_range(&self, range: Range<u64>) -> BlobReader {
+        BlobReader::new(self.log.bucket.clone(), self.blob, range)
     }
 
     fn subtract_usage(&self, state: &mut LogState) {

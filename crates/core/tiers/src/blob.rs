@@ -85,14 +85,15 @@ impl Blob {
         bucket.put_parts(&self.name(), parts.boxed()).await
     }
 
-    /// Reads and verifies a block.
-    pub(crate) async fn read(self, bucket: &dyn Bucket, block: u64) -> Result<Bytes, TierError> {
-        let range = block_range(block, self.size);
-        let (start, length) = (block * (BLOCK + CHECKSUM), range.end - range.start);
-        let mut bytes = bucket
-            .get(&self.name(), Some(start..start + length + CHECKSUM))
-            .await?;
-        let mut trailer = bytes.split_off(bytes.len().min(length as usize));
+    /// Returns where the blocks that hold a range of the value are in the blob, with their checksums.
+    pub(crate) fn stored_range(self, range: &Range<u64>) -> Range<u64> {
+        let (first, end) = (range.start / BLOCK, range.end.div_ceil(BLOCK));
+        first * (BLOCK + CHECKSUM)..self.size.min(end * BLOCK) + end * CHECKSUM
+    }
+
+    /// Verifies a block that is followed by its checksum, and returns it without that.
+    pub(crate) fn verify(self, block: u64, mut bytes: Bytes) -> Result<Bytes, TierError> {
+        let mut trailer = bytes.split_off(bytes.len().saturating_sub(CHECKSUM as usize));
         let mut checksum = self.checksum(block);
         checksum.write(&bytes);
         if trailer.try_get_u64_le() != Ok(checksum.finish()) {
@@ -155,6 +156,11 @@ mod tests {
     use super::*;
     use crate::provider::Provider;
 
+    async fn read(blob: Blob, bucket: &Provider, block: u64) -> Result<Bytes, TierError> {
+        let range = blob.stored_range(&block_range(block, blob.size));
+        blob.verify(block, bucket.get(&blob.name(), Some(range)).await?)
+    }
+
     async fn written(bucket: &Provider, size: u64) -> (Blob, Vec<u8>) {
         let blob = Blob {
             term: 1,
@@ -178,7 +184,7 @@ mod tests {
             let (blob, value) = written(&bucket, size).await;
             let mut blocks = Vec::new();
             for block in 0..size.div_ceil(BLOCK) {
-                blocks.push(blob.read(&bucket, block).await.unwrap());
+                blocks.push(read(blob, &bucket, block).await.unwrap());
             }
             assert!(blocks.concat() == value, "{size}");
         }
@@ -198,7 +204,7 @@ mod tests {
             bucket.delete(vec![blob.name()]).await.unwrap();
             bucket.create(&blob.name(), vec![bytes]).await.unwrap();
             assert_eq!(
-                blob.read(&bucket, 0).await,
+                read(blob, &bucket, 0).await,
                 Err(TierError::Corrupt(blob.name()))
             );
         }

@@ -63,7 +63,10 @@ impl ExternalCopy {
         let mut failures = FailureStreak::default();
         loop {
             let result = match &*self {
-                Self::Backup(backup) => backup.read(block).await,
+                Self::Backup(backup) => {
+                    let mut reader = backup.read_range(block_range(block, backup.size()));
+                    return reader.next().await.map(Option::unwrap_or_default);
+                }
                 Self::Origin(object) => object.read(block_range(block, object.size)).await,
             };
             match result {

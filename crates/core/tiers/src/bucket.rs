@@ -4,7 +4,10 @@ use std::{fmt::Debug, ops::Range};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::stream::BoxStream;
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 
 use crate::error::TierError;
 
@@ -12,13 +15,23 @@ use crate::error::TierError;
 /// same length, which is at least 5 MiB.
 pub type BlobParts<'a> = BoxStream<'a, Result<Vec<Bytes>, TierError>>;
 
+/// The bytes of an object, as they arrive.
+pub type Pieces = BoxStream<'static, Result<Bytes, TierError>>;
+
 /// A strongly consistent store of named, immutable objects.
 ///
-/// Every call has a timeout. A write may still take effect after [`TierError::Unavailable`].
+/// Every call fails if it stops making progress. A write may still take effect after
+/// [`TierError::Unavailable`].
 #[async_trait]
 pub trait Bucket: Debug + Send + Sync {
     /// Reads an object or a range of it. Returns [`TierError::Gone`] if it does not exist.
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError>;
+
+    /// Starts reading a range of an object. The stream ends early if the object is too short.
+    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, TierError> {
+        let bytes = self.get(name, Some(range)).await?;
+        Ok(stream::iter([Ok(bytes)]).boxed())
+    }
 
     /// Creates an object unless the name exists, and returns whether it did. `false` may also mean
     /// that a concurrent request is creating it, or that an earlier attempt of this call did.

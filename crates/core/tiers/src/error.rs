@@ -6,11 +6,11 @@ use infinicache_host::{backoff::Backoff, random};
 use tokio::time;
 use tracing::warn;
 
-/// The timeout of a request, not counting its transfer time.
-const DEADLINE: Duration = Duration::from_secs(10);
+/// How long a store may be silent.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The lowest throughput that a request is allowed, in bytes per second.
-const MIN_THROUGHPUT: u64 = 512 << 10;
+/// The throughput that is assumed where progress cannot be observed, in bytes per second.
+const MIN_THROUGHPUT: u64 = 64 << 10;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
@@ -79,12 +79,17 @@ pub(crate) const NO_FENCE: TierError = TierError::Unsupported(
     "the backing store does not support conditional writes (create if absent)",
 );
 
-/// Awaits `request` with a timeout that allows for transferring `bytes`.
+/// Returns how long a store may be silent while it works on `bytes` that it already has.
+pub(crate) fn allowed_silence(bytes: u64) -> Duration {
+    DEADLINE + Duration::from_secs(bytes / MIN_THROUGHPUT)
+}
+
+/// Awaits one step of a request, which shows no progress while it transfers `bytes`.
 pub(crate) async fn with_timeout<T, E: Into<TierError>>(
     bytes: u64,
     request: impl Future<Output = Result<T, E>>,
 ) -> Result<T, TierError> {
-    let deadline = DEADLINE + Duration::from_secs(bytes / MIN_THROUGHPUT);
+    let deadline = allowed_silence(bytes);
     match time::timeout(deadline, request).await {
         Ok(result) => result.map_err(Into::into),
         Err(_) => Err(TierError::Unavailable(format!(

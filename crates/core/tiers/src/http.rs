@@ -1,33 +1,20 @@
-//! The HTTP client for stores and origins, built on hyper and rustls, which the proxy already uses.
-//!
-//! It does not follow redirects.
+//! Sends the requests of `object_store`, and fails those that stop making progress.
 
-use std::{
-    io,
-    sync::{Arc, LazyLock},
-};
+use std::{io, sync::Arc};
 
 use async_trait::async_trait;
 use http_body_util::{BodyExt, Limited};
-use hyper::{
-    StatusCode,
-    header::{HeaderValue, USER_AGENT},
-};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect},
-    rt::{TokioExecutor, TokioTimer},
-};
+use hyper::StatusCode;
+use infinicache_origin::http::{HttpPool, error_code};
 use object_store::{
     ClientOptions,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-        HttpResponse, HttpResponseBody, HttpService,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+        HttpResponseBody, HttpService,
     },
 };
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
-const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
+use crate::progress::{Activity, Download};
 
 /// The S3 error codes with which MinIO and Ceph reject a write to a bucket at its quota.
 const QUOTA_CODES: [&str; 2] = ["XMinioAdminBucketQuotaExceeded", "QuotaExceeded"];
@@ -35,51 +22,34 @@ const QUOTA_CODES: [&str; 2] = ["XMinioAdminBucketQuotaExceeded", "QuotaExceeded
 /// The maximum number of bytes read from an error response.
 const ERROR_DOCUMENT: usize = 64 << 10;
 
-/// The TLS configuration, which trusts the system's CA certificates or those in `SSL_CERT_FILE`.
-static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        tracing::warn!(
-            event = "no_ca_certificates",
-            "no CA certificates found, so https stores and origins will fail; \
-             install ca-certificates or set SSL_CERT_FILE"
-        );
-    }
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has ciphers for the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth()
-});
-
-/// An HTTP connection pool. Clones share it.
+/// The connections to one store. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Http(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+pub(crate) struct Http {
+    pool: HttpPool,
+    activity: Arc<Activity>,
+}
 
 impl Http {
     pub(crate) fn new() -> Self {
-        let mut tcp = connect::HttpConnector::new();
-        tcp.set_nodelay(true);
-        tcp.enforce_http(false);
-        let tls = HttpsConnectorBuilder::new().with_tls_config(TLS.clone());
-        let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
-        let mut builder = Client::builder(TokioExecutor::new());
-        Self(builder.pool_timer(TokioTimer::new()).build(connector))
+        Self {
+            pool: HttpPool::new(None),
+            activity: Arc::default(),
+        }
     }
 }
 
 #[async_trait]
 impl HttpService for Http {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        request
-            .headers_mut()
-            .insert(USER_AGENT, HeaderValue::from_static(AGENT));
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_write = !request.method().is_safe();
-        let response = self.0.request(request).await;
+        let (head, body) = request.into_parts();
+        let sending = self.activity.watch(body, |body| {
+            let request = hyper::Request::from_parts(head, body.boxed_unsync());
+            self.pool.send(request)
+        });
+        let response = sending.await?;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
-        let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        let response = response.map(|body| HttpResponseBody::new(body.map_err(broken)));
+        let response = response.map(|body| HttpResponseBody::new(Download::new(body)));
         if is_write {
             return fail_if_full(response).await;
         }
@@ -107,12 +77,6 @@ async fn fail_if_full(response: HttpResponse) -> Result<HttpResponse, HttpError>
         Some(code) if QUOTA_CODES.contains(&code) => Err(full(code)),
         _ => Ok(HttpResponse::from_parts(head, document.into())),
     }
-}
-
-/// Returns the `Code` element of an S3 error document.
-fn error_code(document: &[u8]) -> Option<&str> {
-    let (_, rest) = str::from_utf8(document).ok()?.split_once("<Code>")?;
-    Some(rest.split_once("</Code>")?.0)
 }
 
 impl HttpConnector for Http {

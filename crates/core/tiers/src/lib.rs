@@ -7,12 +7,13 @@
 //!        reserve/3                         space reserved for the log
 //! ```
 //!
-//! - [`Bucket`]: the interface to an object store, implemented by `provider` and `http`;
+//! - [`Bucket`]: the interface to an object store, implemented by `provider`, `http` and
+//!   `progress`;
 //! - [`Log`]: records the proxy's changes and waits until they are durable;
 //! - [`batch`], `replay`, [`LogWriter`], `compaction`: the log's format, and reading, appending to
 //!   and compacting it;
 //! - `reserve` and `reclaim`: writing and opening the log when the store is full;
-//! - `blob` and [`Backup`]: the format and the lifetime of a stored value;
+//! - `blob`, [`BlobReader`] and [`Backup`]: the format, reading and lifetime of a stored value;
 //! - [`Origin`]: the source of values that no client has set;
 //! - [`BlockCache`]: shares requests between readers of a backup or an origin;
 //! - [`policy`] and [`job`]: settings by key prefix.
@@ -23,6 +24,7 @@
 mod backup;
 pub mod batch;
 mod blob;
+mod blob_reader;
 mod block_cache;
 mod bucket;
 mod compaction;
@@ -33,6 +35,7 @@ mod log;
 mod metrics;
 mod origin;
 pub mod policy;
+mod progress;
 mod provider;
 mod reclaim;
 mod replay;
@@ -42,8 +45,9 @@ mod writer;
 pub use crate::{
     backup::Backup,
     blob::PART,
+    blob_reader::BlobReader,
     block_cache::{BlockCache, BlockReader, ExternalCopy},
-    bucket::{BlobParts, Bucket},
+    bucket::{BlobParts, Bucket, Pieces},
     error::TierError,
     log::{Log, StoreUsage},
     metrics::TierMetrics,

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use infinicache_host::clock;
+use infinicache_origin::OriginMetrics;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
     metrics::{counter::Counter, family::Family},
@@ -18,7 +19,7 @@ use prometheus_client::{
 };
 
 use crate::{
-    bucket::{BlobParts, Bucket},
+    bucket::{BlobParts, Bucket, Pieces},
     error::TierError,
 };
 
@@ -36,8 +37,7 @@ pub struct TierMetrics {
     requests: CounterFamily<2>,
     read: Counter,
     written: Counter,
-    origin_requests: CounterFamily<1>,
-    pub(crate) origin_bytes: Counter,
+    origins: OriginMetrics,
     failures: Arc<Mutex<LastFailures>>,
 }
 
@@ -61,19 +61,8 @@ impl TierMetrics {
             Unit::Bytes,
             self.written.clone(),
         );
-        registry.register(
-            "origin_requests",
-            "Requests to origins",
-            self.origin_requests.clone(),
-        );
-        registry.register_with_unit(
-            "origin_read",
-            "Bytes read from origins",
-            Unit::Bytes,
-            self.origin_bytes.clone(),
-        );
+        self.origins.register(registry);
         for result in ["ok", "absent", "error"] {
-            drop(self.origin_requests.get_or_create(&[("result", result)]));
             for operation in ["get", "put", "list", "delete"] {
                 drop(
                     self.requests
@@ -81,6 +70,11 @@ impl TierMetrics {
                 );
             }
         }
+    }
+
+    /// Returns the counters for origins, which [`register`](Self::register) includes.
+    pub fn origins(&self) -> &OriginMetrics {
+        &self.origins
     }
 
     /// Returns the latest error if the last store request of any kind failed recently.
@@ -95,9 +89,7 @@ impl TierMetrics {
     }
 
     pub(crate) fn record_origin<T>(&self, result: Result<T, TierError>) -> Result<T, TierError> {
-        self.origin_requests
-            .get_or_create(&[("result", label(&result))])
-            .inc();
+        self.origins.record_request(label(&result));
         result
     }
 
@@ -145,6 +137,21 @@ impl Bucket for MeteredBucket {
         let bytes = self.1.record_store("get", self.0.get(name, range).await)?;
         self.1.read.inc_by(bytes.len() as u64);
         Ok(bytes)
+    }
+
+    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, TierError> {
+        let pieces = self
+            .1
+            .record_store("get", self.0.stream(name, range).await)?;
+        let metrics = self.1.clone();
+        let record = move |piece: Result<Bytes, TierError>| match piece {
+            Ok(piece) => {
+                metrics.read.inc_by(piece.len() as u64);
+                Ok(piece)
+            }
+            failed => metrics.record_store("get", failed),
+        };
+        Ok(pieces.map(record).boxed())
     }
 
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {

@@ -117,8 +117,8 @@ impl Origin {
                 .await?
                 .map(|piece| (piece, body)))
         });
-        let bytes = self.metrics.origin_bytes.clone();
-        let count = move |piece: &Bytes| _ = bytes.inc_by(piece.len() as u64);
+        let metrics = self.metrics.origins().clone();
+        let count = move |piece: &Bytes| metrics.record_bytes(piece.len());
         Ok(Fetched::Whole(body.inspect_ok(count).boxed(), size))
     }
 
@@ -166,7 +166,7 @@ impl OriginObject {
                 .await
                 .map_err(redact),
         })?;
-        origin.metrics.origin_bytes.inc_by(bytes.len() as u64);
+        origin.metrics.origins().record_bytes(bytes.len());
         (bytes.len() as u64 == length)
             .then_some(bytes)
             .ok_or(TierError::Gone)

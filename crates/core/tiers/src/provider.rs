@@ -1,6 +1,11 @@
 //! Implements [`Bucket`] with the `object_store` crate.
 
-use std::{fmt, fs, io, ops::Range, path::PathBuf};
+use std::{
+    fmt, fs,
+    io::{self, Read, Seek},
+    ops::Range,
+    path::PathBuf,
+};
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
@@ -8,18 +13,21 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_host::task;
 use object_store::{
-    GetOptions, GetResult, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
-    RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
+    GetOptions, GetResult, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode,
+    PutPayload, RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
     gcp::GoogleCloudStorageBuilder, local::LocalFileSystem, memory::InMemory, path::Path,
 };
 use url::Url;
 
 use crate::{
     blob::{BLOBS, Blob},
-    bucket::{BlobParts, Bucket},
+    bucket::{BlobParts, Bucket, Pieces},
     error::{TierError, with_timeout},
     http::Http,
 };
+
+/// The number of bytes that are read from a file at once.
+const FILE_PIECE: u64 = 256 << 10;
 
 /// A prefix in an object store, or a local directory.
 pub struct Provider {
@@ -31,8 +39,8 @@ pub struct Provider {
 
 impl Provider {
     /// Opens `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, or a directory,
-    /// which is created if necessary. Credentials come from the environment, as with the provider's
-    /// own tools. No request is sent yet.
+    /// which is created if necessary. Credentials and HTTP proxies come from environment
+    /// variables. No request is sent yet.
     ///
     /// # Errors
     ///
@@ -111,7 +119,40 @@ impl Provider {
             ..GetOptions::default()
         };
         let found = self.open(name, options).await?;
-        with_timeout(found.range.end - found.range.start, found.bytes()).await
+        let pieces: Vec<Bytes> = pieces(found).try_collect().await?;
+        Ok(match &pieces[..] {
+            [only] => only.clone(),
+            all => all.concat().into(),
+        })
+    }
+
+    /// Awaits a request that transfers `bytes`. A directory shows no progress, so its time is
+    /// limited here. Requests over HTTP watch their own progress.
+    async fn watched<T>(
+        &self,
+        bytes: u64,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, TierError> {
+        match self.directory {
+            Some(_) => with_timeout(bytes, request).await,
+            None => Ok(request.await?),
+        }
+    }
+
+    async fn send(
+        &self,
+        upload: &mut dyn MultipartUpload,
+        mut parts: BlobParts<'_>,
+    ) -> Result<(), TierError> {
+        let mut sent = 0;
+        while let Some(part) = parts.try_next().await? {
+            let part = PutPayload::from_iter(part);
+            let bytes = part.content_length() as u64;
+            self.watched(bytes, upload.put_part(part)).await?;
+            sent += bytes;
+        }
+        // A directory syncs the entire file now.
+        self.watched(sent, upload.complete()).await.map(drop)
     }
 
     fn path(&self, name: &str) -> Result<Path, TierError> {
@@ -132,9 +173,14 @@ impl Bucket for Provider {
         self.get_if(name, range, None).await
     }
 
+    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, TierError> {
+        let options = GetOptions::default().with_range(Some(range));
+        Ok(pieces(self.open(name, options).await?))
+    }
+
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
         let (path, payload) = (self.path(name)?, PutPayload::from_iter(pieces));
-        with_timeout(payload.content_length() as u64, async {
+        self.watched(payload.content_length() as u64, async {
             match self
                 .store
                 .put_opts(&path, payload, PutMode::Create.into())
@@ -149,7 +195,7 @@ impl Bucket for Provider {
 
     async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
         let mut upload = with_timeout(0, self.store.put_multipart(&self.path(name)?)).await?;
-        let sent = send(&mut *upload, parts).await;
+        let sent = self.send(&mut *upload, parts).await;
         if sent.is_err() {
             // If the abort fails, the bucket's lifecycle rule removes the parts.
             let _ = with_timeout(0, upload.abort()).await;
@@ -159,7 +205,7 @@ impl Bucket for Provider {
 
     async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
         let (mut listing, mut found) = (self.store.list(Some(&self.path(folder)?)), Vec::new());
-        while let Some(object) = with_timeout(0, listing.try_next()).await? {
+        while let Some(object) = self.watched(0, listing.try_next()).await? {
             found.extend(
                 object
                     .location
@@ -176,7 +222,7 @@ impl Bucket for Provider {
             .store
             .delete_stream(stream::iter(paths?).map(Ok).boxed());
         loop {
-            match with_timeout(0, deleted.try_next()).await {
+            match self.watched(0, deleted.try_next()).await {
                 Ok(Some(_)) | Err(TierError::Gone) => {}
                 end => return end.map(drop),
             }
@@ -213,14 +259,32 @@ fn delete_staged(folder: &std::path::Path, term: u64) -> io::Result<()> {
     Ok(())
 }
 
-async fn send(upload: &mut dyn MultipartUpload, mut parts: BlobParts<'_>) -> Result<(), TierError> {
-    let mut sent = 0;
-    while let Some(part) = parts.try_next().await? {
-        let part = PutPayload::from_iter(part);
-        let bytes = part.content_length() as u64;
-        with_timeout(bytes, upload.put_part(part)).await?;
-        sent += bytes;
-    }
-    // A local directory syncs the entire file now, so scale the timeout.
-    with_timeout(sent / 16, upload.complete()).await.map(drop)
+/// Streams an object, with a timeout for each piece.
+fn pieces(found: GetResult) -> Pieces {
+    let pieces = match found.payload {
+        GetResultPayload::Stream(pieces) => pieces.err_into().boxed(),
+        // `object_store` would use a blocking task for every 8 KiB.
+        GetResultPayload::File(file, _) => stream::try_unfold((file, found.range), |state| async {
+            let read = task::spawn_blocking(move || read_piece(state.0, state.1)).await;
+            read.map_err(TierError::unavailable)?
+                .map_err(TierError::unavailable)
+        })
+        .boxed(),
+    };
+    let timed = stream::try_unfold(pieces, |mut pieces: Pieces| async move {
+        let piece = with_timeout(0, pieces.try_next()).await?;
+        Ok(piece.map(|piece| (piece, pieces)))
+    });
+    timed.boxed()
+}
+
+/// A file, and the range of it that remains to be read.
+type FileRange = (fs::File, Range<u64>);
+
+fn read_piece(mut file: fs::File, range: Range<u64>) -> io::Result<Option<(Bytes, FileRange)>> {
+    let length = FILE_PIECE.min(range.end - range.start);
+    let mut piece = Vec::with_capacity(length as usize);
+    file.seek(io::SeekFrom::Start(range.start))?;
+    let read = (&file).take(length).read_to_end(&mut piece)? as u64;
+    Ok((read > 0).then(|| (piece.into(), (file, range.start + read..range.end))))
 }

@@ -11,6 +11,7 @@ use infinicache_daemon::{
     units::{format_date, format_duration},
 };
 use infinicache_erasure::Code;
+use infinicache_origin::{OriginConfig, OriginSettings, redact_url};
 use infinicache_wire::NodeClass;
 
 /// Settings for the keys with a prefix. Unset fields use the cache's defaults.
@@ -26,8 +27,12 @@ pub struct KeyPolicy {
     pub backup_after: Option<Duration>,
     /// The time without reads after which a value is parked. [`Duration::MAX`] means never.
     pub park_after: Option<Duration>,
-    /// The [`Origin`](crate::Origin) template, in which `{key}` is the key without the prefix.
+    /// The origin's URL template, in which `{key}` is the key without the prefix.
     pub origin: Option<String>,
+    /// The `origin-*` settings.
+    pub origin_settings: OriginSettings,
+    /// How long after its `ttl` an origin's object is still served while the origin is down.
+    pub stale_if_error: Option<Duration>,
     /// The class of nodes to which values are written first.
     pub class: Option<NodeClass>,
     /// The widest code to use.
@@ -80,6 +85,14 @@ impl KeyPolicy {
         self.database.is_none_or(|it| it == database) && key.starts_with(self.prefix.as_bytes())
     }
 
+    /// Returns the configuration of the policy's origin, if it has one.
+    pub fn origin_config(&self) -> Option<OriginConfig> {
+        Some(OriginConfig {
+            template: self.origin.clone()?,
+            settings: self.origin_settings.clone(),
+        })
+    }
+
     /// Returns whether the policy requires tracking the total size of its values.
     pub fn is_counted(&self) -> bool {
         self.quota.is_some() || self.warm.is_some() || self.until.is_some()
@@ -99,16 +112,26 @@ impl KeyPolicy {
     }
 }
 
-/// Formats the policy as a line that every release can parse.
+/// Formats the policy as a line of a policy file. The query of its origin may contain a signature,
+/// so it is hidden, except in the alternate form `{:#}`.
 impl fmt::Display for KeyPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}*", self.prefix)?;
+        let origin = self.origin.as_ref().map(|template| {
+            let template = if f.alternate() {
+                template.clone()
+            } else {
+                redact_url(template)
+            };
+            format!("{template}{}", self.origin_settings)
+        });
         let settings = [
             ("db", self.database.map(|it| it.to_string())),
             ("ttl", self.ttl.map(format_delay)),
             ("backup-after", self.backup_after.map(format_delay)),
             ("park-after", self.park_after.map(format_delay)),
-            ("origin", self.origin.clone()),
+            ("origin", origin),
+            ("stale-if-error", self.stale_if_error.map(format_duration)),
             ("class", self.class.map(|it| it.to_string())),
             ("code", self.code.map(|it| it.to_string())),
             (

@@ -9,6 +9,7 @@ use infinicache_daemon::{
 };
 use infinicache_erasure::UNIT_MAX;
 use infinicache_host::text::excerpt;
+use infinicache_origin::OriginSettings;
 
 use super::settings::{CodeChoice, KeyPolicy};
 
@@ -139,6 +140,12 @@ fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
         policy.until.is_none() || policy.origin.is_none(),
         "until cannot be combined with origin"
     );
+    ensure!(
+        policy.origin.is_some()
+            || policy.stale_if_error.is_none()
+                && policy.origin_settings == OriginSettings::default(),
+        "stale-if-error and the origin-* settings require origin"
+    );
     Ok((policy, warnings))
 }
 
@@ -162,7 +169,7 @@ fn warn_about(name: &str, value: &str) -> Option<String> {
                 size.decimal, size.binary
             )
         }),
-        "ttl" | "backup-after" | "park-after" => value
+        "ttl" | "backup-after" | "park-after" | "stale-if-error" => value
             .ends_with('M')
             .then(|| format!("{name}={value} is in minutes, not months: use m or d")),
         _ => None,
@@ -184,6 +191,14 @@ impl KeyPolicy {
             "backup-after" => self.backup_after = Some(parse_delay(value).with_context(invalid)?),
             "park-after" => self.park_after = Some(parse_delay(value).with_context(invalid)?),
             "origin" => self.origin = Some(value.to_owned()),
+            "stale-if-error" => {
+                self.stale_if_error = Some(parse_duration(value).with_context(invalid)?)
+            }
+            // The value may be a URL with a password, so the error omits it.
+            _ if name.starts_with("origin-") => {
+                let set = self.origin_settings.set(name, value);
+                set.with_context(|| excerpt(name))?;
+            }
             "class" => self.class = Some(keyword.parse().with_context(invalid)?),
             "code" if keyword == "copies" => self.code = Some(CodeChoice::Copies),
             "code" => self.code = Some(CodeChoice::Exactly(value.parse().with_context(invalid)?)),
@@ -192,8 +207,8 @@ impl KeyPolicy {
             "warm" => self.warm = Some(value.parse().with_context(invalid)?),
             "until" => self.until = Some(parse_date(value).with_context(invalid)?),
             _ => bail!(
-                "unknown setting {}: expected db, ttl, backup-after, park-after, origin, class, \
-                 code, unit-min, quota, warm or until",
+                "unknown setting {}: expected db, ttl, backup-after, park-after, origin, \
+                 origin-*, stale-if-error, class, code, unit-min, quota, warm or until",
                 excerpt(name)
             ),
         }
@@ -243,7 +258,7 @@ mod tests {
     use super::*;
 
     fn canonical(text: &str) -> String {
-        let lines = parse(text).unwrap().into_iter().map(|it| it.to_string());
+        let lines = parse(text).unwrap().into_iter().map(|it| format!("{it:#}"));
         lines.collect::<Vec<_>>().join("\n")
     }
 
@@ -269,6 +284,23 @@ mod tests {
             ("# men\u{FFFD}\n*", "*"),
         ] {
             assert_eq!(canonical(text), expected);
+        }
+    }
+
+    #[test]
+    fn origin_settings_are_printed_without_secrets() {
+        let text =
+            "a* Origin-Redirect-Host=*.A,b origin=http://h/{key}?sig=hidden stale-if-error=1h";
+        assert_eq!(
+            parse(text).unwrap()[0].to_string(),
+            "a* origin=http://h/{key}?sig=*** origin-redirect-host=*.a origin-redirect-host=b \
+             stale-if-error=3600s"
+        );
+        for name in ["origin-proxy", "origin-endpoint"] {
+            let error = parse(&format!(
+                "* origin=s3://b/{{key}} {name}=http://me:hidden@h"
+            ));
+            assert!(!format!("{:#}", error.unwrap_err()).contains("hidden"));
         }
     }
 
@@ -305,6 +337,13 @@ mod tests {
             ("* unit-min=1MiB", r#"line 1: unit-min "1MiB": expected"#),
             ("* code=0+1", r#"line 1: code "0+1": "#),
             ("* origin=http://h/ {key}", r#"line 1: "{key}": expected"#),
+            ("* stale-if-error=1h", "line 1: stale-if-error and the"),
+            ("* origin-region=eu", "line 1: stale-if-error and the"),
+            ("* origin-token=a", r#"line 1: "origin-token": unknown"#),
+            (
+                "* origin-timeout=0",
+                r#"line 1: "origin-timeout": expected"#,
+            ),
             ("men\u{FFFD}*", "line 1: invalid UTF-8"),
             (
                 "a*\na*",
@@ -321,7 +360,7 @@ mod tests {
 
         #[test]
         fn policies_round_trip(
-            text in "([a#é*]{0,3}\\*([ \t](TTL|db|quota|origin|#) ?= ?(1|1 ?[dG]|a#b|#|)){0,3}\n){0,3}",
+            text in "([a#é*]{0,3}\\*([ \t](TTL|db|quota|origin|origin-timeout|origin-token-file|stale-if-error|#) ?= ?(1|1 ?[dG]|a#b|#|)){0,3}\n){0,3}",
         ) {
             if let Ok(table) = parse(&text) {
                 prop_assert_eq!(parse(&canonical(&text)).unwrap(), table);

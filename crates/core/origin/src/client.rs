@@ -1,0 +1,275 @@
+//! Sends a request until the origin answers it, within the limits of that origin.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use hyper::{HeaderMap, StatusCode};
+use infinicache_host::{backoff::Backoff, clock, random};
+use parking_lot::Mutex;
+use tokio::time;
+use tracing::debug;
+
+use crate::{
+    error::OriginError,
+    head,
+    limiter::{Limiter, Slot},
+    metrics::OriginMetrics,
+    object::Priority,
+    quirks::Quirks,
+    source::{ByteStream, Request, Source},
+};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+/// The number of retries without progress. Their delays add up to between 2.5 and 5 s.
+const RETRIES: u32 = 6;
+
+/// For this long after a request has used up its retries, new ones get only one. Callers can then
+/// serve stale objects without waiting seconds each time.
+const DOWN_FOR: Duration = Duration::from_secs(5);
+
+/// How often one request may be told to pause, even while others succeed.
+const MAX_PAUSES: u32 = 40;
+
+/// The kind of an origin, which determines how far its responses are trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Web,
+    Store,
+    Directory,
+}
+
+/// The state that the requests to one origin share.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) kind: Kind,
+    pub(crate) quirks: Quirks,
+    pub(crate) metrics: OriginMetrics,
+    source: Arc<dyn Source>,
+    limiter: Arc<Limiter>,
+    timeout: Duration,
+    /// When a request last gave up.
+    gave_up: Mutex<Option<Instant>>,
+}
+
+/// The failures of one operation since it last made progress.
+#[derive(Debug)]
+pub(crate) struct Attempts {
+    priority: Priority,
+    since: Instant,
+    failures: u32,
+    pauses: u32,
+    silences: u32,
+    is_resuming: bool,
+}
+
+impl Attempts {
+    pub(crate) fn new(priority: Priority) -> Self {
+        Self {
+            priority,
+            since: clock::now(),
+            failures: 0,
+            pauses: 0,
+            silences: 0,
+            is_resuming: false,
+        }
+    }
+
+    /// Counts a timeout, and returns whether another attempt may follow.
+    pub(crate) fn record_silence(&mut self) -> bool {
+        self.silences += 1;
+        self.silences < 2
+    }
+
+    /// Starts counting again for a transfer that has made progress.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::new(self.priority);
+        self.is_resuming = true;
+    }
+}
+
+impl Client {
+    pub(crate) fn new(
+        kind: Kind,
+        source: Arc<dyn Source>,
+        concurrency: usize,
+        timeout: Duration,
+        metrics: OriginMetrics,
+    ) -> Self {
+        Self {
+            kind,
+            quirks: Quirks::default(),
+            metrics,
+            source,
+            limiter: Limiter::new(concurrency, timeout),
+            timeout,
+            gave_up: Mutex::default(),
+        }
+    }
+
+    /// Returns the first response whose status is not worth a retry.
+    pub(crate) async fn send(
+        &self,
+        request: &Request,
+        attempts: &mut Attempts,
+    ) -> Result<Reply, OriginError> {
+        loop {
+            let (priority, since) = (attempts.priority, attempts.since);
+            let slot = self.limiter.acquire(priority, since).await?;
+            let began = clock::now();
+            let response = clock::within(self.timeout, self.source.send(request)).await;
+            let status = response
+                .as_ref()
+                .map(|it| it.as_ref().map(|it| it.status()));
+            self.metrics.record_request(result_label(status));
+            let error = match response {
+                None => {
+                    // If other requests progress, only this connection may be dead.
+                    if !attempts.record_silence() || !self.limiter.has_progressed_since(began) {
+                        return Err(self.give_up(silence(self.timeout)));
+                    }
+                    silence(self.timeout)
+                }
+                Some(Err(error @ OriginError::Unavailable(_))) => error,
+                Some(Err(error)) => {
+                    slot.record_response();
+                    return Err(error);
+                }
+                Some(Ok(response)) => {
+                    let (head, body) = response.into_parts();
+                    let (status, headers) = (head.status, head.headers);
+                    if self.pause_if_asked(status, &headers, attempts)? {
+                        continue;
+                    } else if !is_temporary(status) {
+                        slot.record_response();
+                        return Ok(Reply {
+                            status,
+                            headers,
+                            body,
+                            slot,
+                            timeout: self.timeout,
+                            metrics: self.metrics.clone(),
+                            is_silent: false,
+                        });
+                    }
+                    OriginError::Unavailable(status.to_string())
+                }
+            };
+            drop(slot);
+            self.back_off(error, attempts).await?;
+        }
+    }
+
+    /// Slows down the whole origin if a response asks for that. Returns whether it is paused.
+    fn pause_if_asked(
+        &self,
+        status: StatusCode,
+        headers: &HeaderMap,
+        attempts: &mut Attempts,
+    ) -> Result<bool, OriginError> {
+        let asked = match (status.as_u16(), head::retry_after(headers)) {
+            (429 | 503, Some(asked)) => asked,
+            (429, None) => Duration::ZERO,
+            // This is S3's request to slow down, but also how gateways report an outage.
+            (503, None) => {
+                self.limiter.slow_down(Duration::ZERO);
+                return Ok(false);
+            }
+            _ => return Ok(false),
+        };
+        let pause = asked.max(delay(attempts.pauses));
+        debug!(event = "origin_throttled", %status, ?pause, "pausing requests to the origin");
+        self.limiter.slow_down(pause);
+        attempts.pauses += 1;
+        if attempts.pauses > MAX_PAUSES {
+            return Err(OriginError::Throttled);
+        }
+        Ok(true)
+    }
+
+    /// Waits before the next attempt, or returns `error` if there is none.
+    pub(crate) async fn back_off(
+        &self,
+        error: OriginError,
+        attempts: &mut Attempts,
+    ) -> Result<(), OriginError> {
+        let gave_up = *self.gave_up.lock();
+        let is_down = gave_up.is_some_and(|at| {
+            clock::now() < at + DOWN_FOR && !self.limiter.has_progressed_since(at)
+        });
+        let retries = if is_down && !attempts.is_resuming {
+            1
+        } else {
+            RETRIES
+        };
+        if attempts.failures >= retries {
+            return Err(self.give_up(error));
+        }
+        debug!(event = "origin_retry", %error, "request to the origin failed; retrying");
+        time::sleep(delay(attempts.failures)).await;
+        attempts.failures += 1;
+        Ok(())
+    }
+
+    fn give_up(&self, error: OriginError) -> OriginError {
+        *self.gave_up.lock() = Some(clock::now());
+        error
+    }
+}
+
+fn delay(failures: u32) -> Duration {
+    BACKOFF.jittered(failures, random::u32().unwrap_or(0))
+}
+
+fn silence(timeout: Duration) -> OriginError {
+    OriginError::Unavailable(format!("no response within {timeout:?}"))
+}
+
+fn is_temporary(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 500 | 502..=504 | 506..=599)
+}
+
+fn result_label(result: Option<Result<StatusCode, &OriginError>>) -> &'static str {
+    match result.map(|it| it.map(|status| status.as_u16())) {
+        Some(Ok(200..=304)) => "ok",
+        Some(Ok(404 | 410 | 412 | 416) | Err(OriginError::NotFound)) => "absent",
+        _ => "error",
+    }
+}
+
+/// A response, which counts toward its origin's limit until it is dropped.
+pub(crate) struct Reply {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    body: ByteStream,
+    slot: Slot,
+    timeout: Duration,
+    metrics: OriginMetrics,
+    /// Whether the body has timed out.
+    pub(crate) is_silent: bool,
+}
+
+impl Reply {
+    /// Returns the next bytes of the body, or `None` at its end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, OriginError> {
+        self.slot.record_read();
+        let piece = clock::within(self.timeout, self.body.try_next()).await;
+        self.is_silent = piece.is_none();
+        let piece = piece.ok_or_else(|| silence(self.timeout))??;
+        if let Some(piece) = &piece {
+            self.slot.record_progress();
+            self.metrics.record_bytes(piece.len());
+        }
+        Ok(piece)
+    }
+
+    /// Briefly waits for the end of a body whose bytes have all arrived. A connection is reused
+    /// only after that.
+    pub(crate) async fn finish(mut self) {
+        let _ = clock::within(Duration::from_millis(100), self.body.try_next()).await;
+    }
+}

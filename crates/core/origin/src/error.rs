@@ -1,0 +1,66 @@
+//! The errors of an origin.
+
+use std::{error::Error, iter};
+
+use hyper::StatusCode;
+
+/// An error from an origin, after any retries. The message is safe to log and to show to clients.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OriginError {
+    /// The object does not exist, or the key cannot name one. Only this is a miss.
+    #[error("the object does not exist at the origin")]
+    NotFound,
+    /// The object no longer has the expected version. Discard what was read, and start again.
+    #[error("the object has changed at the origin")]
+    Changed,
+    /// The origin refuses the cache's credentials. Retrying will not help.
+    #[error("the origin denied access: {0}")]
+    Denied(StatusCode),
+    /// The origin asks for a longer pause than a request waits. Retry later.
+    #[error("the origin is limiting requests")]
+    Throttled,
+    /// The origin is unreachable, silent or failing. Retry later.
+    #[error("the origin is unavailable: {0}")]
+    Unavailable(String),
+    /// The response cannot be used. Retrying will not help.
+    #[error("{0}")]
+    InvalidResponse(String),
+    /// A setting is invalid, or does not match the origin. An operator must correct it.
+    #[error("{0}")]
+    InvalidConfig(String),
+}
+
+impl OriginError {
+    /// Returns whether the origin is down or busy, so that the same call may succeed later.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Throttled | Self::Unavailable(_))
+    }
+
+    pub(crate) fn config(message: impl Into<String>) -> Self {
+        Self::InvalidConfig(message.into())
+    }
+
+    /// Converts an error of a connection or file, which must not contain a URL or path.
+    pub(crate) fn unavailable(error: impl Error) -> Self {
+        let causes = iter::successors(error.source(), |&it| it.source()).map(ToString::to_string);
+        Self::Unavailable(causes.fold(error.to_string(), |text, cause| {
+            if text.contains(&cause) {
+                text
+            } else {
+                format!("{text}: {cause}")
+            }
+        }))
+    }
+
+    /// Converts a status that is neither a success nor worth a retry.
+    pub(crate) fn from_status(status: StatusCode) -> Self {
+        match status {
+            StatusCode::NOT_FOUND | StatusCode::GONE => Self::NotFound,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Denied(status),
+            StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+                Self::config(format!("the HTTP proxy denied access: {status}"))
+            }
+            _ => Self::InvalidResponse(format!("unexpected response from the origin: {status}")),
+        }
+    }
+}

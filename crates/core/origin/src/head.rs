@@ -1,0 +1,165 @@
+//! Interprets the status and headers of a response.
+
+use std::{
+    ops::Range,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use hyper::{
+    HeaderMap, StatusCode,
+    header::{
+        ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG,
+        HeaderName, LAST_MODIFIED, RETRY_AFTER, TRANSFER_ENCODING,
+    },
+};
+use infinicache_host::clock;
+
+use crate::{
+    error::OriginError,
+    object::{Access, ObjectInfo},
+};
+
+/// Longer headers are ignored.
+const MAX_HEADER_LEN: usize = 256;
+
+/// What a successful response says about its object and its body.
+#[derive(Debug)]
+pub(crate) struct Head {
+    pub(crate) info: ObjectInfo,
+    /// The part of the object in a 206, if it is stated validly.
+    pub(crate) part: Option<Range<u64>>,
+    /// Whether the body is the entire object.
+    pub(crate) is_whole: bool,
+    /// Whether the body must be decompressed.
+    pub(crate) is_gzip: bool,
+}
+
+impl Head {
+    /// Parses a response. Unless `decodes` is set, the encoded bytes are the object.
+    pub(crate) fn parse(
+        status: StatusCode,
+        headers: &HeaderMap,
+        decodes: bool,
+    ) -> Result<Self, OriginError> {
+        let is_gzip = decodes && is_gzip(headers)?;
+        let length = text(headers, CONTENT_LENGTH).and_then(|it| it.parse::<u64>().ok());
+        let length = length.filter(|_| !headers.contains_key(TRANSFER_ENCODING));
+        let is_partial = status == StatusCode::PARTIAL_CONTENT;
+        let stated = text(headers, CONTENT_RANGE).and_then(content_range);
+        let (part, total) = stated
+            .filter(|(part, _)| is_partial && length.is_none_or(|it| it == part.end - part.start))
+            .unzip();
+        let is_whole = !is_partial || total.is_some_and(|it| part == Some(0..it));
+        let etag = text(headers, ETAG).filter(|it| !it.is_empty() && *it != "\"\"");
+        // As the only validator, a date could hide a second change within the same second.
+        let is_settled = |modified: &u64| date(headers, DATE).is_none_or(|now| now > *modified);
+        let owned = |name| text(headers, name).map(str::to_owned);
+        let mut info = ObjectInfo {
+            size: if is_partial { total } else { length }.filter(|_| !is_gzip),
+            etag: etag.map(str::to_owned),
+            last_modified: date(headers, LAST_MODIFIED)
+                .filter(|it| etag.is_some() || is_settled(it)),
+            content_type: owned(CONTENT_TYPE),
+            content_encoding: owned(CONTENT_ENCODING).filter(|_| !decodes),
+            access: Access::Sequential,
+        };
+        let announced = text(headers, ACCEPT_RANGES).filter(|it| it.eq_ignore_ascii_case("bytes"));
+        let has_ranges = is_partial || announced.is_some();
+        if has_ranges && info.size.is_some() && info.strong_etag().is_some() {
+            info.access = Access::Ranges;
+        }
+        Ok(Self {
+            info,
+            part,
+            is_whole,
+            is_gzip,
+        })
+    }
+}
+
+fn is_gzip(headers: &HeaderMap) -> Result<bool, OriginError> {
+    let values = headers.get_all(CONTENT_ENCODING).into_iter();
+    let codings: Vec<_> = values
+        .flat_map(|it| it.as_bytes().split(|&byte| byte == b','))
+        .map(|it| it.trim_ascii().to_ascii_lowercase())
+        .filter(|it| !matches!(&it[..], b"" | b"identity"))
+        .collect();
+    match &codings[..] {
+        [] => Ok(false),
+        [coding] if matches!(&coding[..], b"gzip" | b"x-gzip") => Ok(true),
+        _ => Err(OriginError::InvalidResponse(
+            "the origin uses a Content-Encoding other than gzip, although identity was requested"
+                .into(),
+        )),
+    }
+}
+
+/// Parses `bytes FIRST-LAST/SIZE`.
+fn content_range(text: &str) -> Option<(Range<u64>, u64)> {
+    let (span, size) = text.strip_prefix("bytes ")?.split_once('/')?;
+    let (first, last) = span.split_once('-')?;
+    let number = |it: &str| it.trim().parse::<u64>().ok();
+    let (first, last, size) = (number(first)?, number(last)?, number(size)?);
+    (first <= last && last < size).then(|| (first..last + 1, size))
+}
+
+/// Returns the pause that `Retry-After` asks for.
+pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    if let Ok(seconds) = text(headers, RETRY_AFTER)?.parse::<f64>() {
+        return Duration::try_from_secs_f64(seconds).ok();
+    }
+    // The origin's own clock is the better reference, if the two differ.
+    let now = date(headers, DATE).unwrap_or_else(clock::unix_seconds);
+    let seconds = date(headers, RETRY_AFTER)?.saturating_sub(now);
+    Some(Duration::from_secs(seconds))
+}
+
+fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    let text = headers.get(name)?.to_str().ok()?.trim();
+    (text.len() <= MAX_HEADER_LEN).then_some(text)
+}
+
+/// Returns a date in Unix seconds.
+fn date(headers: &HeaderMap, name: HeaderName) -> Option<u64> {
+    let time = httpdate::parse_http_date(text(headers, name)?).ok()?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_on_the_origins_clock() {
+        for (value, seconds) in [
+            ("7", Some(7)),
+            ("Sun, 06 Nov 1994 08:49:40 GMT", Some(3)),
+            ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
+            ("-1", None),
+            ("NaN", None),
+            ("soon", None),
+        ] {
+            let headers = HeaderMap::from_iter([
+                (DATE, "Sun, 06 Nov 1994 08:49:37 GMT".parse().unwrap()),
+                (RETRY_AFTER, value.parse().unwrap()),
+            ]);
+            let expected = seconds.map(Duration::from_secs);
+            assert_eq!(retry_after(&headers), expected, "{value}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn content_range_lies_within_the_object(
+            text in "bytes ([0-9]|18446744073709551615)-([0-9]|18446744073709551615|)/([0-9]{1,2}|\\*)",
+        ) {
+            if let Some((part, size)) = content_range(&text) {
+                prop_assert!(!part.is_empty() && part.end <= size);
+            }
+        }
+    }
+}

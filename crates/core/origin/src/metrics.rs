@@ -1,0 +1,82 @@
+//! Counters of origin traffic.
+
+use infinicache_daemon::{
+    metrics::{ByReason, ByResult, counters_by_reason, counters_by_result},
+    register_metrics,
+};
+use prometheus_client::{
+    metrics::{counter::Counter, family::Family},
+    registry::Registry,
+};
+
+use crate::error::OriginError;
+
+const RESULTS: [&str; 3] = ["ok", "absent", "error"];
+const REASONS: [&str; 4] = ["denied", "throttled", "unavailable", "invalid"];
+
+/// The counters of all origins of a process. Clones share them.
+#[derive(Clone, Debug)]
+pub struct OriginMetrics {
+    requests: Family<ByResult, Counter>,
+    errors: Family<ByReason, Counter>,
+    read: Counter,
+}
+
+impl Default for OriginMetrics {
+    fn default() -> Self {
+        Self {
+            requests: counters_by_result(&RESULTS),
+            errors: counters_by_reason(&REASONS),
+            read: Counter::default(),
+        }
+    }
+}
+
+impl OriginMetrics {
+    /// Registers the metrics in `registry`.
+    pub fn register(&self, registry: &mut Registry) {
+        register_metrics! { registry, self;
+            requests: "origin_requests", "Requests to origins";
+            errors: "origin_errors", "Operations on origins that failed after any retries";
+            read: "origin_read" in Bytes, "Bytes read from origins";
+        }
+    }
+
+    /// Returns the number of requests, including retries.
+    pub fn requests(&self) -> u64 {
+        let count = |result| self.requests.get_or_create(&ByResult { result }).get();
+        RESULTS.into_iter().map(count).sum()
+    }
+
+    /// Returns the number of operations that failed, not counting missing or changed objects.
+    pub fn errors(&self) -> u64 {
+        let count = |reason| self.errors.get_or_create(&ByReason { reason }).get();
+        REASONS.into_iter().map(count).sum()
+    }
+
+    /// Returns the number of body bytes received.
+    pub fn bytes_read(&self) -> u64 {
+        self.read.get()
+    }
+
+    /// Counts a request whose result is `ok`, `absent` or `error`.
+    pub fn record_request(&self, result: &'static str) {
+        self.requests.get_or_create(&ByResult { result }).inc();
+    }
+
+    /// Counts received bytes.
+    pub fn record_bytes(&self, bytes: usize) {
+        self.read.inc_by(bytes as u64);
+    }
+
+    pub(crate) fn record_error(&self, error: &OriginError) {
+        let reason = match error {
+            OriginError::NotFound | OriginError::Changed => return,
+            OriginError::Denied(_) => "denied",
+            OriginError::Throttled => "throttled",
+            OriginError::Unavailable(_) => "unavailable",
+            OriginError::InvalidResponse(_) | OriginError::InvalidConfig(_) => "invalid",
+        };
+        self.errors.get_or_create(&ByReason { reason }).inc();
+    }
+}

@@ -1,0 +1,82 @@
+//! The arguments and results of an origin's operations.
+
+use std::ops::Range;
+
+/// The metadata of one version of an object. Each string has at most 256 bytes of ASCII.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObjectInfo {
+    /// The length in bytes, unless it is known only at the end of the body.
+    pub size: Option<u64>,
+    /// The ETag as the origin sent it, with its quotes and any `W/`.
+    pub etag: Option<String>,
+    /// The time of the last change, in Unix seconds.
+    pub last_modified: Option<u64>,
+    /// The media type.
+    pub content_type: Option<String>,
+    /// The `Content-Encoding` with which an object store holds the bytes, which are not decoded.
+    /// Always `None` for a web server, whose responses are decoded.
+    pub content_encoding: Option<String>,
+    /// How the object can be read.
+    pub access: Access,
+}
+
+impl ObjectInfo {
+    /// Returns the ETag if it identifies the exact bytes.
+    pub fn strong_etag(&self) -> Option<&str> {
+        let etag = self.etag.as_deref();
+        etag.filter(|it| !it.starts_with("W/") && !it.starts_with("w/"))
+    }
+}
+
+/// How an object can be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    /// In any ranges, concurrently. The object has a size and a strong ETag.
+    Ranges,
+    /// Only in one pass from its first byte. Do not combine the bytes of two passes, unless both
+    /// have the same [strong ETag](ObjectInfo::strong_etag).
+    #[default]
+    Sequential,
+}
+
+/// The order in which requests get their turn at a busy origin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Priority {
+    /// A client is waiting.
+    #[default]
+    Demand,
+    /// No client is waiting yet. For its first seconds in the queue, the request lets later demand
+    /// requests pass, and leaves a quarter of the origin's connections to them.
+    ReadAhead,
+}
+
+/// What to read of an object. The default is all of its current version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadRequest {
+    /// The bytes to read. The part beyond the object is ignored, so `N..u64::MAX` reads to the end.
+    pub range: Range<u64>,
+    /// The version to read, or `None` for the current one. Only its size and ETag are used.
+    /// Without a strong ETag nothing can be proven to match, so the read fails as changed.
+    pub expected: Option<ObjectInfo>,
+    /// The priority.
+    pub priority: Priority,
+}
+
+impl Default for ReadRequest {
+    fn default() -> Self {
+        Self {
+            range: 0..u64::MAX,
+            expected: None,
+            priority: Priority::Demand,
+        }
+    }
+}
+
+/// The result of a revalidation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Revalidation {
+    /// The known version is still current.
+    Unchanged,
+    /// The object has changed, or has no ETag or date that could show otherwise.
+    Changed(ObjectInfo),
+}

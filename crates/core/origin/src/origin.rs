@@ -1,0 +1,179 @@
+//! The operations on one origin.
+
+use std::{fmt, sync::Arc};
+
+use crate::{
+    body::{Body, Transfer},
+    client::{Attempts, Client, Kind},
+    config::{OriginConfig, OriginSettings},
+    directory::Directory,
+    error::OriginError,
+    http::HttpPool,
+    metrics::OriginMetrics,
+    negotiate,
+    object::{Access, ObjectInfo, ReadRequest, Revalidation},
+    options::OriginOptions,
+    source::Source,
+    store::Store,
+    template::{self, Location, Naming},
+    web::WebServer,
+};
+
+/// A client for one origin, with its own connections and limits.
+///
+/// A `key` is the text that replaces `{key}` in the template. One that is not UTF-8, or would leave
+/// the template's directory, is [not found](OriginError::NotFound) without a request. All methods
+/// are cancel safe.
+pub struct Origin {
+    config: OriginConfig,
+    naming: Naming,
+    client: Arc<Client>,
+}
+
+/// The start of a read.
+#[derive(Debug)]
+pub enum Download {
+    /// The body is exactly the part of the requested range that lies within the object.
+    Range(ObjectInfo, Body),
+    /// The object can only be read [in one pass](Access::Sequential), so the body is all of it,
+    /// from its first byte, whatever range was requested. [`Body::slice`] selects a range.
+    ///
+    /// This can also follow an [`Access::Ranges`], if the origin announced ranges and ignores them.
+    Whole(ObjectInfo, Body),
+}
+
+impl Origin {
+    pub(crate) fn new(
+        config: &OriginConfig,
+        options: &OriginOptions,
+        metrics: OriginMetrics,
+    ) -> Result<Self, OriginError> {
+        let (location, naming) = template::parse(&config.template)?;
+        let kind = match location {
+            Location::Web(_) => Kind::Web,
+            Location::Store(_) => Kind::Store,
+            Location::Directory(_) => Kind::Directory,
+        };
+        let mut settings = config.settings.clone();
+        check_settings(kind, &settings)?;
+        let hosts = &options.origin_redirect_hosts;
+        settings.redirect_hosts.extend_from_slice(hosts);
+        let pool = || HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref()));
+        let source: Arc<dyn Source> = match (&options.origin_source, location) {
+            (Some(source), _) => source.clone(),
+            (None, Location::Web(web)) => Arc::new(WebServer::new(web, &settings, pool())?),
+            (None, Location::Store(url)) => Arc::new(Store::new(url, &settings, pool())?),
+            (None, Location::Directory(root)) => Arc::new(Directory::new(root)?),
+        };
+        let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
+        let timeout = settings.timeout.unwrap_or(options.origin_timeout);
+        let client = Client::new(kind, source, concurrency.get().into(), timeout, metrics);
+        Ok(Self {
+            config: config.clone(),
+            naming,
+            client: Arc::new(client),
+        })
+    }
+
+    /// Returns the configuration from which this client was built.
+    pub fn config(&self) -> &OriginConfig {
+        &self.config
+    }
+
+    /// Starts reading an object. A well-behaved origin gets one request, so there is no need to
+    /// call [`stat`](Self::stat) first. An empty range gives an empty [`Download::Range`].
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Changed`] if the expected version is not the current one, or any other error.
+    /// The body can fail in the same ways, except that an object that disappears has changed.
+    pub async fn read(&self, key: &[u8], request: ReadRequest) -> Result<Download, OriginError> {
+        self.record(self.start_read(self.name(key)?, request).await)
+    }
+
+    /// Returns the metadata of the current version, without downloading the object.
+    ///
+    /// # Errors
+    ///
+    /// Any error except [`OriginError::Changed`].
+    pub async fn stat(&self, key: &[u8]) -> Result<ObjectInfo, OriginError> {
+        self.record(negotiate::stat(&self.client, &self.name(key)?).await)
+    }
+
+    /// Checks with one conditional request whether `known` is still the current version. It uses
+    /// the ETag, which may be weak, or else the time of the last change.
+    ///
+    /// # Errors
+    ///
+    /// Any error except [`OriginError::Changed`].
+    pub async fn revalidate(
+        &self,
+        key: &[u8],
+        known: &ObjectInfo,
+    ) -> Result<Revalidation, OriginError> {
+        self.record(negotiate::revalidate(&self.client, &self.name(key)?, known).await)
+    }
+
+    async fn start_read(
+        &self,
+        name: String,
+        request: ReadRequest,
+    ) -> Result<Download, OriginError> {
+        let (client, mut range) = (&self.client, request.range);
+        if let Some(expected) = &request.expected {
+            expected.strong_etag().ok_or(OriginError::Changed)?;
+            range.end = range.end.min(expected.size.unwrap_or(u64::MAX));
+        }
+        if range.is_empty() {
+            let info = match request.expected {
+                Some(expected) => expected,
+                None => negotiate::stat(client, &name).await?,
+            };
+            return Ok(Download::Range(info, Body::empty()));
+        }
+        let (expected, mut attempts) = (request.expected.as_ref(), Attempts::new(request.priority));
+        let opening = negotiate::open(client, &name, Some(range.clone()), expected, &mut attempts);
+        let opened = opening.await?;
+        let info = opened.head.info.clone();
+        let body = Transfer::start(client.clone(), name, range, opened, attempts);
+        Ok(match info.access {
+            Access::Ranges => Download::Range(info, body),
+            Access::Sequential => Download::Whole(info, body),
+        })
+    }
+
+    fn name(&self, key: &[u8]) -> Result<String, OriginError> {
+        self.naming.name(key).ok_or(OriginError::NotFound)
+    }
+
+    fn record<T>(&self, result: Result<T, OriginError>) -> Result<T, OriginError> {
+        result.inspect_err(|error| self.client.metrics.record_error(error))
+    }
+}
+
+impl fmt::Debug for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.config.fmt(f)
+    }
+}
+
+/// Rejects settings that would have no effect.
+fn check_settings(kind: Kind, settings: &OriginSettings) -> Result<(), OriginError> {
+    let has_credentials = settings.credentials_file.is_some();
+    let has_address = settings.endpoint.is_some() || settings.region.is_some();
+    let has_headers = settings.token_file.is_some() || settings.headers_file.is_some();
+    let message = if kind != Kind::Store
+        && (has_credentials || has_address || settings.is_anonymous)
+    {
+        "origin-endpoint, origin-region, origin-credentials-file and origin-anonymous require an \
+         s3://, gs:// or az:// origin"
+    } else if kind != Kind::Web && (has_headers || !settings.redirect_hosts.is_empty()) {
+        "origin-token-file, origin-headers-file and origin-redirect-host require an http:// or \
+         https:// origin"
+    } else if has_credentials && settings.is_anonymous {
+        "origin-anonymous cannot be combined with origin-credentials-file"
+    } else {
+        return Ok(());
+    };
+    Err(OriginError::config(message))
+}

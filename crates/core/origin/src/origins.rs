@@ -1,0 +1,62 @@
+//! The origins of one process.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::{
+    config::OriginConfig, error::OriginError, metrics::OriginMetrics, options::OriginOptions,
+    origin::Origin,
+};
+
+/// The number of origins beyond which unused ones are closed.
+const MAX_UNUSED: usize = 512;
+
+/// Keeps one [`Origin`] for each configuration, so that its connections, limits and pauses are
+/// shared by all callers and survive a reload of the policies. Clones share them too.
+#[derive(Clone, Debug, Default)]
+pub struct Origins {
+    options: Arc<OriginOptions>,
+    metrics: OriginMetrics,
+    open: Arc<Mutex<Vec<Arc<Origin>>>>,
+}
+
+impl Origins {
+    /// Creates an empty set whose origins use `options` and count in `metrics`.
+    pub fn new(options: OriginOptions, metrics: OriginMetrics) -> Self {
+        Self {
+            options: Arc::new(options),
+            metrics,
+            open: Arc::default(),
+        }
+    }
+
+    /// Returns the counters of all origins.
+    pub fn metrics(&self) -> &OriginMetrics {
+        &self.metrics
+    }
+
+    /// Returns the origin for `config`. The first call checks the configuration, which reads its
+    /// files and blocks briefly. It sends no request.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::InvalidConfig`] if the template or a setting is invalid, or a file or the
+    /// directory is missing.
+    pub fn open(&self, config: &OriginConfig) -> Result<Arc<Origin>, OriginError> {
+        let find = |open: &[Arc<Origin>]| open.iter().find(|it| it.config() == config).cloned();
+        if let Some(origin) = find(&self.open.lock()) {
+            return Ok(origin);
+        }
+        // Without the lock, so that a hung file system delays no other origin.
+        let origin = Arc::new(Origin::new(config, &self.options, self.metrics.clone())?);
+        let mut open = self.open.lock();
+        if let Some(origin) = find(&open) {
+            return Ok(origin);
+        } else if open.len() >= MAX_UNUSED {
+            open.retain(|it| Arc::strong_count(it) > 1);
+        }
+        open.push(origin.clone());
+        Ok(origin)
+    }
+}

@@ -1,0 +1,208 @@
+//! URL templates, and the names that keys have in them.
+
+use std::path::PathBuf;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use url::Url;
+
+use crate::error::OriginError;
+
+const KEY: &str = "{key}";
+
+/// The maximum length of an object name, as in S3.
+const MAX_NAME_LEN: usize = 1024;
+
+/// The characters of a name that are percent-encoded in a URL.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b':');
+
+/// Where an origin's objects are.
+pub(crate) enum Location {
+    Web(WebLocation),
+    /// A bucket and a prefix.
+    Store(Url),
+    Directory(PathBuf),
+}
+
+/// The parts of an object's URL before and after its name.
+pub(crate) struct WebLocation {
+    /// Ends within the path or the query, so that nothing after it can change the host.
+    pub(crate) start: Url,
+    end: String,
+}
+
+impl WebLocation {
+    pub(crate) fn url(&self, name: &str) -> Result<Url, OriginError> {
+        let name = utf8_percent_encode(name, ENCODED);
+        let url = Url::parse(&format!("{}{name}{}", self.start, self.end));
+        url.map_err(|_| OriginError::NotFound)
+    }
+}
+
+/// The parts of an object's name before and after the key.
+#[derive(Default)]
+pub(crate) struct Naming(String, String);
+
+impl Naming {
+    /// Returns the name of the object for `key`, unless it would leave the origin's directory.
+    pub(crate) fn name(&self, key: &[u8]) -> Option<String> {
+        let name = [&self.0, str::from_utf8(key).ok()?, &self.1].concat();
+        let escapes = name
+            .split(['/', '\\'])
+            .any(|it| matches!(it, "" | "." | ".."));
+        (!escapes && !name.contains('\0') && name.len() <= MAX_NAME_LEN).then_some(name)
+    }
+}
+
+/// Parses a template such as `s3://bucket/{key}` or `https://host/{key}.tar?version=2`.
+pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
+    let invalid = |message: &str| Err(OriginError::config(message));
+    let Some((before, after)) = template.split_once(KEY) else {
+        return invalid("an origin must contain {key}");
+    };
+    let scheme = before.split_once("://").unwrap_or_default().0;
+    let is_web = matches!(scheme, "http" | "https");
+    if template.contains('#') {
+        return invalid("an origin must not have a fragment");
+    } else if template.contains('?') && !is_web {
+        return invalid("only http:// and https:// origins can have a query");
+    } else if before.contains('?') {
+        let (start, end) = (parse_url(before)?, after.to_owned());
+        return Ok((Location::Web(WebLocation { start, end }), Naming::default()));
+    }
+    let (folder, before) = before.rsplit_once('/').unwrap_or_default();
+    let Some((_, path)) = folder.split_once("://").filter(|it| !it.1.is_empty()) else {
+        return invalid("{key} must be in the path or the query of a URL");
+    };
+    let (after, query) = after.split_at(after.find('?').unwrap_or(after.len()));
+    let location = match scheme {
+        "http" | "https" => Location::Web(WebLocation {
+            start: parse_url(&format!("{folder}/"))?,
+            end: query.to_owned(),
+        }),
+        "s3" | "gs" | "az" => Location::Store(parse_url(folder)?),
+        "file" => Location::Directory(path.into()),
+        _ => {
+            return invalid(
+                "unsupported scheme: expected s3://, gs://, az://, file://, http:// or https://",
+            );
+        }
+    };
+    Ok((location, Naming(before.to_owned(), after.to_owned())))
+}
+
+/// Parses a URL that has a host and no credentials.
+pub(crate) fn parse_url(text: &str) -> Result<Url, OriginError> {
+    let url = Url::parse(text).map_err(|it| OriginError::config(format!("invalid URL: {it}")))?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(OriginError::config(
+            "the URL must not contain credentials: put them in a file",
+        ));
+    } else if !url.has_host() {
+        return Err(OriginError::config("the URL must have a host"));
+    }
+    Ok(url)
+}
+
+/// Returns a URL or template with its credentials and the values of its query replaced by `***`.
+pub fn redact_url(url: &str) -> String {
+    let (address, query) = url
+        .split_once('?')
+        .map_or((url, None), |(address, query)| (address, Some(query)));
+    let mut text = address.to_owned();
+    if let Some((scheme, rest)) = address.split_once("://")
+        && let Some(at) = rest.split('/').next().and_then(|it| it.rfind('@'))
+    {
+        text = format!("{scheme}://***{}", &rest[at..]);
+    }
+    for (index, parameter) in query.into_iter().flat_map(|it| it.split('&')).enumerate() {
+        text.push(if index == 0 { '?' } else { '&' });
+        match parameter.split_once('=') {
+            Some((_, KEY)) => text.push_str(parameter),
+            // Otherwise the `=` may be the padding of a token.
+            Some((name, value)) if !value.trim_matches('=').is_empty() => {
+                text.extend([name, "=***"]);
+            }
+            _ => text.push_str("***"),
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    fn url(template: &str, key: &str) -> Option<Url> {
+        let Ok((Location::Web(location), naming)) = parse(template) else {
+            panic!("{template} is not a web server");
+        };
+        Some(location.url(&naming.name(key.as_bytes())?).unwrap())
+    }
+
+    #[test]
+    fn invalid_templates_are_rejected_and_not_echoed() {
+        for template in [
+            "http://{key}/a",
+            "http://host{key}",
+            "http://host:{key}",
+            "http://?{key}",
+            "{key}",
+            "http://host/",
+            "http://host/{key}#hidden",
+            "ftp://host/{key}",
+            "s3://bucket/{key}?hidden",
+            "http://me:hidden@host/{key}",
+            "s3://me:hidden@bucket/{key}",
+        ] {
+            let error = parse(template).err().expect(template);
+            assert!(!error.to_string().contains("hidden"));
+        }
+    }
+
+    #[test]
+    fn key_is_text_in_path_and_query() {
+        for key in ["", "..", "../a", "a/../../b", "/a", "a//b", "..\\a", "./a"] {
+            assert_eq!(url("http://host/files/{key}", key), None, "{key}");
+        }
+        for (template, expected) in [
+            ("http://h/v-{key}.tar", "http://h/v-a/%26%3F%23%40%25.tar"),
+            ("http://h/{key}?a=/b", "http://h/a/%26%3F%23%40%25?a=/b"),
+            ("http://h?n={key}&b", "http://h/?n=a/%26%3F%23%40%25&b"),
+        ] {
+            assert_eq!(url(template, "a/&?#@%").unwrap().as_str(), expected);
+        }
+    }
+
+    #[test]
+    fn secrets_are_redacted() {
+        for (text, expected) in [
+            ("s3://b/a@b/{key}", "s3://b/a@b/{key}"),
+            ("http://me:pw@h/{key}", "http://***@h/{key}"),
+            ("http://h/?n={key}&s=x&y==", "http://h/?n={key}&s=***&***"),
+        ] {
+            assert_eq!(redact_url(text), expected);
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn key_cannot_change_host_directory_or_query(key in "(\\.|/|\\\\|%2e|%2f|[@:?#;a é\t\n]){0,8}") {
+            if let Some(url) = url("http://host/files/{key}?v=1", &key) {
+                prop_assert_eq!(url.authority(), "host");
+                prop_assert_eq!((url.query(), url.fragment()), (Some("v=1"), None));
+                let path = percent_encoding::percent_decode_str(url.path()).decode_utf8_lossy();
+                prop_assert_eq!(path, format!("/files/{key}"));
+            }
+        }
+    }
+}

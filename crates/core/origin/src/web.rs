@@ -1,0 +1,259 @@
+//! Requests to a web server: credentials and redirects.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use hyper::{
+    HeaderMap, Method, StatusCode,
+    header::{
+        ACCEPT_ENCODING, CONNECTION, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, LOCATION, RANGE,
+    },
+};
+use infinicache_host::clock;
+use parking_lot::Mutex;
+use url::Url;
+
+use crate::{
+    config::OriginSettings,
+    error::OriginError,
+    hosts::HostPattern,
+    http::HttpPool,
+    secrets::{self, SecretFile},
+    source::{Request, Response, Source},
+    template::WebLocation,
+};
+
+const MAX_REDIRECTS: usize = 5;
+
+/// How many redirect targets are remembered, and for how long.
+const MAX_LINKS: usize = 256;
+const LINK_TTL: Duration = Duration::from_secs(300);
+
+/// The last second that an HTTP date can express.
+const MAX_DATE: u64 = 253_402_300_799;
+
+pub(crate) struct WebServer {
+    pool: HttpPool,
+    location: WebLocation,
+    redirect_hosts: Vec<HostPattern>,
+    token_file: Option<SecretFile>,
+    headers_file: Option<SecretFile>,
+    /// Where objects were last found after redirects, oldest first. Hubs limit the requests for
+    /// such links much more strictly than the downloads.
+    links: Mutex<VecDeque<(String, Instant, Target)>>,
+}
+
+#[derive(Clone)]
+struct Target {
+    url: Url,
+    /// Whether no redirect so far has left the origin's own server.
+    gets_credentials: bool,
+}
+
+impl WebServer {
+    pub(crate) fn new(
+        location: WebLocation,
+        settings: &OriginSettings,
+        pool: HttpPool,
+    ) -> Result<Self, OriginError> {
+        let server = Self {
+            pool,
+            location,
+            redirect_hosts: settings.redirect_hosts.clone(),
+            token_file: SecretFile::new("origin-token-file", settings.token_file.as_ref()),
+            headers_file: SecretFile::new("origin-headers-file", settings.headers_file.as_ref()),
+            links: Mutex::default(),
+        };
+        if let Some(file) = &server.headers_file {
+            secrets::add_headers(&file.read_at_start()?, &mut HeaderMap::new())?;
+        }
+        if let Some(file) = &server.token_file {
+            secrets::add_token(&file.read_at_start()?, &mut HeaderMap::new())?;
+        }
+        Ok(server)
+    }
+
+    async fn credentials(&self) -> Result<HeaderMap, OriginError> {
+        let mut headers = HeaderMap::new();
+        if let Some(file) = &self.headers_file {
+            secrets::add_headers(&file.read().await?, &mut headers)?;
+        }
+        if let Some(file) = &self.token_file {
+            secrets::add_token(&file.read().await?, &mut headers)?;
+        }
+        Ok(headers)
+    }
+
+    async fn send_to(&self, target: &Target, request: &Request) -> Result<Response, OriginError> {
+        let range = request.range.as_ref().map(|range| match range.end {
+            u64::MAX => format!("bytes={}-", range.start),
+            end => format!("bytes={}-{}", range.start, end - 1),
+        });
+        let since = request.if_modified_since.map(|seconds| {
+            httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(MAX_DATE)))
+        });
+        let method = if request.is_head {
+            Method::HEAD
+        } else {
+            Method::GET
+        };
+        let mut builder = hyper::Request::builder()
+            .method(method)
+            .uri(target.url.as_str());
+        for (name, value) in [
+            (ACCEPT_ENCODING, Some("identity")),
+            (RANGE, range.as_deref()),
+            (IF_MATCH, request.if_match.as_deref()),
+            (IF_NONE_MATCH, request.if_none_match.as_deref()),
+            (IF_MODIFIED_SINCE, since.as_deref()),
+            (CONNECTION, request.is_recheck.then_some("close")),
+        ] {
+            if let Some(value) = value {
+                builder = builder.header(name, value);
+            }
+        }
+        let mut outgoing = builder.body(()).map_err(|error| {
+            OriginError::InvalidResponse(format!("cannot build a request to the origin: {error}"))
+        })?;
+        if target.gets_credentials {
+            outgoing.headers_mut().extend(self.credentials().await?);
+        }
+        self.pool.fetch(outgoing).await
+    }
+
+    /// Returns the target of a redirect, if it may be followed.
+    fn follow(&self, from: &Target, location: &[u8]) -> Result<Target, OriginError> {
+        let refused =
+            |to: &str| OriginError::InvalidResponse(format!("the origin redirects to {to}"));
+        let url = str::from_utf8(location).ok();
+        let mut url = url
+            .and_then(|it| from.url.join(it).ok())
+            .filter(|it| matches!(it.scheme(), "http" | "https"))
+            .filter(|it| it.username().is_empty() && it.password().is_none())
+            .ok_or_else(|| refused("an invalid URL"))?;
+        url.set_fragment(None);
+        if from.url.scheme() == "https" && url.scheme() == "http" {
+            return Err(refused("http:// from https://"));
+        }
+        let own = &self.location.start;
+        // With default ports, this also covers the step from http:// to https://.
+        let is_own = url.origin() == own.origin()
+            || url.host() == own.host() && url.port().is_none() && own.port().is_none();
+        if !is_own && !self.redirect_hosts.iter().any(|it| it.matches(&url)) {
+            return Err(OriginError::config(format!(
+                "the origin redirects to another host: to allow it, set --origin-redirect-host {}",
+                url.authority()
+            )));
+        }
+        Ok(Target {
+            url,
+            gets_credentials: from.gets_credentials && is_own,
+        })
+    }
+
+    fn link(&self, name: &str) -> Option<Target> {
+        let links = self.links.lock();
+        let (_, at, target) = links.iter().find(|it| it.0 == name)?;
+        (clock::now() < *at + LINK_TTL).then(|| target.clone())
+    }
+
+    fn set_link(&self, name: &str, target: Option<Target>) {
+        let mut links = self.links.lock();
+        links.retain(|it| it.0 != name);
+        links.extend(target.map(|it| (name.to_owned(), clock::now(), it)));
+        if links.len() > MAX_LINKS {
+            links.pop_front();
+        }
+    }
+}
+
+#[async_trait]
+impl Source for WebServer {
+    async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        let name = &request.name;
+        // An old link may lead to an old version, so it cannot tell which one is current.
+        if request.is_versioned
+            && !request.is_recheck
+            && let Some(target) = self.link(name)
+        {
+            match self.send_to(&target, request).await {
+                Ok(response)
+                    if response.status().is_success()
+                        || response.status() == StatusCode::TOO_MANY_REQUESTS =>
+                {
+                    return Ok(response);
+                }
+                // Servers report an expired link with many different statuses.
+                _ => self.set_link(name, None),
+            }
+        }
+        let mut target = Target {
+            url: self.location.url(name)?,
+            gets_credentials: true,
+        };
+        for redirects in 0..=MAX_REDIRECTS {
+            let response = self.send_to(&target, request).await?;
+            let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+            if let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) {
+                target = self.follow(&target, location.as_bytes())?;
+                continue;
+            }
+            // A link may be signed for one method.
+            if response.status().is_success() && !request.is_head {
+                self.set_link(name, (redirects > 0).then_some(target));
+            }
+            return Ok(response);
+        }
+        Err(OriginError::InvalidResponse(
+            "too many redirects from the origin".into(),
+        ))
+    }
+}
+
+impl fmt::Debug for WebServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WebServer").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::OriginConfig,
+        template::{self, Location},
+    };
+
+    #[test]
+    fn redirects_never_downgrade_or_carry_credentials_elsewhere() {
+        for (scheme, location, gets_credentials) in [
+            ("https", "/b", Some(true)),
+            ("http", "https://hub.example/b", Some(true)),
+            ("https", "//a.cdn.example/b", Some(false)),
+            ("https", "http://hub.example/b", None),
+            ("https", "http://a.cdn.example/b", None),
+            ("https", "https://hub.example:8443/b", None),
+            ("https", "https://hub.example@other.example/", None),
+            ("https", "/\\other.example/", None),
+            ("https", "file:///b", None),
+        ] {
+            let text = format!("{scheme}://hub.example/{{key}} origin-redirect-host=*.cdn.example");
+            let config: OriginConfig = text.parse().unwrap();
+            let Ok((Location::Web(web), _)) = template::parse(&config.template) else {
+                panic!("{text}");
+            };
+            let from = Target {
+                url: web.url("a").unwrap(),
+                gets_credentials: true,
+            };
+            let server = WebServer::new(web, &config.settings, HttpPool::new(None)).unwrap();
+            let target = server.follow(&from, location.as_bytes()).ok();
+            let actual = target.map(|it| it.gets_credentials);
+            assert_eq!(actual, gets_credentials, "{location}");
+        }
+    }
+}
