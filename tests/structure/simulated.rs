@@ -80,6 +80,7 @@ fn simulated_crates_are_deterministic() {
         "front",
         "membership",
         "node",
+        "origin",
         "pool",
         "proxy",
         "redis",

@@ -16,7 +16,7 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(read(written), Some((time, records)));
     }
     if let Ok(table) = policy::parse(&String::from_utf8_lossy(bytes)) {
-        let lines: Vec<String> = table.iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = table.iter().map(|it| format!("{it:#}")).collect();
         assert_eq!(policy::parse(&lines.join("\n")).ok(), Some(table));
     }
 });
