@@ -233,3 +233,35 @@ impl Drop for Slot {
         state.dispatch(clock::now());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn demand_passes_read_ahead() {
+        let limiter = Limiter::new(1, Duration::from_secs(10));
+        let acquire = |priority| Box::pin(limiter.acquire(priority, clock::now()));
+        let first = acquire(Priority::Demand).await.unwrap();
+        let (mut ahead, mut demand) = (acquire(Priority::ReadAhead), acquire(Priority::Demand));
+        assert!((&mut ahead).now_or_never().is_none() && (&mut demand).now_or_never().is_none());
+        drop(first);
+        assert!((&mut ahead).now_or_never().is_none());
+        drop(demand.await.unwrap());
+        ahead.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_unread_body_gives_up_its_turn() {
+        let limiter = Limiter::new(1, Duration::from_secs(10));
+        let acquire = || limiter.acquire(Priority::Demand, clock::now());
+        let first = acquire().await.unwrap();
+        assert!(matches!(acquire().await, Err(OriginError::Unavailable(_))));
+        first.record_response();
+        acquire().await.unwrap();
+        limiter.slow_down(Duration::MAX);
+        assert_eq!(acquire().await.err(), Some(OriginError::Throttled));
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests of what a log writer recovers from its predecessors.
 
 mod full;
+mod ranges;
 mod rate_limit;
 
 use std::{sync::Arc, time::Duration};
