@@ -17,6 +17,9 @@ use super::overlap::Overlap;
 /// The maximum frames per write. Also the number of queued frames kept after cancellation.
 pub(super) const BATCH: usize = 64;
 
+/// The maximum number of queued frames that expect no reply. A batch of reads posts one per value.
+const MAX_POSTED: usize = 1024;
+
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: IdMap<u32, Slot>,
@@ -127,7 +130,7 @@ impl Slots {
 
     /// Queues a frame that expects no reply. Returns false if the queue is full or closed.
     pub(super) fn post(&mut self, frame: Frame) -> bool {
-        let has_room = !self.is_closed && self.queue.len() < BATCH;
+        let has_room = !self.is_closed && self.posted < MAX_POSTED;
         if has_room {
             self.queue_unanswered(frame);
             self.flush();
