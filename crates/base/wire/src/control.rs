@@ -179,6 +179,15 @@ pub struct ProxyStatus {
     /// The impact of failovers on the replica's clients.
     #[serde(default)]
     pub counts: FailoverCounts,
+    /// The random ID of the replica's process. Older leaders do not send this or the ports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The port on which it serves clients, on the IP address of `address`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis_port: Option<u16>,
+    /// The port on which it serves clients over TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_port: Option<u16>,
 }
 
 /// A replica's failover statistics since it started.

@@ -254,6 +254,9 @@ mod tests {
             address: address.into(),
             role,
             is_draining: role == ProxyRole::Follower,
+            id: None,
+            redis_port: None,
+            tls_port: None,
             counts: infinicache_wire::control::FailoverCounts {
                 failovers: u64::from(role == ProxyRole::Leader),
                 last_failover_ms: 2040,

@@ -186,6 +186,9 @@ impl Candidacy<'_> {
             role: status.role.kind(),
             is_draining: status.is_draining,
             counts: status.counts,
+            id: Some(status.id.to_string()),
+            redis_port: status.redis_port,
+            tls_port: status.tls_port,
         };
         all.iter().map(row).collect()
     }

@@ -154,6 +154,8 @@ mod tests {
             role,
             counts: Default::default(),
             clients: None,
+            redis_port: None,
+            tls_port: None,
         }
     }
 

@@ -98,6 +98,8 @@ impl Replica {
             role: Role::Follower,
             counts: FailoverCounts::default(),
             clients: None,
+            redis_port: Some(ports.redis[0].listener.local_addr()?.port()),
+            tls_port: ports.tls_port()?,
         };
         let sessions = Arc::new(Counters::default());
         let budget = Budget::new(usize::try_from(options.proxy.buffer_bytes.0)?);

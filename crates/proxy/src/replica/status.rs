@@ -39,6 +39,11 @@ pub(crate) struct Status {
     /// Its number of client connections, while it is ready. Version 0.1 does not send this.
     #[serde(default)]
     pub(crate) clients: Option<usize>,
+    /// Its ports for clients, on the same IP address as its peer port. Older versions send neither.
+    #[serde(default)]
+    pub(crate) redis_port: Option<u16>,
+    #[serde(default)]
+    pub(crate) tls_port: Option<u16>,
 }
 
 /// The role of a replica.
@@ -142,6 +147,8 @@ mod tests {
             is_draining: false,
             counts: FailoverCounts::default(),
             clients: Some(3),
+            redis_port: Some(6378),
+            tls_port: None,
             role: Role::Leader(Leadership {
                 epoch: 9,
                 redis_port: 6378,
