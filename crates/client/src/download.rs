@@ -21,13 +21,20 @@ use tokio::{
     time,
 };
 
-use crate::{error::Error, metadata::Metadata};
+use crate::{
+    error::{Error, ErrorKind},
+    metadata::Metadata,
+    relocate::Relocator,
+};
 
 /// A streaming read of a value, returned by [`Client::open`](crate::Client::open).
 ///
 /// Implements [`Stream`], [`AsyncRead`] and [`AsyncBufRead`]. Pieces arrive in order, and a few are
 /// prefetched. Each piece counts against the client's [budget](crate::ClientOptions::budget) until
 /// its last reference is dropped, so do not hold on to pieces.
+///
+/// All pieces belong to one version of the value. After a failover, the download continues where it
+/// was if the key still has that version.
 pub struct Download {
     metadata: Metadata,
     range: Range<u64>,
@@ -46,20 +53,25 @@ pub struct DownloadPieces {
 impl Download {
     /// Starts a download. Waits for the first stripe, so that an unreadable value fails here.
     pub(crate) async fn begin(
-        proxy: LeaderClient,
-        found: LocatedValue,
+        proxy: &LeaderClient,
+        key: &[u8],
+        found: &LocatedValue,
         metadata: Metadata,
         range: Range<u64>,
         deadline: Duration,
     ) -> Result<Self, EngineError> {
         let start = range.start.min(metadata.size);
-        let mut reading = StripeStream {
-            reader: Reader::new(proxy, found, range),
-            pieces: VecDeque::new(),
+        let mut reader = Reader::new(proxy.clone(), found.clone(), range);
+        let end = start + reader.remaining();
+        let reading = StripeStream {
+            pieces: next_pieces(&mut reader, deadline).await?.into(),
+            proxy: proxy.clone(),
+            key: key.into(),
+            found: found.clone(),
+            reader,
+            end,
             deadline,
         };
-        let end = start + reading.reader.remaining();
-        reading.fill().await?;
         Ok(Self {
             metadata,
             range: start..end,
@@ -126,9 +138,24 @@ pub(crate) fn try_allocate(length: u64) -> Result<Vec<u8>, EngineError> {
     Ok(buffer)
 }
 
+/// Returns the next pieces of `reader`, or none at its end.
+pub(crate) async fn next_pieces(
+    reader: &mut Reader<LeaderClient>,
+    deadline: Duration,
+) -> Result<Vec<Bytes>, EngineError> {
+    let pieces = time::timeout(deadline, reader.next()).await;
+    let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
+    Ok(pieces.map_err(timed_out)??.unwrap_or_default())
+}
+
 /// A stripe reader and the pieces of the current stripe that have not been returned yet.
 struct StripeStream {
+    proxy: LeaderClient,
+    key: Box<[u8]>,
+    found: LocatedValue,
     reader: Reader<LeaderClient>,
+    /// The offset at which the download ends.
+    end: u64,
     pieces: VecDeque<Bytes>,
     deadline: Duration,
 }
@@ -136,17 +163,30 @@ struct StripeStream {
 impl StripeStream {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
         if self.pieces.is_empty() {
-            self.fill().await.map_err(Error::from_engine)?;
+            self.pieces = self.read().await?.into();
         }
         Ok(self.pieces.pop_front().map(|piece| (piece, self)))
     }
 
-    async fn fill(&mut self) -> Result<(), EngineError> {
-        let stripe = time::timeout(self.deadline, self.reader.next()).await;
-        let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
-        self.pieces
-            .extend(stripe.map_err(timed_out)??.into_iter().flatten());
-        Ok(())
+    /// Reads the next pieces, from the value's new location if the old one fails.
+    async fn read(&mut self) -> Result<Vec<Bytes>, Error> {
+        let rest = self.end - self.reader.remaining()..self.end;
+        let mut relocator = Relocator::new(&self.proxy, &self.key, self.deadline);
+        loop {
+            let error = match next_pieces(&mut self.reader, self.deadline).await {
+                Ok(pieces) => return Ok(pieces),
+                Err(error) => error,
+            };
+            self.found = match relocator.after(&self.found, error).await {
+                Ok(found) if found.located().version == self.found.located().version => found,
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {
+                    let text = "the value was replaced or removed during the download";
+                    return Err(Error::new(ErrorKind::Lost, text));
+                }
+            };
+            self.reader = Reader::new(self.proxy.clone(), self.found.clone(), rest.clone());
+        }
     }
 }
 

@@ -4,27 +4,27 @@
 //! is replaced before its first bytes arrive, the client transparently locates it again.
 
 use std::{
-    future::Future,
     ops::{Bound, Range, RangeBounds},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{
-    Error as EngineError, Holders, Pool, ReadError, ReadRetry, Reader,
+    Error as EngineError, Holders, Pool, Reader,
     read::{fetch, reserve, stripe_memory},
 };
-use infinicache_host::clock;
-use infinicache_remote::{LeaderClient, LocatedValue};
-use infinicache_wire::control::Located;
-use tokio::time;
+use infinicache_remote::{Found, LeaderClient, LocatedValue};
 
 use crate::{
-    download::{Download, try_allocate},
+    download::{Download, next_pieces, try_allocate},
     error::{Error, ErrorKind},
-    handle::{Client, not_found},
+    handle::Client,
     metadata::Metadata,
+    relocate::Relocator,
 };
+
+/// The range that covers any value.
+pub(crate) const EVERYTHING: Range<u64> = 0..u64::MAX;
 
 /// Minimum length of a unit that is returned without copying. A smaller one may share a larger
 /// receive buffer, which it would keep alive.
@@ -74,10 +74,104 @@ impl Client {
         key: impl AsRef<[u8]>,
         range: impl RangeBounds<u64>,
     ) -> Result<Bytes, Error> {
-        let (proxy, range) = (self.proxy(key.as_ref()), half_open(&range));
-        let deadline = self.deadline();
-        let read = |found| read_to_bytes(proxy, found, range.clone(), deadline);
-        locate_and_read(proxy, key.as_ref(), deadline, read).await
+        let (key, range) = (key.as_ref(), half_open(&range));
+        let proxy = self.proxy(key);
+        let found = look_up(proxy, key, &range, false).await?;
+        read_found(proxy, key, found, range, self.deadline()).await
+    }
+
+    /// Reads the value of `key` into the start of `buffer`, and returns its length.
+    ///
+    /// Unlike [`get`](Self::get), this allocates no memory for the whole value, so it is the
+    /// fastest way to read large values. It may also overwrite the rest of `buffer`, if the value is
+    /// replaced during the read or an error is returned.
+    ///
+    /// ```
+    /// # infinicache_local::run(async |address| {
+    /// # let client = infinicache_client::Client::connect([address]).await?;
+    /// client.put("greeting", "hello").await?;
+    /// let mut buffer = vec![0; 1 << 20];
+    /// let length = client.read_into("greeting", &mut buffer).await?;
+    /// assert_eq!(&buffer[..length], b"hello");
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist, and [`ErrorKind::InvalidInput`]
+    /// if the value is longer than `buffer`.
+    pub async fn read_into(
+        &self,
+        key: impl AsRef<[u8]>,
+        buffer: &mut [u8],
+    ) -> Result<usize, Error> {
+        self.fill(key.as_ref(), None, buffer).await
+    }
+
+    /// Reads the value of `key` from `offset` on into `buffer`, and returns the number of bytes
+    /// read. That is less than the length of `buffer` only if the value ends first.
+    ///
+    /// See [`read_into`](Self::read_into) for the rest of `buffer`.
+    ///
+    /// ```
+    /// # infinicache_local::run(async |address| {
+    /// # let client = infinicache_client::Client::connect([address]).await?;
+    /// client.put("greeting", "hello").await?;
+    /// let mut buffer = [0; 3];
+    /// assert_eq!(client.read_range_into("greeting", 1, &mut buffer).await?, 3);
+    /// assert_eq!(&buffer, b"ell");
+    /// assert_eq!(client.read_range_into("greeting", 4, &mut buffer).await?, 1);
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
+    pub async fn read_range_into(
+        &self,
+        key: impl AsRef<[u8]>,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<usize, Error> {
+        self.fill(key.as_ref(), Some(offset), buffer).await
+    }
+
+    /// Reads into `buffer` from `offset` on. Without an offset, the entire value must fit.
+    async fn fill(
+        &self,
+        key: &[u8],
+        offset: Option<u64>,
+        buffer: &mut [u8],
+    ) -> Result<usize, Error> {
+        let (proxy, deadline, capacity) = (self.proxy(key), self.deadline(), buffer.len() as u64);
+        let start = offset.unwrap_or(0);
+        let range = start..start.saturating_add(capacity);
+        let check_fits = |size: u64| {
+            if offset.is_some() || size <= capacity {
+                return Ok(());
+            }
+            let text =
+                format!("a buffer of {capacity} bytes is too small for a value of {size} bytes");
+            Err(Error::new(ErrorKind::InvalidInput, text))
+        };
+        let mut found = match look_up(proxy, key, &range, false).await? {
+            Found::Located(found) => found,
+            Found::Value(value) => {
+                check_fits(value.len() as u64)?;
+                let part = clamp(&value, &range);
+                buffer[..part.len()].copy_from_slice(&part);
+                return Ok(part.len());
+            }
+        };
+        let mut relocator = Relocator::new(proxy, key, deadline);
+        loop {
+            check_fits(found.located().size)?;
+            let reader = Reader::new(proxy.clone(), found.clone(), range.clone());
+            match read_to_slice(reader.eager(), buffer, deadline).await {
+                Ok(length) => return Ok(length),
+                Err(error) => found = relocator.after(&found, error).await?,
+            }
+        }
     }
 
     /// Opens the value of `key` for streaming. Returns once the first bytes have arrived.
@@ -112,22 +206,39 @@ impl Client {
         range: impl RangeBounds<u64>,
     ) -> Result<Download, Error> {
         let range = half_open(&range);
-        self.open_part(key.as_ref(), |_| range.clone()).await
+        self.download(key.as_ref(), &range, |_| range.clone()).await
     }
 
     /// Opens the byte range that `range` computes from the value's metadata.
+    #[cfg(feature = "object_store")]
     pub(crate) async fn open_part(
         &self,
         key: &[u8],
         range: impl Fn(&Metadata) -> Range<u64>,
     ) -> Result<Download, Error> {
+        self.download(key, &(0..0), range).await
+    }
+
+    /// Opens `range`. The first units of `expected` may be requested before the value is located.
+    async fn download(
+        &self,
+        key: &[u8],
+        expected: &Range<u64>,
+        range: impl Fn(&Metadata) -> Range<u64>,
+    ) -> Result<Download, Error> {
         let (proxy, deadline) = (self.proxy(key), self.deadline());
-        let open = |found| {
+        let Found::Located(mut found) = look_up(proxy, key, expected, true).await? else {
+            unreachable!("the lookup asked for a location");
+        };
+        let mut relocator = Relocator::new(proxy, key, deadline);
+        loop {
             let metadata = Metadata::from_located(&found);
             let range = range(&metadata);
-            Download::begin(proxy.clone(), found, metadata, range, deadline)
-        };
-        locate_and_read(proxy, key, deadline, open).await
+            match Download::begin(proxy, key, &found, metadata, range, deadline).await {
+                Ok(download) => return Ok(download),
+                Err(error) => found = relocator.after(&found, error).await?,
+            }
+        }
     }
 }
 
@@ -146,49 +257,60 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
-fn is_same_location(before: &Located, now: &Located) -> bool {
-    (before.write, &before.members) == (now.write, &now.members)
+/// Returns the part of `value` that lies in `range`.
+fn clamp(value: &Bytes, range: &Range<u64>) -> Bytes {
+    let at = |offset: u64| offset.min(value.len() as u64) as usize;
+    value.slice(at(range.start)..at(range.end))
 }
 
-/// Locates the value of `key` and calls `read` on it. If the value is replaced in between, retries
-/// any number of times until `deadline`.
-async fn locate_and_read<T, Reading>(
+/// Looks up one key. See [`LeaderClient::look_up`].
+async fn look_up(
     proxy: &LeaderClient,
     key: &[u8],
+    range: &Range<u64>,
+    needs_location: bool,
+) -> Result<Found, Error> {
+    let keys = [Bytes::copy_from_slice(key)];
+    let found = proxy.look_up(&keys, range, needs_location).await.pop();
+    let found = found.expect("each key has a result");
+    found.map_err(Error::from_engine)?.ok_or(Error::NOT_FOUND)
+}
+
+/// Returns `range` of the value that a lookup of `key` has found, or of one that has replaced it.
+pub(crate) async fn read_found(
+    proxy: &LeaderClient,
+    key: &[u8],
+    found: Found,
+    range: Range<u64>,
     deadline: Duration,
-    read: impl Fn(LocatedValue) -> Reading,
-) -> Result<T, Error>
-where
-    Reading: Future<Output = Result<T, EngineError>>,
-{
-    let mut retry = ReadRetry::until(clock::now() + deadline);
-    let mut before: Option<(Located, EngineError)> = None;
+) -> Result<Bytes, Error> {
+    let mut found = match found {
+        Found::Value(value) => return Ok(clamp(&value, &range)),
+        Found::Located(found) => found,
+    };
+    let mut relocator = Relocator::new(proxy, key, deadline);
     loop {
-        let found = proxy.locate(key).await.map_err(Error::from_engine)?;
-        let found = found.ok_or_else(not_found)?;
-        let located = found.located().clone();
-        if let Some((tried, lost)) = before.take() {
-            // An unchanged location means that chunks are missing, and the proxy may not have
-            // noticed yet. A different one means that the value was replaced or moved.
-            if is_same_location(&tried, &located) {
-                let waited = retry.wait(ReadError::Transient(lost)).await;
-                waited.map_err(Error::from_engine)?;
-            } else {
-                let waited = retry.wait(ReadError::Replaced(lost)).await;
-                waited.map_err(|_| contended())?;
-            }
-        }
-        match read(found).await {
+        match read_to_bytes(proxy, found.clone(), range.clone(), deadline).await {
             Ok(value) => return Ok(value),
-            Err(lost @ EngineError::Lost { .. }) => before = Some((located, lost)),
-            Err(error) => retry.wait(error.into()).await.map_err(Error::from_engine)?,
+            Err(error) => found = relocator.after(&found, error).await?,
         }
     }
 }
 
-fn contended() -> Error {
-    let text = "the value was repeatedly replaced before it could be read";
-    Error::new(ErrorKind::Contended, text)
+/// Copies all of `reader`, which must fit, into `buffer`. Returns the number of bytes.
+async fn read_to_slice(
+    mut reader: Reader<LeaderClient>,
+    buffer: &mut [u8],
+    deadline: Duration,
+) -> Result<usize, EngineError> {
+    let mut length = 0;
+    while reader.remaining() > 0 {
+        for piece in next_pieces(&mut reader, deadline).await? {
+            buffer[length..][..piece.len()].copy_from_slice(&piece);
+            length += piece.len();
+        }
+    }
+    Ok(length)
 }
 
 /// Reads a range into a newly allocated buffer.
@@ -205,13 +327,10 @@ async fn read_to_bytes(
     }
     let mut reader = Reader::new(proxy.clone(), found, range);
     let mut value = try_allocate(reader.remaining())?;
-    let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
-    while let Some(pieces) = time::timeout(deadline, reader.next())
-        .await
-        .map_err(timed_out)??
-    {
-        let append = |piece: &Bytes| value.extend_from_slice(piece);
-        pieces.iter().for_each(append);
+    while reader.remaining() > 0 {
+        for piece in next_pieces(&mut reader, deadline).await? {
+            value.extend_from_slice(&piece);
+        }
     }
     Ok(value.into())
 }

@@ -19,6 +19,11 @@ use crate::{error::Error, metadata::Metadata, options::ClientOptions};
 /// Use [`put`](Self::put) to store a value, [`get`](Self::get) to read it into memory,
 /// [`open`](Self::open) to stream it, and [`stat`](Self::stat) to read only its metadata.
 ///
+/// # Failover
+///
+/// If a cache's leader fails, operations wait for the next one. A change is never applied twice: if
+/// the client cannot find out whether it took effect, it returns [`ErrorKind::OutcomeUnknown`].
+///
 /// # Cancellation
 ///
 /// Any future may be dropped at any time. A cancelled change to a key takes effect either
@@ -27,6 +32,7 @@ use crate::{error::Error, metadata::Metadata, options::ClientOptions};
 pub struct Client {
     proxies: ProxySet,
     deadline: Duration,
+    failover_wait: Duration,
 }
 
 impl Client {
@@ -159,6 +165,14 @@ impl Client {
     pub(crate) fn deadline(&self) -> Duration {
         self.deadline
     }
+
+    /// Returns how long a request waits for a cache that does not respond.
+    pub(crate) fn max_wait(&self) -> Duration {
+        match self.failover_wait {
+            Duration::ZERO => self.deadline,
+            wait => wait.min(self.deadline),
+        }
+    }
 }
 
 /// Returns the error for a key that does not exist.
@@ -180,11 +194,18 @@ impl ClientOptions {
         let addresses: Vec<Address> = addresses
             .collect::<Result<_, _>>()
             .map_err(Error::from_engine)?;
-        let deadline = self.proxy.deadline;
-        let connecting = ProxySet::connect(addresses, self.proxy, self.authorities, self.budget);
+        let (deadline, failover_wait) = (self.proxy.deadline, self.failover_wait);
+        let connecting = ProxySet::connect_with_failover(
+            addresses,
+            self.proxy,
+            self.authorities,
+            self.budget,
+            failover_wait,
+        );
         Ok(Client {
             proxies: connecting.await.map_err(Error::from_engine)?,
             deadline,
+            failover_wait,
         })
     }
 }

@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
+mod batch;
 #[cfg(feature = "object_store")]
 mod cache_store;
 mod deprecated;
@@ -14,6 +15,8 @@ mod keys;
 mod metadata;
 mod options;
 mod put;
+mod put_attempt;
+mod relocate;
 mod value_source;
 
 #[cfg(feature = "object_store")]

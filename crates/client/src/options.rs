@@ -29,6 +29,7 @@ const MAX_TTL_MS: u64 = i64::MAX as u64 / 2;
 pub struct ClientOptions {
     pub(crate) proxy: ProxyOptions,
     pub(crate) budget: usize,
+    pub(crate) failover_wait: Duration,
     pub(crate) authorities: Option<PathBuf>,
 }
 
@@ -37,6 +38,7 @@ impl Default for ClientOptions {
         Self {
             proxy: ProxyOptions::default(),
             budget: 256 << 20,
+            failover_wait: Duration::MAX,
             authorities: None,
         }
     }
@@ -47,6 +49,16 @@ impl ClientOptions {
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.proxy.deadline = deadline;
+        self
+    }
+
+    /// Sets how long an operation waits for the next leader when the current one fails. Defaults to
+    /// the [`deadline`](Self::deadline), which is also the maximum.
+    ///
+    /// With zero, operations fail immediately, and the client uses only the configured addresses.
+    #[must_use]
+    pub fn failover_wait(mut self, wait: Duration) -> Self {
+        self.failover_wait = wait;
         self
     }
 

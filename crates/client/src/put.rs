@@ -4,14 +4,16 @@ use std::error;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use infinicache_engine::{CommitOutcome, Source, overwrite, upload};
 use tokio::io::AsyncRead;
 
+#[cfg(doc)]
+use crate::error::ErrorKind;
 use crate::{
-    error::{Error, ErrorKind},
+    error::Error,
     handle::Client,
     metadata::Version,
     options::PutOptions,
+    put_attempt::{Failure, store, store_bytes},
     value_source::{StreamSource, TimeoutReader},
 };
 
@@ -71,14 +73,14 @@ impl Client {
         value: impl Into<Bytes>,
         options: PutOptions,
     ) -> Result<Version, Error> {
-        let value = value.into();
-        let options = options.size(value.len() as u64);
-        self.store(key.as_ref(), value, options).await
+        let key = key.as_ref();
+        store_bytes(self.proxy(key), key, value.into(), options).await
     }
 
     /// Streams the contents of `reader` into the value of `key`, and returns the new version.
     ///
-    /// Only a few stripes of the value are buffered at a time.
+    /// Only a few stripes of the value are buffered at a time, so the client cannot send it again.
+    /// A failover during the transfer fails the put with [`ErrorKind::Unreachable`].
     ///
     /// ```no_run
     /// # async fn run(client: infinicache_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -100,12 +102,15 @@ impl Client {
         options: PutOptions,
     ) -> Result<Version, Error> {
         let source = infinicache_engine::Stream(TimeoutReader::new(reader, self.deadline()));
-        self.store(key.as_ref(), source, options).await
+        let key = key.as_ref();
+        let stored = store(self.proxy(key), key, source, options).await;
+        stored.map_err(Failure::into_error)
     }
 
     /// Writes the items of `stream` as the value of `key`, and returns the new version.
     ///
-    /// Only a few stripes of the value are buffered at a time.
+    /// Only a few stripes of the value are buffered at a time, so the client cannot send it again.
+    /// A failover during the transfer fails the put with [`ErrorKind::Unreachable`].
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -133,28 +138,8 @@ impl Client {
         E: Into<Box<dyn error::Error + Send + Sync>>,
     {
         let source = StreamSource::new(stream, self.deadline());
-        self.store(key.as_ref(), source, options).await
-    }
-
-    async fn store(
-        &self,
-        key: &[u8],
-        source: impl Source,
-        options: PutOptions,
-    ) -> Result<Version, Error> {
-        let (proxy, terms) = (self.proxy(key), options.write_options());
-        let sent = if terms.is_blind() {
-            overwrite(proxy, key, options.size, source).await
-        } else {
-            upload(proxy, key, options.size, source).await
-        };
-        let committed = sent.map_err(Error::from_engine)?.commit(&terms).await;
-        match committed.map_err(Error::from_commit)? {
-            CommitOutcome::Stored { version, .. } => Ok(Version::from_wire(version)),
-            CommitOutcome::ConditionFailed { .. } => {
-                let text = "the put's condition was not met";
-                Err(Error::new(ErrorKind::PreconditionFailed, text))
-            }
-        }
+        let key = key.as_ref();
+        let stored = store(self.proxy(key), key, source, options).await;
+        stored.map_err(Failure::into_error)
     }
 }

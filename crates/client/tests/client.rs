@@ -1,5 +1,6 @@
 //! Tests the client against a fake proxy over real sockets.
 
+mod batches;
 mod proxy;
 #[path = "../../core/engine/tests/support/mod.rs"]
 mod support;
@@ -332,19 +333,50 @@ async fn error_replies_map_to_error_kinds() {
     proxy.refuse("IC.OPEN", "OOM full");
     assert_eq!(kind(client.put("key", "x").await), ErrorKind::NoRoom);
     proxy.refuse("IC.COMMIT", "NOWRITE gone");
-    assert_eq!(kind(client.put("key", "x").await), ErrorKind::Unreachable);
+    let streamed = client.put_reader("key", &b"x"[..], PutOptions::default());
+    assert_eq!(kind(streamed.await), ErrorKind::Unreachable);
     proxy.refuse("IC.COMMIT", "TRYAGAIN timed out: no quorum");
     assert_eq!(
         kind(client.put("key", "x").await),
         ErrorKind::OutcomeUnknown
     );
-    proxy.refuse("IC.LOCATE", "LOADING starting");
+    proxy.refuse("IC.LOCATE", "TRYAGAIN too few nodes");
     assert_eq!(kind(client.get("key").await), ErrorKind::Unreachable);
     proxy.refuse("DEL", "ERR no");
     assert_eq!(kind(client.delete("key").await), ErrorKind::InvalidInput);
     proxy.refuse("DEL", "NOPERM no");
     assert_eq!(kind(client.delete("key").await), ErrorKind::Unauthorized);
     proxy.wait_for_command("IC.ABORT", 1).await;
+}
+
+#[tokio::test]
+async fn requests_wait_for_a_leader_unless_disabled() {
+    let (client, proxy) = start().await;
+    proxy.refuse("IC.OPEN", "LOADING starting");
+    proxy.refuse("IC.COMMIT", "NOWRITE gone");
+    client.put("key", "x").await.unwrap();
+    proxy.refuse("IC.LOCATE", "INDOUBT the leader failed");
+    assert_eq!(client.get("key").await.unwrap(), "x");
+    proxy.refuse("DEL", "INDOUBT the leader failed");
+    assert_eq!(kind(client.delete("key").await), ErrorKind::OutcomeUnknown);
+    assert_eq!(proxy.received("DEL").len(), 1);
+
+    let options = ClientOptions::default().failover_wait(Duration::ZERO);
+    let impatient = options.connect([proxy.address()]).await.unwrap();
+    proxy.refuse("IC.LOCATE", "LOADING starting");
+    assert_eq!(kind(impatient.get("key").await), ErrorKind::Unreachable);
+}
+
+#[tokio::test]
+async fn download_never_continues_with_another_version() {
+    let (client, proxy) = start().await;
+    client.put("key", value(8 * stripe(4))).await.unwrap();
+    let download = client.open("key").await.unwrap();
+    // The fake pool has no leases.
+    client.delete("key").await.unwrap();
+    client.put("key", value(8 * stripe(4))).await.unwrap();
+    assert_eq!(kind(download.bytes().await), ErrorKind::Lost);
+    assert_eq!(proxy.received("IC.LOCATE").len(), 2);
 }
 
 #[tokio::test]

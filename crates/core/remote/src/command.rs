@@ -2,16 +2,16 @@
 
 use infinicache_engine::Error;
 use infinicache_wire::control::ControlCommand;
-use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
+use redis_protocol::resp2::types::BytesFrame;
 use serde::de::DeserializeOwned;
 
 use crate::{
     connection::Owner,
     control::{
         Control,
-        Repeat::{self, Harmless, Never},
+        Repeat::{self, Harmless, Never, SameLeader},
     },
-    error_reply::parse_error_reply,
+    error_reply::{document, unexpected},
 };
 
 impl Control {
@@ -44,10 +44,9 @@ impl Control {
         let requests: Vec<_> = commands.iter().map(ControlCommand::encode).collect();
         let read = |reply| match reply {
             BytesFrame::Null => Ok(None),
-            BytesFrame::Error(text) => Err(parse_error_reply(&text)),
             reply => document(reply).map(Some),
         };
-        let replies = self.pipeline(&requests).await?;
+        let (replies, _) = self.exchange(Harmless, &requests).await?;
         Ok(replies.into_iter().map(read).collect())
     }
 
@@ -71,22 +70,13 @@ impl Control {
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
         ControlCommand::Commit { .. } | ControlCommand::ReleaseWrite { .. } => Never,
+        ControlCommand::Abort { .. } | ControlCommand::Release { .. } => SameLeader,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }
         | ControlCommand::Reserve { .. }
         | ControlCommand::Replace { .. }
-        | ControlCommand::Abort { .. }
         | ControlCommand::Locate { .. }
-        | ControlCommand::Release { .. }
         | ControlCommand::Link => Harmless,
-    }
-}
-
-fn document<T: DeserializeOwned>(answer: BytesFrame) -> Result<T, Error> {
-    match answer {
-        BytesFrame::BulkString(json) => serde_json::from_slice(&json)
-            .map_err(|error| Error::Protocol(format!("invalid JSON in reply: {error}"))),
-        other => Err(unexpected(&other)),
     }
 }
 
@@ -95,8 +85,4 @@ pub(crate) fn number(answer: BytesFrame) -> Result<u64, Error> {
         BytesFrame::Integer(number) => Ok(u64::try_from(number).unwrap_or(0)),
         other => Err(unexpected(&other)),
     }
-}
-
-pub(crate) fn unexpected(answer: &BytesFrame) -> Error {
-    Error::Protocol(format!("unexpected reply type {:?}", answer.kind()))
 }

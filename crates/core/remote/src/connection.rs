@@ -67,22 +67,23 @@ impl Connection {
         receive(reader, &mut self.buffer).await
     }
 
-    /// Sends several requests in one batch and returns their replies in order.
+    /// Sends both lists of requests in one batch and returns their replies in order.
     ///
     /// Errors and cancellation are as for [`Self::exchange`].
     pub(crate) async fn pipeline(
         &mut self,
-        requests: &[Vec<Bytes>],
+        requests: [&[Vec<Bytes>]; 2],
     ) -> io::Result<Vec<BytesFrame>> {
         let mut encoded = BytesMut::new();
-        for request in requests {
+        let count = requests[0].len() + requests[1].len();
+        for request in requests.into_iter().flatten() {
             request::encode(&mut encoded, request);
         }
         let (reader, writer) = &mut *self.socket.lock().await;
         let buffer = &mut self.buffer;
         let receive_all = async {
-            let mut replies = Vec::with_capacity(requests.len());
-            for _ in requests {
+            let mut replies = Vec::with_capacity(count);
+            for _ in 0..count {
                 replies.push(receive(reader, buffer).await?);
             }
             Ok(replies)

@@ -5,7 +5,6 @@
 
 use std::{
     io,
-    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -95,9 +94,9 @@ impl Connector {
     }
 
     /// Returns a connector with the same settings for another replica of the same cache.
-    pub(crate) fn for_replica(&self, address: SocketAddr) -> Self {
+    pub(crate) fn for_replica(&self, address: String) -> Self {
         Self {
-            address: address.to_string(),
+            address,
             login: self.login.clone(),
             tls: self.tls.clone(),
             secret: self.secret.clone(),
@@ -111,6 +110,11 @@ impl Connector {
     /// Returns the proxy's address.
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Returns whether connections use TLS.
+    pub(crate) fn is_tls(&self) -> bool {
+        self.tls.is_some()
     }
 
     /// Opens a connection, authenticates if credentials are set, and selects the database.

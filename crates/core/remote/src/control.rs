@@ -1,78 +1,81 @@
-//! Sends requests to a proxy over a pool of persistent connections.
+//! Sends requests to a proxy over a pool of persistent connections, and retries them on the next
+//! leader where that is safe.
 
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use infinicache_engine::Error;
-use parking_lot::{Mutex, MutexGuard};
+use infinicache_host::clock;
+use infinicache_wire::control::ControlCommand;
+use parking_lot::Mutex;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{sync::Semaphore, time};
 use tracing::debug;
 
 use crate::{
     connection::{Connection, Owner},
-    connector::Connector,
-    error_reply::parse_error_reply,
+    endpoint::Endpoint,
+    error_reply::{Interruption, duplicate, parse_error_reply},
+    releases::Releases,
 };
+
+/// How often a request is resent to an unchanged leader after its connection broke.
+const MAX_RESENDS: u32 = 2;
 
 /// The retry policy for a request that may already have been received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
     /// The request is safe to repeat.
     Harmless,
+    /// The request is safe to repeat, but means nothing to another leader.
+    SameLeader,
     /// The request is not idempotent.
     Never,
 }
 
-/// One round trip: a single request, or a pipeline of them.
-trait Exchange {
-    type Reply;
+/// The replies to a pipeline, and a guard that keeps their connection open.
+type Replies = (Vec<BytesFrame>, Owner);
 
-    fn over(
-        &self,
-        connection: &mut Connection,
-    ) -> impl Future<Output = io::Result<Self::Reply>> + Send;
-}
-
-impl Exchange for [Bytes] {
-    type Reply = BytesFrame;
-
-    async fn over(&self, connection: &mut Connection) -> io::Result<BytesFrame> {
-        connection.exchange(self).await
-    }
-}
-
-impl Exchange for [Vec<Bytes>] {
-    type Reply = Vec<BytesFrame>;
-
-    async fn over(&self, connection: &mut Connection) -> io::Result<Vec<BytesFrame>> {
-        connection.pipeline(self).await
-    }
-}
-
-/// A bounded pool of connections to one proxy, with one connection per concurrent request.
+/// A bounded pool of connections to one cache, with one connection per concurrent request.
 #[derive(Debug)]
 pub struct Control {
-    connector: Arc<Connector>,
-    idle: Mutex<Vec<Connection>>,
+    endpoint: Arc<Endpoint>,
+    /// The idle connections, each with its generation.
+    idle: Mutex<Vec<(Connection, u64)>>,
     slots: Semaphore,
+    releases: Releases,
     deadline: Duration,
 }
 
 impl Control {
     /// Creates a pool of up to `connections` connections. Requests time out after `deadline`.
-    pub(crate) fn new(connector: Arc<Connector>, connections: usize, deadline: Duration) -> Self {
+    pub(crate) fn new(endpoint: Arc<Endpoint>, connections: usize, deadline: Duration) -> Self {
         Self {
-            connector,
+            endpoint,
             idle: Mutex::default(),
             slots: Semaphore::new(connections),
+            releases: Releases::default(),
             deadline,
         }
     }
 
-    /// Returns the connector that opens new connections.
-    pub(crate) fn connector(&self) -> &Connector {
-        &self.connector
+    /// Returns the endpoint that opens new connections.
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns the releases that are sent ahead of the next request.
+    pub(crate) fn releases(&self) -> &Releases {
+        &self.releases
+    }
+
+    /// Sends the queued releases on their own.
+    pub(crate) async fn send_releases(&self) -> Result<(), Error> {
+        if !self.releases.is_empty() {
+            self.exchange(Repeat::SameLeader, &[]).await?;
+        }
+        Ok(())
     }
 
     /// Sends a request and returns its reply.
@@ -95,72 +98,95 @@ impl Control {
 
     /// Like [`Self::request`], for a request that opens a write or a read lease. Also returns a
     /// guard that keeps the owning connection open.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::request`].
     pub(crate) async fn request_with_owner(
         &self,
         repeat: Repeat,
         request: Vec<Bytes>,
     ) -> Result<(BytesFrame, Owner), Error> {
-        match self
-            .with_timeout(self.exchange(repeat, &request[..]))
-            .await?
-        {
-            (BytesFrame::Error(text), _) => Err(parse_error_reply(&text)),
-            answer => Ok(answer),
+        let mut replies = self.pipeline(repeat, &[request]).boxed().await;
+        replies.pop().expect("each request has a result")
+    }
+
+    /// Like [`Self::request_with_owner`] for each of `requests`, in one round trip.
+    pub(crate) async fn pipeline(
+        &self,
+        repeat: Repeat,
+        requests: &[Vec<Bytes>],
+    ) -> Vec<Result<(BytesFrame, Owner), Error>> {
+        match self.exchange(repeat, requests).await {
+            Ok((replies, owner)) => {
+                let result = |reply| match reply {
+                    BytesFrame::Error(text) => Err(parse_error_reply(&text)),
+                    reply => Ok((reply, owner.clone())),
+                };
+                replies.into_iter().map(result).collect()
+            }
+            Err(error) => {
+                let copies = requests.iter().skip(1).map(|_| Err(duplicate(&error)));
+                let mut results: Vec<_> = copies.collect();
+                results.push(Err(error));
+                results
+            }
         }
     }
 
-    /// Sends requests that are safe to repeat in one round trip, and returns their replies in
-    /// order, error replies included.
-    ///
-    /// # Errors
-    ///
-    /// If the replies do not all arrive before the deadline.
-    pub(crate) async fn pipeline(&self, requests: &[Vec<Bytes>]) -> Result<Vec<BytesFrame>, Error> {
-        let exchange = self.exchange(Repeat::Harmless, requests);
-        Ok(self.with_timeout(exchange).await?.0)
-    }
-
-    async fn with_timeout<T>(
-        &self,
-        exchange: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        let answered = time::timeout(self.deadline, exchange).await;
-        answered.unwrap_or(Err(Error::TimedOut("the proxy did not respond".into())))
-    }
-
-    async fn exchange<R: Exchange + ?Sized>(
+    /// Sends `requests` in one round trip, and returns their replies, error replies included.
+    pub(crate) async fn exchange(
         &self,
         repeat: Repeat,
-        request: &R,
-    ) -> Result<(R::Reply, Owner), Error> {
+        requests: &[Vec<Bytes>],
+    ) -> Result<Replies, Error> {
+        let (began, mut retries) = (clock::now(), 0);
+        loop {
+            let generation = self.endpoint.generation();
+            let remaining = self.deadline.saturating_sub(clock::now() - began);
+            // Boxed, or the futures of callers would nest too deeply to compile.
+            let attempt = self.attempt(repeat, requests).boxed();
+            let result = time::timeout(remaining, attempt).await;
+            let result = result.map_err(|_| Error::TimedOut("the proxy did not respond".into()))?;
+            let Some(limit) = retry_limit(repeat, &result) else {
+                return result;
+            };
+            let is_changed = || self.endpoint.generation() != generation;
+            let has_leader = retries == 0 && is_changed()
+                || self.endpoint.wait_for_leader(began, retries).boxed().await;
+            if !has_leader || retries >= limit && !is_changed() {
+                return result;
+            }
+            retries += 1;
+        }
+    }
+
+    async fn attempt(&self, repeat: Repeat, requests: &[Vec<Bytes>]) -> Result<Replies, Error> {
         let _slot = self.slots.acquire().await.expect("never closed");
         let mut used = self.take_idle();
         loop {
             let is_used = used.is_some();
-            let mut connection = match used.take() {
-                Some(connection) => connection,
-                None => self.connector.open().await?,
+            let (mut connection, generation) = match used.take() {
+                Some(idle) => idle,
+                None => Box::pin(self.connect(repeat)).await?,
             };
-            match request.over(&mut connection).await {
-                Ok(answer) => {
+            let sending = self.send_over(&mut connection, generation, repeat, requests);
+            match self.endpoint.unless_stuck(generation, sending).await {
+                Ok(Ok(replies)) => {
                     let owner = connection.owner();
-                    self.idle().push(connection);
-                    return Ok((answer, owner));
+                    // If the pipeline is repeated, closing ends what its first attempt has opened.
+                    if replies.len() <= 1 || Interruption::first(&replies).is_none() {
+                        self.idle.lock().push((connection, generation));
+                    }
+                    return Ok((replies, owner));
                 }
                 // The peer may have just closed the idle connection. Retry once on a new one.
-                Err(error) if is_used && repeat == Repeat::Harmless => {
-                    debug!(proxy = self.connector.address(), %error, "idle connection failed; reconnecting");
+                Ok(Err(error)) if is_used && repeat != Repeat::Never => {
+                    let proxy = self.endpoint.configured().address();
+                    debug!(proxy, %error, "idle connection failed; reconnecting");
                 }
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                     return Err(Error::Protocol(error.to_string()));
                 }
-                Err(source) => {
+                Ok(Err(source)) | Err(source) => {
                     return Err(Error::Connection {
-                        address: self.connector.address().to_owned(),
+                        address: self.endpoint.configured().address().to_owned(),
                         source,
                         is_sent: true,
                     });
@@ -169,18 +195,73 @@ impl Control {
         }
     }
 
+    async fn connect(&self, repeat: Repeat) -> Result<(Connection, u64), Error> {
+        let (endpoint, must_reply) = (&self.endpoint, repeat == Repeat::Never);
+        let before = endpoint.generation();
+        let opened = endpoint.unless_stuck(before, endpoint.open(must_reply));
+        let stuck = |error| endpoint.configured().connection_error(error);
+        let connection = opened.await.map_err(stuck)??;
+        // The proxy's first reply may itself have started a generation.
+        let generation = if must_reply {
+            endpoint.generation()
+        } else {
+            before
+        };
+        Ok((connection, generation))
+    }
+
+    /// Sends the queued releases and `requests`, and returns the replies to the latter.
+    async fn send_over(
+        &self,
+        connection: &mut Connection,
+        generation: u64,
+        repeat: Repeat,
+        requests: &[Vec<Bytes>],
+    ) -> io::Result<Vec<BytesFrame>> {
+        let releases = match repeat {
+            // A follower could not tell the outcome of a change that is pipelined behind others.
+            Repeat::Never => Vec::new(),
+            _ => self.releases.take(generation),
+        };
+        let mut ahead = Vec::with_capacity(releases.len());
+        for release in &releases {
+            let lease = release.lease;
+            ahead.push(ControlCommand::Release { lease }.encode());
+        }
+        let mut replies = connection.pipeline([&ahead, requests]).await?;
+        replies.drain(..ahead.len());
+        Ok(replies)
+    }
+
     /// Takes the most recently used idle connection that still appears to be open.
-    fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle();
-        while let Some(connection) = idle.pop() {
+    fn take_idle(&self) -> Option<(Connection, u64)> {
+        let (mut idle, current) = (self.idle.lock(), self.endpoint.generation());
+        idle.retain(|(_, generation)| *generation == current);
+        while let Some((connection, generation)) = idle.pop() {
             if connection.is_reusable() {
-                return Some(connection);
+                return Some((connection, generation));
             }
         }
         None
     }
+}
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
-        self.idle.lock()
+/// Returns how often a request with this result may be retried on an unchanged leader, or `None` if
+/// it must not be retried even on a new one.
+fn retry_limit(repeat: Repeat, result: &Result<Replies, Error>) -> Option<u32> {
+    let is_loading = |reply| Interruption::of(reply) == Some(Interruption::Loading);
+    match (repeat, result) {
+        (Repeat::SameLeader, _) => None,
+        (_, Err(Error::Unreachable(_) | Error::Connection { is_sent: false, .. })) => {
+            Some(u32::MAX)
+        }
+        (Repeat::Never, Ok((replies, _))) => replies.iter().all(is_loading).then_some(u32::MAX),
+        (Repeat::Harmless, Ok((replies, _))) => Some(match Interruption::first(replies)? {
+            Interruption::Loading => u32::MAX,
+            Interruption::InDoubt => MAX_RESENDS,
+            Interruption::TryAgain => 0,
+        }),
+        (Repeat::Harmless, Err(Error::Connection { .. })) => Some(MAX_RESENDS),
+        (_, Err(_)) => None,
     }
 }

@@ -1,9 +1,11 @@
-//! Converts between a proxy's Redis error replies and [`Error`].
+//! Converts between [`Error`] and a proxy's error replies or invalid replies.
 
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr};
 
 use infinicache_engine::Error;
 use infinicache_wire::front;
+use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
+use serde::de::DeserializeOwned;
 
 /// The reason given when a server does not know the `IC.*` commands.
 const PLAIN_REDIS: &str = "the server is a plain Redis, not infinicache";
@@ -47,6 +49,77 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
         "ERR" if rejects_our_command(rest) => plain_redis(),
         "ERR" => Error::Refused(rest.into()),
         _ => Error::Refused(text.into()),
+    }
+}
+
+/// An error reply that a failover can cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Interruption {
+    /// No leader is ready, and the command did not run.
+    Loading,
+    /// The leader failed before replying.
+    InDoubt,
+    /// Too few nodes respond, possibly because they follow another leader.
+    TryAgain,
+}
+
+impl Interruption {
+    /// Classifies a reply by its error prefix.
+    pub(crate) fn of(reply: &BytesFrame) -> Option<Self> {
+        let BytesFrame::Error(text) = reply else {
+            return None;
+        };
+        match text.split(' ').next()? {
+            "LOADING" => Some(Self::Loading),
+            "INDOUBT" => Some(Self::InDoubt),
+            "TRYAGAIN" => Some(Self::TryAgain),
+            _ => None,
+        }
+    }
+
+    /// Returns the first interruption among `replies`.
+    pub(crate) fn first(replies: &[BytesFrame]) -> Option<Self> {
+        replies.iter().find_map(Self::of)
+    }
+}
+
+/// Parses a JSON reply, or returns the error that was sent instead.
+pub(crate) fn document<T: DeserializeOwned>(reply: BytesFrame) -> Result<T, Error> {
+    match reply {
+        BytesFrame::BulkString(json) => serde_json::from_slice(&json)
+            .map_err(|error| Error::Protocol(format!("invalid JSON in reply: {error}"))),
+        BytesFrame::Error(text) => Err(parse_error_reply(&text)),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Returns the error for a reply of the wrong type.
+pub(crate) fn unexpected(reply: &BytesFrame) -> Error {
+    Error::Protocol(format!("unexpected reply type {:?}", reply.kind()))
+}
+
+/// Copies the error of a pipeline, for each of its requests.
+pub(crate) fn duplicate(error: &Error) -> Error {
+    let copy = |source: &io::Error| io::Error::new(source.kind(), source.to_string());
+    match error {
+        Error::Miss => Error::Miss,
+        &Error::Lost { have, need } => Error::Lost { have, need },
+        Error::OutOfMemory(text) => Error::OutOfMemory(text.clone()),
+        Error::NoWrite => Error::NoWrite,
+        Error::Refused(text) => Error::Refused(text.clone()),
+        Error::TimedOut(text) => Error::TimedOut(text.clone()),
+        Error::Unreachable(text) => Error::Unreachable(text.clone()),
+        Error::Connection {
+            address,
+            source,
+            is_sent,
+        } => Error::Connection {
+            address: address.clone(),
+            source: copy(source),
+            is_sent: *is_sent,
+        },
+        Error::Io(source) => Error::Io(copy(source)),
+        Error::Protocol(text) => Error::Protocol(text.clone()),
     }
 }
 

@@ -40,7 +40,7 @@ impl LeaderClient {
     ///
     /// Fails if the leader is unreachable or rejects the client.
     pub async fn forward_client(&self, peer: &str) -> Result<ForwardedConnection, Error> {
-        let connector = self.control().connector();
+        let connector = self.control().endpoint().configured();
         let mut connection = connector.open().await?;
         let request = [
             Bytes::from_static(front::COMMAND.as_bytes()),

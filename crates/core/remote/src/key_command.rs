@@ -7,11 +7,12 @@ use infinicache_engine::Error;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
-    command::{number, unexpected},
+    command::number,
     control::{
         Control,
         Repeat::{self, Harmless, Never},
     },
+    error_reply::unexpected,
 };
 
 /// The `COUNT` of a `SCAN`: how many keys the proxy examines per reply.
@@ -57,6 +58,14 @@ impl Control {
     pub async fn exists(&self, key: &[u8]) -> Result<bool, Error> {
         self.request_bool(Harmless, [word("EXISTS"), copied(key)])
             .await
+    }
+
+    /// Like [`Self::exists`] for each of `keys`, in one round trip.
+    pub async fn exists_many(&self, keys: &[Bytes]) -> Vec<Result<bool, Error>> {
+        let request = |key: &Bytes| vec![word("EXISTS"), key.clone()];
+        let requests: Vec<_> = keys.iter().map(request).collect();
+        let replies = self.pipeline(Harmless, &requests).await.into_iter();
+        replies.map(|reply| Ok(number(reply?.0)? > 0)).collect()
     }
 
     /// Sets the time to live of `key`, with millisecond precision. Returns whether the key exists.

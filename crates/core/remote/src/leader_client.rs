@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use infinicache_engine::{
     Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, WriteOptions,
 };
@@ -16,14 +17,15 @@ use infinicache_erasure::{Code, Geometry, UNIT_MAX};
 use infinicache_host::{clock, hash::HashMap, random, task};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::{
-    MemberId, Secret, WriteId,
+    MemberId, Secret, Version, WriteId,
     control::{CommitReply, ControlCommand, Located, Opened, Placed, PoolStatus},
     token::Permission,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, oneshot},
+    time,
 };
 use tracing::debug;
 
@@ -31,11 +33,14 @@ use crate::{
     address::{Address, Login},
     connection::Owner,
     connector::{Connector, DIAL_DEADLINE, MAX_BACKOFF},
-    control::Control,
-    direct::{Direct, Routed},
-    error_reply::plain_redis,
+    control::{Control, Repeat},
+    direct::{Direct, EarlyReads, Registration, Routed},
+    endpoint::Endpoint,
+    error_reply::{document, plain_redis},
     pool_status::{StatusCache, propose},
+    recent::RecentReads,
     relay::{Relay, Relayed},
+    releases::Release,
 };
 
 /// The maximum number of background notifications in flight. Further ones are dropped, and the
@@ -93,8 +98,13 @@ struct Inner {
     latencies: LatencyTracker,
     seed: AtomicU64,
     messages: Arc<Semaphore>,
-    /// The connection that owns each open write.
-    owners: Mutex<HashMap<WriteId, Owner>>,
+    /// The connection that owns each open write, and its routes.
+    writes: Mutex<HashMap<WriteId, (Owner, Option<Registration>)>>,
+    recent: RecentReads,
+    /// False once the leader has refused to return a small value itself.
+    may_fetch_values: AtomicBool,
+    /// The highest version that the leader has reported.
+    latest: Mutex<Version>,
     runtime: Handle,
 }
 
@@ -106,16 +116,18 @@ impl LeaderClient {
         tls: Option<&TlsClient>,
         budget: Budget,
     ) -> Self {
-        Self::with_setup_timeout(at, options, tls, budget, DIAL_DEADLINE)
+        Self::with_waits(at, options, tls, budget, DIAL_DEADLINE, Duration::ZERO)
     }
 
-    /// Like [`Self::new`], but waits up to `setup_timeout` for the replies to `AUTH` and `SELECT`.
-    pub(crate) fn with_setup_timeout(
+    /// Like [`Self::new`], but waits up to `setup_timeout` for the replies to `AUTH` and `SELECT`,
+    /// and up to `failover_wait` for the next leader.
+    pub(crate) fn with_waits(
         at: Address,
         options: &ProxyOptions,
         tls: Option<&TlsClient>,
         budget: Budget,
         setup_timeout: Duration,
+        failover_wait: Duration,
     ) -> Self {
         let address = at.to_string();
         let login = at.login().or(options.login.as_ref());
@@ -123,11 +135,12 @@ impl LeaderClient {
         let tls = tls.map(|tls| (tls.clone(), at.server_name().to_owned()));
         let connector = Connector::new(address.clone(), login.cloned(), tls);
         let connector = connector.with(options.secret.clone(), options.max_backoff);
-        let connector = Arc::new(connector.with_setup(at.database(), setup_timeout));
+        let connector = connector.with_setup(at.database(), setup_timeout);
+        let endpoint = Endpoint::new(connector, failover_wait.min(options.deadline));
         Self(Arc::new(Inner {
             address,
-            control: Control::new(connector.clone(), options.connections, options.deadline),
-            relay: Arc::new(Relay::new(connector, options.links)),
+            control: Control::new(endpoint.clone(), options.connections, options.deadline),
+            relay: Arc::new(Relay::new(endpoint, options.links)),
             // Links to nodes are not encrypted.
             direct: (options.is_direct && !at.is_tls()).then(Direct::new),
             view: StatusCache::default(),
@@ -135,12 +148,15 @@ impl LeaderClient {
             latencies: LatencyTracker::default(),
             seed: AtomicU64::new(random::u64().unwrap_or(0)),
             messages: Arc::new(Semaphore::new(MAX_NOTIFICATIONS)),
-            owners: Mutex::default(),
+            writes: Mutex::default(),
+            recent: RecentReads::default(),
+            may_fetch_values: AtomicBool::new(true),
+            latest: Mutex::default(),
             runtime: Handle::current(),
         }))
     }
 
-    /// Returns the proxy's address as `host:port`.
+    /// Returns the configured address as `host:port`.
     pub fn address(&self) -> &str {
         &self.0.address
     }
@@ -148,6 +164,32 @@ impl LeaderClient {
     /// Returns the connection pool for sending commands.
     pub fn control(&self) -> &Control {
         &self.0.control
+    }
+
+    pub(crate) fn direct(&self) -> Option<&Arc<Direct>> {
+        self.0.direct.as_ref()
+    }
+
+    pub(crate) fn recent(&self) -> &RecentReads {
+        &self.0.recent
+    }
+
+    pub(crate) fn may_fetch_values(&self) -> bool {
+        self.0.may_fetch_values.load(Relaxed)
+    }
+
+    pub(crate) fn stop_fetching_values(&self) {
+        self.0.may_fetch_values.store(false, Relaxed);
+    }
+
+    /// Returns the highest version that the leader has reported. Later commits get higher ones.
+    pub(crate) fn latest_version(&self) -> Version {
+        *self.0.latest.lock()
+    }
+
+    fn observe(&self, version: Version) {
+        let mut latest = self.0.latest.lock();
+        *latest = version.max(*latest);
     }
 
     /// Fetches and caches the pool's status.
@@ -158,6 +200,9 @@ impl LeaderClient {
             .query(&ControlCommand::Nodes)
             .await
             .map(Arc::new);
+        if let Ok(status) = &fetched {
+            self.0.control.endpoint().learn(status);
+        }
         self.0
             .view
             .fetched(fetched.as_ref().ok().cloned(), clock::now());
@@ -263,47 +308,65 @@ impl LeaderClient {
 
     /// Drops the routes of a write that sends no more units, and returns its connection guard.
     pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
-        if let Some(direct) = &self.0.direct {
-            direct.forget(write, Permission::Put);
-        }
-        self.owners().remove(&write)
+        self.0.writes.lock().remove(&write).map(|(owner, _)| owner)
     }
 
-    fn owners(&self) -> MutexGuard<'_, HashMap<WriteId, Owner>> {
-        self.0.owners.lock()
-    }
-
-    async fn propose_and_open(
+    /// Opens a write for each key and size, in one round trip. This runs to completion even if the
+    /// caller is canceled, so that no write is left open.
+    pub(crate) async fn open_writes(
         &self,
-        key: &[u8],
+        values: Vec<(Bytes, Option<u64>)>,
+        blind: bool,
+    ) -> Vec<Result<Unclaimed, Error>> {
+        let (sender, receiver) = oneshot::channel();
+        let (proxy, view, count) = (self.clone(), self.cached_status(), values.len());
+        let open = |(key, size)| {
+            self.open_command(view.as_deref(), key, size, blind)
+                .encode()
+        };
+        let requests: Vec<_> = values.into_iter().map(open).collect();
+        self.0.runtime.spawn(task::scoped(async move {
+            let replies = proxy.control().pipeline(Repeat::Harmless, &requests).await;
+            let opened = replies.into_iter().map(|reply| {
+                let (reply, owner) = reply?;
+                Ok(proxy.on_opened(view.as_deref(), document(reply)?, owner))
+            });
+            // If the caller was canceled, dropping the guards aborts the writes.
+            let _ = sender.send(opened.collect());
+        }));
+        let stopped = |_| {
+            Err(Error::Unreachable(
+                "the client's runtime is shutting down".into(),
+            ))
+        };
+        let opened = receiver.await;
+        opened.unwrap_or_else(|_| (0..count).map(stopped).collect())
+    }
+
+    fn open_command(
+        &self,
+        view: Option<&PoolStatus>,
+        key: Bytes,
         size: Option<u64>,
         blind: bool,
-    ) -> Result<Opened, Error> {
+    ) -> ControlCommand {
+        self.0.recent.remove(&key);
         let seed = self.0.seed.fetch_add(1, Relaxed);
         let is_slow = |member| self.0.latencies.is_slow(member, clock::now());
-        let view = self.cached_status();
-        let proposal = view
-            .as_ref()
-            .map_or(Vec::new(), |view| propose(view, size, seed, is_slow));
-        let open = ControlCommand::Open {
-            key: Bytes::copy_from_slice(key),
+        ControlCommand::Open {
+            key,
             size,
-            proposal,
+            proposal: view.map_or(Vec::new(), |view| propose(view, size, seed, is_slow)),
             direct: self.0.direct.is_some(),
             blind,
-        };
-        let answer: Option<(Opened, Owner)> = self.0.control.query_with_owner(&open).await?;
-        let no_write = || Error::Protocol("unexpected nil reply to IC.OPEN".into());
-        let (mut opened, owner) = answer.ok_or_else(no_write)?;
-        self.owners().insert(opened.write, owner);
-        if let Some(direct) = &self.0.direct {
-            direct.register(
-                opened.write,
-                Permission::Put,
-                std::mem::take(&mut opened.routes),
-                &[],
-            );
         }
+    }
+
+    fn on_opened(&self, view: Option<&PoolStatus>, mut opened: Opened, owner: Owner) -> Unclaimed {
+        let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
+        let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
+        let routes = self.direct().map(register);
+        self.0.writes.lock().insert(write, (owner, routes));
         // Only unknown members imply a stale status. An overwrite may ignore the proposal.
         let is_known = |id: &MemberId| {
             view.iter()
@@ -313,7 +376,25 @@ impl LeaderClient {
         if !opened.members.iter().all(is_known) {
             self.0.view.mark_stale();
         }
-        Ok(opened)
+        Unclaimed {
+            proxy: self.clone(),
+            opened: Some(opened),
+        }
+    }
+
+    /// Ends `write` if `reply` is final, and returns the outcome.
+    pub(crate) fn on_commit_reply(
+        &self,
+        write: WriteId,
+        reply: CommitReply,
+    ) -> CommitOutcome<LocatedValue> {
+        if let CommitReply::Stored { version } = reply {
+            self.observe(version);
+        }
+        if !matches!(reply, CommitReply::Incomplete { .. }) {
+            self.finish_sending(write);
+        }
+        reply.into()
     }
 }
 
@@ -350,22 +431,12 @@ impl Pool for LeaderClient {
         view.map_or(PRESUMED_DATA, |view| usize::from(view.data).max(1)) * UNIT_MAX
     }
 
-    /// Runs to completion even if the caller is canceled, so that no write is left open.
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
-        let (sender, receiver) = oneshot::channel();
-        let (proxy, key) = (self.clone(), key.to_vec());
-        self.0.runtime.spawn(task::scoped(async move {
-            let opened = proxy.propose_and_open(&key, size, blind).await;
-            let guarded = opened.map(|opened| Unclaimed {
-                proxy,
-                opened: Some(opened),
-            });
-            // If the caller was canceled, dropping the guard aborts the write.
-            let _ = sender.send(guarded);
-        }));
-        let stopped = || Error::Unreachable("the client's runtime is shutting down".into());
-        let mut unclaimed = receiver.await.map_err(|_| stopped())??;
-        unclaimed.opened.take().ok_or_else(stopped)
+        let value = (Bytes::copy_from_slice(key), size);
+        let opened = self.open_writes(vec![value], blind).boxed().await.pop();
+        opened
+            .expect("each write has a result")
+            .map(Unclaimed::claim)
     }
 
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
@@ -396,11 +467,8 @@ impl Pool for LeaderClient {
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
         let terms = *terms;
         let commit = ControlCommand::Commit { write, size, terms };
-        let reply: CommitReply = self.0.control.query(&commit).await?;
-        if !matches!(reply, CommitReply::Incomplete { .. }) {
-            self.finish_sending(write);
-        }
-        Ok(reply.into())
+        let reply = self.0.control.query(&commit).await?;
+        Ok(self.on_commit_reply(write, reply))
     }
 
     fn abort(&self, write: WriteId) {
@@ -416,9 +484,16 @@ impl Pool for LeaderClient {
 }
 
 /// An open write that its caller has not received yet. Dropping it aborts the write.
-struct Unclaimed {
+pub(crate) struct Unclaimed {
     proxy: LeaderClient,
     opened: Option<Opened>,
+}
+
+impl Unclaimed {
+    /// Makes the caller responsible for ending the write.
+    pub(crate) fn claim(mut self) -> Opened {
+        self.opened.take().expect("claimed only once")
+    }
 }
 
 impl Drop for Unclaimed {
@@ -435,13 +510,14 @@ pub struct LocatedValue(Arc<LocatedInner>);
 
 #[derive(Debug)]
 struct LocatedInner {
-    proxy: LeaderClient,
     located: Located,
     /// The expiry time on the local clock.
     expires_at: Option<SystemTime>,
     geometry: Geometry,
     /// For each chunk, true if it turned out to be missing or corrupt.
     is_lost: Vec<AtomicBool>,
+    _early: Option<EarlyReads>,
+    routes: Option<Arc<Registration>>,
     _lease: Option<ReadLease>,
 }
 
@@ -449,9 +525,8 @@ struct LocatedInner {
 #[derive(Debug)]
 struct ReadLease {
     proxy: LeaderClient,
-    number: u64,
-    /// Keeps the lease's connection open, if nothing else does.
-    _owner: Option<Owner>,
+    /// `None` once it has been queued.
+    release: Option<Release>,
 }
 
 impl LocatedValue {
@@ -462,14 +537,28 @@ impl LocatedValue {
     /// [`Error::Protocol`] if the reply is invalid.
     pub(crate) fn new(
         proxy: LeaderClient,
-        mut located: Located,
+        located: Located,
         owner: Option<Owner>,
     ) -> Result<Self, Error> {
-        let lease = located.lease.take().map(|number| ReadLease {
+        Self::with_early_reads(proxy, located, owner, None)
+    }
+
+    /// Like [`Self::new`], for a value of which some units have already been requested.
+    pub(crate) fn with_early_reads(
+        proxy: LeaderClient,
+        mut located: Located,
+        owner: Option<Owner>,
+        early: Option<EarlyReads>,
+    ) -> Result<Self, Error> {
+        let lease = located.lease.take().map(|lease| ReadLease {
             proxy: proxy.clone(),
-            number,
-            _owner: owner,
+            release: Some(Release {
+                lease,
+                generation: proxy.control().endpoint().generation(),
+                _owner: owner,
+            }),
         });
+        proxy.observe(located.version);
         let code = Code::new(located.data.into(), located.parity.into())
             .map_err(|error| Error::Protocol(error.to_string()))?;
         if located.members.len() != code.width() {
@@ -479,9 +568,9 @@ impl LocatedValue {
         }
         let geometry = Geometry::new(located.size, code);
         let routes = std::mem::take(&mut located.routes);
-        if let Some(direct) = &proxy.0.direct {
-            direct.register(located.write, Permission::Get, routes, &located.members);
-        }
+        let routes = proxy.direct().map(|direct| {
+            Arc::new(direct.register(located.write, Permission::Get, routes, &located.members))
+        });
         let given_up = located
             .members
             .iter()
@@ -491,11 +580,12 @@ impl LocatedValue {
         let now = UNIX_EPOCH + Duration::from_millis(clock::unix_ms());
         let expires_at = ttl.and_then(|ttl| now.checked_add(ttl));
         Ok(Self(Arc::new(LocatedInner {
-            proxy,
             located,
             expires_at,
             geometry,
             is_lost: given_up,
+            _early: early,
+            routes,
             _lease: lease,
         })))
     }
@@ -503,6 +593,11 @@ impl LocatedValue {
     /// Returns the proxy's reply, without the lease and the routes.
     pub fn located(&self) -> &Located {
         &self.0.located
+    }
+
+    /// Returns the guard that keeps the value's routes, unless direct links are disabled.
+    pub(crate) fn routes(&self) -> Option<&Arc<Registration>> {
+        self.0.routes.as_ref()
     }
 
     /// Returns when the value expires, if it has an expiry.
@@ -534,22 +629,19 @@ impl Holders for LocatedValue {
     }
 }
 
-impl Drop for LocatedInner {
-    fn drop(&mut self) {
-        if let Some(direct) = &self.proxy.0.direct {
-            direct.forget(self.located.write, Permission::Get);
-        }
-    }
-}
-
 impl Drop for ReadLease {
     fn drop(&mut self) {
-        let (proxy, lease) = (self.proxy.clone(), self.number);
-        self.proxy.notify(async move {
-            proxy
-                .control()
-                .execute(&ControlCommand::Release { lease })
-                .await
-        });
+        let releases = self.proxy.control().releases();
+        let due = self
+            .release
+            .take()
+            .and_then(|it| releases.push(it, clock::now()));
+        if let Some(due) = due {
+            let proxy = self.proxy.clone();
+            self.proxy.notify(async move {
+                time::sleep_until(due.into()).await;
+                proxy.control().send_releases().await
+            });
+        }
     }
 }

@@ -6,13 +6,16 @@
 //! In reading order:
 //!
 //! - `leader_client`: [`LeaderClient`], a remote [`Pool`](infinicache_engine::Pool);
+//! - `lookup` and `recent`: lookups that use what earlier reads found;
+//! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
-//! - `command`, `key_command`, `control`, `connection`, `error_reply`: requests and replies in the
-//!   Redis protocol;
-//! - `direct` and `relay`: the links that carry units, directly or through the proxy;
+//! - `command`, `key_command`, `control`, `releases`, `connection`, `error_reply`: requests and
+//!   replies in the Redis protocol;
+//! - `direct`, `peer` and `relay`: the links that carry units, directly or through the proxy;
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
+//! - `endpoint` and `known_proxies`: finding the next leader;
 //! - `connector` and `address`: connecting to a proxy.
 #![forbid(unsafe_code)]
 
@@ -22,15 +25,23 @@ mod connection;
 mod connector;
 mod control;
 mod direct;
+mod endpoint;
 mod error_reply;
 mod front;
 mod hash_ring;
+mod interrupted_write;
 mod key_command;
+mod known_proxies;
 mod leader_client;
+mod lookup;
+mod peer;
 mod pool_status;
 mod proxies;
+mod recent;
 mod relay;
+mod releases;
 mod stat;
+mod write_batch;
 
 pub use address::{Address, Login, ParseAddressError};
 pub use connection::Halves;
@@ -40,8 +51,11 @@ pub use direct::Routed;
 pub use error_reply::{format_error_reply, redirection};
 pub use front::{ForwardedConnection, SentValues};
 pub use hash_ring::HashRing;
+pub use interrupted_write::{Checkpoint, Resolution};
 pub use key_command::Overwrite;
+pub use lookup::Found;
 pub use proxies::ProxySet;
 pub use stat::{ChunkStat, Stat};
+pub use write_batch::BatchedWrite;
 
 pub use crate::leader_client::{LeaderClient, LocatedValue, ProxyOptions};

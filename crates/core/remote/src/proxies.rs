@@ -1,6 +1,6 @@
 //! Shards keys over one or more proxies, each with its own cache.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use infinicache_engine::{Budget, Error};
@@ -37,10 +37,25 @@ impl ProxySet {
     /// [`Error::Refused`] if there is no address or one is a plain Redis server. If no proxy is
     /// reachable, the error of the first one.
     pub async fn connect(
+        addresses: Vec<Address>,
+        options: ProxyOptions,
+        authorities: Option<PathBuf>,
+        budget: usize,
+    ) -> Result<Self, Error> {
+        Self::connect_with_failover(addresses, options, authorities, budget, Duration::ZERO).await
+    }
+
+    /// Like [`Self::connect`], but requests wait up to `failover_wait` for a cache's next leader.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::connect`].
+    pub async fn connect_with_failover(
         mut addresses: Vec<Address>,
         options: ProxyOptions,
         authorities: Option<PathBuf>,
         budget: usize,
+        failover_wait: Duration,
     ) -> Result<Self, Error> {
         addresses.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
         addresses.dedup_by(|one, other| one.as_str() == other.as_str());
@@ -53,12 +68,13 @@ impl ProxySet {
         };
         // A hibernating cache may have to start its proxies before it answers `AUTH` or `SELECT`.
         let proxy = |at| {
-            LeaderClient::with_setup_timeout(
+            LeaderClient::with_waits(
                 at,
                 &options,
                 tls.as_ref(),
                 budget.clone(),
                 options.deadline,
+                failover_wait,
             )
         };
         let proxies: Vec<LeaderClient> = addresses.into_iter().map(proxy).collect();
@@ -90,8 +106,12 @@ impl ProxySet {
 
     /// Returns the proxy that owns `key`.
     pub fn owner(&self, key: &[u8]) -> &LeaderClient {
-        let owner = self.0.ring.owner(key).expect("the set is not empty");
-        &self.0.proxies[owner]
+        &self.0.proxies[self.owner_index(key)]
+    }
+
+    /// Returns the position in [`Self::all`] of the proxy that owns `key`.
+    pub fn owner_index(&self, key: &[u8]) -> usize {
+        self.0.ring.owner(key).expect("the set is not empty")
     }
 
     /// Fetches the pool status of each proxy, paired with its address.

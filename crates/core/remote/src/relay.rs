@@ -2,7 +2,7 @@
 //!
 //! `IC.LINK` turns a few connections to each proxy into links, and members are spread over them. A
 //! broken link is reconnected by the next request that needs it. All requests are idempotent, so
-//! one that fails on a broken link is retried once on the new link.
+//! one that fails on a broken link, or hangs on a replaced leader, is retried once on the new link.
 
 use std::{
     sync::{
@@ -21,7 +21,9 @@ use tokio::time;
 use tracing::debug;
 
 use crate::{
+    connection::Connection,
     connector::Connector,
+    endpoint::Endpoint,
     error_reply::{parse_error_reply, redirection},
 };
 
@@ -38,7 +40,7 @@ const MAX_TIMEOUTS: u32 = 16;
 /// The links to one proxy.
 #[derive(Debug)]
 pub(crate) struct Relay {
-    connector: Arc<Connector>,
+    endpoint: Arc<Endpoint>,
     slots: Vec<LinkSlot>,
 }
 
@@ -53,15 +55,16 @@ struct LinkSlot {
 #[derive(Debug)]
 struct Linked {
     mux: Mux,
+    generation: u64,
     links_by_member: Mutex<HashMap<MemberId, MuxLink>>,
     timeouts: AtomicU32,
 }
 
 impl Relay {
     /// Creates a relay with `links` connections, which are opened on demand.
-    pub(crate) fn new(connector: Arc<Connector>, links: usize) -> Self {
+    pub(crate) fn new(endpoint: Arc<Endpoint>, links: usize) -> Self {
         Self {
-            connector,
+            endpoint,
             slots: (0..links).map(|_| LinkSlot::default()).collect(),
         }
     }
@@ -69,18 +72,20 @@ impl Relay {
     /// Returns the connection for `member`, connecting if necessary.
     async fn linked(&self, member: MemberId) -> Result<Arc<Linked>, Error> {
         let slot = &self.slots[member.0 as usize % self.slots.len()];
-        if let Some(linked) = slot.up() {
+        if let Some(linked) = slot.up(self.endpoint.generation()) {
             return Ok(linked);
         }
         let _dialling = slot.dialling.lock().await;
-        if let Some(linked) = slot.up() {
+        if let Some(linked) = slot.up(self.endpoint.generation()) {
             return Ok(linked);
         }
-        let linking = time::timeout(LINK_DEADLINE, link(&self.connector)).await;
+        let generation = self.endpoint.generation();
+        let linking = time::timeout(LINK_DEADLINE, Box::pin(link(&self.endpoint))).await;
         let mux =
             linking.unwrap_or(Err(Error::TimedOut("the proxy did not open a link".into())))?;
         let linked = Arc::new(Linked {
             mux,
+            generation,
             links_by_member: Mutex::default(),
             timeouts: AtomicU32::new(0),
         });
@@ -90,11 +95,11 @@ impl Relay {
 }
 
 impl LinkSlot {
-    fn up(&self) -> Option<Arc<Linked>> {
+    fn up(&self, generation: u64) -> Option<Arc<Linked>> {
         let current = self.current.lock();
         current
             .as_ref()
-            .filter(|linked| !linked.mux.is_closed())
+            .filter(|linked| !linked.mux.is_closed() && linked.generation == generation)
             .cloned()
     }
 }
@@ -123,16 +128,17 @@ impl Linked {
 }
 
 /// Connects to a proxy, following a redirect to the leader, and turns the connection into a link.
-async fn link(connector: &Connector) -> Result<Mux, Error> {
-    let linked = link_to(connector).await;
-    match linked.as_ref().err().and_then(redirection) {
-        Some(leader) => link_to(&connector.for_replica(leader)).await,
-        None => linked,
-    }
+async fn link(endpoint: &Endpoint) -> Result<Mux, Error> {
+    let connector = endpoint.configured();
+    let linked = async { link_over(connector, endpoint.open(false).await?).await }.await;
+    let Some(leader) = linked.as_ref().err().and_then(redirection) else {
+        return linked;
+    };
+    let connector = connector.for_replica(leader.to_string());
+    link_over(&connector, connector.open().await?).await
 }
 
-async fn link_to(connector: &Connector) -> Result<Mux, Error> {
-    let mut connection = connector.open().await?;
+async fn link_over(connector: &Connector, mut connection: Connection) -> Result<Mux, Error> {
     let answer = connection.exchange(&ControlCommand::Link.encode()).await;
     match answer.map_err(|error| connector.connection_error(error))? {
         BytesFrame::SimpleString(_) => {}
@@ -162,23 +168,31 @@ pub(crate) struct Relayed {
     pub(crate) member: MemberId,
 }
 
+impl Relayed {
+    /// Returns the reply, or `None` if the link broke.
+    async fn try_call(&self, request: Request) -> Option<Reply> {
+        let linked = match self.relay.linked(self.member).await {
+            Ok(linked) => linked,
+            Err(error) => {
+                debug!(%error, "failed to open relay link");
+                return Some(Reply::Unreachable);
+            }
+        };
+        let reply = linked.link_to(self.member).call(request).await;
+        linked.record_reply(&reply);
+        (reply != Reply::Unreachable || !linked.mux.is_closed()).then_some(reply)
+    }
+}
+
 impl NodeLink for Relayed {
     async fn call(&self, request: Request) -> Reply {
-        let mut first = true;
-        loop {
-            let linked = match self.relay.linked(self.member).await {
-                Ok(linked) => linked,
-                Err(error) => {
-                    debug!(%error, "failed to open relay link");
-                    return Reply::Unreachable;
-                }
-            };
-            let reply = linked.link_to(self.member).call(request.clone()).await;
-            linked.record_reply(&reply);
-            let is_broken = reply == Reply::Unreachable && linked.mux.is_closed();
-            if !(is_broken && std::mem::take(&mut first)) {
+        let endpoint = &self.relay.endpoint;
+        for _ in 0..2 {
+            let calling = self.try_call(request.clone());
+            if let Ok(Some(reply)) = endpoint.unless_stuck(endpoint.generation(), calling).await {
                 return reply;
             }
         }
+        Reply::Unreachable
     }
 }

@@ -1,0 +1,103 @@
+//! Tests direct links against fake nodes.
+
+use bytes::Bytes;
+use infinicache_wire::Decoder;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
+
+use super::*;
+use crate::{connector::Connector, endpoint::Endpoint, relay::Relay};
+
+const WRITE: WriteId = WriteId {
+    epoch: 1,
+    sequence: 7,
+};
+
+/// Starts a fake node that accepts any token and replies to every request with `name`.
+async fn node(name: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut decoder = Decoder::new();
+        while let Ok(1..) = stream.read_buf(&mut decoder.buffer()).await {
+            while let Some(frame) = decoder.decode().unwrap() {
+                let id = frame.header.id;
+                if Request::from_frame(frame).is_err() {
+                    continue;
+                }
+                let bytes = Bytes::from_static(name.as_bytes());
+                let reply = Reply::Done { bytes, checksum: 0 }.into_frame(id);
+                stream.write_all(&reply.header.encode()).await.unwrap();
+                stream.write_all(&reply.payload).await.unwrap();
+            }
+        }
+    });
+    address
+}
+
+/// Registers a value whose chunks are on `nodes`, with the member IDs `numbers`.
+fn locate(direct: &Arc<Direct>, nodes: &[String], numbers: &[u32]) -> Registration {
+    let route = |(address, number): (&String, &u32)| Route {
+        member: MemberId(*number),
+        address: address.clone(),
+        // The client must ignore this field, which uses the node's clock.
+        until_ms: 0,
+        ttl_ms: 60_000,
+        proof: "proof".to_owned(),
+    };
+    let routes = nodes.iter().zip(numbers).map(route).collect();
+    let holders: Vec<_> = numbers.iter().map(|it| Some(MemberId(*it))).collect();
+    direct.register(WRITE, Permission::Get, routes, &holders)
+}
+
+/// Reads a chunk, with `proxy` as the relay, and returns the name of the node that replied.
+async fn answers(direct: &Arc<Direct>, proxy: &str, index: u8, member: u32) -> Bytes {
+    let connector = Connector::new(proxy.to_owned(), None, None);
+    let routed = Routed {
+        direct: Some(direct.clone()),
+        relayed: Relayed {
+            relay: Arc::new(Relay::new(Endpoint::new(connector, Duration::ZERO), 1)),
+            member: MemberId(member),
+        },
+    };
+    let request = Request::Get {
+        chunk: ChunkId {
+            write: WRITE,
+            index,
+        },
+        unit: 0,
+        want: 6,
+    };
+    match routed.call(request).await {
+        Reply::Done { bytes, .. } => bytes,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// An address where no proxy listens.
+const GONE: &str = "127.0.0.1:1";
+
+#[tokio::test]
+async fn first_direct_read_needs_no_proxy() {
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for proxy in [GONE, &frozen.local_addr().unwrap().to_string()] {
+        let direct = Direct::new();
+        let _routes = locate(&direct, &[node("first").await], &[1]);
+        assert_eq!(answers(&direct, proxy, 0, 1).await, "first");
+    }
+}
+
+#[tokio::test]
+async fn read_survives_member_renumbering() {
+    let (direct, nodes) = (Direct::new(), [node("first").await, node("second").await]);
+    let _routes = locate(&direct, &nodes, &[1, 2]);
+    assert_eq!(answers(&direct, GONE, 0, 1).await, "first");
+    let _routes = locate(&direct, &nodes, &[2, 1]);
+    for member in [1, 2] {
+        assert_eq!(answers(&direct, GONE, 0, member).await, "first");
+        assert_eq!(answers(&direct, GONE, 1, member).await, "second");
+    }
+}

@@ -1,0 +1,119 @@
+//! Finds out what became of a write that a failover may have interrupted.
+
+use std::time::Instant;
+
+use infinicache_engine::WriteOptions;
+use infinicache_host::clock;
+use infinicache_wire::{Version, WriteId};
+use tokio::time;
+
+use crate::leader_client::LeaderClient;
+
+/// What a client knew when it started an upload or a commit.
+#[derive(Clone, Copy, Debug)]
+pub struct Checkpoint {
+    at: Instant,
+    generation: u64,
+    /// The highest version that the leader had reported, for any key.
+    latest: Version,
+}
+
+/// The outcome of a commit that got no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    /// The write is the key's current value, and has this version.
+    Stored(Version),
+    /// The write has not taken effect and never will, so the value may be sent again.
+    NotStored,
+    /// The write may have taken effect, and been replaced or deleted since.
+    Unknown,
+}
+
+impl LeaderClient {
+    /// Returns a checkpoint for a step that is about to start.
+    pub fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
+            at: clock::now(),
+            generation: self.control().endpoint().generation(),
+            latest: self.latest_version(),
+        }
+    }
+
+    /// Waits for a leader, and returns whether it or the way to it has changed since `checkpoint`.
+    pub async fn has_failed_over(&self, checkpoint: Checkpoint) -> bool {
+        let endpoint = self.control().endpoint();
+        let is_changed = || endpoint.generation() != checkpoint.generation;
+        is_changed() || endpoint.wait_for_leader(checkpoint.at, 0).await && is_changed()
+    }
+
+    /// Asks the next leader about `write`, whose commit was first sent after `checkpoint`.
+    pub async fn resolve_commit(
+        &self,
+        key: &[u8],
+        write: WriteId,
+        terms: &WriteOptions,
+        checkpoint: Checkpoint,
+    ) -> Resolution {
+        let asking = async {
+            self.has_failed_over(checkpoint).await.then_some(())?;
+            // The leader that got the commit may still be running it.
+            let epoch = self.fetch_status().await.ok()?.epoch;
+            (epoch != write.epoch).then_some(())?;
+            let current = self.peek(key).await.ok()??;
+            let current = (current.located().write, current.located().version);
+            Some(resolve(write, terms, checkpoint.latest, current))
+        };
+        let remaining = self.control().endpoint().remaining_wait(checkpoint.at);
+        let resolved = time::timeout(remaining, asking).await;
+        resolved.ok().flatten().unwrap_or(Resolution::Unknown)
+    }
+}
+
+/// Decides the outcome of `write` from the key's `current` value on a later leader.
+fn resolve(
+    write: WriteId,
+    terms: &WriteOptions,
+    latest: Version,
+    current: (WriteId, Version),
+) -> Resolution {
+    let (current_write, version) = current;
+    // A value that was committed before this write would have been replaced by it.
+    let is_older = version.epoch < write.epoch
+        || version <= latest && latest.epoch == write.epoch
+        || terms.replaces == Some(version);
+    if current_write == write {
+        Resolution::Stored(version)
+    } else if is_older {
+        Resolution::NotStored
+    } else {
+        Resolution::Unknown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_is_repeated_only_if_an_older_value_remains() {
+        let id = |sequence| WriteId { epoch: 5, sequence };
+        let version = |epoch, counter| Version { epoch, counter };
+        let (ours, other, latest) = (id(9), id(3), version(5, 100));
+        let (plain, newer) = (WriteOptions::default(), version(5, 101));
+        let compare_and_set = WriteOptions {
+            replaces: Some(newer),
+            ..plain
+        };
+        for (terms, current, expected) in [
+            (plain, (ours, newer), Resolution::Stored(newer)),
+            (plain, (other, latest), Resolution::NotStored),
+            (plain, (other, version(4, 999)), Resolution::NotStored),
+            // Opened before this write, but possibly committed after it.
+            (plain, (other, newer), Resolution::Unknown),
+            (plain, (other, version(6, 1)), Resolution::Unknown),
+            (compare_and_set, (other, newer), Resolution::NotStored),
+        ] {
+            assert_eq!(resolve(ours, &terms, latest, current), expected);
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The direct link to one node, and the tokens that have been presented on it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use infinicache_engine::{Mux, MuxLink, NodeLink};
+use infinicache_host::{clock, hash::IdMap, random, task, watch};
+use infinicache_socket::Keepalive;
+use infinicache_wire::{
+    Decoder, Frame, MemberId, Reply, Request, WriteId,
+    token::{Permission, Token},
+};
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, time};
+use tracing::debug;
+
+use crate::connector::{BACKOFF, Pause};
+
+/// The timeout for connecting to a node.
+const DIAL_DEADLINE: Duration = Duration::from_secs(3);
+
+/// A link that closes sooner than this counts as a failed connection attempt.
+const STABLE: Duration = Duration::from_secs(1);
+
+/// The maximum number of presented tokens to remember.
+const MAX_PRESENTED: usize = 16_384;
+
+/// The connection state of one node.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    address: String,
+    state: Mutex<PeerState>,
+    /// Signaled when a connection attempt finishes.
+    dialled: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct PeerState {
+    linked: Option<Linked>,
+    dialling: bool,
+    pause: Pause,
+}
+
+#[derive(Debug)]
+struct Linked {
+    link: MuxLink,
+    since: Instant,
+    /// The tokens that the node has, each with its expiry on the local clock.
+    presented: IdMap<(WriteId, Permission), Instant>,
+}
+
+impl Peer {
+    pub(crate) fn new(address: String) -> Arc<Self> {
+        Arc::new(Self {
+            address,
+            state: Mutex::default(),
+            dialled: watch::Sender::new(()),
+        })
+    }
+
+    /// Returns the link if it is open, and the node has a token that is valid at least `until`.
+    pub(crate) fn authorized_link(
+        &self,
+        operation: (WriteId, Permission),
+        until: Instant,
+    ) -> Option<MuxLink> {
+        let state = self.state.lock();
+        let linked = state.linked.as_ref()?;
+        let is_usable =
+            *linked.presented.get(&operation)? >= until && !linked.link.mux().is_closed();
+        is_usable.then(|| linked.link.clone())
+    }
+
+    /// Presents `token`, which expires at `until`, and returns the link. If there is no link, starts
+    /// connecting instead.
+    pub(crate) fn present(
+        self: &Arc<Self>,
+        token: &Token,
+        until: Instant,
+        runtime: &Handle,
+    ) -> Option<MuxLink> {
+        let mut state = self.state.lock();
+        state.drop_ended(clock::now());
+        let Some(linked) = &mut state.linked else {
+            if !state.dialling && state.pause.remaining(clock::now()).is_none() {
+                state.dialling = true;
+                let (peer, first) = (self.clone(), token.to_frame());
+                runtime.spawn(task::scoped(async move { peer.dial(first).await }));
+            }
+            return None;
+        };
+        if !linked.link.mux().post(token.to_frame()) {
+            return None;
+        }
+        if linked.presented.len() >= MAX_PRESENTED {
+            linked.presented.clear();
+        }
+        linked.presented.insert((token.write, token.right), until);
+        Some(linked.link.clone())
+    }
+
+    pub(crate) async fn until_dialled(&self) {
+        let mut dialled = self.dialled.subscribe();
+        while self.state.lock().dialling && dialled.changed().await.is_ok() {}
+    }
+
+    /// Sends a request and returns the reply, or `None` if the link closed or the node did not have
+    /// the token. A timeout closes the link.
+    pub(crate) async fn call(&self, link: &MuxLink, request: Request) -> Option<Reply> {
+        match link.call(request).await {
+            Reply::Unreachable => {
+                // A node that has too many tokens forgets all of them.
+                if let Some(linked) = &mut self.state.lock().linked {
+                    linked.presented.clear();
+                }
+                None
+            }
+            Reply::Late => {
+                if let Some(linked) = self.state.lock().linked.take() {
+                    linked.link.mux().close();
+                }
+                Some(Reply::Late)
+            }
+            reply => Some(reply),
+        }
+    }
+
+    /// Connects to the node. `first` is a token frame, which the node requires to accept the link.
+    async fn dial(&self, first: Frame) {
+        let dialled = time::timeout(
+            DIAL_DEADLINE,
+            infinicache_socket::connect(&self.address, Keepalive::INTERNAL, |_| Ok(())),
+        )
+        .await;
+        let stream = match dialled {
+            Ok(dialled) => dialled,
+            Err(late) => Err(late.into()),
+        };
+        let mut state = self.state.lock();
+        state.dialling = false;
+        self.dialled.send_replace(());
+        match stream {
+            Ok(stream) => {
+                let (reader, writer) = stream.into_split();
+                let unsolicited =
+                    |frame: Frame| debug!(kind = ?frame.header.kind, "ignoring unsolicited frame");
+                let mux = Mux::start(reader, writer, Decoder::new(), unsolicited);
+                mux.post(first);
+                state.linked = Some(Linked {
+                    // The member ID is unused on a direct link.
+                    link: mux.link(MemberId(0)),
+                    since: clock::now(),
+                    presented: IdMap::default(),
+                });
+            }
+            Err(error) => {
+                debug!(address = self.address, %error, "direct connection to node failed");
+                state.pause.extend(clock::now(), BACKOFF, random());
+            }
+        }
+    }
+}
+
+impl PeerState {
+    /// Drops the link if it has closed, and backs off if it was short-lived.
+    fn drop_ended(&mut self, now: Instant) {
+        let ended = self.linked.take_if(|linked| linked.link.mux().is_closed());
+        match ended {
+            Some(linked) if now.saturating_duration_since(linked.since) < STABLE => {
+                self.pause.extend(now, BACKOFF, random());
+            }
+            Some(_) => self.pause = Pause::default(),
+            None => {}
+        }
+    }
+}
+
+fn random() -> u32 {
+    random::u32().unwrap_or(0)
+}
