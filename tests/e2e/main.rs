@@ -28,7 +28,7 @@
 //!   `other_clients` and `rust_clients` (third-party clients and frameworks).
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
-//! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`.
+//! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`.
 //! - Tiers: `classes`, `backing_store`, `origin`, `jobs`, `full_store`, `final_backup`,
 //!   `second_cache`.
 //! - Capacity and memory: `eviction`, `room`, `bounded`, `resident`.
@@ -81,6 +81,7 @@ mod jobs;
 mod kubernetes;
 mod last_good_files;
 mod leader_change;
+mod library_failover;
 mod manifest_addresses;
 mod measured;
 mod mixing;

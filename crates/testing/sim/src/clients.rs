@@ -334,7 +334,7 @@ async fn over_another_key(
 async fn over_library(library: &Client, command: Invocation) -> Result<Completion, String> {
     let key = name(command.key());
     let answered = match command {
-        Invocation::Get { .. } => match library.get(&key).await {
+        Invocation::Get { .. } => match read(library, &key).await {
             Ok(value) => return Ok(Completion::Value(id_of(&value)?)),
             Err(error) => Err(error),
         },
@@ -351,7 +351,12 @@ async fn over_library(library: &Client, command: Invocation) -> Result<Completio
             if after > 0 {
                 options = options.ttl(Duration::from_millis(after));
             }
-            let put = library.put_with(&key, bytes_of(value), options).await;
+            let put = if chance(70) {
+                library.put_with(&key, bytes_of(value), options).await
+            } else {
+                let batch = [(&key, bytes_of(value))];
+                library.put_many_with(batch, options).await.remove(0)
+            };
             put.map(|_| true)
         }
         Invocation::Delete { .. } => library.delete(&key).await,
@@ -370,6 +375,21 @@ async fn over_library(library: &Client, command: Invocation) -> Result<Completio
             // The library guarantees that nothing has changed.
             _ => Completion::Failed,
         },
+    })
+}
+
+/// Reads a value with one of the library's methods.
+async fn read(library: &Client, key: &str) -> Result<Vec<u8>, infinicache_client::Error> {
+    Ok(match range(0, 4) {
+        0 => library.get(key).await?.into(),
+        1 => library.open(key).await?.bytes().await?.into(),
+        2 => library.get_many([key, key]).await.remove(1)?.into(),
+        _ => {
+            let mut buffer = vec![0; 1_400_000];
+            let length = library.read_into(key, &mut buffer).await?;
+            buffer.truncate(length);
+            buffer
+        }
     })
 }
 

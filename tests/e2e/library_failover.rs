@@ -1,0 +1,81 @@
+//! Tests that the Rust client hides the loss of the only proxy that it was given.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use infinicache_client::{Client, ErrorKind, PutOptions};
+use rustix::process::Signal;
+
+use crate::{
+    cluster::{Cluster, until},
+    processes::kill,
+    replicas::roles,
+    values::Value,
+};
+
+/// Increments a counter with compare-and-set, and checks that each write applies at most once.
+async fn count(client: &Client, rounds: &AtomicU64, is_over: &AtomicBool) {
+    let mut version = client.put("counter", "0").await.unwrap();
+    let mut counter = 0u64;
+    while !is_over.load(Relaxed) {
+        counter += 1;
+        let unchanged = PutOptions::default().if_version(version);
+        let put = client.put_with("counter", counter.to_string(), unchanged);
+        match put.await {
+            Ok(stored) => version = stored,
+            // A loaded machine can make a live leader time out.
+            Err(error) if error.kind() == ErrorKind::OutcomeUnknown => {
+                counter = 0;
+                version = client.put("counter", "0").await.unwrap();
+            }
+            Err(error) => panic!("{error:?}"),
+        }
+        assert_eq!(client.get("counter").await.unwrap(), counter.to_string());
+        rounds.fetch_add(1, Relaxed);
+    }
+}
+
+async fn lose_leader_by(signal: Signal) {
+    let cluster = Cluster::start(|up| up.nodes(3).code(2, 1).proxies(3)).await;
+    until("the leader knows all proxies", async || {
+        (cluster.pool().await.proxies.len() == 3).then_some(())
+    })
+    .await;
+    let (leader, _) = roles(&cluster).await;
+    let (client, idle) = (leader.client().await, leader.client().await);
+    let options = infinicache_client::ClientOptions::default().direct(false);
+    let relayed = options.connect([leader.redis.to_string()]).await.unwrap();
+    let value = Value::new(1, 12_000_000);
+    client.put("large", value.bytes()).await.unwrap();
+    let download = relayed.open("large").await.unwrap();
+
+    let (rounds, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let more_rounds = async || {
+        let target = rounds.load(Relaxed) + 20;
+        let is_reached = async || (rounds.load(Relaxed) >= target).then_some(());
+        until("the counter advances", is_reached).await;
+    };
+    let losing = async {
+        more_rounds().await;
+        kill(leader.process, signal);
+        let (streamed, values) = tokio::join!(download.bytes(), idle.get_many(["large"]));
+        value.assert_is(&streamed.unwrap());
+        value.assert_is(values[0].as_ref().unwrap());
+        more_rounds().await;
+        is_over.store(true, Relaxed);
+    };
+    tokio::join!(count(&client, &rounds, &is_over), losing);
+    assert!(idle.delete("large").await.unwrap());
+    if signal == Signal::STOP {
+        kill(leader.process, Signal::CONT);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn library_survives_a_killed_leader() {
+    lose_leader_by(Signal::KILL).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn library_survives_a_frozen_leader() {
+    lose_leader_by(Signal::STOP).await;
+}
