@@ -99,6 +99,12 @@ impl Endpoint {
     /// Records a status that the current proxy returned.
     pub(crate) fn learn(&self, status: &PoolStatus) {
         let current = self.current.lock().clone();
+        let mut known = self.known.lock();
+        // The first status replaces no leader, so the connection that fetched it stays usable.
+        if self.follows_leader() && !known.is_reached() {
+            known.update(status, current.address(), current.is_tls());
+        }
+        drop(known);
         self.learn_from(&current, status);
     }
 
