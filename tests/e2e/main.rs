@@ -77,6 +77,7 @@ mod full_store;
 mod growth;
 mod half_written;
 mod hibernation;
+mod hot_cache;
 mod jobs;
 mod kubernetes;
 mod last_good_files;

@@ -149,6 +149,11 @@ impl Raw {
             .expect("the server should close the connection");
     }
 
+    /// Discards the next `count` bytes.
+    pub(crate) async fn skip(&mut self, count: usize) {
+        self.read(&mut vec![0; count]).await;
+    }
+
     async fn read(&mut self, bytes: &mut [u8]) {
         let reading = self.0.read_exact(bytes);
         time::timeout(PATIENCE, reading).await.unwrap().unwrap();

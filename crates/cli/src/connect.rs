@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_daemon::{parse_duration, read_secret_file};
-use infinicache_engine::Budget;
+use infinicache_engine::{Budget, HotCache};
 use infinicache_remote::{Address, LeaderClient, Login, ParseAddressError, ProxyOptions, ProxySet};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::Secret;
@@ -167,6 +167,7 @@ impl Servers {
     pub fn pool(
         &self,
         secret: Option<Secret>,
+        hot_cache: HotCache,
     ) -> Result<(
         Address,
         LeaderClient,
@@ -195,7 +196,11 @@ impl Servers {
         };
         let budget = Budget::new(FRONT_BUDGET);
         let probe = LeaderClient::new(address.clone(), &options, tls.as_ref(), budget.clone());
-        let options = ProxyOptions { secret, ..options };
+        let options = ProxyOptions {
+            secret,
+            hot_cache: Some(hot_cache),
+            ..options
+        };
         let reach = move |at| LeaderClient::new(at, &options, tls.as_ref(), budget.clone());
         Ok((address.clone().with_database(0), probe, reach))
     }

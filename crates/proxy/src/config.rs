@@ -21,7 +21,8 @@ use tracing::warn;
 
 use crate::optional_password;
 pub use crate::{
-    deprecated::DeprecatedOptions, last_good::LastGoodDir, session_options::SessionOptions,
+    deprecated::DeprecatedOptions, hot_cache::HotCacheOptions, last_good::LastGoodDir,
+    session_options::SessionOptions,
 };
 
 /// The smallest buffer budget with a backing store. A backup buffers a full part of a value, and
@@ -122,13 +123,17 @@ pub struct Config {
     pub buffer_bytes: ByteSize,
 
     /// Maximum size of a small value. Small values are written in one round trip to their nodes,
-    /// and are also cached in the proxy's memory
+    /// and enter the hot cache when they are written
     #[arg(long, env = "INFINICACHE_SMALL_VALUE_MAX", default_value = "16KiB")]
     pub small_value_max: ByteSize,
 
-    /// Memory limit for caching small values in the proxy; 0 disables this cache
-    #[arg(long, env = "INFINICACHE_SMALL_VALUES_BYTES", default_value = "64MiB")]
-    pub small_values_bytes: ByteSize,
+    /// The hot cache.
+    #[command(flatten)]
+    pub hot_cache: HotCacheOptions,
+
+    /// Deprecated: use --hot-cache-bytes
+    #[arg(long, env = "INFINICACHE_SMALL_VALUES_BYTES", hide = true)]
+    pub small_values_bytes: Option<ByteSize>,
 
     /// Node capacity to assume until the node reports its own
     #[arg(long, env = "INFINICACHE_NODE_MEMORY", default_value = "256MiB")]
@@ -297,6 +302,8 @@ impl Config {
     /// Fails if the existence of the optional password file cannot be determined.
     pub fn resolve(&mut self) -> anyhow::Result<BoxFuture<'static, ()>> {
         self.reencode_after = self.deprecated.recode_after.unwrap_or(self.reencode_after);
+        let hot_cache_bytes = &mut self.hot_cache.hot_cache_bytes;
+        *hot_cache_bytes = hot_cache_bytes.or(self.small_values_bytes);
         if let Some(file) = &self.optional_password_file
             && optional_password::apply(file, &mut self.access)?
         {

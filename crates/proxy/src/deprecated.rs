@@ -12,6 +12,7 @@ pub(crate) const METRICS: MetricAliases = MetricAliases {
         ("infinicache_node_received_bytes_total", "infinicache_node_in_bytes_total"),
         ("infinicache_node_sent_bytes_total", "infinicache_node_out_bytes_total"),
         ("infinicache_proxy_command_duration_seconds", "infinicache_proxy_command_seconds"),
+        ("infinicache_proxy_hot_cache_bytes", "infinicache_proxy_small_values_bytes"),
         ("infinicache_proxy_leader", "infinicache_proxy_in_charge"),
         ("infinicache_proxy_members_removed_total", "infinicache_proxy_members_expelled_total"),
         ("infinicache_proxy_members_scaled_down_total", "infinicache_proxy_members_released_total"),

@@ -17,6 +17,7 @@
 //! - [`config`], `session_options`, `optional_password` and `deprecated`: the flags;
 //! - `process`: startup and shutdown of the leader;
 //! - [`replica`]: elections, and serving clients as a follower;
+//! - `hot_cache`: the size and the metrics of the hot cache;
 //! - `admin`: the HTTP port for probes, metrics and the status page;
 //! - `certificate` and `last_good`: reloading files, and starting while one is invalid;
 //! - `connection_limit`: fitting the number of clients to the limit on open files.
@@ -27,6 +28,7 @@ mod certificate;
 pub mod config;
 mod connection_limit;
 mod deprecated;
+mod hot_cache;
 mod last_good;
 mod optional_password;
 mod process;

@@ -24,12 +24,15 @@ pub type HashSet<K> = std::collections::HashSet<K, HashState>;
 /// A concurrent hash map.
 pub type DashMap<K, V> = dashmap::DashMap<K, V, HashState>;
 
+/// The hasher of an [`IdMap`].
+pub type IdState = FixedState;
+
 /// A hash map keyed by IDs or names that the pool assigns. Clients cannot choose the keys, so a
 /// fast unkeyed hash is safe.
-pub type IdMap<K, V> = std::collections::HashMap<K, V, FixedState>;
+pub type IdMap<K, V> = std::collections::HashMap<K, V, IdState>;
 
 /// A concurrent [`IdMap`].
-pub type IdDashMap<K, V> = dashmap::DashMap<K, V, FixedState>;
+pub type IdDashMap<K, V> = dashmap::DashMap<K, V, IdState>;
 
 /// Creates an empty [`DashMap`] or [`IdDashMap`].
 pub fn dash_map<K: Eq + Hash, V, S: BuildHasher + Clone + Default>() -> dashmap::DashMap<K, V, S> {

@@ -8,6 +8,7 @@
 
 pub mod backoff;
 pub mod clock;
+pub mod counter;
 pub mod failpoint;
 pub mod hash;
 pub mod isolated;

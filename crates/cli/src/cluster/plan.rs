@@ -53,6 +53,8 @@ pub struct Plan {
     pub max_object_bytes: Option<ByteSize>,
     /// The buffer memory of each proxy.
     pub buffer_bytes: ByteSize,
+    /// The size of each proxy's hot cache.
+    pub hot_cache_bytes: ByteSize,
     /// The files that configure client authentication.
     pub access: AccessFiles,
     /// TLS for clients. The port is that of the first proxy.
@@ -143,6 +145,7 @@ impl Plan {
             .env("INFINICACHE_PARITY", self.parity)
             .env("INFINICACHE_NODE_MEMORY", self.memory.0)
             .env("INFINICACHE_BUFFER_BYTES", self.buffer_bytes.0)
+            .env("INFINICACHE_HOT_CACHE_BYTES", self.hot_cache_bytes.0)
             .env(
                 "INFINICACHE_NODE_IDLE_WINDOW",
                 format!("{}ms", self.idle_window.as_millis()),
@@ -236,6 +239,7 @@ pub(super) mod tests {
             hibernate_after: None,
             max_object_bytes: None,
             buffer_bytes: ByteSize(1 << 30),
+            hot_cache_bytes: ByteSize(1 << 29),
             access: AccessFiles::default(),
             tls: TlsOptions::from_arg_matches(&flags).unwrap(),
             tiers: TierOptions::from_arg_matches(&flags).unwrap(),

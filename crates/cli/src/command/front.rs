@@ -7,6 +7,7 @@ use clap::Args;
 use infinicache_daemon::{SecretSource, memory, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
+use infinicache_proxy::config::HotCacheOptions;
 use infinicache_socket::Keepalive;
 use tokio::runtime::Builder;
 use tracing::info;
@@ -37,6 +38,9 @@ pub struct Front {
     failover_wait: Duration,
 
     #[command(flatten)]
+    hot_cache: HotCacheOptions,
+
+    #[command(flatten)]
     servers: Servers,
 
     #[command(flatten)]
@@ -50,7 +54,8 @@ impl Front {
         runtime.block_on(async {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
-            let (first, probe, reach) = self.servers.pool(secret.clone())?;
+            let (first, probe, reach) =
+                self.servers.pool(secret.clone(), self.hot_cache.create())?;
             let has_secret = secret.is_some();
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));

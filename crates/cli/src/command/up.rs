@@ -142,6 +142,15 @@ pub struct Up {
     )]
     buffer_bytes: ByteSize,
 
+    /// Proxy memory for copies of frequently read values; 0 disables this cache. The default is
+    /// half of --buffer-bytes
+    #[arg(long, env = "INFINICACHE_HOT_CACHE_BYTES", value_name = "SIZE")]
+    hot_cache_bytes: Option<ByteSize>,
+
+    /// Deprecated: use --hot-cache-bytes
+    #[arg(long, env = "INFINICACHE_SMALL_VALUES_BYTES", hide = true)]
+    small_values_bytes: Option<ByteSize>,
+
     /// Secret shared by the proxy and the nodes; random by default
     #[arg(long, env = "INFINICACHE_SECRET", hide_env_values = true)]
     secret: Option<String>,
@@ -266,6 +275,9 @@ impl Up {
             hibernate_after: self.hibernate_after,
             max_object_bytes: self.max_object_bytes,
             buffer_bytes: self.buffer_bytes,
+            // A container's limit is no guide here, because the nodes share it.
+            hot_cache_bytes: (self.hot_cache_bytes.or(self.small_values_bytes))
+                .unwrap_or(ByteSize(self.buffer_bytes.0 / 2)),
             access: self.access,
             tls: self.tls,
             tiers: self.tiers,

@@ -65,8 +65,8 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, Source, Upload,
-    WriteOptions, overwrite, upload,
+    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, MuxLink, Pool, Source,
+    Upload, WriteOptions, overwrite, upload,
 };
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, watch};
@@ -98,7 +98,6 @@ use crate::{
         sizing::Widths,
     },
     gc_queue::GcQueue,
-    hot_cache::HotCache,
     metadata::{
         Metadata,
         catalog::{Object, ObjectRef},
@@ -131,10 +130,10 @@ pub struct Settings {
     pub scale_up_wait: Duration,
     /// The time limit for placing a write, including waking nodes.
     pub place_deadline: Duration,
-    /// The maximum size of a value that is stored in one round trip and kept in the hot cache.
+    /// The maximum size of a value that is stored in one round trip, and cached when written.
     pub small_value_bytes: u64,
-    /// The capacity of the hot cache.
-    pub hot_cache_bytes: u64,
+    /// The process's hot cache.
+    pub hot_cache: HotCache,
     /// The status of the pool's proxies, if there are several.
     pub proxies: watch::Receiver<Vec<ProxyStatus>>,
     /// The storage policies, by key prefix.
@@ -167,7 +166,6 @@ struct Shared {
     deletes: Deletes,
     holders: ChunkHolders,
     reconciler: Reconciler,
-    hot_cache: Arc<HotCache>,
     quorum: QuorumCaller,
     budget: Budget,
     latencies: Arc<LatencyTracker>,
@@ -183,11 +181,6 @@ impl Cache {
         let metrics = Arc::new(Metrics::new(settings.tier_metrics.clone()));
         let tombstones = Arc::new(Tombstones::default());
         let reclaimer = Arc::new(GcQueue::new(nodes.members().clone(), tombstones.clone()));
-        let hot_cache = Arc::new(HotCache::new(
-            settings.small_value_bytes,
-            settings.hot_cache_bytes,
-            metrics.requests().hot_cache_lookups(),
-        ));
         let metadata = Arc::new(Metadata::new(
             nodes.clock().clone(),
             tombstones,
@@ -205,7 +198,7 @@ impl Cache {
             quorum: quorum.clone(),
             metadata: metadata.clone(),
             reclaimer: reclaimer.clone(),
-            hot_cache: hot_cache.clone(),
+            hot_cache: settings.hot_cache.clone(),
             metrics: metrics.clone(),
             parity: settings.code.parity(),
         };
@@ -274,7 +267,6 @@ impl Cache {
             deletes,
             holders,
             reconciler,
-            hot_cache,
             quorum,
             budget,
             latencies,
@@ -363,10 +355,6 @@ impl Cache {
 
     pub(crate) fn reclaimer(&self) -> &Arc<GcQueue> {
         &self.shared.reclaimer
-    }
-
-    pub(crate) fn hot_cache(&self) -> &HotCache {
-        &self.shared.hot_cache
     }
 
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {
@@ -535,6 +523,10 @@ impl Pool for Cache {
 
     fn budget(&self) -> &Budget {
         &self.shared.budget
+    }
+
+    fn hot_cache(&self) -> Option<&HotCache> {
+        Some(&self.shared.settings.hot_cache)
     }
 
     fn latencies(&self) -> &LatencyTracker {

@@ -11,7 +11,7 @@ mod watch;
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, ReadError, Source, Upload, WriteOptions};
+use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, Upload, WriteOptions};
 use infinicache_wire::{Version, write_reference::WriteReference};
 use parking_lot::Mutex;
 
@@ -218,9 +218,23 @@ impl Keyspace {
         KeyWatch::new(&self.cache, &self.keys.encode(key))
     }
 
-    /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
+    /// Returns `range` of a small value if it is in the hot cache, and counts the bytes as sent.
     pub fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         self.cache.cached_bytes(found, range)
+    }
+
+    /// Returns `range` of a value of any size if it is within one stripe in the hot cache, and
+    /// counts the bytes as sent. They use buffer memory until they are dropped.
+    ///
+    /// Returns `None` for a client whose front reads such values itself.
+    pub fn cached_stripe(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+        let is_local = self.front_resources.is_none();
+        is_local.then(|| self.cache.cached_stripe(found, range))?
+    }
+
+    /// Returns the buffer memory that is available for reading ahead, in bytes.
+    pub fn spare_buffer_bytes(&self) -> usize {
+        self.cache.budget().spare()
     }
 
     /// Returns whether a value of `size` bytes is small, so that many can be buffered in full.

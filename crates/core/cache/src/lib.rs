@@ -12,7 +12,6 @@
 //! - `metadata`: the catalog, key locks, tombstones, read leases and quotas;
 //! - `cache`: placing, committing, reading and deleting values;
 //! - `capacity`: space accounting, backpressure and the size of the pool;
-//! - `hot_cache`: copies of popular small values in the proxy's memory;
 //! - `recovery`: rebuilding the metadata when a leader takes over;
 //! - `gc_queue`, `repair_queue` and `maintenance`: freeing, repairing and moving chunks;
 //! - `policies`, `tier_options` and `tiers`: node classes, the backing store and origins;
@@ -23,7 +22,6 @@
 mod cache;
 mod capacity;
 mod gc_queue;
-mod hot_cache;
 mod keys;
 mod keyspace;
 mod maintenance;

@@ -42,7 +42,6 @@ pub(crate) struct Gauges {
     pub(crate) degraded: Gauge,
     pub(crate) tombstones: Gauge,
     pub(crate) open_writes: Gauge,
-    pub(crate) small_values: Gauge<u64, AtomicU64>,
     pub(crate) buffer_used: Gauge,
     pub(crate) buffer_capacity: Gauge,
 }
@@ -85,7 +84,6 @@ impl Metrics {
             degraded: "objects_degraded", "Objects with missing chunks or reduced parity";
             tombstones: "tombstones", "Removed objects that too few members have deleted yet";
             open_writes: "open_writes", "Writes in progress";
-            small_values: "small_values" in Bytes, "Size of the small values in the hot cache";
             buffer_used: "buffer_used" in Bytes, "Buffer memory in use";
             buffer_capacity: "buffer_capacity" in Bytes, "Limit on buffer memory";
         }

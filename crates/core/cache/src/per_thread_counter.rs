@@ -1,62 +1,25 @@
-//! A sharded counter for values that many threads update on every request, like Java's `LongAdder`.
-//!
-//! Threads that add to one word bounce its cache line between cores, which takes longer than
-//! looking up a small value. Here each thread adds to its own shard, and a reader sums the shards.
+//! A Prometheus counter for values that many threads update on every request.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-
+use infinicache_host::counter::ShardedCounter;
 use prometheus_client::metrics::counter::{Atomic, Counter};
-
-/// The number of shards. Additional threads share them.
-const SHARDS: usize = 16;
 
 /// A sharded Prometheus counter. `inc` and `inc_by` return the previous count of one shard only.
 pub(crate) type PerThreadCounter = Counter<u64, Shards>;
 
 /// The shards of a counter.
 #[derive(Debug, Default)]
-pub(crate) struct Shards([Shard; SHARDS]);
-
-/// One shard. It is aligned to 128 bytes because CPUs fetch 64-byte cache lines in pairs.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Shard(AtomicU64);
+pub(crate) struct Shards(ShardedCounter);
 
 impl Atomic<u64> for Shards {
     fn inc(&self) -> u64 {
-        self.inc_by(1)
+        self.0.add(1)
     }
 
     fn inc_by(&self, more: u64) -> u64 {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static OWN: usize = THREADS.fetch_add(1, Relaxed) % SHARDS);
-        OWN.with(|own| self.0[*own].0.fetch_add(more, Relaxed))
+        self.0.add(more)
     }
 
     fn get(&self) -> u64 {
-        self.0.iter().map(|it| it.0.load(Relaxed)).sum()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::thread;
-
-    use super::*;
-
-    #[test]
-    fn counts_exactly_with_more_threads_than_shards() {
-        let counter = PerThreadCounter::default();
-        thread::scope(|threads| {
-            for _ in 0..2 * SHARDS {
-                threads.spawn(|| {
-                    for _ in 0..1000 {
-                        counter.inc();
-                        counter.inc_by(2);
-                    }
-                });
-            }
-        });
-        assert_eq!(counter.get(), 2 * SHARDS as u64 * 3000);
+        self.0.get()
     }
 }

@@ -215,7 +215,6 @@ impl Cache {
         gauges.degraded.set(queue.len() as i64);
         gauges.tombstones.set(metadata.tombstones.len() as i64);
         gauges.open_writes.set(self.writes().open().len() as i64);
-        gauges.small_values.set(self.hot_cache().bytes());
         gauges.buffer_used.set(self.budget().used() as i64);
         gauges.buffer_capacity.set(self.budget().capacity() as i64);
         tiers.parked.set(all.parked);

@@ -49,10 +49,16 @@ impl Budget {
         Reservation(permit.expect("the semaphore is never closed"))
     }
 
+    /// Returns how many bytes [`Self::reserve_spare`] would reserve now.
+    pub fn spare(&self) -> usize {
+        let free = self.free.available_permits();
+        free.saturating_sub(self.capacity / 4 * 3)
+    }
+
     /// Reserves `bytes` only if three quarters of the budget remain free afterwards. Use this for
     /// optimizations such as read-ahead, which are not required to make progress.
     pub fn reserve_spare(&self, bytes: usize) -> Option<Reservation> {
-        if self.free.available_permits() < self.capacity / 4 * 3 + bytes {
+        if self.spare() < bytes {
             return None;
         }
         let permits = u32::try_from(bytes).ok()?;
@@ -74,6 +80,11 @@ impl Reservation {
     pub fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.0.num_permits());
         Self(self.0.split(bytes).expect("clamped to the permits held"))
+    }
+
+    /// Like [`Self::hold`], but first releases what exceeds the length of `bytes`.
+    pub fn hold_only(mut self, bytes: Bytes) -> Bytes {
+        self.split(bytes.len()).hold(bytes)
     }
 
     /// Attaches the reservation to `bytes`. It is released when the last clone or slice is dropped.

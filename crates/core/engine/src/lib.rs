@@ -11,6 +11,7 @@
 //! - [`placement`]: choosing the nodes for a value;
 //! - [`source`] and [`mod@write`]: writing a value;
 //! - `stripe` and [`read`]: reading a value from any k of its chunks;
+//! - [`hot_cache`]: copies of popular stripes in the reader's process;
 //! - [`read_retry`]: the retry policy for reads;
 //! - [`rebuild`]: reconstructing lost chunks;
 //! - [`latency`] and [`adaptive_timeout`]: slow members, hedging and timeouts;
@@ -21,6 +22,7 @@
 pub mod adaptive_timeout;
 pub mod budget;
 pub mod error;
+pub mod hot_cache;
 mod in_flight;
 pub mod latency;
 pub mod link;
@@ -38,6 +40,7 @@ pub mod write;
 pub use adaptive_timeout::AdaptiveTimeout;
 pub use budget::{Budget, Reservation};
 pub use error::Error;
+pub use hot_cache::{HotCache, HotCacheStats};
 pub use infinicache_erasure::Code;
 pub use infinicache_wire::{Condition, Expiry, Version, WriteOptions};
 pub use latency::LatencyTracker;

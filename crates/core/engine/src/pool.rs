@@ -12,7 +12,9 @@ use infinicache_wire::{
     control::{CommitReply, Opened, Placed},
 };
 
-use crate::{budget::Budget, error::Error, latency::LatencyTracker, link::NodeLink};
+use crate::{
+    budget::Budget, error::Error, hot_cache::HotCache, latency::LatencyTracker, link::NodeLink,
+};
 
 /// The result of a commit. `Value` is the pool's handle to a value. `Incomplete` lists the missing
 /// chunks, and is uninhabited where that outcome is impossible.
@@ -102,6 +104,11 @@ pub trait Holders: Clone + Send + Sync + 'static {
     /// Returns the member that currently holds a chunk, or `None` if the chunk is lost.
     fn holder(&self, index: usize) -> Option<MemberId>;
 
+    /// Returns whether the value is known to have been replaced or deleted.
+    fn is_removed(&self) -> bool {
+        false
+    }
+
     /// Removes a member as the holder of a chunk that turned out to be missing or corrupt.
     fn give_up(&self, _index: usize, _member: MemberId) {}
 }
@@ -119,6 +126,11 @@ pub trait Pool: Clone + Send + Sync + 'static {
 
     /// Returns the memory budget for buffers.
     fn budget(&self) -> &Budget;
+
+    /// Returns the cache of popular stripes, if the process has one.
+    fn hot_cache(&self) -> Option<&HotCache> {
+        None
+    }
 
     /// Returns the latency tracker for the pool's members.
     fn latencies(&self) -> &LatencyTracker;

@@ -1,13 +1,21 @@
 //! Reads a value from k of its k+p chunks, one stripe after another.
 //!
-//! `fetch` retrieves the wanted units of one stripe, and is also used for rebuilding. A [`Reader`]
+//! `fetch` retrieves the wanted units of one stripe, and is also used for rebuilding. `part` puts
+//! the [hot cache](crate::hot_cache) in front of it. A [`Reader`]
 //! prefetches a few stripes while memory is plentiful, and otherwise fetches only on demand. An
 //! eager reader yields each unit of the first stripe as it arrives, so the caller can forward it
 //! while later units are still in flight.
 
 mod fetch;
+mod part;
 
-use std::{collections::VecDeque, future::Future, ops::Range, pin::Pin, time::Duration};
+use std::{
+    collections::VecDeque,
+    future::{Future, ready},
+    ops::Range,
+    pin::Pin,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use infinicache_erasure::{Geometry, UNIT_MAX};
@@ -15,11 +23,12 @@ use infinicache_host::{clock, task};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use self::fetch::Fetch;
 pub use self::fetch::fetch;
+use self::part::StripePart;
 use crate::{
     budget::{Budget, Reservation},
     error::Error,
+    hot_cache::{HotCache, StripeId},
     mux::MEMBER_CREDIT,
     pool::{Holders, Pool},
 };
@@ -78,70 +87,42 @@ fn spawn_fetch<T: Send + 'static>(
     })
 }
 
-/// The part of one stripe that a range covers.
-struct StripePart<P: Pool> {
-    fetch: Fetch<P, P::Value>,
-    /// The byte range to keep from each remaining unit.
-    cuts: std::vec::IntoIter<Range<usize>>,
-}
-
-impl<P: Pool> StripePart<P> {
-    /// Returns the next consecutive units that have arrived, or `None` after the last one.
-    async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        if self.cuts.len() == 0 {
-            return Ok(None);
-        }
-        let units = self.fetch.next().await?;
-        Ok(Some(self.cut(units)))
-    }
-
-    /// Waits for all units and returns them.
-    async fn read_all(mut self) -> Result<Vec<Bytes>, Error> {
-        let units = self.fetch.rest().await?;
-        Ok(self.cut(units))
-    }
-
-    /// Trims `units` to the range.
-    fn cut(&mut self, mut units: Vec<Bytes>) -> Vec<Bytes> {
-        for (unit, cut) in units.iter_mut().zip(&mut self.cuts) {
-            if cut.len() < unit.len() {
-                *unit = unit.slice(cut);
-            }
-        }
-        units
-    }
-}
-
 /// The first of several stripes, yielded unit by unit as it arrives.
 struct FirstStripe {
     units: mpsc::Receiver<Vec<Bytes>>,
-    end: Pending<()>,
+    /// The pieces that were not sent through the channel.
+    rest: Option<Pending<Vec<Bytes>>>,
 }
 
 impl FirstStripe {
-    fn of<P: Pool>(mut part: StripePart<P>) -> Self {
-        // Each message has at least one unit, so the channel never fills and sends never wait.
-        let (sender, units) = mpsc::channel(part.cuts.len().max(1));
-        let end = spawn_fetch(async move {
-            while let Some(units) = part.next().await? {
-                // The receiver is dropped only when this task is about to be aborted.
-                let _ = sender.send(units).await;
-            }
-            Ok(())
-        });
-        Self { units, end }
+    fn of<P: Pool>(mut part: StripePart<P>, hot_cache: Option<HotCache>) -> Self {
+        let (sender, units) = mpsc::channel(part.found.geometry().code().data());
+        part.early = Some(sender);
+        let rest = Some(spawn_fetch(part.read(hot_cache)));
+        Self { units, rest }
     }
 
-    /// Like [`StripePart::next`], but also returns any further units already in the channel.
+    /// Returns the next pieces that have arrived, or `None` after the last one.
     async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         let Some(mut units) = self.units.recv().await else {
-            return (&mut self.end).await.map(|()| None);
+            let Some(rest) = &mut self.rest else {
+                return Ok(None);
+            };
+            let rest = rest.await;
+            self.rest = None;
+            return Ok(Some(rest?).filter(|it| !it.is_empty()));
         };
         while let Ok(more) = self.units.try_recv() {
             units.extend(more);
         }
         Ok(Some(units))
     }
+}
+
+/// The part of one stripe that a reader needs next.
+enum Part<P: Pool> {
+    Cached(Bytes),
+    Missing(StripePart<P>, Option<HotCache>),
 }
 
 /// A streaming reader for a value or a range of it.
@@ -152,6 +133,7 @@ pub struct Reader<P: Pool> {
     range: Range<u64>,
     stripes: Range<u32>,
     is_eager: bool,
+    uses_hot_cache: bool,
     first_stripe: Option<FirstStripe>,
     /// Stripes in flight. All except the first run on their own tasks.
     arriving: VecDeque<Pending<Vec<Bytes>>>,
@@ -171,6 +153,7 @@ impl<P: Pool> Reader<P> {
             range,
             stripes,
             is_eager: false,
+            uses_hot_cache: true,
             first_stripe: None,
             arriving: VecDeque::new(),
         }
@@ -179,6 +162,12 @@ impl<P: Pool> Reader<P> {
     /// Yields the first of several stripes unit by unit, for callers that forward the data.
     pub fn eager(mut self) -> Self {
         self.is_eager = true;
+        self
+    }
+
+    /// Bypasses the pool's hot cache, for reads that do not indicate popularity.
+    pub fn uncached(mut self) -> Self {
+        self.uses_hot_cache = false;
         self
     }
 
@@ -197,11 +186,14 @@ impl<P: Pool> Reader<P> {
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         if self.first_stripe.is_none() && self.arriving.is_empty() && !self.stripes.is_empty() {
             let memory = reserve(self.pool.budget(), stripe_memory(&self.geometry)).await?;
-            let part = self.part(memory);
-            if self.is_eager && !self.stripes.is_empty() {
-                self.first_stripe = Some(FirstStripe::of(part));
-            } else {
-                self.arriving.push_back(Box::pin(part.read_all()));
+            match self.next_part(memory) {
+                Part::Cached(bytes) => self.arriving.push_back(Box::pin(ready(Ok(vec![bytes])))),
+                Part::Missing(part, hot_cache) if self.is_eager && !self.stripes.is_empty() => {
+                    self.first_stripe = Some(FirstStripe::of(part, hot_cache));
+                }
+                Part::Missing(part, hot_cache) => {
+                    self.arriving.push_back(Box::pin(part.read(hot_cache)));
+                }
             }
         }
         let from_first_stripe = match &mut self.first_stripe {
@@ -239,37 +231,37 @@ impl<P: Pool> Reader<P> {
             let Some(memory) = self.pool.budget().reserve_spare(bytes) else {
                 return;
             };
-            let arriving = spawn_fetch(self.part(memory).read_all());
+            let arriving = match self.next_part(memory) {
+                Part::Cached(bytes) => Box::pin(ready(Ok(vec![bytes]))),
+                Part::Missing(part, hot_cache) => spawn_fetch(part.read(hot_cache)),
+            };
             self.arriving.push_back(arriving);
         }
     }
 
-    /// Prepares the fetch of the range's next stripe.
-    fn part(&mut self, memory: Reservation) -> StripePart<P> {
+    /// Takes the range's next stripe from the hot cache, or prepares its fetch.
+    fn next_part(&mut self, memory: Reservation) -> Part<P> {
         let stripe = self.stripes.start;
         self.stripes.start += 1;
         let start = self.geometry.stripe_offset(stripe);
         let length = self.geometry.stripe_len(stripe) as u64;
         let from = self.range.start.saturating_sub(start).min(length) as usize;
         let to = (self.range.end - start).min(length) as usize;
-
-        let mut at = 0;
-        let mut wanted = Vec::with_capacity(self.geometry.code().data());
-        let mut cuts = Vec::with_capacity(self.geometry.code().data());
-        for index in 0..self.geometry.code().data() {
-            let unit = self.geometry.unit_len(stripe, index);
-            let cut = from.clamp(at, at + unit) - at..to.clamp(at, at + unit) - at;
-            if !cut.is_empty() {
-                wanted.push(index);
-                cuts.push(cut);
-            }
-            at += unit;
+        let hot_cache = self.pool.hot_cache().filter(|_| self.uses_hot_cache);
+        let id = StripeId::new(self.found.write(), stripe);
+        if let Some(bytes) = hot_cache.and_then(|it| it.get_in_stripe(id, from..to)) {
+            // A slow client keeps the entry alive after its eviction, so it counts as a buffer.
+            return Part::Cached(memory.hold_only(bytes));
         }
-        let (pool, found) = (self.pool.clone(), self.found.clone());
-        StripePart {
-            fetch: Fetch::new(pool, found, stripe, wanted, memory),
-            cuts: cuts.into_iter(),
-        }
+        let part = StripePart {
+            pool: self.pool.clone(),
+            found: self.found.clone(),
+            stripe,
+            range: from..to,
+            memory,
+            early: None,
+        };
+        Part::Missing(part, hot_cache.cloned())
     }
 }
 

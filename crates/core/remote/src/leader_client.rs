@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, WriteOptions,
+    Budget, CommitOutcome, Error, Holders, HotCache, Incident, LatencyTracker, Pool, WriteOptions,
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
 use infinicache_host::{clock, hash::HashMap, random, task};
@@ -62,6 +62,8 @@ pub struct ProxyOptions {
     pub max_backoff: Duration,
     /// The pool's shared secret, if known. It is used instead of the login.
     pub secret: Option<Secret>,
+    /// The process's hot cache, if it has one.
+    pub hot_cache: Option<HotCache>,
 }
 
 impl Default for ProxyOptions {
@@ -74,6 +76,7 @@ impl Default for ProxyOptions {
             deadline: Duration::from_secs(60),
             max_backoff: MAX_BACKOFF,
             secret: None,
+            hot_cache: None,
         }
     }
 }
@@ -90,6 +93,7 @@ struct Inner {
     direct: Option<Arc<Direct>>,
     view: StatusCache,
     budget: Budget,
+    hot_cache: Option<HotCache>,
     latencies: LatencyTracker,
     seed: AtomicU64,
     messages: Arc<Semaphore>,
@@ -132,6 +136,7 @@ impl LeaderClient {
             direct: (options.is_direct && !at.is_tls()).then(Direct::new),
             view: StatusCache::default(),
             budget,
+            hot_cache: options.hot_cache.clone(),
             latencies: LatencyTracker::default(),
             seed: AtomicU64::new(random::u64().unwrap_or(0)),
             messages: Arc::new(Semaphore::new(MAX_NOTIFICATIONS)),
@@ -331,6 +336,10 @@ impl Pool for LeaderClient {
 
     fn budget(&self) -> &Budget {
         &self.0.budget
+    }
+
+    fn hot_cache(&self) -> Option<&HotCache> {
+        self.0.hot_cache.as_ref()
     }
 
     fn latencies(&self) -> &LatencyTracker {

@@ -237,7 +237,7 @@ fn cache_settings(sizes: Sizes, epoch: Epoch) -> Settings {
         scale_up_wait: Duration::ZERO,
         place_deadline: Duration::from_secs(60),
         small_value_bytes: sizes.small_value,
-        hot_cache_bytes: sizes.hot_cache,
+        hot_cache: infinicache_engine::HotCache::new(sizes.hot_cache),
         proxies: watch::channel(Vec::new()).1,
         policies: Arc::default(),
         log: None,

@@ -7,3 +7,4 @@ pub(crate) mod body;
 pub(crate) mod derived;
 pub(crate) mod read;
 pub(crate) mod splice;
+pub(crate) mod window;

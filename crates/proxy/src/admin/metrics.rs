@@ -7,11 +7,12 @@ use std::fmt::Write;
 
 use infinicache_cache::{Cache, TenantUsage};
 use infinicache_daemon::{exposition, process_metrics};
+use infinicache_engine::Pool;
 use infinicache_pool::{Member, Nodes};
 use infinicache_wire::control::NodeState;
 use prometheus_client::registry::Registry;
 
-use crate::{certificate::Certificate, deprecated};
+use crate::{certificate::Certificate, deprecated, hot_cache};
 
 /// A metric's name, its help, and a function that reads its value from a `T`.
 type Row<T, Value> = (&'static str, &'static str, fn(&T) -> Value);
@@ -60,6 +61,7 @@ pub(super) fn render(
     write_nodes(&mut text, nodes);
     write_tenants(&mut text, &cache.tenants());
     text.extend(certificate.map(Certificate::metrics));
+    text.extend(cache.hot_cache().map(hot_cache::metrics));
     text += &process_metrics();
     deprecated::METRICS.add_to(&text)
 }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use infinicache_cache::{MaintenanceSettings, Policies, ScaleDownPolicy};
 use infinicache_connection::Timeouts;
+use infinicache_engine::HotCache;
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
 use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
@@ -101,6 +102,7 @@ pub(super) fn cache(
     code: Code,
     epoch: Epoch,
     proxies: watch::Receiver<Vec<ProxyStatus>>,
+    hot_cache: HotCache,
 ) -> anyhow::Result<infinicache_cache::Settings> {
     let metrics = &TierMetrics::default();
     Ok(infinicache_cache::Settings {
@@ -120,7 +122,7 @@ pub(super) fn cache(
         scale_up_wait: config.scale_up_wait,
         place_deadline: config.wake_deadline + PLACEMENT_MARGIN,
         small_value_bytes: config.small_value_max.0,
-        hot_cache_bytes: config.small_values_bytes.0,
+        hot_cache,
     })
 }
 

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use axum::Router;
 use infinicache_cache::Cache;
 use infinicache_connection::Shedder;
+use infinicache_engine::HotCache;
 use infinicache_host::watch;
 use infinicache_platform::witness::Witness;
 use infinicache_pool::{NodeAddress, Nodes, StepDown};
@@ -28,6 +29,8 @@ pub struct Term {
     pub inherited: PoolSummary,
     /// The replica's client connections.
     pub shedder: Shedder,
+    /// The replica's hot cache, which stays valid when its role changes.
+    pub hot_cache: HotCache,
 }
 
 /// The state that a leader shares with the other replicas, so that one of them can take over.

@@ -12,13 +12,14 @@ use axum::{
     routing::get,
 };
 use infinicache_daemon::{pages::status, process_metrics};
+use infinicache_engine::HotCache;
 use infinicache_host::watch;
 use infinicache_remote::LeaderClient;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use tower::ServiceExt;
 
 use super::{metrics::Metrics, readiness::Readiness, status::Status};
-use crate::Certificate;
+use crate::{Certificate, hot_cache};
 
 /// The maximum size of a term's metrics, in bytes. Each node adds a few hundred bytes per metric.
 const MAX_METRICS: usize = 16 << 20;
@@ -28,6 +29,7 @@ const MAX_METRICS: usize = 16 << 20;
 pub(crate) struct AdminPages {
     pub(crate) own: watch::Receiver<Status>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) hot_cache: HotCache,
     pub(crate) leader: watch::Receiver<Option<LeaderClient>>,
     /// The routes of the current term, if there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
@@ -75,7 +77,7 @@ async fn status_page(State(admin): State<AdminPages>, request: Request) -> Respo
 async fn metrics(State(admin): State<AdminPages>, request: Request) -> Response {
     let mut text = match admin.term.borrow() {
         Some(routes) => text_of(routes.oneshot(request).await.into_response()).await,
-        None => process_metrics(),
+        None => process_metrics() + &hot_cache::metrics(&admin.hot_cache),
     };
     text += &admin.metrics.render(admin.own.borrow().role.kind());
     text.extend(admin.certificate.as_ref().map(Certificate::metrics));

@@ -79,6 +79,7 @@ impl Candidacy<'_> {
             proxies: proxies.subscribe(),
             inherited: last.pool.clone(),
             shedder: replica.shedder.clone(),
+            hot_cache: replica.hot_cache.clone(),
         };
         let config = replica.options.term();
         let stop = replica.stop.clone().cancelled_owned();

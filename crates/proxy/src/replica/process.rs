@@ -141,6 +141,7 @@ fn serve_admin(
     let pages = admin::routes(AdminPages {
         own: replica.own.subscribe(),
         metrics: replica.metrics.clone(),
+        hot_cache: replica.hot_cache.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
         readiness: replica.readiness(),

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::Context;
 use infinicache_connection::Shedder;
-use infinicache_engine::Budget;
+use infinicache_engine::{Budget, HotCache};
 use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
 use infinicache_platform::witness::Witness;
@@ -63,6 +63,8 @@ pub(crate) struct Replica {
     pub(crate) sessions: Arc<Counters>,
     /// Its client connections, both at the front and at the proxy.
     pub(crate) shedder: Shedder,
+    /// The hot cache of both its front and its proxy.
+    pub(crate) hot_cache: HotCache,
     /// The admin routes of the current term, if there is one.
     pub(crate) term_pages: watch::Sender<Option<axum::Router>>,
     /// Canceled when the process starts to shut down.
@@ -114,6 +116,7 @@ impl Replica {
             metrics: Arc::new(Metrics::new(sessions.clone())),
             sessions,
             shedder: Shedder::default(),
+            hot_cache: options.proxy.hot_cache.create(),
             term_pages: watch::Sender::new(None),
             stop: CancellationToken::new(),
             ports: Mutex::new(Some(ports)),
@@ -175,6 +178,7 @@ impl Replica {
             deadline: DEADLINE,
             max_backoff: MAX_BACKOFF,
             secret: Some(self.secret.clone()),
+            hot_cache: Some(self.hot_cache.clone()),
         };
         let address = address
             .parse()

@@ -50,6 +50,10 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             Swarm::directed((5, 1, 1), Size::Medium)
         }
         Directed::CommittedAgain => Swarm::directed((4, 1, 1), Size::Medium),
+        Directed::HotReads => Swarm {
+            has_hot_cache: true,
+            ..Swarm::directed((4, 2, 1), Size::Medium)
+        },
         Directed::Pieces => small((5, 2, 1)),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
@@ -121,6 +125,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
         Directed::CutOffFollower => replicas::cut_off_follower(world).await,
         Directed::InMinority => replicas::in_minority(world).await,
+        Directed::HotReads => replicas::hot_reads(world).await,
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,
         Directed::WithoutWitness => replicas::without_witness(world).await,

@@ -212,9 +212,9 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         "--reencode-after=20s".into(),
         "--small-value-max=4KiB".into(),
         format!(
-            "--small-values-bytes={}",
+            "--hot-cache-bytes={}",
             if world.swarm.has_hot_cache {
-                "1MiB"
+                "4MiB"
             } else {
                 "0B"
             }

@@ -163,6 +163,11 @@ pub const RULES: &[Rule] = &[
         "a value becomes visible only when it is complete on members of the committed view",
     ),
     rule(
+        "hot_cache_by_write",
+        Directed::HotReads,
+        "the hot cache serves only bytes of the write that the leader has just named",
+    ),
+    rule(
         "leader_is_kept",
         Directed::OneTooMany,
         "a node that is in contact with a live leader does not follow another proxy",

@@ -124,6 +124,8 @@ pub enum Directed {
     Overwrite,
     /// Links break before the chunks of an overwritten value are freed.
     Covered,
+    /// A popular value is read through both replicas while it changes and the leader fails.
+    HotReads,
     /// Another value is stored between two attempts to commit one.
     CommittedAgain,
     /// A node becomes unresponsive during a write, so the first attempt is aborted.
@@ -219,6 +221,7 @@ impl Directed {
         Self::Changes,
         Self::Overwrite,
         Self::Covered,
+        Self::HotReads,
         Self::CommittedAgain,
         Self::SecondAttempt,
         Self::UnstoredView,
@@ -276,6 +279,7 @@ impl Directed {
             | Self::InMinority
             | Self::Unanswered
             | Self::WithoutWitness
+            | Self::HotReads
             | Self::Uncommitted => 2,
             _ => 1,
         }
@@ -299,6 +303,7 @@ impl Directed {
             | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
+            | Self::HotReads
             | Self::Pieces
             | Self::Flush
             | Self::WithoutWitness

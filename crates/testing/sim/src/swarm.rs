@@ -39,7 +39,7 @@ pub(crate) struct Swarm {
     pub(crate) node_memory: u64,
     /// True if the code is resized as the data grows and shrinks.
     pub(crate) is_elastic: bool,
-    /// True if proxies keep small values in their hot cache.
+    /// True if proxies have a hot cache.
     pub(crate) has_hot_cache: bool,
     /// Maximum amount by which a new proxy's clock is behind.
     pub(crate) skew: Millis,

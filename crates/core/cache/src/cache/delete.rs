@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_engine::Error;
+use infinicache_engine::{Error, HotCache};
 use infinicache_erasure::{Code, UNIT_MAX};
 use infinicache_host::{clock, fail_point, task};
 use infinicache_membership::{
@@ -24,7 +24,6 @@ use tracing::trace;
 use super::quorum_call::{Quorum, QuorumCaller, UNKNOWN_OUTCOME};
 use crate::{
     gc_queue::{GcQueue, GcTask},
-    hot_cache::HotCache,
     metadata::{
         Metadata, catalog::Object, key_changes::Change as KeyChange, tombstones::KeyTombstones,
     },
@@ -76,7 +75,7 @@ pub(crate) struct Deletes {
     pub(super) quorum: QuorumCaller,
     pub(super) metadata: Arc<Metadata>,
     pub(super) reclaimer: Arc<GcQueue>,
-    pub(super) hot_cache: Arc<HotCache>,
+    pub(super) hot_cache: HotCache,
     pub(super) metrics: Arc<Metrics>,
     /// The parity of the pool's full code.
     pub(super) parity: usize,
@@ -278,7 +277,7 @@ impl Deletes {
     fn mark_deleted(&self, object: &Object, reason: &'static str) {
         trace!(event = "value_removed", key = %object.key().escape_ascii(), write = %object.write(), reason, "value removed");
         object.retire();
-        self.hot_cache.remove(object.write());
+        self.hot_cache.remove(object.write(), &object.geometry());
         self.metrics.removed(reason);
     }
 

@@ -33,7 +33,7 @@ impl OneNode {
             scale_up_wait: Duration::ZERO,
             place_deadline: Duration::from_secs(8),
             small_value_bytes: 16 << 10,
-            hot_cache_bytes: 1 << 20,
+            hot_cache: infinicache_engine::HotCache::new(1 << 20),
             proxies: watch::channel(Vec::new()).1,
             policies: Arc::default(),
             log: None,

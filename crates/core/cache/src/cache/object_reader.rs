@@ -44,6 +44,36 @@ impl ObjectReader {
 }
 
 impl Cache {
+    /// Returns `range` of a small value if it is in the hot cache, and counts the bytes as sent.
+    pub(crate) fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+        if !self.is_small(found.size()) {
+            return None;
+        }
+        let bytes = self.in_hot_cache(found, range);
+        self.shared.metrics.requests().small_read(bytes.is_some());
+        bytes
+    }
+
+    /// Returns `range` of a value of any size if it is within one cached stripe, and counts the
+    /// bytes as sent. They use spare buffer memory until they are dropped.
+    pub(crate) fn cached_stripe(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+        let length = usize::try_from(range.end - range.start).ok()?;
+        let memory = self.shared.budget.reserve_spare(length)?;
+        Some(memory.hold(self.in_hot_cache(found, range)?))
+    }
+
+    fn in_hot_cache(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+        let ObjectRef(object) = found;
+        if object.parts().is_some() {
+            return None;
+        }
+        let hot_cache = &self.shared.settings.hot_cache;
+        let bytes = hot_cache.get(object.write(), &object.geometry(), range)?;
+        let requests = self.shared.metrics.requests();
+        requests.add_bytes_out(bytes.len() as u64);
+        Some(bytes)
+    }
+
     /// Starts to read a range of a value, and waits for the first pieces.
     ///
     /// # Errors
@@ -56,17 +86,13 @@ impl Cache {
         found: &ObjectRef,
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
-        let Ok(reader) = ValueReader::new(self, &found.0, range) else {
+        let Ok(mut reader) = ValueReader::for_client(self, &found.0, range) else {
             self.shared.holders.drop_incomplete(&found.0);
             return Ok(None);
         };
-        let mut reader = reader.eager();
         let length = reader.remaining();
         let (have, need) = match reader.next().await {
             Ok(first) => {
-                if let Some(pieces) = &first {
-                    self.insert_hot(&found.0, pieces);
-                }
                 return Ok(Some(ObjectReader {
                     reader,
                     write: found.0.write(),

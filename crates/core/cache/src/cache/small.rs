@@ -7,9 +7,9 @@
 //! If a member fails, clients see no change, and the value falls back to an ordinary upload, which
 //! can replace members.
 
-use std::{convert::Infallible, ops::Range};
+use std::convert::Infallible;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions, read::reserve};
 use infinicache_wire::{ChunkId, LabelledUnit, NodeClass, Request, WriteId, checksum};
 use tracing::Instrument;
@@ -17,7 +17,7 @@ use tracing::Instrument;
 use super::{Cache, commit};
 use crate::{
     capacity::open_writes::{OpenWrite, ReserveMode},
-    metadata::catalog::{Object, ObjectRef},
+    metadata::catalog::ObjectRef,
 };
 
 impl Cache {
@@ -150,7 +150,10 @@ impl Cache {
             .commits
             .install(opened.write, &commit_record, &members)?;
         drop(attempt);
-        self.shared.hot_cache.insert(opened.write, unit);
+        self.shared
+            .settings
+            .hot_cache
+            .insert_value(opened.write, unit);
         self.shared
             .commits
             .supersede_earlier(
@@ -164,38 +167,6 @@ impl Cache {
             version: commit_record.version,
             previous: None,
         }))
-    }
-
-    /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
-    pub(crate) fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
-        let ObjectRef(object) = found;
-        let mut value = self.shared.hot_cache.get(object.write(), object.size())?;
-        self.shared
-            .metrics
-            .requests()
-            .add_bytes_out(range.end - range.start);
-        assert!(
-            range.end <= value.len() as u64,
-            "range {range:?} is outside {object:?}"
-        );
-        // `slice` would update the reference count again, which all cores contend for.
-        value.truncate(range.end as usize);
-        value.advance(range.start as usize);
-        Some(value)
-    }
-
-    /// Inserts a small value that was read from its members into the hot cache.
-    pub(super) fn insert_hot(&self, object: &Object, pieces: &[Bytes]) {
-        let is_whole = pieces.len() == 1 && pieces[0].len() as u64 == object.size();
-        if is_whole && object.parts().is_none() && self.shared.hot_cache.accepts(object.size()) {
-            // Copied, because the piece pins a larger buffer that counts toward the budget.
-            let copy = Bytes::copy_from_slice(&pieces[0]);
-            self.shared.hot_cache.insert(object.write(), copy);
-            // A concurrent delete may have cleared the hot cache just before this insert.
-            if object.is_dead() {
-                self.shared.hot_cache.remove(object.write());
-            }
-        }
     }
 }
 

@@ -20,7 +20,7 @@ enum Layout {
 }
 
 impl ValueReader {
-    /// Prepares to read `range` of the value of `object`.
+    /// Prepares to read `range` of the value of `object` for a background task.
     ///
     /// # Errors
     ///
@@ -30,18 +30,32 @@ impl ValueReader {
         object: &Arc<Object>,
         range: Range<u64>,
     ) -> Result<Self, Error> {
-        Ok(Self(match object.parts() {
-            None => Layout::Whole(Reader::new(cache.clone(), ObjectRef(object.clone()), range)),
-            Some(parts) => Layout::Parts(Box::new(PartsReader::new(cache, parts, range)?)),
-        }))
+        Self::with_options(cache, object, range, Reader::uncached)
     }
 
-    /// See [`Reader::eager`].
-    pub(super) fn eager(self) -> Self {
-        match self.0 {
-            Layout::Whole(reader) => Self(Layout::Whole(reader.eager())),
-            parts => Self(parts),
-        }
+    /// Like [`Self::new`], but uses the hot cache and yields the first bytes
+    /// [early](Reader::eager).
+    pub(super) fn for_client(
+        cache: &Cache,
+        object: &Arc<Object>,
+        range: Range<u64>,
+    ) -> Result<Self, Error> {
+        Self::with_options(cache, object, range, Reader::eager)
+    }
+
+    fn with_options(
+        cache: &Cache,
+        object: &Arc<Object>,
+        range: Range<u64>,
+        configure: fn(Reader<Cache>) -> Reader<Cache>,
+    ) -> Result<Self, Error> {
+        Ok(Self(match object.parts() {
+            None => {
+                let reader = Reader::new(cache.clone(), ObjectRef(object.clone()), range);
+                Layout::Whole(configure(reader))
+            }
+            Some(parts) => Layout::Parts(Box::new(PartsReader::new(cache, parts, range)?)),
+        }))
     }
 
     /// Returns the number of bytes left to read.
@@ -165,11 +179,10 @@ impl PartsReader {
 
 impl Cursor {
     fn new(cache: &Cache, part: &Arc<Object>, range: Range<u64>) -> Self {
-        let hot = cache.hot_cache().get(part.write(), part.size());
         Self {
             part: part.clone(),
-            position: if hot.is_some() { 0 } else { range.start },
-            received: hot.into_iter().collect(),
+            position: range.start,
+            received: VecDeque::new(),
             reader: Reader::new(cache.clone(), ObjectRef(part.clone()), range),
         }
     }

@@ -10,7 +10,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{hot_cache::Lookups, per_thread_counter::PerThreadCounter};
+use crate::per_thread_counter::PerThreadCounter;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByDirection {
@@ -30,6 +30,8 @@ pub(crate) struct RequestMetrics {
     misses: Counter,
     lost: Counter,
     small_reads: Family<ByResult, PerThreadCounter>,
+    small_hits: PerThreadCounter,
+    small_misses: PerThreadCounter,
 }
 
 impl Default for RequestMetrics {
@@ -38,6 +40,8 @@ impl Default for RequestMetrics {
         let moved = |direction| bytes.get_or_create_owned(&ByDirection { direction });
         let reads = Family::<ByResult, Counter>::default();
         let read = |result| reads.get_or_create_owned(&ByResult { result });
+        let small_reads = Family::<ByResult, PerThreadCounter>::default();
+        let small_read = |result| small_reads.get_or_create_owned(&ByResult { result });
         Self {
             bytes_in: moved("in"),
             bytes_out: moved("out"),
@@ -48,7 +52,9 @@ impl Default for RequestMetrics {
             misses: read("miss"),
             lost: read("lost"),
             reads,
-            small_reads: Family::default(),
+            small_hits: small_read("hit"),
+            small_misses: small_read("miss"),
+            small_reads,
         }
     }
 }
@@ -107,12 +113,12 @@ impl RequestMetrics {
         self.lost.inc();
     }
 
-    /// Returns the counters for the hot cache to update.
-    pub(crate) fn hot_cache_lookups(&self) -> Lookups {
-        let of = |result| self.small_reads.get_or_create_owned(&ByResult { result });
-        Lookups {
-            hits: of("hit"),
-            misses: of("miss"),
+    /// Counts the lookup of a small value in the hot cache.
+    pub(crate) fn small_read(&self, hit: bool) {
+        if hit {
+            self.small_hits.inc();
+        } else {
+            self.small_misses.inc();
         }
     }
 

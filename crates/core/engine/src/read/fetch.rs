@@ -38,12 +38,11 @@ pub async fn fetch<P: Pool, F: Holders>(
     found: &F,
     stripe: u32,
     wanted: &[usize],
-    memory: Reservation,
+    mut memory: Reservation,
 ) -> Result<Vec<Bytes>, Error> {
-    let (pool, found) = (pool.clone(), found.clone());
-    Fetch::new(pool, found, stripe, wanted.to_vec(), memory)
-        .rest()
-        .await
+    let mut fetch = Fetch::new(pool.clone(), found.clone(), stripe, wanted.to_vec());
+    let units = fetch.rest().await?.into_iter();
+    Ok(units.map(|it| memory.split(it.len()).hold(it)).collect())
 }
 
 /// A pending request for a unit. Resolves to the chunk index, the start time and the reply.
@@ -64,18 +63,11 @@ pub(super) struct Fetch<P: Pool, F: Holders> {
     units: Vec<Bytes>,
     /// The number of units that may exist, but whose members are unreachable.
     unreachable: usize,
-    memory: Reservation,
     deadline: Instant,
 }
 
 impl<P: Pool, F: Holders> Fetch<P, F> {
-    pub(super) fn new(
-        pool: P,
-        found: F,
-        stripe: u32,
-        wanted: Vec<usize>,
-        memory: Reservation,
-    ) -> Self {
+    pub(super) fn new(pool: P, found: F, stripe: u32, wanted: Vec<usize>) -> Self {
         let geometry = found.geometry();
         let code = geometry.code();
         let members: Vec<_> = (0..code.width()).map(|index| found.holder(index)).collect();
@@ -99,7 +91,6 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             returned: 0,
             units: vec![Bytes::new(); code.width()],
             unreachable: 0,
-            memory,
             deadline: now + STRIPE_DEADLINE,
         }
     }
@@ -121,6 +112,11 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     /// See [`fetch`].
     pub(super) async fn rest(&mut self) -> Result<Vec<Bytes>, Error> {
         self.next_units(false).await
+    }
+
+    /// Returns whether all wanted units have been returned.
+    pub(super) fn is_complete(&self) -> bool {
+        self.returned == self.wanted.len()
     }
 
     async fn next_units(&mut self, early: bool) -> Result<Vec<Bytes>, Error> {
@@ -243,7 +239,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         if !is_valid {
             return self.discard_chunk(chunk, Incident::Corrupt);
         }
-        self.units[index] = self.memory.split(bytes.len()).hold(bytes);
+        self.units[index] = bytes;
         self.plan.received(index);
     }
 
@@ -279,7 +275,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         let lengths: Vec<usize> = missing.iter().map(length).collect();
         let rebuilt = reconstruction.rebuild(&units, &lengths);
         for (index, unit) in missing.into_iter().zip(rebuilt) {
-            self.units[index] = self.memory.split(unit.len()).hold(unit.into());
+            self.units[index] = unit.into();
             self.plan.received(index);
         }
     }

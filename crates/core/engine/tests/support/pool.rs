@@ -2,12 +2,12 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
 
 use infinicache_engine::{
-    Budget, Code, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, Version,
+    Budget, Code, CommitOutcome, Error, Holders, HotCache, Incident, LatencyTracker, Pool, Version,
     WriteOptions,
 };
 use infinicache_erasure::{Geometry, UNIT_MIN};
@@ -26,6 +26,7 @@ struct Inner {
     code: Code,
     nodes: Vec<FakeNode>,
     budget: Budget,
+    hot_cache: OnceLock<HotCache>,
     latencies: LatencyTracker,
     state: Mutex<State>,
 }
@@ -109,6 +110,12 @@ impl FakePool {
         self
     }
 
+    /// Adds a hot cache of `capacity` bytes.
+    pub fn with_hot_cache(self, capacity: u64) -> Self {
+        self.0.hot_cache.set(HotCache::new(capacity)).unwrap();
+        self
+    }
+
     pub fn with_budget(code: &str, spare: usize, budget: usize) -> Self {
         let code: Code = code.parse().unwrap();
         Self(Arc::new(Inner {
@@ -117,6 +124,7 @@ impl FakePool {
                 .map(|_| FakeNode::default())
                 .collect(),
             budget: Budget::new(budget),
+            hot_cache: OnceLock::new(),
             latencies: LatencyTracker::default(),
             state: Mutex::default(),
         }))
@@ -217,6 +225,10 @@ impl Pool for FakePool {
 
     fn budget(&self) -> &Budget {
         &self.0.budget
+    }
+
+    fn hot_cache(&self) -> Option<&HotCache> {
+        self.0.hot_cache.get()
     }
 
     fn latencies(&self) -> &LatencyTracker {

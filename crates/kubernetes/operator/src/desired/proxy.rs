@@ -27,7 +27,7 @@ impl Desired<'_> {
             parity: u8::try_from(spec.code.parity).unwrap_or(u8::MAX),
             idle_window: IDLE_WINDOW,
             node_capacity: ByteSize(capacity_within(self.node_memory)),
-            // The other half is for metadata, small values and sockets.
+            // The other half is for metadata, the hot cache and sockets.
             buffers: ByteSize(self.proxy_memory / 2),
         };
         let mut variables = settings.variables();

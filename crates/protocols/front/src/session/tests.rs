@@ -82,6 +82,7 @@ fn address(proxy: SocketAddr) -> Address {
 
 fn reach(address: Address) -> LeaderClient {
     let options = ProxyOptions {
+        hot_cache: None,
         login: None,
         connections: 1,
         links: 1,

@@ -60,8 +60,8 @@ const MAX_INLINE_BYTES: u64 = 64 << 10;
 /// MGET key [key ...]
 /// ```
 ///
-/// Returns an atomic snapshot of the values, with null for missing keys. Large values are streamed
-/// one after another.
+/// Returns an atomic snapshot of the values, with null for missing keys. Large values are
+/// streamed.
 pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, ErrorReply> {
     let found = keyspace.find_all(keys(&args[1..])?).await?;
     let size: u64 = found.iter().flatten().map(ObjectRef::size).sum();

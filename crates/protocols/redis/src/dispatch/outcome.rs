@@ -1,6 +1,9 @@
 //! The result of a command that needs only the keyspace.
 
+use std::mem;
+
 use bytes::Bytes;
+use futures_util::future::join_all;
 use infinicache_cache::{Keyspace, ObjectRef};
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -10,6 +13,7 @@ use crate::{
     value::{
         read,
         read::{Readable, Reading},
+        window::Window,
     },
 };
 
@@ -75,6 +79,17 @@ impl Outcome {
         }
     }
 
+    /// Returns the value to reply with, if its read has not started.
+    pub(crate) fn unread(&self) -> Option<&Readable> {
+        match self {
+            Self::Value {
+                value: ToSend::Readable(readable),
+                ..
+            } => Some(readable),
+            _ => None,
+        }
+    }
+
     /// Returns a miss with the reply `frame`.
     pub(crate) fn absent(frame: BytesFrame) -> Self {
         Self::Done(Done::absent(frame, false))
@@ -113,6 +128,26 @@ impl Outcome {
             hit: Some(true),
         })
     }
+}
+
+/// Starts the reads of as many of the first `outcomes` as fit in a [`Window`], concurrently.
+pub(crate) async fn start_window(keyspace: &Keyspace, outcomes: Vec<&mut Outcome>) {
+    let (mut window, mut starting) = (Window::new(keyspace), Vec::new());
+    for outcome in outcomes {
+        let Some(readable) = outcome.unread() else {
+            continue;
+        };
+        if !window.try_add(readable.length(), readable.value_size()) {
+            break;
+        }
+        if let Outcome::Value { value, .. } = outcome {
+            starting.push(async move {
+                let unread = mem::replace(value, ToSend::Many(Vec::new()));
+                *value = unread.start(keyspace).await;
+            });
+        }
+    }
+    join_all(starting).await;
 }
 
 /// A reply that is too large to buffer.

@@ -5,10 +5,10 @@
 //! the replies into few socket writes.
 //!
 //! Each command first runs as far as it can without waiting. That completes a read of a cached
-//! value, which is why event loops use the same step. A large value is read only when it is next to
-//! be sent.
+//! value, which is why event loops use the same step. Large values are read only when they are
+//! next to be sent, one [`Window`] at a time.
 
-use std::{pin::pin, task::Poll, time::Duration};
+use std::{iter, pin::pin, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
@@ -26,7 +26,7 @@ use super::{
     admission::Caller,
     batch::Batch,
     large_keys,
-    outcome::{Done, Outcome, ToSend},
+    outcome::{Done, Outcome, ToSend, start_window},
     values,
 };
 use crate::{
@@ -39,7 +39,10 @@ use crate::{
     stats::record::{CommandRecord, CommandResult},
     table,
     table::spec::{Spec, ValueVerb, Verb, arity_allows},
-    value::read::{Found, Readable, Reading, read_to_end},
+    value::{
+        read::{Found, Readable, Reading, read_to_end},
+        window::Window,
+    },
 };
 
 /// Maximum size in bytes of a value that is buffered for a slow client. Up to this size, the value
@@ -229,6 +232,14 @@ pub(crate) fn answer_cached<R: Input, W: Output>(
             session.record_slow_log(spec, &command.args, command.count);
             true
         }
+        Some(Begun::Read(readable)) => {
+            let Some(bytes) = readable.cached_stripe(keyspace) else {
+                return false;
+            };
+            answer_stripe(session, spec.name, bytes);
+            session.record_slow_log(spec, &command.args, command.count);
+            true
+        }
         _ => false,
     }
 }
@@ -270,12 +281,21 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
             session.record_slow_log(spec, &command.args, command.count);
             return Ok(Flow::Immediate);
         }
+        Ran::Stripe(bytes) => {
+            answer_stripe(session, spec.name, bytes);
+            session.record_slow_log(spec, &command.args, command.count);
+            return Ok(Flow::Immediate);
+        }
         Ran::Waited(first, rest) => (first, rest),
     };
     let begun = session.begun;
-    answer(session, spec.name, first).await?;
-    session.record_slow_log(spec, &command.args, command.count);
-    for ((spec, _, command), outcome) in rest {
+    let (mut next, mut rest) = (Some(((spec, verb, command), first)), rest.into_iter());
+    while let Some(((spec, _, command), mut outcome)) = next.take().or_else(|| rest.next()) {
+        if outcome.unread().is_some() && rest.len() > 0 && !session.is_behind() {
+            let later = rest.as_mut_slice().iter_mut().map(|(_, it)| it);
+            let outcomes = iter::once(&mut outcome).chain(later).collect();
+            Box::pin(start_window(&session.keyspace, outcomes)).await;
+        }
         session.begun = begun;
         answer(session, spec.name, outcome).await?;
         session.record_slow_log(spec, &command.args, command.count);
@@ -357,6 +377,8 @@ async fn run_large<R: Input, W: Output>(
 enum Ran {
     /// The command completed without waiting.
     Immediate(Done),
+    /// The command read a stripe in the hot cache.
+    Stripe(Bytes),
     Waited(Outcome, Vec<(Received, Outcome)>),
 }
 
@@ -378,8 +400,14 @@ async fn run_concurrently<R: Input, W: Output>(
         Poll::Ready(begun) => Some(begun),
         Poll::Pending => None,
     };
-    // A large value runs alone, so that sending it does not wait for other commands.
-    let is_large = |readable: &Readable| !buffering.keyspace.is_small(readable.value_size());
+    if let Some(Begun::Read(readable)) = &begun
+        && readable.length() <= buffering.max_bytes
+        && let Some(bytes) = readable.cached_stripe(buffering.keyspace)
+    {
+        return Ran::Stripe(bytes);
+    }
+    // A long range runs alone, so that sending it does not wait for other commands.
+    let is_large = |readable: &Readable| !Window::suits(readable.length());
     let is_alone = !may_batch
         || !is_on_keys(spec, command)
         || matches!(&begun, Some(Begun::Read(readable)) if is_large(readable));
@@ -437,6 +465,18 @@ fn answer_done<R: Input, W: Output>(
 ) {
     (session.result, session.moved, session.hit) = (CommandResult::Ok, done.moved, done.hit);
     session.answer(done.answer);
+    session.record_command(name);
+}
+
+/// Queues a value from the hot cache, and reports it to the observer.
+fn answer_stripe<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    name: &'static str,
+    bytes: Bytes,
+) {
+    (session.result, session.hit) = (CommandResult::Ok, Some(true));
+    session.moved = bytes.len() as u64;
+    session.answer_buffered(bytes);
     session.record_command(name);
 }
 

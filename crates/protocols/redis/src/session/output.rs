@@ -2,7 +2,7 @@
 
 use std::{io, mem, time::Duration};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::MemoryClaim;
@@ -222,6 +222,16 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             Ok(Reply::Elements(count)) => replies.begin_array(count),
             Ok(Reply::NoArray) => replies.null_array(),
             Err(refused) => self.refuse(refused),
+        }
+    }
+
+    /// Queues a value that already counts against the buffer memory.
+    pub(crate) fn answer_buffered(&mut self, value: Bytes) {
+        if self.presence.replies == ReplyMode::On {
+            let replies = self.connection.replies();
+            replies.begin_bulk(value.len() as u64);
+            replies.part(value);
+            replies.end_bulk();
         }
     }
 

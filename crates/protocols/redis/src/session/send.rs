@@ -1,5 +1,7 @@
 //! Streams values to the client.
 
+use std::iter;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
@@ -10,7 +12,7 @@ use tracing::warn;
 
 use crate::{
     dispatch::outcome::ToSend,
-    error_reply::{Answer, ErrorReply},
+    error_reply::ErrorReply,
     stats::{
         observer::RedisObserver,
         record::{CommandRecord, CommandResult},
@@ -18,16 +20,25 @@ use crate::{
     value::{
         read,
         read::{Readable, Reading},
+        window::Window,
     },
 };
 
-/// The number of array elements that are read concurrently, if they are small.
-const READ_BATCH: usize = 32;
-
-/// An element of an array reply: already read, or too large to buffer.
-enum Element {
-    Here(Answer),
-    Large(ObjectRef),
+/// Starts reading an element of an array reply. A small value is read in full.
+async fn start_element(keyspace: &Keyspace, value: Option<ObjectRef>) -> ToSend {
+    let answer = match value {
+        None => Ok(None),
+        Some(value) if value.size() == 0 || keyspace.is_small(value.size()) => {
+            read::all(keyspace, value).await
+        }
+        Some(value) => {
+            return ToSend::Readable(Readable::replaced(value))
+                .start(keyspace)
+                .await;
+        }
+    };
+    let frame = |bytes: Option<_>| bytes.map_or(BytesFrame::Null, BytesFrame::BulkString);
+    ToSend::Begun(Reading::Done(answer.map(frame)))
 }
 
 /// The write half of a connection, and the replies queued for it.
@@ -54,17 +65,9 @@ impl<W: Output> ReplySender<W> {
         value: ToSend,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
-        let sent = match value.start(keyspace).await {
+        let sent = match value {
             ToSend::Many(values) => self.many(keyspace, observer, values, record).await,
-            ToSend::Begun(reading) => self.reading(observer, reading, record).await,
-            ToSend::Referred(reference, length) => {
-                self.refer(&reference, length, record);
-                Ok(())
-            }
-            ToSend::Readable(readable) => {
-                let reading = readable.begin(keyspace).await;
-                self.reading(observer, reading, record).await
-            }
+            value => self.one(keyspace, observer, value, record).await,
         };
         if sent.is_err() {
             record.result = CommandResult::Error;
@@ -72,7 +75,7 @@ impl<W: Output> ReplySender<W> {
         sent
     }
 
-    /// Replies with an array of values. Reads small ones in batches, and large ones one at a time.
+    /// Replies with an array of values, which are read one [`Window`] at a time.
     async fn many(
         &mut self,
         keyspace: &Keyspace,
@@ -83,39 +86,40 @@ impl<W: Output> ReplySender<W> {
         self.replies.begin_array(values.len());
         let mut values = values.into_iter().peekable();
         while values.peek().is_some() {
-            let batch = values
-                .by_ref()
-                .take(READ_BATCH)
-                .map(async |value| match value {
-                    None => Element::Here(Ok(BytesFrame::Null)),
-                    Some(value) if value.size() > 0 && !keyspace.is_small(value.size()) => {
-                        Element::Large(value)
-                    }
-                    Some(value) => {
-                        let read = read::all(keyspace, value).await;
-                        let frame = |bytes: Option<_>| {
-                            bytes.map_or(BytesFrame::Null, BytesFrame::BulkString)
-                        };
-                        Element::Here(read.map(frame))
-                    }
-                });
-            for element in join_all(batch).await {
-                let reading = match element {
-                    Element::Here(answer) => Reading::Done(answer),
-                    Element::Large(value) => {
-                        let readable = Readable::replaced(value);
-                        if let Some(reference) = readable.refer(keyspace) {
-                            self.refer(&reference, readable.length(), record);
-                            continue;
-                        }
-                        readable.begin(keyspace).await
-                    }
-                };
-                self.reading(observer, reading, record).await?;
+            let mut window = Window::new(keyspace);
+            let mut fits = |value: &Option<ObjectRef>| {
+                let size = value.as_ref().map_or(0, ObjectRef::size);
+                window.try_add(size, size)
+            };
+            let mut batch: Vec<_> = iter::from_fn(|| values.next_if(&mut fits)).collect();
+            if batch.is_empty() {
+                batch.extend(values.next());
+            }
+            let starting = batch.into_iter().map(|it| start_element(keyspace, it));
+            for element in join_all(starting).await {
+                self.one(keyspace, observer, element, record).await?;
             }
             self.flush().await?;
         }
         Ok(())
+    }
+
+    /// Replies with a single value.
+    async fn one(
+        &mut self,
+        keyspace: &Keyspace,
+        observer: &RedisObserver,
+        value: ToSend,
+        record: &mut CommandRecord,
+    ) -> Result<(), Error> {
+        match value.start(keyspace).await {
+            ToSend::Begun(reading) => self.reading(observer, reading, record).await,
+            ToSend::Referred(reference, length) => {
+                self.refer(&reference, length, record);
+                Ok(())
+            }
+            ToSend::Readable(_) | ToSend::Many(_) => unreachable!("one value has been started"),
+        }
     }
 
     async fn reading(

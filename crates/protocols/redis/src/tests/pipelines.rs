@@ -131,6 +131,22 @@ async fn reads_from_nodes_do_not_use_event_loops() {
 }
 
 #[tokio::test]
+async fn popular_large_value_is_served_on_an_event_loop_until_it_changes() {
+    let server = Running::start().await;
+    let mut peer = server.connect().await;
+    for byte in [b'a', b'b'] {
+        let value = vec![byte; 70_000];
+        assert_eq!(peer.ask_args(&[b"SET", b"k", &value]).await, simple("OK"));
+        let before = server.event_loop_replies();
+        for _ in 0..100 {
+            assert!(peer.ask("GET k").await == bulk(value.clone()));
+        }
+        assert_eq!(peer.ask("GETRANGE k -2 -1").await, bulk([byte; 2]));
+        assert!(server.event_loop_replies() > before);
+    }
+}
+
+#[tokio::test]
 async fn pipelined_commands_fail_and_count_individually() {
     let server = Running::start().await;
     let mut peer = server.connect().await;

@@ -153,9 +153,15 @@ impl Readable {
         self.range.end - self.range.start
     }
 
-    /// Returns the requested bytes if they are in the proxy's memory.
+    /// Returns the requested bytes of a small value if they are in the hot cache.
     pub(crate) fn cached_bytes(&self, keyspace: &Keyspace) -> Option<Bytes> {
         keyspace.cached_bytes(&self.value, self.range.clone())
+    }
+
+    /// Returns the requested bytes of a large value if they are in one stripe in the hot cache.
+    pub(crate) fn cached_stripe(&self, keyspace: &Keyspace) -> Option<Bytes> {
+        let is_large = !keyspace.is_small(self.value_size());
+        is_large.then(|| keyspace.cached_stripe(&self.value, self.range.clone()))?
     }
 
     /// Returns a reference to the range if the client's front should read it from the nodes itself.

@@ -6,7 +6,7 @@ use infinicache_host::simulation::Barrier;
 use infinicache_socket::simulation as network;
 
 use super::stage::{
-    GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_healthy,
+    DELETE, GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_healthy,
     until_open,
 };
 use crate::{
@@ -107,6 +107,30 @@ async fn begin_with_members(world: &Arc<World>) -> [Run; 2] {
         }
     }
     runs
+}
+
+/// Both replicas cache a value, which then changes through either of them. The follower takes over
+/// with the hot cache that it filled before.
+pub(super) async fn hot_reads(world: &Arc<World>) {
+    let runs = begin_with_members(world).await;
+    let read_often = async |run| {
+        let concurrent = spawn_command(world, run, GET);
+        for _ in 0..3 {
+            ask(world, run, GET).await;
+        }
+        let _ = concurrent.await;
+    };
+    for (writer, change) in [(0, set(0)), (0, set(0)), (1, DELETE), (1, set(0))] {
+        let changing = spawn_command(world, &runs[writer], change);
+        read_often(&runs[1]).await;
+        let _ = changing.await;
+        read_often(&runs[0]).await;
+        read_often(&runs[1]).await;
+    }
+    ask(world, &runs[0], set(0)).await;
+    kill_proxy(world, &runs[0]);
+    until_open(world, &runs[1]).await;
+    read_often(&runs[1]).await;
 }
 
 /// The leader gets SIGTERM. Its successor must not have to wait for the lease.

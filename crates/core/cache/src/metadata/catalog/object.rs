@@ -191,6 +191,11 @@ impl Object {
         infinicache_wire::footprint(bytes, unit as u64, label::length(&self.key))
     }
 
+    /// Returns the layout of the object's chunks.
+    pub(crate) fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
     /// Returns the erasure code.
     pub(crate) fn code(&self) -> Code {
         self.geometry.code()
@@ -374,6 +379,10 @@ impl Holders for ObjectRef {
 
     fn holder(&self, index: usize) -> Option<MemberId> {
         Some(self.0.holders()[index]).filter(|&member| member != NO_MEMBER)
+    }
+
+    fn is_removed(&self) -> bool {
+        self.0.is_dead()
     }
 
     fn give_up(&self, index: usize, member: MemberId) {

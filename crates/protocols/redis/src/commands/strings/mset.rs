@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The maximum number of values stored concurrently.
-const MAX_CONCURRENT: usize = 32;
+const MAX_CONCURRENT: usize = 256;
 
 /// The maximum bytes of small values that a long command buffers, so repeated keys cost no upload.
 const MAX_BUFFERED_BYTES: usize = 8 << 20;

@@ -1,5 +1,7 @@
 //! Tests that values are read back intact from any k of their chunks.
 
+mod hot_cache;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::time::Duration;
