@@ -186,9 +186,17 @@ impl ObjectStore for CacheStore {
         // If a precondition fails or the range is invalid, read no data. The error is returned
         // below.
         let range = |metadata: &Metadata| wanted(metadata).unwrap_or(0..0);
+        // What the lookup of a key with an origin should fetch, and count as a hit or a miss.
+        let expected = match &options.range {
+            _ if options.head => 0..0,
+            None => 0..u64::MAX,
+            Some(object_store::GetRange::Bounded(range)) => range.clone(),
+            Some(object_store::GetRange::Offset(start)) => *start..u64::MAX,
+            Some(object_store::GetRange::Suffix(_)) => 0..0,
+        };
         let opened = self
             .client
-            .open_part(location.as_ref().as_bytes(), range)
+            .open_part(location.as_ref().as_bytes(), expected, range)
             .await;
         let download = opened.map_err(|error| store_error(location, error))?;
         let metadata = download.metadata();

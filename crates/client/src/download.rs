@@ -14,8 +14,8 @@ use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use infinicache_engine::{Error as EngineError, Reader};
-use infinicache_remote::{LeaderClient, LocatedValue};
+use infinicache_engine::Error as EngineError;
+use infinicache_remote::{LeaderClient, LocatedValue, ValueReader};
 use tokio::{
     io::{AsyncBufRead, AsyncRead, ReadBuf},
     time,
@@ -61,7 +61,7 @@ impl Download {
         deadline: Duration,
     ) -> Result<Self, EngineError> {
         let start = range.start.min(metadata.size);
-        let mut reader = Reader::new(proxy.clone(), found.clone(), range);
+        let mut reader = ValueReader::new(proxy, key, found, range, deadline);
         let end = start + reader.remaining();
         let reading = StripeStream {
             pieces: next_pieces(&mut reader, deadline).await?.into(),
@@ -140,11 +140,11 @@ pub(crate) fn try_allocate(length: u64) -> Result<Vec<u8>, EngineError> {
 
 /// Returns the next pieces of `reader`, or none at its end.
 pub(crate) async fn next_pieces(
-    reader: &mut Reader<LeaderClient>,
+    reader: &mut ValueReader,
     deadline: Duration,
 ) -> Result<Vec<Bytes>, EngineError> {
     let pieces = time::timeout(deadline, reader.next()).await;
-    let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
+    let timed_out = |_| EngineError::TimedOut("no data received for the value".into());
     Ok(pieces.map_err(timed_out)??.unwrap_or_default())
 }
 
@@ -153,7 +153,7 @@ struct StripeStream {
     proxy: LeaderClient,
     key: Box<[u8]>,
     found: LocatedValue,
-    reader: Reader<LeaderClient>,
+    reader: ValueReader,
     /// The offset at which the download ends.
     end: u64,
     pieces: VecDeque<Bytes>,
@@ -185,7 +185,7 @@ impl StripeStream {
                     return Err(Error::new(ErrorKind::Lost, text));
                 }
             };
-            self.reader = Reader::new(self.proxy.clone(), self.found.clone(), rest.clone());
+            self.reader = ValueReader::new(&self.proxy, &self.key, &self.found, rest.clone(), self.deadline);
         }
     }
 }

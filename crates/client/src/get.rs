@@ -10,10 +10,10 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{
-    Error as EngineError, Holders, Pool, Reader,
+    Error as EngineError, Holders, Pool,
     read::{fetch, reserve, stripe_memory},
 };
-use infinicache_remote::{Found, LeaderClient, LocatedValue};
+use infinicache_remote::{Found, LeaderClient, LocatedValue, ValueReader};
 
 use crate::{
     download::{Download, next_pieces, try_allocate},
@@ -166,7 +166,7 @@ impl Client {
         let mut relocator = Relocator::new(proxy, key, deadline);
         loop {
             check_fits(found.located().size)?;
-            let reader = Reader::new(proxy.clone(), found.clone(), range.clone());
+            let reader = ValueReader::new(proxy, key, &found, range.clone(), deadline);
             match read_to_slice(reader.eager(), buffer, deadline).await {
                 Ok(length) => return Ok(length),
                 Err(error) => found = relocator.after(&found, error).await?,
@@ -214,9 +214,10 @@ impl Client {
     pub(crate) async fn open_part(
         &self,
         key: &[u8],
+        expected: Range<u64>,
         range: impl Fn(&Metadata) -> Range<u64>,
     ) -> Result<Download, Error> {
-        self.download(key, &(0..0), range).await
+        self.download(key, &expected, range).await
     }
 
     /// Opens `range`. The first units of `expected` may be requested before the value is located.
@@ -290,7 +291,7 @@ pub(crate) async fn read_found(
     };
     let mut relocator = Relocator::new(proxy, key, deadline);
     loop {
-        match read_to_bytes(proxy, found.clone(), range.clone(), deadline).await {
+        match read_to_bytes(proxy, key, found.clone(), range.clone(), deadline).await {
             Ok(value) => return Ok(value),
             Err(error) => found = relocator.after(&found, error).await?,
         }
@@ -299,7 +300,7 @@ pub(crate) async fn read_found(
 
 /// Copies all of `reader`, which must fit, into `buffer`. Returns the number of bytes.
 async fn read_to_slice(
-    mut reader: Reader<LeaderClient>,
+    mut reader: ValueReader,
     buffer: &mut [u8],
     deadline: Duration,
 ) -> Result<usize, EngineError> {
@@ -316,16 +317,17 @@ async fn read_to_slice(
 /// Reads a range into a newly allocated buffer.
 async fn read_to_bytes(
     proxy: &LeaderClient,
+    key: &[u8],
     found: LocatedValue,
     range: Range<u64>,
     deadline: Duration,
 ) -> Result<Bytes, EngineError> {
     let geometry = found.geometry();
     let is_one_unit = geometry.size() > 0 && geometry.unit_len(0, 0) as u64 == geometry.size();
-    if is_one_unit && range.start == 0 && range.end >= geometry.size() {
+    if is_one_unit && found.located().record.is_none() && range.start == 0 && range.end >= geometry.size() {
         return read_single_unit(proxy, &found).await;
     }
-    let mut reader = Reader::new(proxy.clone(), found, range);
+    let mut reader = ValueReader::new(proxy, key, &found, range, deadline);
     let mut value = try_allocate(reader.remaining())?;
     while reader.remaining() > 0 {
         for piece in next_pieces(&mut reader, deadline).await? {

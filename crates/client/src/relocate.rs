@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use infinicache_engine::{Error as EngineError, ReadError, ReadRetry};
 use infinicache_host::clock;
-use infinicache_remote::{LeaderClient, LocatedValue};
+use bytes::Bytes;
+use infinicache_remote::{Found, LeaderClient, LocatedValue};
 
 use crate::error::{Error, ErrorKind};
 
@@ -32,6 +33,10 @@ impl<'a> Relocator<'a> {
         error: EngineError,
     ) -> Result<LocatedValue, Error> {
         if !matches!(error, EngineError::Lost { .. }) {
+            // A paged reader has done its own retries.
+            if tried.located().record.is_some() {
+                return Err(Error::from_engine(error));
+            }
             self.wait(error.into()).await?;
             return self.locate().await;
         }
@@ -53,7 +58,13 @@ impl<'a> Relocator<'a> {
     }
 
     async fn locate(&self) -> Result<LocatedValue, Error> {
-        let found = Box::pin(self.proxy.locate(self.key)).await;
-        found.map_err(Error::from_engine)?.ok_or(Error::NOT_FOUND)
+        let keys = [Bytes::copy_from_slice(self.key)];
+        let found = Box::pin(self.proxy.look_up(&keys, &(0..0), true)).await.pop();
+        match found.expect("each key has a result") {
+            Ok(Some(Found::Located(found))) => Ok(found),
+            Ok(Some(Found::Value(_))) => unreachable!("the lookup asked for a location"),
+            Ok(None) => Err(Error::NOT_FOUND),
+            Err(error) => Err(Error::from_engine(error)),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The proxy's configuration. Every flag can also be set by an environment variable.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{sync::Arc, net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum, builder::TypedValueParser};
 use futures_util::{
@@ -339,18 +339,18 @@ impl Config {
     /// # Errors
     ///
     /// Fails if a file has never been valid.
-    pub fn follow_files(&self) -> anyhow::Result<impl Future<Output = ()> + Send + use<>> {
+    pub fn follow_files(&self) -> anyhow::Result<(Arc<Policies>, impl Future<Output = ()> + Send + use<>)> {
         let users = self.access.load()?.follow(|_| ());
         let policies = Policies::load(&self.tiers, self.code()?, &TierMetrics::default())?;
         let has_policies = self.tiers.policy_file.is_some();
-        Ok(async move {
+        Ok((policies.clone(), async move {
             let policies = async {
                 if has_policies {
                     follow("policies", move || policies.refresh(), |_| ()).await;
                 }
             };
             tokio::join!(users, policies);
-        })
+        }))
     }
 
     /// Returns a future that completes once the backing store has responded, or immediately without

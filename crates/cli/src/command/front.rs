@@ -1,10 +1,11 @@
 //! `infinicache front`: runs a sidecar that serves local Redis clients from a remote cache.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use infinicache_daemon::{SecretSource, memory, signals};
+use infinicache_cache::{OriginOptions, Policies};
+use infinicache_daemon::{SecretSource, follow, memory, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
 use infinicache_proxy::config::HotCacheOptions;
@@ -37,6 +38,14 @@ pub struct Front {
     )]
     failover_wait: Duration,
 
+    /// The cache's policy file. With it, the front fetches from the origins itself, and needs their
+    /// credentials. Without it, the proxy fetches for the front
+    #[arg(long, env = "INFINICACHE_FRONT_POLICY_FILE", value_name = "FILE")]
+    policy_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    origins: OriginOptions,
+
     #[command(flatten)]
     hot_cache: HotCacheOptions,
 
@@ -60,11 +69,17 @@ impl Front {
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
             }
+            let policies = self.policy_file.map(|file| Policies::load_origins(file, self.origins));
+            let policies = policies.transpose()?;
+            if let Some(policies) = policies.clone() {
+                task::spawn(follow("policies", move || policies.refresh(), |_| ()));
+            }
             let listener = infinicache_socket::listen(self.listen, Keepalive::INTERNAL).await?;
             info!(address = %listener.local_addr()?, proxy = %first, "serving");
             let options = FrontOptions {
                 failover_wait: self.failover_wait,
                 has_secret,
+                origins: policies.map(|it| it as _),
                 ..FrontOptions::default()
             };
             let listeners = vec![Arc::new(listener).into()];

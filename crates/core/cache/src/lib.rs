@@ -14,7 +14,8 @@
 //! - `capacity`: space accounting, backpressure and the size of the pool;
 //! - `recovery`: rebuilding the metadata when a leader takes over;
 //! - `gc_queue`, `repair_queue` and `maintenance`: freeing, repairing and moving chunks;
-//! - `policies`, `tier_options` and `tiers`: node classes, the backing store and origins;
+//! - `policies`, `tier_options`, `origin_source` and `tiers`: node classes, the backing store and
+//!   origins;
 //! - `tasks`: starting the background tasks;
 //! - `status`, `metrics` and `per_thread_counter`: reports and metrics.
 #![forbid(unsafe_code)]
@@ -27,6 +28,7 @@ mod keyspace;
 mod maintenance;
 mod metadata;
 mod metrics;
+mod origin_source;
 mod per_thread_counter;
 mod policies;
 mod recovery;
@@ -35,6 +37,8 @@ mod status;
 mod tasks;
 mod tier_options;
 mod tiers;
+
+pub use infinicache_origin::OriginOptions;
 
 pub use crate::{
     cache::{Cache, Closed, Settings},

@@ -8,22 +8,26 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use futures_util::{StreamExt, TryStreamExt};
+use infinicache_origin::{OriginOptions, Origins};
+use infinicache_pages::{OpenRange, PageError};
 use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_tiers::{
-    Origin, TierMetrics,
+    TierMetrics,
     policy::{self, KeyPolicy},
 };
-use infinicache_wire::NodeClass;
+use infinicache_wire::{NodeClass, pages::{PAGE_BYTES, Record}};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::warn;
 
 use crate::{
     keys::{database::Database, tenant::Prefix},
+    origin_source::{self, FetchError, OriginSource},
     tier_options::{LastPolicies, TierOptions},
 };
 
 /// The policies and their origins, in matching order.
-type Table = Vec<(KeyPolicy, Option<Arc<Origin>>)>;
+type Table = Vec<(KeyPolicy, Option<OriginSource>)>;
 
 /// Settings by key prefix. The default has no policies.
 #[derive(Debug, Default)]
@@ -34,7 +38,8 @@ pub struct Policies {
     code: Option<Code>,
     unit_min: Option<NonZero<u64>>,
     backup_after: Duration,
-    metrics: TierMetrics,
+    page_bytes: Option<u64>,
+    origins: Origins,
     table: RwLock<Table>,
     last: LastPolicies,
     /// Held during a refresh, so that a slow one cannot overwrite the result of a later one.
@@ -60,7 +65,8 @@ impl Policies {
             code: Some(code),
             unit_min: Some(options.unit_min),
             backup_after: options.backup_after,
-            metrics: metrics.clone(),
+            page_bytes: options.page_bytes,
+            origins: Origins::new(options.origins.clone(), metrics.origins().clone()),
             table: RwLock::default(),
             last: options.last_policies.clone(),
             refreshing: Mutex::default(),
@@ -68,6 +74,22 @@ impl Policies {
         if let Err(error) = policies.refresh() {
             policies.apply(&policies.last.fall_back(error)?)?;
         }
+        Ok(Arc::new(policies))
+    }
+
+    /// Loads a cache's policy file in a front, which uses only the origins in it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid.
+    pub fn load_origins(file: PathBuf, options: OriginOptions) -> anyhow::Result<Arc<Self>> {
+        let policies = Self {
+            file: Some(file),
+            has_store: true,
+            origins: Origins::new(options, Default::default()),
+            ..Self::default()
+        };
+        policies.refresh()?;
         Ok(Arc::new(policies))
     }
 
@@ -144,10 +166,10 @@ impl Policies {
         self.new_origin(policy).map(drop)
     }
 
-    fn new_origin(&self, policy: &KeyPolicy) -> anyhow::Result<Option<Arc<Origin>>> {
-        let origin = policy.origin.as_ref();
-        let origin = origin.map(|it| Origin::new(it, &self.metrics));
-        origin.transpose().context("origin")
+    fn new_origin(&self, policy: &KeyPolicy) -> anyhow::Result<Option<OriginSource>> {
+        let origin = policy.origin_config().map(|it| self.origins.open(&it));
+        let origin = origin.transpose().context("origin")?;
+        Ok(origin.map(|it| OriginSource::new(it, policy.stale_if_error)))
     }
 
     /// Replaces the table and returns whether it changed.
@@ -212,8 +234,13 @@ impl Policies {
             .unwrap_or(self.backup_after)
     }
 
+    /// Returns the size of new pages.
+    pub(crate) fn page_bytes(&self) -> u64 {
+        self.page_bytes.unwrap_or(PAGE_BYTES)
+    }
+
     /// Returns the origin of a stored key, and the key's name at that origin.
-    pub(crate) fn origin<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])> {
+    pub(crate) fn origin<'a>(&self, key: &'a [u8]) -> Option<(OriginSource, &'a [u8])> {
         self.look_up(key, |policy, origin| {
             Some((origin?.clone(), &Database::key(key)[policy.prefix.len()..]))
         })
@@ -222,7 +249,7 @@ impl Policies {
     fn look_up<T>(
         &self,
         key: &[u8],
-        take: impl FnOnce(&KeyPolicy, Option<&Arc<Origin>>) -> Option<T>,
+        take: impl FnOnce(&KeyPolicy, Option<&OriginSource>) -> Option<T>,
     ) -> Option<T> {
         self.file.as_ref()?;
         let (table, database) = (self.table(), Database::of(key).number());
@@ -234,6 +261,25 @@ impl Policies {
 
     fn table(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
+    }
+}
+
+impl infinicache_pages::Origins for Policies {
+    fn open(&self, database: u8, key: &[u8], record: &Record) -> Option<OpenRange> {
+        let stored = Database::new(database.into())?.encode(key);
+        let (source, name) = self.origin(&stored)?;
+        if record.origin != Some(source.id()) || !origin_source::is_strong(record) {
+            return None;
+        }
+        let (name, record) = (name.to_vec(), record.clone());
+        Some(Arc::new(move |range, intent| {
+            let failed = |error| match error {
+                FetchError::Page(error) => error,
+                FetchError::NoRanges => PageError::Interrupted("the origin ignores ranges".into()),
+            };
+            let body = source.read(&name, &record, Some(range), intent);
+            body.map_err(failed).boxed()
+        }))
     }
 }
 

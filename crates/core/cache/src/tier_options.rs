@@ -9,6 +9,8 @@ use infinicache_tiers::{
     Bucket, Provider,
     policy::{KeyPolicy, format_delay, parse_delay, parse_unit_min},
 };
+use infinicache_origin::OriginOptions;
+use infinicache_wire::pages::{MIN_PAGE_BYTES, PAGE_BYTES};
 use tokio_util::sync::CancellationToken;
 
 /// Options for the backing store, node classes and key policies.
@@ -78,6 +80,15 @@ pub struct TierOptions {
     #[arg(long, env = "INFINICACHE_POLICY_FILE", value_name = "FILE")]
     pub policy_file: Option<PathBuf>,
 
+    /// Options for all origins.
+    #[command(flatten)]
+    pub origins: OriginOptions,
+
+    /// Size in bytes of the pages in which objects of origins are cached; for tests
+    #[arg(long, env = "INFINICACHE_PAGE_BYTES", hide = true,
+        value_parser = clap::value_parser!(u64).range(MIN_PAGE_BYTES..=PAGE_BYTES))]
+    pub page_bytes: Option<u64>,
+
     /// A backing store to use if `store` is not set. The simulation provides its own this way.
     #[arg(skip)]
     pub bucket: Option<Arc<dyn Bucket>>,
@@ -139,10 +150,12 @@ impl TierOptions {
                 "INFINICACHE_POLICY_FILE",
                 self.policy_file.as_ref().map(|it| it.display().to_string()),
             ),
+            ("INFINICACHE_PAGE_BYTES", self.page_bytes.map(|it| it.to_string())),
         ];
         variables
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))
+            .chain(self.origins.environment())
     }
 
     pub(crate) fn has_store(&self) -> bool {

@@ -222,10 +222,10 @@ impl Tiers {
         } else {
             self.pages.read(Arc::new(directory), range)
         };
-        let (cache, fills, record) = (cache.without_locks(), self.fills.clone(), record.clone());
+        let (cache, record) = (cache.without_locks(), record.clone());
         let on_error = move |error: &PageError| {
             if *error == PageError::Changed {
-                fills.changed(&cache, &record);
+                heads::remove_changed(&cache, &record);
             }
         };
         chunks.inspect_err(on_error).boxed()

@@ -18,7 +18,7 @@ pub type Body = BoxStream<'static, Result<Bytes, PageError>>;
 pub type Chunks = BoxStream<'static, Result<Vec<Bytes>, PageError>>;
 
 /// A function that requests a range of one version of an object from its origin.
-pub type OpenRange = Arc<dyn Fn(Range<u64>) -> Body + Send + Sync>;
+pub type OpenRange = Arc<dyn Fn(Range<u64>, Intent) -> Body + Send + Sync>;
 
 /// An error from reading pages. Its text may be sent to clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -96,7 +96,7 @@ pub trait Directory: Send + Sync + 'static {
     fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>>;
 
     /// Requests a range after [`Page::Missing`]. The body fails rather than yield other versions.
-    fn fetch(&self, range: Range<u64>) -> Body;
+    fn fetch(&self, range: Range<u64>, intent: Intent) -> Body;
 
     /// Streams a range after [`Page::Relayed`].
     fn relay(&self, range: Range<u64>) -> Chunks;

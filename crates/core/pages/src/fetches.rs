@@ -18,7 +18,7 @@ use tokio::time;
 
 use crate::{
     blocks::Blocks,
-    directory::{Directory, Lease, PageError},
+    directory::{Directory, Lease, PageError, PageQuery},
     flight::{End, Flight},
     memory::{Memory, Share},
     runs::Runs,
@@ -90,12 +90,11 @@ impl Pages {
         (covers && flight.ended().is_none()).then_some(flight)
     }
 
-    /// Starts fetching page `index` for a reader that wants `range` of it.
+    /// Starts fetching a page.
     pub(crate) fn fetch(
         &self,
         directory: Arc<dyn Directory>,
-        index: u64,
-        range: Range<u64>,
+        PageQuery { index, range, intent }: PageQuery,
         lease: Option<Box<dyn Lease>>,
         share: Option<Share>,
     ) -> Arc<Flight> {
@@ -121,7 +120,7 @@ impl Pages {
                 if part.is_empty() {
                     continue;
                 }
-                let mut blocks = Blocks::new(directory.fetch(part.clone()));
+                let mut blocks = Blocks::new(directory.fetch(part.clone(), intent));
                 if filling.receive(&mut blocks, part, true).await.is_err() {
                     return;
                 }

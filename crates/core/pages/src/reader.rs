@@ -288,10 +288,10 @@ impl Finder {
         let mut end = range.end;
         let supply = match pages.join(directory.record(), index, &range) {
             Some(flight) => Supply::Memory(flight),
-            None => match directory.find(query).await? {
+            None => match directory.find(query.clone()).await? {
                 Page::Stored(chunks) => Supply::Stored(chunks),
                 Page::Missing(lease) => {
-                    Supply::Memory(pages.fetch(directory.clone(), index, range, lease, share))
+                    Supply::Memory(pages.fetch(directory.clone(), query, lease, share))
                 }
                 Page::Busy => return Ok(None),
                 Page::Relayed(until) => {

@@ -127,7 +127,7 @@ impl Directory for Object {
         async { Ok(page) }.boxed()
     }
 
-    fn fetch(&self, range: Range<u64>) -> Body {
+    fn fetch(&self, range: Range<u64>, _: Intent) -> Body {
         let (bytes, mut state) = (self.part(&range), self.state.lock());
         state.fetched.push(range);
         let wait = if state.is_hung { 10_000 } else { 1 } * LATENCY;

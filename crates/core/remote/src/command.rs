@@ -70,12 +70,13 @@ impl Control {
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
         ControlCommand::Commit { .. } | ControlCommand::ReleaseWrite { .. } => Never,
-        ControlCommand::Abort { .. } | ControlCommand::Release { .. } => SameLeader,
+        ControlCommand::Abort { .. } | ControlCommand::Release { .. } | ControlCommand::Fetch { .. } => SameLeader,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }
         | ControlCommand::Reserve { .. }
         | ControlCommand::Replace { .. }
         | ControlCommand::Locate { .. }
+        | ControlCommand::Page { .. }
         | ControlCommand::Link => Harmless,
     }
 }

@@ -21,6 +21,9 @@ use tokio::{
 /// The maximum reply size in bytes, enough for a thousand keys of the maximum length.
 const MAX_REPLY_BYTES: usize = 256 << 20;
 
+/// The most bytes of a streamed reply that one read asks for.
+const PART_BYTES: u64 = 512 << 10;
+
 /// The two halves of a socket.
 pub type Halves = (MaybeTlsReader, MaybeTlsWriter);
 
@@ -91,6 +94,56 @@ impl Connection {
         // Reading while writing: a proxy stops reading requests when its replies back up.
         let ((), replies) = try_join(writer.write_all(&encoded), receive_all).await?;
         Ok(replies)
+    }
+
+    /// Sends a request whose reply is a long bulk string. Returns its length, or the error reply.
+    /// The caller reads the bytes with [`Self::read_part`], and then calls [`Self::end_bulk`].
+    ///
+    /// Errors and cancellation are as for [`Self::exchange`].
+    pub(crate) async fn begin_bulk(&mut self, request: &[Bytes]) -> io::Result<Result<u64, String>> {
+        let mut encoded = BytesMut::new();
+        request::encode(&mut encoded, request);
+        self.socket.lock().await.1.write_all(&encoded).await?;
+        let line = self.read_line().await?;
+        if let Some(error) = line.strip_prefix('-') {
+            return Ok(Err(error.to_owned()));
+        }
+        let length = line.strip_prefix('$').and_then(|it| it.parse().ok());
+        length.map(Ok).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+
+    /// Returns between 1 and `most` bytes of a bulk string.
+    pub(crate) async fn read_part(&mut self, most: u64) -> io::Result<Bytes> {
+        if self.buffer.is_empty() {
+            self.fill(most.min(PART_BYTES) as usize).await?;
+        }
+        let length = most.min(self.buffer.len() as u64) as usize;
+        Ok(self.buffer.split_to(length).freeze())
+    }
+
+    /// Reads the line ending after a bulk string.
+    pub(crate) async fn end_bulk(&mut self) -> io::Result<()> {
+        self.read_line().await.map(drop)
+    }
+
+    async fn read_line(&mut self) -> io::Result<String> {
+        loop {
+            if let Some(end) = self.buffer.iter().position(|it| *it == b'\n') {
+                let line = self.buffer.split_to(end + 1);
+                return Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned());
+            } else if self.buffer.len() as u64 > PART_BYTES {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            self.fill(1 << 10).await?;
+        }
+    }
+
+    async fn fill(&mut self, capacity: usize) -> io::Result<()> {
+        self.buffer.reserve(capacity);
+        match self.socket.lock().await.0.read_buf(&mut self.buffer).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether the connection is still open and has no unsolicited data to read.

@@ -233,6 +233,23 @@ impl Control {
         Ok(replies)
     }
 
+    /// Returns a connection and its generation for a reply that may take any time. It does not count
+    /// toward the pool's limit, so a slow origin delays no other request.
+    pub(crate) async fn check_out(&self) -> Result<(Connection, u64), Error> {
+        match self.take_idle() {
+            Some(idle) => Ok(idle),
+            None => self.connect(Repeat::Harmless).await,
+        }
+    }
+
+    /// Returns a connection from [`Self::check_out`] to the pool, unless enough are idle.
+    pub(crate) fn check_in(&self, connection: Connection, generation: u64) {
+        let mut idle = self.idle.lock();
+        if idle.len() < self.slots.available_permits() {
+            idle.push((connection, generation));
+        }
+    }
+
     /// Takes the most recently used idle connection that still appears to be open.
     fn take_idle(&self) -> Option<(Connection, u64)> {
         let (mut idle, current) = (self.idle.lock(), self.endpoint.generation());

@@ -20,6 +20,11 @@ pub(crate) fn is_plain_redis(error: &Error) -> bool {
     matches!(error, Error::Refused(reason) if reason == PLAIN_REDIS)
 }
 
+/// Returns whether `error` is Redis's reply to an unknown option, which has no prefix of its own.
+pub(crate) fn is_syntax_error(error: &Error) -> bool {
+    matches!(error, Error::Refused(reason) if reason == "syntax error")
+}
+
 /// Returns whether an `ERR` reply rejects `IC.NODES` as unknown. Every release of infinicache has
 /// that command, while an older one may lack other `IC.*` commands.
 fn rejects_our_command(reply: &str) -> bool {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{Error, Pool, Upload, hand_over};
-use infinicache_wire::{control::Located, front};
+use infinicache_wire::{control::{ControlCommand, Located}, front, pages::Wanted};
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
 
@@ -45,8 +45,18 @@ impl LeaderClient {
         let request = [
             Bytes::from_static(front::COMMAND.as_bytes()),
             peer.to_owned().into(),
+            Bytes::from_static(front::PAGES.as_bytes()),
         ];
-        let answer = time::timeout(SESSION_START_TIMEOUT, connection.exchange(&request)).await;
+        let starting = async {
+            match connection.exchange(&request).await? {
+                // An older leader does not know the option.
+                BytesFrame::Error(text) if text.starts_with("ERR ") => {
+                    connection.exchange(&request[..2]).await
+                }
+                answer => Ok(answer),
+            }
+        };
+        let answer = time::timeout(SESSION_START_TIMEOUT, starting).await;
         match answer.map_err(|late| connector.connection_error(late.into()))? {
             Ok(BytesFrame::SimpleString(run)) => {
                 let (halves, received) = connection.into_inner();
@@ -72,6 +82,23 @@ impl LeaderClient {
         if let Some(owner) = owner.filter(is_new) {
             sent.0.push(owner);
         }
+    }
+
+    /// Locates the current value of a key in any database, for reading it page by page if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader or the key's origin does.
+    pub async fn locate_range(&self, key: Bytes, wanted: Wanted) -> Result<Option<LocatedValue>, Error> {
+        let locate = ControlCommand::Locate {
+            key,
+            direct: self.direct().is_some(),
+            peek: false,
+            wanted: Some(wanted),
+        };
+        let located = self.control().query_with_owner(&locate).await?;
+        let found = |(located, owner)| LocatedValue::new(self.clone(), located, Some(owner));
+        located.map(found).transpose()
     }
 
     /// Resolves a value reference from a reply.

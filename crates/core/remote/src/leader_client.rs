@@ -107,6 +107,8 @@ struct Inner {
     recent: RecentReads,
     /// False once the leader has refused to return a small value itself.
     may_fetch_values: AtomicBool,
+    /// The last generation whose leader was too old to describe values by their records.
+    without_pages: AtomicU64,
     /// The highest version that the leader has reported.
     latest: Mutex<Version>,
     runtime: Handle,
@@ -156,6 +158,7 @@ impl LeaderClient {
             writes: Mutex::default(),
             recent: RecentReads::default(),
             may_fetch_values: AtomicBool::new(true),
+            without_pages: AtomicU64::new(u64::MAX),
             latest: Mutex::default(),
             runtime: Handle::current(),
         }))
@@ -181,6 +184,15 @@ impl LeaderClient {
 
     pub(crate) fn may_fetch_values(&self) -> bool {
         self.0.may_fetch_values.load(Relaxed)
+    }
+
+    pub(crate) fn knows_pages(&self) -> bool {
+        self.0.without_pages.load(Relaxed) != self.control().endpoint().generation()
+    }
+
+    pub(crate) fn stop_using_pages(&self) {
+        let generation = self.control().endpoint().generation();
+        self.0.without_pages.store(generation, Relaxed);
     }
 
     pub(crate) fn stop_fetching_values(&self) {
@@ -229,7 +241,7 @@ impl LeaderClient {
     }
 
     /// Sends a best-effort notification to the proxy in the background.
-    fn notify(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
+    pub(crate) fn notify(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
         let Ok(permit) = self.0.messages.clone().try_acquire_owned() else {
             debug!(
                 proxy = self.address(),
@@ -275,6 +287,7 @@ impl LeaderClient {
             key,
             direct: false,
             peek: true,
+            wanted: None,
         };
         let commands: Vec<_> = keys.into_iter().map(peek).collect();
         let replies = self.0.control.query_each(&commands).await?;
@@ -305,7 +318,7 @@ impl LeaderClient {
         peek: bool,
     ) -> Result<Option<LocatedValue>, Error> {
         let key = Bytes::copy_from_slice(key);
-        let locate = ControlCommand::Locate { key, direct, peek };
+        let locate = ControlCommand::Locate { key, direct, peek, wanted: None };
         let located = self.0.control.query_with_owner(&locate).await?;
         let found = |(located, owner)| LocatedValue::new(self.clone(), located, Some(owner));
         located.map(found).transpose()
@@ -367,7 +380,7 @@ impl LeaderClient {
         }
     }
 
-    fn on_opened(&self, view: Option<&PoolStatus>, mut opened: Opened, owner: Owner) -> Unclaimed {
+    pub(crate) fn on_opened(&self, view: Option<&PoolStatus>, mut opened: Opened, owner: Owner) -> Unclaimed {
         let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
         let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
         let routes = self.direct().map(register);

@@ -13,6 +13,8 @@
 //! - `command`, `key_command`, `control`, `releases`, `connection`, `error_reply`: requests and
 //!   replies in the Redis protocol;
 //! - `direct`, `peer` and `relay`: the links that carry units, directly or through the proxy;
+//! - `value_reader`: reads a located value of any kind;
+//! - `paged_value`, `page_write` and `streamed_reply`: parked values and the objects of origins;
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
 //! - `endpoint` and `known_proxies`: finding the next leader;
@@ -34,6 +36,8 @@ mod key_command;
 mod known_proxies;
 mod leader_client;
 mod lookup;
+mod page_write;
+mod paged_value;
 mod peer;
 mod pool_status;
 mod proxies;
@@ -41,6 +45,8 @@ mod recent;
 mod relay;
 mod releases;
 mod stat;
+mod streamed_reply;
+mod value_reader;
 mod write_batch;
 
 pub use address::{Address, Login, ParseAddressError};
@@ -54,8 +60,10 @@ pub use hash_ring::HashRing;
 pub use interrupted_write::{Checkpoint, Resolution};
 pub use key_command::Overwrite;
 pub use lookup::Found;
+pub use paged_value::{FindLeader, PagedValue};
 pub use proxies::ProxySet;
 pub use stat::{ChunkStat, Stat};
+pub use value_reader::ValueReader;
 pub use write_batch::BatchedWrite;
 
 pub use crate::leader_client::{LeaderClient, LocatedValue, ProxyOptions};

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, Reservation, read::stripe_memory};
 use infinicache_erasure::Geometry;
 use infinicache_host::clock;
-use infinicache_wire::control::{ControlCommand, Located};
+use infinicache_wire::{control::{ControlCommand, Located}, pages::Wanted};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
     connection::Owner,
     control::Repeat,
     direct::EarlyReads,
-    error_reply::document,
+    error_reply::{document, is_syntax_error},
     leader_client::{LeaderClient, LocatedValue},
     recent::{Hint, Location},
 };
@@ -69,7 +69,7 @@ impl LeaderClient {
         let (mut plans, mut requests) = (Vec::new(), Vec::new());
         for key in keys {
             let plan = self.plan(key, range, needs_location, &mut allowance);
-            requests.push(self.request(key, &plan));
+            requests.push(self.request(key, range, &plan));
             plans.push(plan);
         }
         let replies = self.control().pipeline(Repeat::Harmless, &requests).await;
@@ -80,7 +80,7 @@ impl LeaderClient {
             let before = plan.before.clone();
             let result = self.confirm(key, plan, reply);
             if result.is_none() {
-                requests.push(self.request(key, &Plan::default()));
+                requests.push(self.request(key, range, &Plan::default()));
                 stale.push((results.len(), before));
             }
             results.push(result.unwrap_or(Ok(None)));
@@ -93,7 +93,9 @@ impl LeaderClient {
                     ..Plan::default()
                 };
                 let result = self.confirm(&keys[at], plan, reply);
-                results[at] = result.expect("this plan relies on no hint");
+                results[at] = result.unwrap_or_else(|| {
+                    Err(Error::Unreachable("the leader was replaced by an older release".into()))
+                });
             }
         }
         results
@@ -145,7 +147,7 @@ impl LeaderClient {
         Some(())
     }
 
-    fn request(&self, key: &Bytes, plan: &Plan) -> Vec<Bytes> {
+    fn request(&self, key: &Bytes, range: &Range<u64>, plan: &Plan) -> Vec<Bytes> {
         if plan.fetches_value {
             // Unlike `GET`, this is bounded even if the value has been replaced by a large one.
             let last = SMALL_VALUE_MAX.to_string();
@@ -155,6 +157,10 @@ impl LeaderClient {
             key: key.clone(),
             direct: self.direct().is_some() && !plan.reuses_tokens,
             peek: false,
+            wanted: self.knows_pages().then(|| Wanted {
+                offsets: range.clone().into(),
+                database: None,
+            }),
         };
         locate.encode()
     }
@@ -193,6 +199,10 @@ impl LeaderClient {
                 Ok(located) => (located, owner),
                 Err(error) => return Some(Err(error)),
             },
+            Err(error) if is_syntax_error(&error) => {
+                self.stop_using_pages();
+                return None;
+            }
             Err(error) => return Some(Err(error)),
         };
         let before = plan.before.as_deref();
@@ -218,6 +228,7 @@ impl LeaderClient {
         let located = found.located();
         let hint = match found.routes() {
             _ if (1..=SMALL_VALUE_MAX as u64).contains(&located.size) => Hint::Small,
+            _ if located.record.is_some() => return self.recent().remove(key),
             Some(routes) => Hint::Located(Arc::new(Location {
                 write: located.write,
                 geometry: found.geometry(),

@@ -45,13 +45,7 @@ impl LeaderClient {
     pub async fn open_many(&self, values: &[(Bytes, u64)], blind: bool) -> Vec<BatchedWrite> {
         let sized = |(key, size): &(Bytes, u64)| (key.clone(), Some(*size));
         let opened = self.open_writes(values.iter().map(sized).collect(), blind);
-        let batched = |opened| BatchedWrite {
-            proxy: self.clone(),
-            replies: Arc::new(Mutex::new(Replies {
-                opened: Some(opened),
-                committed: None,
-            })),
-        };
+        let batched = |opened| BatchedWrite::new(self, opened);
         opened.await.into_iter().map(batched).collect()
     }
 
@@ -83,6 +77,17 @@ impl LeaderClient {
 }
 
 impl BatchedWrite {
+    /// Creates the pool for a write that the leader has opened, or refused to.
+    pub(crate) fn new(proxy: &LeaderClient, opened: Result<Unclaimed, Error>) -> Self {
+        Self {
+            proxy: proxy.clone(),
+            replies: Arc::new(Mutex::new(Replies {
+                opened: Some(opened),
+                committed: None,
+            })),
+        }
+    }
+
     /// Returns the entry of `upload` for [`LeaderClient::commit_many`].
     pub fn commit_entry(&self, upload: &Upload<Self>) -> (Self, WriteId, u64) {
         (self.clone(), upload.write(), upload.size())

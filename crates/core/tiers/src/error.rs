@@ -1,4 +1,4 @@
-//! Errors, timeouts and retries for backing stores and origins.
+//! Errors, timeouts and retries for backing stores.
 
 use std::{error::Error, io, iter, time::Duration};
 
@@ -14,7 +14,7 @@ const MIN_THROUGHPUT: u64 = 64 << 10;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
-/// An error from a backing store or an origin.
+/// An error from a backing store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TierError {
     /// The request failed or timed out. A write may still take effect, at any later time.
@@ -108,7 +108,7 @@ impl FailureStreak {
         let wait = BACKOFF.jittered(self.0, random::u32().unwrap_or(0));
         self.0 = self.0.saturating_add(1);
         if self.0.is_power_of_two() {
-            warn!(step, %error, failures = self.0, "backing store or origin request failed; retrying");
+            warn!(step, %error, failures = self.0, "backing store request failed; retrying");
         }
         time::sleep(wait).await;
     }

@@ -1,4 +1,4 @@
-//! Storage behind the pool: the backing store, origins, and the policies that control their use.
+//! Storage behind the pool: the backing store, and the policies for it and for origins.
 //!
 //! ```text
 //! BUCKET/log/00000000000000000007          a batch of records that map keys to blobs
@@ -14,8 +14,6 @@
 //!   and compacting it;
 //! - `reserve` and `reclaim`: writing and opening the log when the store is full;
 //! - `blob`, [`BlobReader`] and [`Backup`]: the format, reading and lifetime of a stored value;
-//! - [`Origin`]: the source of values that no client has set;
-//! - [`BlockCache`]: shares requests between readers of a backup or an origin;
 //! - [`policy`] and [`job`]: settings by key prefix.
 //!
 //! This crate knows nothing about nodes or the catalog.
@@ -25,7 +23,6 @@ mod backup;
 pub mod batch;
 mod blob;
 mod blob_reader;
-mod block_cache;
 mod bucket;
 mod compaction;
 mod error;
@@ -33,7 +30,6 @@ mod http;
 pub mod job;
 mod log;
 mod metrics;
-mod origin;
 pub mod policy;
 mod progress;
 mod provider;
@@ -46,12 +42,10 @@ pub use crate::{
     backup::Backup,
     blob::PART,
     blob_reader::BlobReader,
-    block_cache::{BlockCache, BlockReader, ExternalCopy},
     bucket::{BlobParts, Bucket, Pieces},
     error::TierError,
     log::{Log, StoreUsage},
     metrics::TierMetrics,
-    origin::{Fetched, Origin, OriginObject},
     provider::Provider,
     replay::Index,
     writer::LogWriter,

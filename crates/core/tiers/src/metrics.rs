@@ -88,11 +88,6 @@ impl TierMetrics {
         Arc::new(MeteredBucket(bucket, self.clone()))
     }
 
-    pub(crate) fn record_origin<T>(&self, result: Result<T, TierError>) -> Result<T, TierError> {
-        self.origins.record_request(label(&result));
-        result
-    }
-
     fn record_store<T>(
         &self,
         operation: &'static str,

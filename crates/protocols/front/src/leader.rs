@@ -114,6 +114,14 @@ impl LeadingProxy {
         }
     }
 
+    /// Waits until there is a leader, and returns it. Returns `None` if it rejects this front.
+    pub(crate) async fn current(mut self, peer: &str) -> Option<LeaderClient> {
+        if self.search.is_none() {
+            return self.leads.wait_for(Option::is_some).await.ok()?;
+        }
+        Some(self.join(peer).await.ok()?.0)
+    }
+
     /// Awaits a request to `proxy`. Fails if another proxy becomes the leader first.
     pub(crate) async fn ask<T>(
         &self,

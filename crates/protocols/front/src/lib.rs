@@ -17,7 +17,8 @@
 //!   and `watchdog` detects an unresponsive one.
 //! - `commands` forwards commands. `argument` identifies the values among their arguments, and
 //!   `write` uploads those to the nodes.
-//! - `replies` forwards replies. `scanner` finds the references and marks among them.
+//! - `replies` forwards replies. `scanner` finds the references and marks among them, and
+//!   `values` reads what they refer to.
 //! - `journal` records the state needed for a failover, and `counters` has the failover metrics.
 #![forbid(unsafe_code)]
 
@@ -34,6 +35,7 @@ mod scanner;
 mod search;
 mod server;
 mod session;
+mod values;
 mod watchdog;
 mod write;
 

@@ -1,9 +1,10 @@
 //! Configuration of a front.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::{Arc, OnceLock}, time::Duration};
 
 use infinicache_connection::{Shedder, Timeouts};
 use infinicache_host::watch;
+use infinicache_pages::{Origins, Pages};
 
 use crate::counters::Counters;
 
@@ -28,6 +29,10 @@ pub struct FrontOptions {
     /// The TLS port of the leader, to which TLS clients are redirected. If it is unknown, they are
     /// redirected to the port on which they connected.
     pub leader_tls_port: watch::Receiver<Option<u16>>,
+    /// The origins from which this front fetches pages itself. The leader relays those of others.
+    pub origins: Option<Arc<dyn Origins>>,
+    /// The front's page fetches, which it creates on first use.
+    pub pages: Arc<OnceLock<Pages>>,
     /// Failover metrics.
     pub counters: Arc<Counters>,
     /// Counts the clients, and closes idle connections on request.
@@ -48,6 +53,8 @@ impl Default for FrontOptions {
             has_secret: false,
             accepts: watch::channel(true).1,
             leader_tls_port: watch::channel(None).1,
+            origins: None,
+            pages: Arc::default(),
             counters: Arc::default(),
             shedder: Shedder::default(),
         }

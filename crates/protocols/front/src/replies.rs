@@ -3,20 +3,16 @@
 //! Replies are buffered until the leader marks their commands as answered, so that a client never
 //! receives part of a reply that the next leader would repeat. Large replies are streamed instead.
 
-use std::{io, mem, time::Duration};
+use std::{io, mem};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
-use infinicache_engine::{Error as PoolError, Reader};
 use infinicache_host::watch;
 use infinicache_remote::{LeaderClient, format_error_reply};
 use infinicache_resp::Outbox;
 use infinicache_wire::front::{Mark, ValueReference};
 use parking_lot::Mutex;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt},
-    time,
-};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -25,6 +21,7 @@ use crate::{
     error::SessionError,
     journal::Journal,
     scanner::{Piece, Scanner},
+    values::{Begun, Values},
 };
 
 /// Bytes of buffer space reserved for each read.
@@ -50,8 +47,9 @@ pub(crate) struct Replies<'a, W> {
     pub(crate) journal: &'a Mutex<Journal>,
     pub(crate) counters: &'a Counters,
     pub(crate) is_authenticated: watch::Sender<bool>,
-    /// Timeout for reading the next part of a value from the nodes.
-    pub(crate) deadline: Duration,
+    pub(crate) values: &'a Values,
+    /// The client's remote address.
+    pub(crate) peer: &'a str,
     /// True if the client has received part of an incomplete reply.
     pub(crate) is_mid_reply: bool,
 }
@@ -157,7 +155,7 @@ impl<W: Output> Replies<'_, W> {
         Ok(())
     }
 
-    /// Reads a referenced value from the nodes and streams it to the client.
+    /// Reads a referenced value and streams it to the client.
     async fn value(
         &mut self,
         proxy: &LeaderClient,
@@ -165,25 +163,15 @@ impl<W: Output> Replies<'_, W> {
         outbox: &mut Outbox,
     ) -> Result<(), SessionError> {
         let reference: ValueReference = serde_json::from_slice(text)?;
-        let range = reference.offset..reference.offset.saturating_add(reference.length);
-        let mut parts = match proxy.resolve_reference(reference.located) {
-            Ok(found) => {
-                let mut reader = Reader::new(proxy.clone(), found, range);
-                next(&mut reader, self.deadline)
-                    .await
-                    .map(|first| (reader, first))
-            }
-            Err(error) => Err(error),
-        };
-        let (reader, first) = match &mut parts {
-            Ok((reader, first)) => (reader, mem::take(first)),
+        let Begun { mut reader, length, first } = match self.values.begin(proxy, self.peer, reference).await {
+            Ok(begun) => begun,
             Err(error) => {
-                outbox.error(format_error_reply(error).as_bytes());
+                outbox.error(format_error_reply(&error).as_bytes());
                 return Ok(());
             }
         };
-        outbox.begin_bulk(reference.length);
-        let (mut left, mut parts) = (reference.length, first);
+        outbox.begin_bulk(length);
+        let (mut left, mut parts) = (length, first);
         loop {
             left = left.saturating_sub(parts.iter().map(|part| part.len() as u64).sum());
             parts.into_iter().for_each(|part| outbox.part(part));
@@ -192,7 +180,7 @@ impl<W: Output> Replies<'_, W> {
             }
             // Fetch the next stripe while this one is being sent.
             let (sent, fetched) =
-                tokio::join!(self.client.send(outbox), next(reader, self.deadline));
+                tokio::join!(self.client.send(outbox), self.values.read(&mut reader));
             sent?;
             parts = fetched.map_err(io::Error::other)?;
             if parts.is_empty() {
@@ -201,23 +189,5 @@ impl<W: Output> Replies<'_, W> {
         }
         outbox.end_bulk();
         Ok(())
-    }
-}
-
-/// Returns the next parts of a value, or an empty vector at its end.
-async fn next(
-    reader: &mut Reader<LeaderClient>,
-    deadline: Duration,
-) -> Result<Vec<Bytes>, PoolError> {
-    let coming = time::timeout(deadline, reader.next()).await;
-    match coming {
-        Ok(Ok(parts)) => Ok(parts.unwrap_or_default()),
-        // The chunks may have moved since the reference was created. Only the leader can declare a
-        // value lost.
-        Ok(Err(PoolError::Lost { .. })) => Err(PoolError::Unreachable(
-            "the value's chunks are not at the location reported by the leader".into(),
-        )),
-        Ok(Err(error)) => Err(error),
-        Err(_) => Err(PoolError::TimedOut("no data received for the value".into())),
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     leader::LeadingProxy,
     options::FrontOptions,
     replies::{Ended, Replies},
+    values::Values,
     watchdog::Watchdog,
     write::Uploader,
 };
@@ -35,6 +36,12 @@ pub(crate) async fn serve<R: Input, W: Output>(
 ) -> Result<(), SessionError> {
     let Some(writer) = connection.take_writer() else {
         return Ok(());
+    };
+    let values = Values {
+        leader: leader.clone(),
+        origins: options.origins.clone(),
+        pages: options.pages.clone(),
+        deadline: options.deadline,
     };
     let journal = Mutex::new(Journal::begin(client.user.as_deref()));
     let (authenticated_sender, is_known) = watch::channel(false);
@@ -56,7 +63,8 @@ pub(crate) async fn serve<R: Input, W: Output>(
             journal: &journal,
             counters: &options.counters,
             is_authenticated: authenticated_sender,
-            deadline: options.deadline,
+            values: &values,
+            peer: &client.peer,
             is_mid_reply: false,
         },
         journal: &journal,

@@ -87,7 +87,7 @@ pub async fn beside_peers(
     let listeners = ports.redis.iter().filter(|it| !it.is_for_peers);
     let listeners = listeners.cloned().collect();
     let certificate = ports.certificate.clone();
-    let files = options.proxy.follow_files()?;
+    let (policies, files) = options.proxy.follow_files()?;
     let store = options.proxy.reach_store()?;
     let replica = Replica::new(options, ports, secret, witness)?;
 
@@ -109,7 +109,10 @@ pub async fn beside_peers(
     let front = task::spawn(infinicache_front::serve(
         listeners,
         LeadingProxy::from(replica.leader.subscribe()),
-        front_options(&replica),
+        FrontOptions {
+            origins: Some(policies),
+            ..front_options(&replica)
+        },
         replica.stop.clone().cancelled_owned().boxed(),
     ));
     let id = replica.own.borrow().id;

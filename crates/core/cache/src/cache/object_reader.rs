@@ -64,7 +64,7 @@ impl Cache {
 
     fn in_hot_cache(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         let ObjectRef(object) = found;
-        if object.parts().is_some() {
+        if object.content().is_some() {
             return None;
         }
         let hot_cache = &self.shared.settings.hot_cache;

@@ -188,7 +188,7 @@ impl Placement {
 
     /// Narrows `widest` to the available nodes of `class`. Only memory waits for doubtful nodes or
     /// accepts less than the pool's parity, because it is the last resort.
-    fn narrowed(&self, widest: Code, class: NodeClass) -> Result<Code, Error> {
+    pub(crate) fn narrowed(&self, widest: Code, class: NodeClass) -> Result<Code, Error> {
         let usable = self.nodes.availability().usable_in(class);
         let healthy = usable.iter().filter(|node| !node.doubtful).count();
         let code = |nodes| widest.for_nodes(nodes);

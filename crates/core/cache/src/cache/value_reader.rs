@@ -35,7 +35,7 @@ impl ValueReader {
 
     /// Like [`Self::new`], but uses the hot cache and yields the first bytes
     /// [early](Reader::eager).
-    pub(super) fn for_client(
+    pub(crate) fn for_client(
         cache: &Cache,
         object: &Arc<Object>,
         range: Range<u64>,

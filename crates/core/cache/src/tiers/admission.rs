@@ -85,7 +85,7 @@ fn limits(cache: &Cache, origin: &OriginRecord) -> impl Iterator<Item = Limit> {
     let placement = &cache.writes().placement;
     let (mut total, mut used) = (0, 0);
     for class in placement.classes_for(key) {
-        let Ok(code) = placement.widest_code(key, class, size) else {
+        let Ok(code) = placement.narrowed(placement.full_code(key, size), class) else {
             continue;
         };
         let without_parity = |bytes: u64| bytes / code.width() as u64 * code.data() as u64;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_host::{clock, task};
 use infinicache_pages::{Blocks, Body, Chunks, Filling, Lease, PageError, Pages};
-use infinicache_wire::pages::Record;
+use infinicache_wire::pages::{Intent, Record};
 use tokio::time;
 use twox_hash::XxHash3_64;
 
@@ -52,10 +52,10 @@ pub(super) fn counted(cache: &Cache, record: &Arc<OriginRecord>, body: OriginBod
 }
 
 /// Requests a range of `record`, or all of it.
-pub(super) fn request(cache: &Cache, record: &Arc<OriginRecord>, range: Option<Range<u64>>) -> Body {
+pub(super) fn request(cache: &Cache, record: &Arc<OriginRecord>, range: Option<Range<u64>>, intent: Intent) -> Body {
     let source = cache.metadata().policies.origin(&record.key);
     match source.filter(|(source, _)| Some(source.id()) == record.record.origin) {
-        Some((source, name)) => counted(cache, record, source.read(name, &record.record, range)),
+        Some((source, name)) => counted(cache, record, source.read(name, &record.record, range, intent)),
         // The policy has changed.
         None => stream::iter([Err(PageError::Changed)]).boxed(),
     }
@@ -94,7 +94,7 @@ pub(super) fn verified(record: &Arc<OriginRecord>, body: Body) -> Blocks {
 
 /// Downloads the object for one reader, and returns `range` of it without storing anything.
 pub(super) fn uncached(cache: &Cache, record: &Arc<OriginRecord>, range: Range<u64>) -> Chunks {
-    let blocks = verified(record, request(cache, record, None));
+    let blocks = verified(record, request(cache, record, None, Intent::Read));
     let (size, block) = (record.record.size, record.record.block_bytes());
     let (start, end) = (range.start, range.end);
     let next = move |(mut blocks, at): (Blocks, u64)| async move {

@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     slice,
     sync::{Arc, OnceLock},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -40,19 +40,10 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 /// The maximum number of fills that a client waits for, since each one can be revoked.
 const ATTEMPTS: usize = 8;
 
-/// A key whose object changes this often in a row during reads is downloaded in one request. Its
-/// origin may be several servers that give the same bytes different validators.
-const MAX_CHANGES: u32 = 2;
-
-/// How long such changes are remembered, and for how many keys.
-const CHANGES_KEPT: (Duration, usize) = (Duration::from_secs(10), 1_024);
-
 /// The fills in progress, and recent misses.
 pub(crate) struct Fills {
     pages: Pages,
     tokens: Mutex<BTreeMap<Bytes, Arc<FillToken>>>,
-    /// For each key, the number of versions that changed soon after their lookup, and the last time.
-    changes: Mutex<BTreeMap<Bytes, (u32, Instant)>>,
 }
 
 #[derive(Default)]
@@ -76,7 +67,6 @@ impl Fills {
         Self {
             pages,
             tokens: Mutex::default(),
-            changes: Mutex::default(),
         }
     }
 
@@ -119,29 +109,6 @@ impl Fills {
         Err(Error::Unreachable(
             "the key was repeatedly deleted or changed while it was fetched".into(),
         ))
-    }
-
-    /// Removes a version that its origin no longer has.
-    pub(super) fn changed(&self, cache: &Cache, record: &Arc<OriginRecord>) {
-        if !record.mark_changed() {
-            return;
-        }
-        heads::remove_changed(cache, record);
-        let age = cache.metadata().now_ms().saturating_sub(record.record.id.counter / 1000);
-        if record.is_tracked && Duration::from_millis(age) < CHANGES_KEPT.0 {
-            let count = self.recent_changes(&record.key) + 1;
-            let mut changes = self.changes.lock();
-            if changes.len() >= CHANGES_KEPT.1 {
-                changes.pop_first();
-            }
-            changes.insert(record.key.clone(), (count, clock::now()));
-        }
-    }
-
-    fn recent_changes(&self, key: &[u8]) -> u32 {
-        let changes = self.changes.lock().get(key).copied();
-        let recent = changes.filter(|(_, at)| clock::now() < *at + CHANGES_KEPT.0);
-        recent.map_or(0, |(count, _)| count)
     }
 
     /// Revokes a key's token. The caller must take the key's lock next: once it has the lock, the
@@ -247,7 +214,6 @@ impl Fills {
             pages: &self.pages,
             key,
             wants_start,
-            distrusts_validator: self.recent_changes(key) >= MAX_CHANGES,
         };
         let record = match token.revoked.run_until_cancelled(lookup.run()).await? {
             Ok(Some(record)) => record,

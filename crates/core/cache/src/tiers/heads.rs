@@ -78,6 +78,9 @@ pub(super) fn store(cache: &Cache, record: &Arc<OriginRecord>) {
 /// Removes a version that the origin no longer has. If its key is locked, the head stays until the
 /// next read replaces it.
 pub(super) fn remove_changed(cache: &Cache, record: &Arc<OriginRecord>) {
+    if !record.mark_changed() {
+        return;
+    }
     let records = &cache.metadata().origin_records;
     records.retire_if(&record.key, |it| Arc::ptr_eq(it, record));
     if let Some(head) = current(cache, record) {

@@ -1,5 +1,5 @@
-//! Asks an origin about a key that has no head: one request that revalidates the cached version or
-//! describes a new one, and usually brings the first page.
+//! Asks an origin about a key that has no head: revalidates the cached version, or describes a new
+//! one with a request that usually also brings the first page.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -12,7 +12,7 @@ use super::download::{self, Pass};
 use crate::{
     cache::Cache,
     metadata::origin_record::OriginRecord,
-    origin_source::{self, Answer, Found, OriginSource, Question},
+    origin_source::{self, Answer, Found, OriginSource},
 };
 
 /// A lookup of one key.
@@ -22,8 +22,6 @@ pub(super) struct Lookup<'a> {
     pub(super) key: &'a Bytes,
     /// True if the caller will read the start of the object.
     pub(super) wants_start: bool,
-    /// True if the origin's validators for this key have proved useless.
-    pub(super) distrusts_validator: bool,
 }
 
 impl Lookup<'_> {
@@ -43,12 +41,9 @@ impl Lookup<'_> {
             };
             (download::is_repeatable(it) || is_complete()) && metadata.has_pages(it)
         });
-        let question = Question {
-            unless: renewable.and_then(|it| it.record.validator.as_deref()),
-            first_bytes: self.wants_start.then(|| metadata.policies.page_bytes()),
-            ignores_validator: self.distrusts_validator,
-        };
-        let answer = source.look_up(name, question).await;
+        let known = renewable.map(|it| &it.record);
+        let first_bytes = self.wants_start.then(|| metadata.policies.page_bytes());
+        let answer = source.look_up(name, known, first_bytes).await;
         if let Some(cached) = &cached {
             cached.state().is_origin_failing = matches!(answer, Err(PageError::Unavailable(_)));
         }
@@ -62,15 +57,6 @@ impl Lookup<'_> {
                 renewable.cloned().map(Some).ok_or(PageError::Changed)
             }
             Answer::Found(found) => {
-                let is_same = |it: &&Arc<OriginRecord>| {
-                    let is_strong = origin_source::is_strong(&it.record);
-                    is_strong && it.record.validator == found.validator && Some(it.record.size) == found.size
-                };
-                // Some origins ignore the condition.
-                if let Some(same) = renewable.filter(is_same) {
-                    metrics.revalidations.inc();
-                    return Ok(Some(same.clone()));
-                }
                 self.cache.metrics().requests().record_write();
                 self.record(&source, found).await.map(Some)
             }

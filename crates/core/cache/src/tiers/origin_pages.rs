@@ -197,7 +197,7 @@ impl OriginPages {
             }
             state.pass = Some(0);
         }
-        let body = download::request(cache, record, None);
+        let body = download::request(cache, record, None, intent);
         Pass::new(cache, &self.pages, record).start(body, record.record.pages());
         Ok(Page::Busy)
     }
@@ -212,8 +212,8 @@ impl Directory for OriginPages {
         future::ready(self.find_now(&query)).boxed()
     }
 
-    fn fetch(&self, range: Range<u64>) -> Body {
-        download::request(&self.cache, &self.record, Some(range))
+    fn fetch(&self, range: Range<u64>, intent: Intent) -> Body {
+        download::request(&self.cache, &self.record, Some(range), intent)
     }
 
     fn relay(&self, range: Range<u64>) -> Chunks {

@@ -9,7 +9,7 @@ use futures_util::{
 };
 use infinicache_engine::Error;
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
-use infinicache_tiers::{Backup, TierError};
+use infinicache_tiers::{Backup, BlobReader, TierError};
 use infinicache_wire::pages::{Intent, PAGE_BYTES, Record};
 use tracing::warn;
 
@@ -48,7 +48,7 @@ pub(super) fn read(
 /// Returns `range` of an object on the nodes. All errors are worth a retry.
 pub(super) fn from_nodes(cache: &Cache, object: Arc<Object>, range: Range<u64>) -> Chunks {
     let interrupted = |error: Error| PageError::Interrupted(error.to_string());
-    let reader = match ValueReader::new(cache, &object, range) {
+    let reader = match ValueReader::for_client(cache, &object, range) {
         Ok(reader) => reader,
         Err(error) => return stream::iter([Err(interrupted(error))]).boxed(),
     };
@@ -86,14 +86,18 @@ impl Directory for ParkedValue {
         future::ok(page).boxed()
     }
 
-    fn fetch(&self, range: Range<u64>) -> Body {
+    fn fetch(&self, range: Range<u64>, _: Intent) -> Body {
         let (cache, object) = (self.cache.clone(), self.object.clone());
         let failed = move |error| failed(&cache, &object, &error);
-        self.backup.stream(range).map_err(failed).boxed()
+        let next = async |(mut reader, backup): (BlobReader, Arc<Backup>)| {
+            Ok(reader.next().await?.map(|piece| (piece, (reader, backup))))
+        };
+        let reading = (self.backup.read_range(range), self.backup.clone());
+        stream::try_unfold(reading, next).map_err(failed).boxed()
     }
 
     fn relay(&self, range: Range<u64>) -> Chunks {
-        self.fetch(range).map_ok(|piece| vec![piece]).boxed()
+        self.fetch(range, Intent::Read).map_ok(|piece| vec![piece]).boxed()
     }
 }
 

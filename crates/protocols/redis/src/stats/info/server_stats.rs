@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use infinicache_cache::{Database, KeyCount, Prefix, TenantUsage};
 use infinicache_tiers::policy::KeyPolicy;
-use infinicache_wire::{cache_report::StoreReport, control::ClassUsage};
+use infinicache_wire::{cache_report::{OriginReport, StoreReport}, control::ClassUsage};
 
 /// A snapshot of the counters and gauges of the server and the cache.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +44,7 @@ pub(crate) struct ServerStats {
     pub(crate) store: Option<StoreReport>,
     /// Number of objects that are only in the backing store.
     pub(crate) parked: u64,
+    pub(crate) origins: OriginReport,
     pub(crate) policies: Vec<KeyPolicy>,
 }
 

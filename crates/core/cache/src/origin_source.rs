@@ -1,0 +1,242 @@
+//! An origin as the cache uses it: in terms of records, whose validators name its versions.
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream::BoxStream};
+use infinicache_host::clock;
+use infinicache_origin::{
+    Access, Download, ObjectInfo, Origin, OriginError, Priority, ReadRequest, Revalidation,
+};
+use infinicache_pages::PageError;
+use infinicache_wire::pages::{Intent, Record};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::warn;
+use twox_hash::XxHash3_64;
+
+use crate::keys::page_key::MAX_VALIDATOR_LEN;
+
+/// The maximum number of keys that are looked up at one origin or wait for their turn.
+const MAX_PENDING: usize = 20_000;
+
+/// The first character of a validator: an ETag by which ranges can be combined, another ETag, or
+/// the time of the last change. Only the first kind identifies the bytes.
+const STRONG: char = 'R';
+const WEAK: char = 'E';
+const DATE: char = 'D';
+
+/// The body of a response.
+pub(crate) type OriginBody = BoxStream<'static, Result<Bytes, FetchError>>;
+
+/// A guard that counts a lookup toward its origin's limit.
+pub(crate) type PendingLookup = OwnedSemaphorePermit;
+
+/// An error from fetching the bytes of a record.
+#[derive(Debug)]
+pub(crate) enum FetchError {
+    /// The origin has the version, but sends it only from its start.
+    NoRanges,
+    Page(PageError),
+}
+
+/// The result of a lookup.
+pub(crate) enum Answer {
+    NotFound,
+    Unchanged,
+    Found(Found),
+}
+
+/// The current version of an object.
+pub(crate) struct Found {
+    /// `None` if it is known only at the end of `body`.
+    pub(crate) size: Option<u64>,
+    pub(crate) validator: Option<String>,
+    /// The first bytes, or all of them if `is_whole`.
+    pub(crate) body: Option<OriginBody>,
+    /// True if the object can only be downloaded from its start.
+    pub(crate) is_whole: bool,
+}
+
+/// The origin of one policy. Clones share their limits.
+#[derive(Clone, Debug)]
+pub(crate) struct OriginSource {
+    origin: Arc<Origin>,
+    id: u64,
+    stale_if_error: Duration,
+    pending: Arc<Semaphore>,
+    /// The Unix time of the last logged failure, in seconds.
+    warned: Arc<AtomicU64>,
+}
+
+/// Returns whether separately fetched ranges of `record` are known to belong together.
+pub(crate) fn is_strong(record: &Record) -> bool {
+    record.validator.as_ref().is_some_and(|it| it.starts_with(STRONG))
+}
+
+fn validator(info: &ObjectInfo) -> Option<String> {
+    let validator = match (&info.etag, info.access) {
+        (Some(etag), Access::Ranges) => format!("{STRONG}{etag}"),
+        (Some(etag), Access::Sequential) => format!("{WEAK}{etag}"),
+        (None, _) => format!("{DATE}{}", info.last_modified?),
+    };
+    (validator.len() <= MAX_VALIDATOR_LEN).then_some(validator)
+}
+
+/// The inverse of [`validator`].
+fn info(record: &Record) -> Option<ObjectInfo> {
+    let validator = record.validator.as_deref()?;
+    let info = ObjectInfo {
+        size: Some(record.size),
+        etag: validator.strip_prefix([STRONG, WEAK]).map(str::to_owned),
+        last_modified: validator.strip_prefix(DATE).and_then(|it| it.parse().ok()),
+        ..ObjectInfo::default()
+    };
+    Some(info)
+}
+
+impl OriginSource {
+    pub(crate) fn new(origin: Arc<Origin>, stale_if_error: Option<Duration>) -> Self {
+        // A signature in the query may be renewed without changing the objects.
+        let config = origin.config();
+        let url = infinicache_origin::redact_url(&config.template);
+        let endpoint = config.settings.endpoint.as_deref().unwrap_or_default();
+        Self {
+            id: XxHash3_64::oneshot(format!("{url} {endpoint}").as_bytes()),
+            origin,
+            stale_if_error: stale_if_error.unwrap_or_default(),
+            pending: Arc::new(Semaphore::new(MAX_PENDING)),
+            warned: Arc::default(),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of_directory(path: &std::path::Path) -> Self {
+        let config = infinicache_origin::OriginConfig::new(format!("file://{}/{{key}}", path.display()));
+        Self::new(infinicache_origin::Origins::default().open(&config).unwrap(), None)
+    }
+
+    /// Returns a number that is the same in all processes that have the same origin.
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns how long an expired object may be served while the origin is unavailable.
+    pub(crate) fn stale_if_error(&self) -> Duration {
+        self.stale_if_error
+    }
+
+    /// Returns `None` if too many lookups are pending.
+    pub(crate) fn begin_lookup(&self) -> Option<PendingLookup> {
+        self.pending.clone().try_acquire_owned().ok()
+    }
+
+    /// Checks whether `known` is still the current version of the object `name`, or describes that
+    /// version. Downloads `first_bytes` of a new one, or all of it if nothing else gives its size.
+    pub(crate) async fn look_up(
+        &self,
+        name: &[u8],
+        known: Option<&Record>,
+        first_bytes: Option<u64>,
+    ) -> Result<Answer, PageError> {
+        match self.ask(name, known.and_then(info), first_bytes).await {
+            Err(OriginError::NotFound) => Ok(Answer::NotFound),
+            answer => answer.map_err(|error| self.failed(error)),
+        }
+    }
+
+    async fn ask(
+        &self,
+        name: &[u8],
+        known: Option<ObjectInfo>,
+        first_bytes: Option<u64>,
+    ) -> Result<Answer, OriginError> {
+        let described = match (known, first_bytes) {
+            (Some(known), _) => match self.origin.revalidate(name, &known).await? {
+                Revalidation::Unchanged => return Ok(Answer::Unchanged),
+                Revalidation::Changed(info) => Some(info),
+            },
+            (None, None) => Some(self.origin.stat(name).await?),
+            (None, Some(_)) => None,
+        };
+        let (info, body) = match described {
+            Some(info) if first_bytes.is_none() && info.size.is_some() => (info, None),
+            _ => {
+                let request = ReadRequest {
+                    range: 0..first_bytes.unwrap_or(u64::MAX),
+                    ..ReadRequest::default()
+                };
+                match self.origin.read(name, request).await? {
+                    Download::Range(info, _) if first_bytes.is_none() => (info, None),
+                    Download::Range(info, body) | Download::Whole(info, body) => (info, Some(body)),
+                }
+            }
+        };
+        let source = self.clone();
+        let failed = move |error| FetchError::Page(source.failed(error));
+        Ok(Answer::Found(Found {
+            size: info.size,
+            validator: validator(&info),
+            body: body.map(|it| it.map_err(failed).boxed()),
+            is_whole: info.access == Access::Sequential,
+        }))
+    }
+
+    /// Requests a range of `record`, or all of it. Unless the record [is strong](is_strong), the
+    /// body may belong to another version.
+    pub(crate) fn read(
+        &self,
+        name: &[u8],
+        record: &Record,
+        range: Option<Range<u64>>,
+        intent: Intent,
+    ) -> OriginBody {
+        let is_checked = is_strong(record) && !infinicache_host::fail_point("pages_of_one_version");
+        let needs_range = range.as_ref().is_some_and(|it| *it != (0..record.size));
+        let request = ReadRequest {
+            range: range.unwrap_or(0..u64::MAX),
+            expected: info(record).filter(|_| is_checked),
+            priority: match intent {
+                Intent::ReadAhead | Intent::Speculate => Priority::ReadAhead,
+                Intent::Read | Intent::Peek | Intent::Bypass => Priority::Demand,
+            },
+        };
+        let (source, name, size) = (self.clone(), name.to_vec(), record.size);
+        let opening = async move {
+            let download = source.origin.read(&name, request).await;
+            let failed = move |error| FetchError::Page(source.failed(error));
+            match download.map_err(&failed)? {
+                Download::Whole(..) if needs_range => Err(FetchError::NoRanges),
+                Download::Range(info, _) | Download::Whole(info, _)
+                    if info.size.is_some_and(|it| it != size) =>
+                {
+                    Err(FetchError::Page(PageError::Changed))
+                }
+                Download::Range(_, body) | Download::Whole(_, body) => Ok(body.map_err(failed)),
+            }
+        };
+        opening.try_flatten_stream().boxed()
+    }
+
+    /// Converts an error, and logs at most one per second.
+    fn failed(&self, error: OriginError) -> PageError {
+        if matches!(error, OriginError::NotFound | OriginError::Changed) {
+            return PageError::Changed;
+        }
+        let second = clock::unix_seconds();
+        if self.warned.swap(second, Relaxed) != second {
+            warn!(event = "origin_failed", origin = %self.origin.config(), %error, "a request to an origin failed");
+        }
+        if error.is_transient() {
+            PageError::Unavailable(error.to_string())
+        } else {
+            PageError::Refused(error.to_string())
+        }
+    }
+}
