@@ -97,6 +97,28 @@ impl Replies {
         Ok(())
     }
 
+    /// Reads a value of `target.len()` bytes into `target`. Bytes that have not been received yet go
+    /// there directly from the socket.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::head`].
+    ///
+    /// # Cancellation
+    ///
+    /// Not cancel safe: part of the value may have been consumed.
+    pub async fn value_into(
+        &mut self,
+        socket: &mut (impl AsyncRead + Unpin),
+        target: &mut [u8],
+    ) -> Result<(), ReceiveError> {
+        let (first, rest) = target.split_at_mut(self.received().len().min(target.len()));
+        first.copy_from_slice(&self.received()[..first.len()]);
+        self.start += first.len();
+        socket.read_exact(rest).await?;
+        self.value(socket, 0, |_| {}).await
+    }
+
     fn received(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
@@ -140,6 +162,20 @@ mod tests {
         assert!(
             matches!(ended, Err(ReceiveError::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof)
         );
+    }
+
+    #[tokio::test]
+    async fn value_is_read_into_the_target() {
+        let mut socket: &[u8] = b"$20\r\n01234567890123456789\r\n$1\r\nx\r\n:1\r\n";
+        let mut replies = Replies::new(12);
+        for expected in [&b"01234567890123456789"[..], b"x"] {
+            let head = replies.head(&mut socket).await.unwrap();
+            assert_eq!(head, Head::Bulk(expected.len() as u64));
+            let mut target = vec![0; expected.len()];
+            replies.value_into(&mut socket, &mut target).await.unwrap();
+            assert_eq!(target, expected);
+        }
+        assert_eq!(replies.head(&mut socket).await.unwrap(), Head::Integer(1));
     }
 
     #[tokio::test]
