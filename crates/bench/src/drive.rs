@@ -103,7 +103,7 @@ impl User<'_> {
             if now >= run.workload.duration {
                 break;
             }
-            let count = run.claim(run.workload.pipeline);
+            let count = run.claim(run.workload.in_flight());
             if count == 0 {
                 break;
             }
@@ -118,7 +118,6 @@ impl User<'_> {
         let Workload {
             rate,
             connections,
-            pipeline,
             duration,
             timeout,
             ..
@@ -136,7 +135,7 @@ impl User<'_> {
                 break;
             }
             self.clear();
-            while (self.requests.len() as u64) < pipeline {
+            while (self.requests.len() as u64) < run.workload.in_flight() {
                 let Some(due) = schedule.take(now) else { break };
                 self.add(due);
             }
@@ -153,7 +152,12 @@ impl User<'_> {
     fn add(&mut self, since: Duration) {
         let Self { run, random, .. } = self;
         let workload = &run.workload;
-        let operation = workload.mix.choose(random.number());
+        let operation = match self.requests.last() {
+            Some(last) if !self.requests.len().is_multiple_of(workload.style.batch) => {
+                last.operation
+            }
+            _ => workload.mix.choose(random.number()),
+        };
         let key = run.draw.draw(random);
         self.requests.push(Request {
             operation,
@@ -167,7 +171,8 @@ impl User<'_> {
 
     async fn exchange(&self, link: &mut Link, results: &mut ResultBuffer<'_>) {
         let began = self.run.began;
-        link.exchange(&self.requests, |index, outcome| {
+        let style = self.run.workload.style;
+        link.exchange(&self.requests, style, |index, outcome| {
             let took = began.elapsed().saturating_sub(self.since[index]);
             results.add(&self.requests[index], outcome, took);
         })

@@ -8,9 +8,9 @@ use tokio::time;
 
 use crate::{
     keys::Keys,
-    native,
-    request::{Failure, Request, RequestOutcome},
-    resp::connection::RespConnection,
+    native::{self, NativeUser},
+    request::{Failure, Outcome, Request, Style},
+    resp::{cluster::ClusterConnection, connection::RespConnection},
     target::Target,
     value::Pattern,
 };
@@ -45,7 +45,7 @@ impl SharedTarget {
         pattern: Pattern,
     ) -> Result<Self, Failure> {
         let client = match &target {
-            Target::Redis(_) => None,
+            Target::Redis(_) | Target::Replicated(..) | Target::Cluster(_) => None,
             Target::Infinicache(addresses) => {
                 let connecting = native::connect(addresses, users, timeout);
                 let connected = time::timeout(timeout, connecting).await;
@@ -70,9 +70,36 @@ impl SharedTarget {
 #[derive(Debug)]
 pub struct Link {
     shared: Arc<SharedTarget>,
-    connection: Option<RespConnection>,
+    connection: Option<Connection>,
+    /// For each request of the current exchange, whether its outcome has been reported.
+    is_reported: Vec<bool>,
     /// Number of consecutive batches in which no request succeeded.
     failures: u32,
+}
+
+#[derive(Debug)]
+enum Connection {
+    Server(RespConnection),
+    Cluster(ClusterConnection),
+    Native(NativeUser),
+}
+
+impl Connection {
+    async fn open(shared: &SharedTarget) -> Result<Self, Failure> {
+        Ok(match &shared.target {
+            Target::Redis(address) => Self::Server(RespConnection::open(address).await?),
+            Target::Replicated(address, replicas) => {
+                let connection = RespConnection::open(address).await?;
+                // The server gives up first, so that missing replicas are reported as such.
+                Self::Server(connection.waiting_for(*replicas, shared.timeout / 2))
+            }
+            Target::Cluster(seed) => Self::Cluster(ClusterConnection::open(seed).await?),
+            Target::Infinicache(_) => {
+                let client = shared.client.clone().ok_or(Failure::Protocol)?;
+                Self::Native(NativeUser::new(client))
+            }
+        })
+    }
 }
 
 impl Link {
@@ -85,9 +112,11 @@ impl Link {
         let mut link = Self {
             shared,
             connection: None,
+            is_reported: Vec::new(),
             failures: 0,
         };
-        link.connect().await?;
+        let opened = time::timeout(link.shared.timeout, Connection::open(&link.shared)).await;
+        link.connection = Some(opened.map_err(|_| Failure::TimedOut)??);
         Ok(link)
     }
 
@@ -97,10 +126,11 @@ impl Link {
     pub async fn exchange(
         &mut self,
         requests: &[Request],
-        mut on_result: impl FnMut(usize, Result<RequestOutcome, Failure>),
+        style: Style,
+        mut on_result: impl FnMut(usize, Outcome),
     ) {
         let mut succeeded = false;
-        self.attempt(requests, |index, outcome| {
+        self.attempt(requests, style, |index, outcome| {
             succeeded |= outcome.is_ok();
             on_result(index, outcome);
         })
@@ -116,45 +146,38 @@ impl Link {
     async fn attempt(
         &mut self,
         requests: &[Request],
-        mut on_result: impl FnMut(usize, Result<RequestOutcome, Failure>),
+        style: Style,
+        mut on_result: impl FnMut(usize, Outcome),
     ) {
-        let shared = self.shared.clone();
+        let shared = &*self.shared;
         let (keys, pattern) = (&shared.keys, &shared.pattern);
-        if let Some(client) = &shared.client {
-            let mut is_reported = vec![false; requests.len()];
-            let exchange = native::exchange(client, requests, keys, pattern, |index, outcome| {
-                is_reported[index] = true;
-                on_result(index, outcome);
-            });
-            if time::timeout(shared.timeout, exchange).await.is_err() {
-                let rest = (0..requests.len()).filter(|index| !is_reported[*index]);
-                rest.for_each(|index| on_result(index, Err(Failure::TimedOut)));
-            }
-            return;
-        }
-        let mut answered = 0;
+        self.is_reported.clear();
+        self.is_reported.resize(requests.len(), false);
+        let report = |index: usize, outcome| {
+            self.is_reported[index] = true;
+            on_result(index, outcome);
+        };
         let exchange = async {
-            let connection = self.connect().await?.ok_or(Failure::Protocol)?;
-            let report = |outcome| {
-                on_result(answered, outcome);
-                answered += 1;
+            let connection = match &mut self.connection {
+                Some(connection) => connection,
+                closed => closed.insert(Connection::open(shared).await?),
             };
-            connection.exchange(requests, keys, pattern, report).await
+            match connection {
+                Connection::Server(it) => it.exchange(requests, style, keys, pattern, report).await,
+                Connection::Cluster(it) => {
+                    it.exchange(requests, style, keys, pattern, report).await
+                }
+                Connection::Native(it) => {
+                    it.exchange(requests, style, keys, pattern, report).await;
+                    Ok(())
+                }
+            }
         };
         let ended = time::timeout(shared.timeout, exchange).await;
         if let Err(failure) = ended.unwrap_or(Err(Failure::TimedOut)) {
             self.connection = None;
-            (answered..requests.len()).for_each(|index| on_result(index, Err(failure.clone())));
+            let rest = (0..requests.len()).filter(|index| !self.is_reported[*index]);
+            rest.for_each(|index| on_result(index, Err(failure.clone())));
         }
-    }
-
-    /// Returns the RESP connection, opening it if necessary. `None` for the native protocol.
-    async fn connect(&mut self) -> Result<Option<&mut RespConnection>, Failure> {
-        if let (Target::Redis(address), None) = (&self.shared.target, &self.connection) {
-            let opening = RespConnection::open(address);
-            let opened = time::timeout(self.shared.timeout, opening).await;
-            self.connection = Some(opened.map_err(|_| Failure::TimedOut)??);
-        }
-        Ok(self.connection.as_mut())
     }
 }

@@ -24,12 +24,14 @@ impl Memory {
     /// Fails if the target does not reply in time or rejects `INFO`.
     pub async fn query(target: &Target, timeout: Duration) -> Result<Self, Failure> {
         let address = match target {
-            Target::Redis(address) => address,
+            Target::Redis(address) | Target::Replicated(address, _) => address,
+            // One server's figure would be taken for that of the whole cluster.
+            Target::Cluster(_) => return Ok(Self::default()),
             Target::Infinicache(addresses) => addresses.first().ok_or(Failure::Protocol)?,
         };
         let asking = async {
             let mut connection = RespConnection::open(address).await?;
-            connection.info("memory").await
+            connection.text(&["INFO", "memory"]).await
         };
         let info = time::timeout(timeout, asking).await;
         Ok(Self::parse(&info.map_err(|_| Failure::TimedOut)??))

@@ -8,7 +8,7 @@ use infinicache_remote::Address;
 
 use crate::{
     keys::Keys,
-    request::{Failure, Operation, Request, RequestOutcome},
+    request::{Failure, Operation, Outcome, ReadMode, Request, RequestOutcome, Style},
     value::Pattern,
 };
 
@@ -32,72 +32,127 @@ pub async fn connect(
     options.connect(addresses.iter().map(Address::to_url)).await
 }
 
-/// Sends `requests` concurrently. Calls `on_result` with the index and outcome as each completes.
-pub async fn exchange(
-    client: &Client,
-    requests: &[Request],
-    keys: &Keys,
-    pattern: &Pattern,
-    mut on_result: impl FnMut(usize, Result<RequestOutcome, Failure>),
-) {
-    if let [request] = requests {
-        return on_result(0, one(client, request, keys, pattern).await);
+/// One user of the shared client.
+#[derive(Debug)]
+pub struct NativeUser {
+    client: Client,
+    /// The destinations of [`ReadMode::Buffer`], one for each call in flight.
+    buffers: Vec<Vec<u8>>,
+}
+
+impl NativeUser {
+    /// Creates a user of `client`.
+    pub fn new(client: Client) -> Self {
+        let buffers = Vec::new();
+        Self { client, buffers }
     }
-    let one = async |(index, request)| (index, one(client, request, keys, pattern).await);
-    let mut in_flight: FuturesUnordered<_> = requests.iter().enumerate().map(one).collect();
-    while let Some((index, outcome)) = in_flight.next().await {
-        on_result(index, outcome);
+
+    /// Sends `requests` concurrently. Calls `on_result` with the index and outcome as each
+    /// completes.
+    pub async fn exchange(
+        &mut self,
+        requests: &[Request],
+        style: Style,
+        keys: &Keys,
+        pattern: &Pattern,
+        mut on_result: impl FnMut(usize, Outcome),
+    ) {
+        let calls = Calls {
+            client: &self.client,
+            keys,
+            pattern,
+            mode: style.read,
+        };
+        if self.buffers.len() < requests.len() {
+            self.buffers.resize_with(requests.len(), Vec::new);
+        }
+        if let [request] = requests {
+            return on_result(0, calls.one(request, &mut self.buffers[0]).await);
+        }
+        let mut in_flight = FuturesUnordered::new();
+        for (index, (request, buffer)) in requests.iter().zip(&mut self.buffers).enumerate() {
+            in_flight.push(async move { (index, calls.one(request, buffer).await) });
+        }
+        while let Some((index, outcome)) = in_flight.next().await {
+            on_result(index, outcome);
+        }
     }
 }
 
-async fn one(
-    client: &Client,
-    request: &Request,
-    keys: &Keys,
-    pattern: &Pattern,
-) -> Result<RequestOutcome, Failure> {
-    let name = keys.name(request.key);
-    match request.operation {
-        Operation::Get => match get(client, &name, request, pattern).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(RequestOutcome::Miss),
-            Err(error) => Err(error.into()),
-            Ok(outcome) => outcome,
-        },
-        Operation::Set => {
-            let size = request.size.unwrap_or(0);
-            let value = pattern.value(request.key, request.version, size);
-            client.put(&name, value).await?;
-            Ok(RequestOutcome::Stored(size))
+/// What every call to the library needs.
+#[derive(Clone, Copy)]
+struct Calls<'a> {
+    client: &'a Client,
+    keys: &'a Keys,
+    pattern: &'a Pattern,
+    mode: ReadMode,
+}
+
+impl Calls<'_> {
+    async fn one(self, request: &Request, buffer: &mut Vec<u8>) -> Outcome {
+        let name = self.keys.name(request.key);
+        match request.operation {
+            Operation::Get => self
+                .get(&name, request, buffer)
+                .await
+                .unwrap_or_else(failed_get),
+            Operation::Set => {
+                let size = request.size.unwrap_or(0);
+                let value = self.pattern.value(request.key, request.version, size);
+                self.client.put(&name, value).await?;
+                Ok(RequestOutcome::Stored(size))
+            }
+            Operation::Delete => {
+                self.client.delete(&name).await?;
+                Ok(RequestOutcome::Deleted)
+            }
         }
-        Operation::Delete => {
-            client.delete(&name).await?;
-            Ok(RequestOutcome::Deleted)
+    }
+
+    async fn get(
+        self,
+        name: &[u8],
+        request: &Request,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Outcome, Error> {
+        match self.mode {
+            ReadMode::Stream => self.stream(name, request).await,
+            ReadMode::Allocate => Ok(request.received(&self.client.get(name).await?, self.pattern)),
+            ReadMode::Buffer => {
+                buffer.clear();
+                let mut download = self.client.open(name).await?;
+                while let Some(piece) = download.try_next().await? {
+                    buffer.extend_from_slice(&piece);
+                }
+                Ok(request.received(buffer, self.pattern))
+            }
         }
+    }
+
+    async fn stream(self, name: &[u8], request: &Request) -> Result<Outcome, Error> {
+        let mut download = self.client.open(name).await?;
+        let size = download.metadata().size;
+        let mut check = request
+            .is_verified
+            .then(|| self.pattern.check(request.key, size));
+        let mut seen = 0;
+        while let Some(piece) = download.try_next().await? {
+            seen += piece.len() as u64;
+            if let Some(check) = &mut check {
+                check.feed(&piece);
+            }
+        }
+        Ok(if seen == size {
+            request.hit(size, check)
+        } else {
+            Err(Failure::WrongLength)
+        })
     }
 }
 
-async fn get(
-    client: &Client,
-    name: &[u8],
-    request: &Request,
-    pattern: &Pattern,
-) -> Result<Result<RequestOutcome, Failure>, Error> {
-    let mut download = client.open(name).await?;
-    let size = download.metadata().size;
-    let mut check = request
-        .is_verified
-        .then(|| pattern.check(request.key, size));
-    let mut seen = 0;
-    while let Some(piece) = download.try_next().await? {
-        seen += piece.len() as u64;
-        if let Some(check) = &mut check {
-            check.feed(&piece);
-        }
+fn failed_get(error: Error) -> Outcome {
+    match error.kind() {
+        ErrorKind::NotFound => Ok(RequestOutcome::Miss),
+        _ => Err(error.into()),
     }
-    Ok(match check {
-        _ if seen != size => Err(Failure::WrongLength),
-        _ if request.size.is_some_and(|expected| expected != size) => Err(Failure::WrongLength),
-        Some(check) if !check.is_valid() => Err(Failure::WrongBytes),
-        _ => Ok(RequestOutcome::Hit(size)),
-    })
 }

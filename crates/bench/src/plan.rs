@@ -27,6 +27,10 @@ pub struct Plan {
     pub rounds: u64,
     /// How long to run each workload on each target before its first measurement.
     pub warm_up: Duration,
+    /// Number of times that every key is read before the warm-up.
+    pub warm_up_reads: u64,
+    /// If false, the keys are not set first, because an earlier run has kept them.
+    pub fill: bool,
     /// Number of load generator threads. See [`TargetSession::open`].
     pub threads: Option<usize>,
     /// Prefix of all key names.
@@ -105,6 +109,7 @@ impl Plan {
         )?;
         check_range("the number of rounds", self.rounds, 1, 1_000)?;
         check_range("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
+        check_range("the number of warm-up reads", self.warm_up_reads, 0, 100)?;
         check_range("the prefix length", self.prefix.len(), 1, 200)?;
         check_range(
             "the warm-up in seconds",
@@ -149,13 +154,19 @@ impl Plan {
                 keys,
                 pattern.clone(),
             )?;
-            progress(format!("  {target}: setting {} keys", workload.key_count()));
-            let filled = session.fill(workload)?;
-            if filled.succeeded() == 0 {
-                let why = filled.failed.into_keys().next().unwrap_or_default();
-                return Err(PlanError::Fill(target.clone(), why));
+            let mut setup = Tally::default();
+            if self.fill {
+                progress(format!("  {target}: setting {} keys", workload.key_count()));
+                setup = session.fill(workload)?;
+                if setup.succeeded() == 0 {
+                    let why = setup.failed.into_keys().next().unwrap_or_default();
+                    return Err(PlanError::Fill(target.clone(), why));
+                }
             }
-            fills.push(filled);
+            for _ in 0..self.warm_up_reads {
+                setup.merge(&session.read_all(workload)?);
+            }
+            fills.push(setup);
             memory.push(session.memory(target, workload.timeout));
             sessions.push(session);
         }
@@ -230,6 +241,8 @@ mod tests {
             workloads: vec![small()],
             rounds: 3,
             warm_up: Duration::ZERO,
+            warm_up_reads: 0,
+            fill: true,
             threads: None,
             prefix: "bench:".into(),
             keep: false,

@@ -4,6 +4,8 @@ use std::{io, str::FromStr};
 
 use infinicache_client::{Error, ErrorKind};
 
+use crate::value::{Check, Pattern};
+
 /// A cache operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -53,6 +55,74 @@ pub struct Request {
     /// True if the returned value is verified byte by byte.
     pub is_verified: bool,
 }
+
+impl Request {
+    /// Returns the outcome of a GET that received all `size` bytes, and fed them to `check`.
+    pub(crate) fn hit(&self, size: u64, check: Option<Check<'_>>) -> Outcome {
+        match check {
+            _ if self.size.is_some_and(|expected| expected != size) => Err(Failure::WrongLength),
+            Some(check) if !check.is_valid() => Err(Failure::WrongBytes),
+            _ => Ok(RequestOutcome::Hit(size)),
+        }
+    }
+
+    /// Returns the outcome of a GET that received `value`.
+    pub(crate) fn received(&self, value: &[u8], pattern: &Pattern) -> Outcome {
+        let size = value.len() as u64;
+        let check = self.is_verified.then(|| {
+            let mut check = pattern.check(self.key, size);
+            check.feed(value);
+            check
+        });
+        self.hit(size, check)
+    }
+}
+
+/// Where the client puts the values that it reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadMode {
+    /// Nowhere: each piece is discarded when it has arrived.
+    #[default]
+    Stream,
+    /// Into a buffer that is reused for every value.
+    Buffer,
+    /// Into newly allocated memory.
+    Allocate,
+}
+
+impl FromStr for ReadMode {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "stream" => Ok(Self::Stream),
+            "buffer" => Ok(Self::Buffer),
+            "allocate" => Ok(Self::Allocate),
+            _ => Err("expected stream, buffer or allocate"),
+        }
+    }
+}
+
+/// How a client turns requests into commands, and receives their values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Style {
+    /// Keys per command. The requests of one command must have the same operation.
+    pub batch: usize,
+    /// Where values are read to.
+    pub read: ReadMode,
+}
+
+impl Default for Style {
+    fn default() -> Self {
+        Self {
+            batch: 1,
+            read: ReadMode::Stream,
+        }
+    }
+}
+
+/// The result of one request.
+pub type Outcome = Result<RequestOutcome, Failure>;
 
 /// The outcome of a successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use crate::{
     keys::Keys,
     link::{Link, SharedTarget},
     memory::Memory,
-    request::{Failure, Operation, Request, RequestOutcome},
+    request::{Failure, Operation, Request, RequestOutcome, Style},
     tally::Tally,
     target::Target,
     ticker::Ticker,
@@ -73,7 +73,7 @@ impl TargetSession {
     ) -> Result<Self, SessionError> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = match (target, threads) {
-            (Target::Redis(_), None | Some(1)) => {
+            (Target::Redis(_) | Target::Replicated(..) | Target::Cluster(_), None | Some(1)) => {
                 Builder::new_current_thread().enable_all().build()
             }
             (_, threads) => Builder::new_multi_thread()
@@ -135,6 +135,18 @@ impl TargetSession {
     pub fn fill(&mut self, workload: &Workload) -> Result<Tally, SessionError> {
         let sizes = workload.clone();
         self.every_key(workload.key_count(), Operation::Set, move |key| {
+            sizes.size_of(key)
+        })
+    }
+
+    /// Reads every key of the workload.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`TargetSession::measure`].
+    pub fn read_all(&mut self, workload: &Workload) -> Result<Tally, SessionError> {
+        let sizes = workload.clone();
+        self.every_key(workload.key_count(), Operation::Get, move |key| {
             sizes.size_of(key)
         })
     }
@@ -232,7 +244,7 @@ async fn in_batches(
             }
             results.add(&batch[index], outcome, begun.elapsed());
         };
-        link.exchange(&batch, on_result).await;
+        link.exchange(&batch, Style::default(), on_result).await;
     }
     // Requests that were never sent count as failed.
     let rest = requests.count() as u64;

@@ -5,11 +5,16 @@ use std::{fmt, net::SocketAddr, str::FromStr};
 use infinicache_remote::{Address, ParseAddressError};
 
 /// The server to measure, written `host:port`, `redis://[[user]:password@]host[:port][/database]`
-/// or `infinicache://[[user]:password@]host[:port][/database],...`.
+/// or `infinicache://[[user]:password@]host[:port][/database],...`. A `redis://` URL may end in
+/// `?wait=REPLICAS`, and `redis-cluster://` names one server of a cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Target {
     /// Any RESP server.
     Redis(Address),
+    /// A Redis primary whose writes count when this many replicas have acknowledged them.
+    Replicated(Address, u16),
+    /// A Redis Cluster, given by one of its servers.
+    Cluster(Address),
     /// One or more infinicache proxies, used through the native client.
     Infinicache(Vec<Address>),
 }
@@ -18,11 +23,19 @@ pub enum Target {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseTargetError {
     /// The text is neither `host:port` nor a URL with a known scheme.
-    #[error("expected HOST:PORT, redis://HOST:PORT or infinicache://HOST:PORT")]
+    #[error(
+        "expected HOST:PORT, redis://HOST:PORT, redis-cluster://HOST:PORT or infinicache://HOST:PORT"
+    )]
     Scheme,
+    /// A list contains a target that is not an infinicache proxy.
+    #[error("redis-cluster:// and ?wait= cannot be used in a list of servers")]
+    List,
     /// The URL requires TLS.
     #[error("TLS (rediss://) is not supported here: use the unencrypted port")]
     Tls,
+    /// The number after `?wait=` is invalid.
+    #[error("expected a number of replicas from 1 to 65535 after ?wait=")]
+    Wait,
     /// The address is invalid.
     #[error(transparent)]
     Address(#[from] ParseAddressError),
@@ -45,6 +58,7 @@ impl Target {
             match item.trim().parse()? {
                 Self::Redis(address) => addresses.push(address),
                 Self::Infinicache(more) => addresses.extend(more),
+                Self::Replicated(..) | Self::Cluster(_) => return Err(ParseTargetError::List),
             }
         }
         Ok(Self::Infinicache(addresses))
@@ -55,14 +69,17 @@ impl Target {
     pub fn map(self, change: impl Fn(Address) -> Address) -> Self {
         match self {
             Self::Redis(address) => Self::Redis(change(address)),
+            Self::Replicated(address, replicas) => Self::Replicated(change(address), replicas),
+            Self::Cluster(address) => Self::Cluster(change(address)),
             Self::Infinicache(all) => Self::Infinicache(all.into_iter().map(change).collect()),
         }
     }
 
-    /// Returns the protocol: `redis` or `infinicache`.
+    /// Returns the protocol: `redis`, `redis-cluster` or `infinicache`.
     pub fn scheme(&self) -> &'static str {
         match self {
-            Self::Redis(_) => "redis",
+            Self::Redis(_) | Self::Replicated(..) => "redis",
+            Self::Cluster(_) => "redis-cluster",
             Self::Infinicache(_) => "infinicache",
         }
     }
@@ -71,7 +88,9 @@ impl Target {
     pub fn at(&self, address: SocketAddr) -> Self {
         let address = Address::from(address);
         match self {
-            Self::Redis(old) => Self::Redis(address.with_database(old.database())),
+            Self::Redis(_) | Self::Replicated(..) | Self::Cluster(_) => self
+                .clone()
+                .map(|old| address.clone().with_database(old.database())),
             Self::Infinicache(old) => {
                 let database = old.first().map_or(0, Address::database);
                 Self::Infinicache(vec![address.with_database(database)])
@@ -90,7 +109,15 @@ impl FromStr for Target {
                 let parsed = each.map(|one| format!("infinicache://{one}").parse());
                 Ok(Self::Infinicache(parsed.collect::<Result<_, _>>()?))
             }
-            Some(("redis", _)) => Ok(Self::Redis(text.parse()?)),
+            Some(("redis", _)) => match text.rsplit_once("?wait=") {
+                // Before an `@`, it is part of the password.
+                Some((url, replicas)) if !replicas.contains('@') => match replicas.parse() {
+                    Ok(replicas @ 1..) => Ok(Self::Replicated(url.parse()?, replicas)),
+                    _ => Err(ParseTargetError::Wait),
+                },
+                _ => Ok(Self::Redis(text.parse()?)),
+            },
+            Some(("redis-cluster", rest)) => Ok(Self::Cluster(format!("redis://{rest}").parse()?)),
             Some(("rediss", _)) => Err(ParseTargetError::Tls),
             None if text.contains(',') => Self::from_servers(text),
             // Without the port, a misplaced word would be taken for a host name.
@@ -107,6 +134,10 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Redis(address) => write!(f, "redis://{address}{}", address.path()),
+            Self::Replicated(address, replicas) => {
+                write!(f, "redis://{address}{}?wait={replicas}", address.path())
+            }
+            Self::Cluster(address) => write!(f, "redis-cluster://{address}{}", address.path()),
             Self::Infinicache(addresses) => {
                 let shown = |address: &Address| format!("{address}{}", address.path());
                 let addresses: Vec<_> = addresses.iter().map(shown).collect();
@@ -175,6 +206,10 @@ mod tests {
             "redis://a:1/x",
             "redis://a:70000",
             "rediss://a:1",
+            "redis://a:1?wait=0",
+            "redis://a:1?wait=",
+            "redis-cluster://",
+            "a:1,redis-cluster://b:2",
             "infinicache://a:1,",
             "infinicache://x@",
         ] {
@@ -187,6 +222,9 @@ mod tests {
         for (text, shown) in [
             ("a:1", "redis://a:1"),
             ("infinicache://a:1", "infinicache://a:1"),
+            ("redis://a:1/2?wait=2", "redis://a:1/2?wait=2"),
+            ("redis://:x?wait=2@a:1", "redis://a:1"),
+            ("redis-cluster://:x@a:1", "redis-cluster://a:1"),
             ("a:1,redis://b:2/3", "infinicache://a:1,b:2/3"),
         ] {
             assert_eq!(Target::from_servers(text).unwrap().to_string(), shown);

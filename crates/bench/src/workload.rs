@@ -5,7 +5,12 @@ use std::{fmt::Display, time::Duration};
 use infinicache_daemon::ByteSize;
 use serde::Serialize;
 
-use crate::{popularity::Popularity, random::mix, request::Operation, weights::Weights};
+use crate::{
+    popularity::Popularity,
+    random::mix,
+    request::{Operation, ReadMode, Style},
+    weights::Weights,
+};
 
 /// The load to send to a target.
 #[derive(Clone, Debug)]
@@ -24,6 +29,8 @@ pub struct Workload {
     pub connections: u64,
     /// Number of requests sent on a connection before waiting for their replies.
     pub pipeline: u64,
+    /// Keys per command, and where values are read to. Each key counts as one request.
+    pub style: Style,
     /// Total requests per second, or `None` for as fast as the target replies.
     pub rate: Option<f64>,
     /// Duration of a round.
@@ -112,6 +119,7 @@ impl Workload {
         check_range("the number of keys", self.key_count(), 1, 100_000_000)?;
         check_range("the number of connections", self.connections, 1, 10_000)?;
         check_range("the pipeline depth", self.pipeline, 1, 1_000)?;
+        check_range("the batch size", self.style.batch, 1, 1_000)?;
         check_range("the rate", self.rate.unwrap_or(1.0), 0.001, 10_000_000.0)?;
         let requests = self.requests.unwrap_or(1);
         check_range("the number of requests", requests, 1, 10_000_000_000)?;
@@ -142,6 +150,19 @@ impl Workload {
     pub fn key_count(&self) -> u64 {
         let fit = FILL / self.largest().max(1);
         self.keys.unwrap_or(fit.clamp(1, FILL_KEYS))
+    }
+
+    /// Returns the number of keys whose values add up to about `bytes`, and at least 1.
+    pub fn keys_in(&self, bytes: u64) -> u64 {
+        const SAMPLE: u64 = 10_000;
+        let sample: u128 = (0..SAMPLE).map(|key| u128::from(self.size_of(key))).sum();
+        let keys = u128::from(bytes) * u128::from(SAMPLE) / sample.max(SAMPLE.into());
+        u64::try_from(keys).unwrap_or(u64::MAX).max(1)
+    }
+
+    /// Returns the number of requests that one connection has in flight.
+    pub fn in_flight(&self) -> u64 {
+        self.pipeline * self.style.batch as u64
     }
 
     /// Returns the number of scheduled requests, or `None` if the workload has no fixed rate.
@@ -204,6 +225,14 @@ impl Workload {
             let pipeline = format!("pipeline {}", self.pipeline);
             parts.push((Some(Axis::Pipeline), pipeline));
         }
+        if self.style.batch > 1 {
+            parts.push((None, format!("batch {}", self.style.batch)));
+        }
+        match self.style.read {
+            ReadMode::Stream => {}
+            ReadMode::Buffer => parts.push((None, "reused buffer".into())),
+            ReadMode::Allocate => parts.push((None, "new buffers".into())),
+        }
         parts.push((Some(Axis::Keys), plural(self.key_count(), "key")));
         if self.popularity != Popularity::Uniform {
             parts.push((None, self.popularity.to_string()));
@@ -232,6 +261,7 @@ pub(crate) mod tests {
             popularity: Popularity::Uniform,
             connections: 2,
             pipeline: 1,
+            style: Style::default(),
             rate: None,
             duration: Duration::from_millis(500),
             requests: None,
@@ -259,6 +289,7 @@ pub(crate) mod tests {
         assert!(refused(|w| w.connections = 0).contains("connections"));
         assert!(refused(|w| w.connections = 10_001).contains("connections"));
         assert!(refused(|w| w.pipeline = 0).contains("pipeline"));
+        assert!(refused(|w| w.style.batch = 0).contains("batch"));
         assert!(refused(|w| w.keys = Some(0)).contains("keys"));
         assert!(refused(|w| w.requests = Some(u64::MAX)).contains("requests"));
         assert!(refused(|w| w.requests = Some(0)).contains("requests"));
@@ -295,6 +326,19 @@ pub(crate) mod tests {
         assert_eq!(keys("1"), 10_000);
         assert_eq!(keys("10MiB"), 25);
         assert_eq!(keys("1GiB"), 1);
+    }
+
+    #[test]
+    fn working_set_determines_key_count() {
+        let keys = |sizes: &str, bytes| {
+            let sizes = sizes.parse().unwrap();
+            Workload { sizes, ..small() }.keys_in(bytes)
+        };
+        assert_eq!(keys("1MiB", 1 << 30), 1024);
+        assert_eq!(keys("10MiB", 64 << 20), 6);
+        assert_eq!(keys("10MiB", 1), 1);
+        assert_eq!(keys("0", 5), 5);
+        assert!((490..535).contains(&keys("1MiB=1,3MiB=1", 1 << 30)));
     }
 
     #[test]

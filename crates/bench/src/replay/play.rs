@@ -24,7 +24,7 @@ use crate::{
     keys::Keys,
     link::Link,
     random::Random,
-    request::{Failure, Operation, Request, RequestOutcome},
+    request::{Failure, Operation, Request, RequestOutcome, Style},
     session::{SessionError, TargetSession},
     tally::Tally,
     target::Target,
@@ -241,7 +241,7 @@ impl ReplayState {
             is_verified,
         };
         let mut answer = Err(Failure::Protocol);
-        link.exchange(&[request], |_, outcome| {
+        link.exchange(&[request], Style::default(), |_, outcome| {
             answer = outcome;
             self.record(entry, &request, &answer, since);
         })

@@ -1,5 +1,7 @@
 //! A connection to a RESP server.
 
+use std::time::Duration;
+
 use bytes::Buf;
 use infinicache_connection::{ReceiveError, Replies};
 use infinicache_remote::{Address, Login};
@@ -14,8 +16,8 @@ use tokio::{
 
 use crate::{
     keys::Keys,
-    request::{Failure, Operation, Request, RequestOutcome},
-    value::{Check, Pattern},
+    request::{Failure, Operation, Outcome, ReadMode, Request, RequestOutcome, Style},
+    value::Pattern,
 };
 
 /// Size of the read buffer, small enough to stay in the L2 cache.
@@ -31,6 +33,16 @@ pub struct RespConnection {
     stream: TcpStream,
     replies: Replies,
     out: Vec<u8>,
+    /// The destination of [`ReadMode::Buffer`].
+    buffer: Vec<u8>,
+    wait: Option<Wait>,
+}
+
+/// The arguments of a `WAIT` command.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    replicas: u16,
+    timeout: Duration,
 }
 
 impl RespConnection {
@@ -46,6 +58,8 @@ impl RespConnection {
             stream,
             replies: Replies::new(READ_BUFFER),
             out: Vec::new(),
+            buffer: Vec::new(),
+            wait: None,
         };
         if let Some(Login { user, password }) = address.login() {
             let (user, password) = (user.as_bytes(), password.as_bytes());
@@ -84,7 +98,15 @@ impl RespConnection {
         }
     }
 
-    /// Pipelines `requests`, and calls `on_result` for each reply in order.
+    /// Ends every pipeline that writes with a `WAIT` for `replicas`, in the same round trip. Its
+    /// writes fail if fewer replicas acknowledge them within `timeout`.
+    #[must_use]
+    pub fn waiting_for(self, replicas: u16, timeout: Duration) -> Self {
+        let wait = Some(Wait { replicas, timeout });
+        Self { wait, ..self }
+    }
+
+    /// Pipelines `requests`, and calls `on_result` with the index and outcome of each.
     ///
     /// Replies are read while requests are still being sent. Otherwise, large values going in
     /// opposite directions could deadlock.
@@ -95,125 +117,189 @@ impl RespConnection {
     pub async fn exchange(
         &mut self,
         requests: &[Request],
+        style: Style,
         keys: &Keys,
         pattern: &Pattern,
-        mut on_result: impl FnMut(Result<RequestOutcome, Failure>),
+        mut on_result: impl FnMut(usize, Outcome),
     ) -> Result<(), Failure> {
-        let Self {
-            stream,
-            replies,
-            out,
-        } = self;
-        let (mut reader, mut writer) = stream.split();
-        let send = send(&mut writer, out, requests, keys, pattern);
+        let is_write = |request: &Request| request.operation != Operation::Get;
+        let wait = self.wait.filter(|_| requests.iter().any(is_write));
+        let (reader, mut writer) = self.stream.split();
+        let out = &mut self.out;
+        let send = async {
+            out.clear();
+            for batch in requests.chunks(style.batch) {
+                send(&mut writer, out, batch, keys, pattern).await?;
+            }
+            if let Some(Wait { replicas, timeout }) = wait {
+                let millis = timeout.as_millis().max(1).to_string();
+                request::encode(out, &["WAIT", &replicas.to_string(), &millis]);
+            }
+            Ok::<_, Failure>(writer.write_all(out).await?)
+        };
+        let mut receiver = Receiver {
+            replies: &mut self.replies,
+            buffer: &mut self.buffer,
+            reader,
+            pattern,
+            mode: style.read,
+        };
         let receive = async {
-            for request in requests {
-                on_result(read_reply(replies, &mut reader, request, pattern).await?);
+            let mut unconfirmed = Vec::new();
+            let mut index = 0;
+            for batch in requests.chunks(style.batch) {
+                let report = |outcome: Outcome| {
+                    if wait.is_some() && is_write(&requests[index]) && outcome.is_ok() {
+                        unconfirmed.push((index, outcome));
+                    } else {
+                        on_result(index, outcome);
+                    }
+                    index += 1;
+                };
+                receiver.reply(batch, report).await?;
+            }
+            if let Some(Wait { replicas, .. }) = wait {
+                let confirmed = match receiver.head().await? {
+                    Head::Integer(count) if count >= replicas.into() => Ok(()),
+                    Head::Integer(_) => Err(Failure::refused("NOREPLICAS")),
+                    Head::Error(text) => Err(refused(text)),
+                    _ => return Err(Failure::Protocol),
+                };
+                for (index, outcome) in unconfirmed {
+                    on_result(index, confirmed.clone().and(outcome));
+                }
             }
             Ok(())
         };
         tokio::try_join!(send, receive)?;
         Ok(())
     }
-}
 
-impl RespConnection {
-    /// Returns one section of the server's `INFO`.
+    /// Sends a command whose reply is text, such as `INFO`.
     ///
     /// # Errors
     ///
-    /// Fails if the server returns an error, or a reply larger than half the read buffer.
-    pub async fn info(&mut self, section: &str) -> Result<String, Failure> {
+    /// Fails if the server returns an error, or a reply larger than the read buffer.
+    pub async fn text(&mut self, command: &[&str]) -> Result<String, Failure> {
         self.out.clear();
-        request::encode(&mut self.out, &[b"INFO", section.as_bytes()]);
+        request::encode(&mut self.out, command);
         self.stream.write_all(&self.out).await?;
         let (mut reader, _) = self.stream.split();
-        let size = match self.replies.head(&mut reader).await? {
-            Head::Bulk(size) if size <= READ_BUFFER as u64 / 2 => size,
+        let mut text = match self.replies.head(&mut reader).await? {
+            Head::Bulk(size) if size <= READ_BUFFER as u64 => vec![0; size as usize],
             Head::Error(text) => return Err(refused(text)),
             _ => return Err(Failure::Protocol),
         };
-        let mut text = Vec::new();
-        let append = |piece: &[u8]| text.extend_from_slice(piece);
-        self.replies.value(&mut reader, size, append).await?;
+        self.replies.value_into(&mut reader, &mut text).await?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 }
 
+/// Sends one command for `batch`. The end of it may remain in `out`.
 async fn send(
     writer: &mut WriteHalf<'_>,
     out: &mut Vec<u8>,
-    requests: &[Request],
+    batch: &[Request],
     keys: &Keys,
     pattern: &Pattern,
 ) -> Result<(), Failure> {
-    out.clear();
-    for request in requests {
-        let name = keys.name(request.key);
-        match request.operation {
-            Operation::Get => request::encode(out, &[b"GET", &name[..]]),
-            Operation::Delete => request::encode(out, &[b"DEL", &name[..]]),
-            Operation::Set => {
-                let size = request.size.unwrap_or(0);
-                let value = pattern.value(request.key, request.version, size);
-                request::begin(out, 3);
-                request::argument(out, b"SET");
-                request::argument(out, &name);
-                request::begin_argument(out, size);
-                if size < LARGE {
-                    out.extend_from_slice(&value);
-                } else {
-                    let mut chained = Buf::chain(out.as_slice(), value);
-                    writer.write_all_buf(&mut chained).await?;
-                    out.clear();
-                }
-                out.extend_from_slice(b"\r\n");
+    let (name, arguments_per_key) = match (batch[0].operation, batch.len()) {
+        (Operation::Get, 1) => ("GET", 1),
+        (Operation::Get, _) => ("MGET", 1),
+        (Operation::Set, 1) => ("SET", 2),
+        (Operation::Set, _) => ("MSET", 2),
+        (Operation::Delete, _) => ("DEL", 1),
+    };
+    request::begin(out, 1 + batch.len() * arguments_per_key);
+    request::argument(out, name.as_bytes());
+    for request in batch {
+        request::argument(out, &keys.name(request.key));
+        if request.operation == Operation::Set {
+            let size = request.size.unwrap_or(0);
+            let value = pattern.value(request.key, request.version, size);
+            request::begin_argument(out, size);
+            if size < LARGE {
+                out.extend_from_slice(&value);
+            } else {
+                let mut chained = Buf::chain(out.as_slice(), value);
+                writer.write_all_buf(&mut chained).await?;
+                out.clear();
             }
+            out.extend_from_slice(b"\r\n");
         }
     }
-    Ok(writer.write_all(out).await?)
+    Ok(())
 }
 
-/// Reads the reply to `request`. The outer error means that the connection is unusable.
-async fn read_reply(
-    replies: &mut Replies,
-    reader: &mut ReadHalf<'_>,
-    request: &Request,
-    pattern: &Pattern,
-) -> Result<Result<RequestOutcome, Failure>, Failure> {
-    Ok(match (request.operation, replies.head(reader).await?) {
-        (_, Head::Error(text)) => Err(refused(text)),
-        (Operation::Get, Head::Null) => Ok(RequestOutcome::Miss),
-        (Operation::Get, Head::Bulk(size)) => {
+/// The receiving half of an exchange. An error from a method means that the connection is unusable.
+struct Receiver<'a> {
+    replies: &'a mut Replies,
+    buffer: &'a mut Vec<u8>,
+    reader: ReadHalf<'a>,
+    pattern: &'a Pattern,
+    mode: ReadMode,
+}
+
+impl Receiver<'_> {
+    async fn head(&mut self) -> Result<Head<'_>, Failure> {
+        Ok(self.replies.head(&mut self.reader).await?)
+    }
+
+    /// Reads the reply to the command for `batch`, and reports each request in order.
+    async fn reply(
+        &mut self,
+        batch: &[Request],
+        mut report: impl FnMut(Outcome),
+    ) -> Result<(), Failure> {
+        let operation = batch[0].operation;
+        if operation != Operation::Get || batch.len() > 1 {
+            match (operation, self.head().await?) {
+                (Operation::Get, Head::Array(count)) if count == batch.len() as u64 => {}
+                (_, Head::Error(text)) => {
+                    batch.iter().for_each(|_| report(Err(refused(text))));
+                    return Ok(());
+                }
+                (Operation::Set | Operation::Delete, Head::Simple(_) | Head::Integer(_)) => {}
+                _ => return Err(Failure::Protocol),
+            }
+        }
+        for request in batch {
+            report(match operation {
+                Operation::Get => self.value(request).await?,
+                Operation::Set => Ok(RequestOutcome::Stored(request.size.unwrap_or(0))),
+                Operation::Delete => Ok(RequestOutcome::Deleted),
+            });
+        }
+        Ok(())
+    }
+
+    async fn value(&mut self, request: &Request) -> Result<Outcome, Failure> {
+        let size = match self.head().await? {
+            Head::Bulk(size) => size,
+            Head::Null => return Ok(Ok(RequestOutcome::Miss)),
+            Head::Error(text) => return Ok(Err(refused(text))),
+            _ => return Err(Failure::Protocol),
+        };
+        // Only an expected size is allocated, whatever the server announces.
+        if self.mode == ReadMode::Stream || request.size != Some(size) {
             let mut check = request
                 .is_verified
-                .then(|| pattern.check(request.key, size));
+                .then(|| self.pattern.check(request.key, size));
             let verify = |piece: &[u8]| {
                 if let Some(check) = &mut check {
                     check.feed(piece);
                 }
             };
-            replies.value(reader, size, verify).await?;
-            get_outcome(request, size, check)
+            self.replies.value(&mut self.reader, size, verify).await?;
+            return Ok(request.hit(size, check));
         }
-        (Operation::Set, Head::Simple(_) | Head::Integer(_)) => {
-            Ok(RequestOutcome::Stored(request.size.unwrap_or(0)))
+        let size = size as usize;
+        if self.mode == ReadMode::Allocate || self.buffer.len() < size {
+            *self.buffer = vec![0; size];
         }
-        (Operation::Delete, Head::Simple(_) | Head::Integer(_)) => Ok(RequestOutcome::Deleted),
-        _ => return Err(Failure::Protocol),
-    })
-}
-
-/// Returns the outcome of a GET whose value has been fully read.
-fn get_outcome(
-    request: &Request,
-    size: u64,
-    check: Option<Check<'_>>,
-) -> Result<RequestOutcome, Failure> {
-    match check {
-        _ if request.size.is_some_and(|expected| expected != size) => Err(Failure::WrongLength),
-        Some(check) if !check.is_valid() => Err(Failure::WrongBytes),
-        _ => Ok(RequestOutcome::Hit(size)),
+        let value = &mut self.buffer[..size];
+        self.replies.value_into(&mut self.reader, value).await?;
+        Ok(request.received(value, self.pattern))
     }
 }
 

@@ -8,7 +8,7 @@ use infinicache_bench::{
     plan::{Measured, Plan},
     popularity::Popularity,
     report::{document::Document, page, text},
-    request::Operation,
+    request::{Operation, ReadMode, Style},
     target::Target,
     weights::Weights,
     workload::Workload,
@@ -24,7 +24,9 @@ const EXAMPLES: &str = "  \
   infinicache bench --size 1KiB --size 1MiB --connections 1,50 --versus redis://127.0.0.1:6379
   infinicache bench infinicache://127.0.0.1:6378 --size 100MiB --mix get --mix set --html report.html
   infinicache bench --nodes 3,14,50 --size 1MiB --size 10MiB --mix get --html scaling.html
-  infinicache bench --size 1KiB --rate 20000 --connections 50 --keys 100000 --popularity zipf";
+  infinicache bench --size 1KiB --rate 20000 --connections 50 --keys 100000 --popularity zipf
+  infinicache bench --size 100KiB --working-set 1GiB --batch 64 --versus redis-cluster://127.0.0.1:7000
+  infinicache bench --size 1MiB --mix set --versus 'redis://127.0.0.1:6379?wait=2'";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -33,6 +35,9 @@ pub struct Bench {
     target: TargetArgs,
 
     /// Second server to measure in alternation with the target, for comparison
+    ///
+    /// Here and in TARGET, redis://HOST:PORT?wait=N follows writes with a WAIT for N replicas, and
+    /// redis-cluster://HOST:PORT routes each key to its server in a Redis Cluster.
     #[arg(long, value_name = "TARGET")]
     versus: Option<Target>,
 
@@ -51,6 +56,18 @@ pub struct Bench {
     /// Pipeline depth: requests in flight on each connection; may be a list
     #[arg(long, short = 'P', value_delimiter = ',', default_value = "1")]
     pipeline: Vec<u64>,
+
+    /// Keys per command: MGET and MSET, or the library's batch calls; each key counts as a request
+    #[arg(long, default_value_t = 1, value_name = "KEYS")]
+    batch: usize,
+
+    /// Where values are read to: stream discards each piece, buffer reuses one buffer, allocate takes new memory
+    #[arg(long, default_value = "stream", value_name = "MODE")]
+    read: ReadMode,
+
+    /// Total size of the values, which determines the number of keys
+    #[arg(long, value_name = "SIZE", conflicts_with = "keys")]
+    working_set: Option<ByteSize>,
 
     /// Number of keys; by default as many as fit in 256 MiB, up to 10000; may be a list
     #[arg(long, value_delimiter = ',')]
@@ -86,6 +103,10 @@ pub struct Bench {
     #[arg(long, default_value = "1s", value_name = "TIME", value_parser = parse_duration)]
     warm_up: Duration,
 
+    /// Read every key this many times before the warm-up
+    #[arg(long, default_value_t = 0, value_name = "COUNT")]
+    warm_up_reads: u64,
+
     /// Fraction of the values read that are verified byte for byte, from 0 to 1
     #[arg(long, default_value_t = 0.05, value_name = "PART")]
     verify: f64,
@@ -109,6 +130,10 @@ pub struct Bench {
     /// Do not delete the keys at the end
     #[arg(long)]
     keep: bool,
+
+    /// Do not set the keys first: use those of an earlier run with --keep
+    #[arg(long)]
+    no_fill: bool,
 
     /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
@@ -188,6 +213,10 @@ impl Bench {
                                 popularity: self.popularity,
                                 connections: *connections,
                                 pipeline: *pipeline,
+                                style: Style {
+                                    batch: self.batch,
+                                    read: self.read,
+                                },
                                 rate: self.rate,
                                 duration: self.duration,
                                 requests: self.requests,
@@ -200,6 +229,11 @@ impl Bench {
                 }
             }
         }
+        if let Some(ByteSize(bytes)) = self.working_set {
+            for workload in &mut workloads {
+                workload.keys = Some(workload.keys_in(bytes));
+            }
+        }
         let default_rounds = if self.versus.is_some() { 5 } else { 1 };
         Plan {
             targets: [Some(target), self.versus.clone()]
@@ -209,6 +243,8 @@ impl Bench {
             workloads,
             rounds: self.rounds.unwrap_or(default_rounds),
             warm_up: self.warm_up,
+            warm_up_reads: self.warm_up_reads,
+            fill: !self.no_fill,
             threads: self.threads,
             prefix: self.prefix.clone(),
             keep: self.keep,
@@ -296,6 +332,9 @@ mod tests {
             &["--requests", "18446744073709551615"],
             &["--connections", "0"],
             &["--rounds", "0"],
+            &["--batch", "0"],
+            &["--warm-up-reads", "101"],
+            &["--size", "1", "--working-set", "1TiB"],
             &["--duration", "400h"],
         ] {
             assert!(plan(args).check().is_err(), "{args:?}");
