@@ -39,6 +39,12 @@ deny:
 seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
+# Measure every figure of docs/reference/performance.md; scaling and failover need root
+measure *ARGUMENTS:
+    [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
+    cargo build --release --locked
+    tests/measure/valkey target/release/infinicache {{ARGUMENTS}}
+
 # Upgrade the proxies from COMMIT to this tree under load; needs root
 rolling-update COMMIT:
     rm -rf target/before && mkdir -p target/before && git archive {{COMMIT}} | tar -x -C target/before
