@@ -1,6 +1,7 @@
 """Generates load with `infinicache bench`, and compares its results."""
 
 import json
+import os
 import statistics
 import subprocess
 import tempfile
@@ -27,6 +28,8 @@ class Bench:
         with self.report:
             finish(self.process)
             total = json.load(self.report)["workloads"][0]["totals"][0]
+            # The report is written as soon as the round is over.
+            total["ended"] = os.stat(self.report.name).st_mtime
         if "miss" in total["answered"]:
             raise Failed(f"`{' '.join(self.process.args)}` did not find all of its keys")
         return total

@@ -75,13 +75,13 @@ def cpu_ticks():
 
 def data_flags(options, name):
     data = DATA[name]
-    return f"--prefix {name}: --size {data.size} --keys {max(1, data.keys // options.shrink)} --mix get --warm-up 0s"
+    return f"--prefix {name}: --size {data.size} --keys {max(1, data.keys // options.shrink)} --mix get"
 
 
 def run_round(options, row, side, target, clients, seed):
     """Returns the total bytes per second, and the fraction of the machine's CPU in use.
 
-    All clients make the same number of requests and finish them, and the slowest one sets the time.
+    All clients finish the same number of requests. The time is from the first start to the last end.
     """
     data = DATA[row.data]
     shares_one_link = side == "valkey" or (side == "cluster" and data.keys == 1)
@@ -93,6 +93,8 @@ def run_round(options, row, side, target, clients, seed):
     else:
         length = f"--requests {requests} -d 60s"
     flags = f"{data_flags(options, row.data)} --no-fill --read buffer -c {data.connections} {length}"
+    # A new library client has yet to connect to the nodes, which the other clients do before they start.
+    flags += f" --warm-up {20 if side == 'library' else 0}ms"
     began = cpu_ticks()
     running = [
         Bench(options.client, target, f"{flags} --seed {seed * 100 + number}", host.within)
@@ -101,7 +103,8 @@ def run_round(options, row, side, target, clients, seed):
     totals = [bench.result() for bench in running]
     busy, elapsed = (now - then for now, then in zip(cpu_ticks(), began))
     received = sum(total["answered"]["get"]["bytes"] for total in totals)
-    return received / max(total["seconds"] for total in totals), busy / max(1, elapsed)
+    seconds = max(it["ended"] for it in totals) - min(it["ended"] - it["seconds"] for it in totals)
+    return received / seconds, busy / max(1, elapsed)
 
 
 def measure_inside(options, rows, processes):
@@ -125,7 +128,7 @@ def measure_inside(options, rows, processes):
     seed = 0
     for row in rows:
         if row.data == "hot":
-            flags = f"{data_flags(options, 'hot')} --no-fill --requests 3 -d 60s"
+            flags = f"{data_flags(options, 'hot')} --no-fill --requests 3 -d 60s --warm-up 0s"
             for bench in [Bench(options.client, targets["front"], flags, it.within) for it in clients[: row.clients]]:
                 bench.result()
         began, rates, cpu = time.monotonic(), collections.defaultdict(list), collections.defaultdict(list)
