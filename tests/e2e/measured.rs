@@ -5,6 +5,7 @@ use std::{
     env, fs,
     path::{Path, PathBuf},
     process::{Output, Stdio},
+    time::UNIX_EPOCH,
 };
 
 use serde_json::Value as Json;
@@ -14,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Cluster, PATIENCE, dbsize},
+    cluster::{Cluster, PATIENCE, dbsize, until},
     processes::ports,
 };
 
@@ -29,15 +30,21 @@ const REPLAYED: usize = 200;
 /// A `redis-server` on a free port. It is killed on drop.
 struct Redis {
     _server: Child,
+    port: u16,
     url: String,
 }
 
 impl Redis {
     async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    async fn start_with(flags: &[&str]) -> Self {
         let [port] = ports();
         let server = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
+            .args(flags)
             .stdout(Stdio::null())
             .kill_on_drop(true)
             .spawn()
@@ -53,8 +60,25 @@ impl Redis {
         time::timeout(PATIENCE, listening).await.unwrap();
         Self {
             _server: server,
+            port,
             url: format!("redis://127.0.0.1:{port}"),
         }
+    }
+
+    /// Runs a command whose reply is text.
+    async fn ask(&self, line: &str) -> String {
+        let client = redis::Client::open(self.url.as_str()).unwrap();
+        let mut connection = client.get_multiplexed_async_connection().await.unwrap();
+        let mut command = redis::Cmd::new();
+        command.arg(line.split(' ').collect::<Vec<_>>());
+        command.query_async(&mut connection).await.unwrap()
+    }
+
+    async fn until_reply_contains(&self, line: &str, text: &str) {
+        until(text, async || {
+            self.ask(line).await.contains(text).then_some(())
+        })
+        .await;
     }
 }
 
@@ -147,6 +171,129 @@ async fn bench_counts_and_verifies_every_request() {
         }
         assert!(fs::read_to_string(&html.0).unwrap().contains("<svg"));
         assert_eq!(dbsize(&mut cluster.redis().await).await, 0);
+    }
+}
+
+/// Runs `bench` without a time limit, and returns the totals of its only workload.
+async fn bench_totals(target: &str, flags: &str) -> Json {
+    let json = Scratch::new(&format!("{}.json", target.replace('/', "")));
+    let words =
+        format!("bench {target} {flags} --duration 60s --timeout 60s --warm-up 0s --verify 1");
+    assert_succeeded(&infinicache(&words, &["--json", json.path()]).await);
+    json.json()["workloads"][0]["totals"][0].clone()
+}
+
+#[tokio::test]
+async fn bench_verifies_batches_in_every_read_mode() {
+    let cluster = small_cluster().await;
+    for scheme in ["redis", "infinicache"] {
+        let target = format!("{scheme}://{}", cluster.address());
+        for (read, batch) in [("stream", 4), ("buffer", 4), ("buffer", 1), ("allocate", 1)] {
+            let flags = format!(
+                "--size 1KiB=1,300KiB=1 --working-set 2MiB --mix get=50,set=50 -P 2 \
+                 --requests 101 --batch {batch} --read {read}"
+            );
+            let total = bench_totals(&target, &flags).await;
+            assert_eq!(count(&total, "get") + count(&total, "set"), 101, "{total}");
+            assert_eq!(total["verified"], count(&total, "get"));
+        }
+        let flags = "--size 1KiB --mix get --batch 4 --requests 8 --no-fill";
+        assert_eq!(count(&bench_totals(&target, flags).await, "miss"), 8);
+    }
+}
+
+#[tokio::test]
+async fn bench_reuses_kept_keys_and_sends_mget() {
+    let redis = Redis::start().await;
+    let flags = "--size 1KiB --working-set 10KiB --mix get --requests 12 --batch 4 --keep";
+    for more in ["--warm-up-reads 3", "--no-fill"] {
+        let total = bench_totals(&redis.url, &format!("{flags} {more}")).await;
+        assert_eq!(count(&total, "get"), 12);
+    }
+    let calls = redis.ask("INFO commandstats").await;
+    for expected in ["_set:calls=10,", "_get:calls=30,", "_mget:calls=6,"] {
+        assert!(calls.contains(expected), "{calls}");
+    }
+}
+
+#[tokio::test]
+async fn bench_waits_for_its_start_time() {
+    let redis = Redis::start().await;
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let start = now() + 1000;
+    bench_totals(
+        &redis.url,
+        &format!("--size 1 --keys 1 -n 1 --start-at {start}"),
+    )
+    .await;
+    assert!(now() >= start);
+}
+
+#[tokio::test]
+async fn bench_counts_only_writes_that_replicas_acknowledge() {
+    let primary = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
+    let port = primary.port.to_string();
+    let flags = [
+        "--replicaof",
+        "127.0.0.1",
+        &port,
+        "--repl-diskless-load",
+        "swapdb",
+    ];
+    let _replica = Redis::start_with(&flags).await;
+    primary
+        .until_reply_contains("INFO replication", "state=online")
+        .await;
+    let flags = "--size 20KiB --keys 2 --mix get=50,set=50 -P 4 --requests 40";
+    let total = bench_totals(&format!("{}?wait=1", primary.url), flags).await;
+    assert_eq!(count(&total, "get") + count(&total, "set"), 40);
+
+    let words = format!("bench {}?wait=2 {flags} --timeout 4s", primary.url);
+    let output = infinicache(&words, &[]).await;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    // A stalled machine may reach the client's timeout first.
+    assert!(
+        errors.contains("NOREPLICAS") || errors.contains("timed out"),
+        "{errors}"
+    );
+    assert!(!output.status.success());
+}
+
+#[tokio::test]
+async fn bench_routes_keys_in_a_redis_cluster() {
+    let (files, bus) = (
+        [Scratch::new("a.conf"), Scratch::new("b.conf")],
+        ports::<2>(),
+    );
+    let mut servers = Vec::new();
+    for ((file, bus), slots) in files.iter().zip(bus).zip(["0 8191", "8192 16383"]) {
+        let bus = bus.to_string();
+        let flags = [
+            "--cluster-enabled",
+            "yes",
+            "--cluster-port",
+            &bus,
+            "--cluster-config-file",
+            file.path(),
+        ];
+        let server = Redis::start_with(&flags).await;
+        server.ask(&format!("CLUSTER ADDSLOTSRANGE {slots}")).await;
+        servers.push(server);
+    }
+    let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", servers[1].port, bus[1]);
+    servers[0].ask(&meet).await;
+    for server in &servers {
+        server
+            .until_reply_contains("CLUSTER INFO", "cluster_state:ok")
+            .await;
+    }
+    let target = format!("redis-cluster://127.0.0.1:{}", servers[0].port);
+    let flags = "--size 20KiB --keys 50 --mix get -c 2 --batch 8 --requests 100 --keep";
+    let total = bench_totals(&target, flags).await;
+    assert_eq!(count(&total, "get"), 100);
+    assert_eq!(total["verified"], 100);
+    for server in &servers {
+        assert!(server.ask("INFO keyspace").await.contains("db0:keys="));
     }
 }
 

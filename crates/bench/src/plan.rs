@@ -1,6 +1,9 @@
 //! Runs a series of workloads on one target, or on two targets in alternating rounds.
 
-use std::time::Duration;
+use std::{
+    thread,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use crate::{
     compare::{Ratio, Round, compare},
@@ -29,6 +32,8 @@ pub struct Plan {
     pub warm_up: Duration,
     /// Number of times that every key is read before the warm-up.
     pub warm_up_reads: u64,
+    /// Earliest start of the first round, since the Unix epoch.
+    pub start_at: Duration,
     /// If false, the keys are not set first, because an earlier run has kept them.
     pub fill: bool,
     /// Number of load generator threads. See [`TargetSession::open`].
@@ -110,6 +115,8 @@ impl Plan {
         check_range("the number of rounds", self.rounds, 1, 1_000)?;
         check_range("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
         check_range("the number of warm-up reads", self.warm_up_reads, 0, 100)?;
+        let delay = self.delay().as_secs();
+        check_range("the time until the start in seconds", delay, 0, 86_400)?;
         check_range("the prefix length", self.prefix.len(), 1, 200)?;
         check_range(
             "the warm-up in seconds",
@@ -181,6 +188,7 @@ impl Plan {
                         ..workload.clone()
                     })?;
                 }
+                thread::sleep(self.delay());
                 let (took, tally) = session.measure(workload)?;
                 let round = Round {
                     target,
@@ -203,6 +211,12 @@ impl Plan {
             setup_and_cleanup: fills,
             memory,
         })
+    }
+
+    /// Returns the time that remains until [`Plan::start_at`].
+    fn delay(&self) -> Duration {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        self.start_at.saturating_sub(now.unwrap_or_default())
     }
 
     /// Returns the order of the targets in a round. It alternates, since order may affect results.
@@ -242,6 +256,7 @@ mod tests {
             rounds: 3,
             warm_up: Duration::ZERO,
             warm_up_reads: 0,
+            start_at: Duration::ZERO,
             fill: true,
             threads: None,
             prefix: "bench:".into(),
@@ -271,6 +286,7 @@ mod tests {
         assert!(refused(|plan| plan.workloads = vec![small(); 101]));
         assert!(refused(|plan| plan.workloads[0].rate = Some(f64::INFINITY)));
         assert!(refused(|plan| plan.threads = Some(0)));
+        assert!(refused(|plan| plan.start_at = Duration::MAX));
         assert!(refused(|plan| plan.prefix.clear()));
         assert!(refused(|plan| plan.warm_up = Duration::MAX));
     }

@@ -42,6 +42,7 @@ fn measure(address: &str, workload: Workload) -> Measured {
         rounds: 1,
         warm_up: Duration::ZERO,
         warm_up_reads: 0,
+        start_at: Duration::ZERO,
         fill: true,
         threads: None,
         prefix: "x".into(),

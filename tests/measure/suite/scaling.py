@@ -93,13 +93,17 @@ def run_round(options, row, side, target, clients, seed):
     else:
         length = f"--requests {requests} -d 60s"
     flags = f"{data_flags(options, row.data)} --no-fill --read buffer -c {data.connections} {length}"
-    # A new library client has yet to connect to the nodes, which the other clients do before they start.
-    flags += f" --warm-up {20 if side == 'library' else 0}ms"
-    began = cpu_ticks()
+    # The clients start together. Before that, a new library client must connect to the nodes and learn
+    # their latency, as the fronts have.
+    warm_up, delay = (500, 1.3) if side == "library" else (0, 0.25)
+    start = time.time() + delay
+    flags += f" --warm-up {warm_up}ms --start-at {start * 1000:.0f}"
     running = [
         Bench(options.client, target, f"{flags} --seed {seed * 100 + number}", host.within)
         for number, host in enumerate(clients)
     ]
+    time.sleep(max(0, start - time.time()))
+    began = cpu_ticks()
     totals = [bench.result() for bench in running]
     busy, elapsed = (now - then for now, then in zip(cpu_ticks(), began))
     received = sum(total["answered"]["get"]["bytes"] for total in totals)

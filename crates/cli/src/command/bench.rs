@@ -107,6 +107,10 @@ pub struct Bench {
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     warm_up_reads: u64,
 
+    /// After the warm-up, wait until this Unix time in milliseconds, so that several hosts start together
+    #[arg(long, value_name = "MILLISECONDS")]
+    start_at: Option<u64>,
+
     /// Fraction of the values read that are verified byte for byte, from 0 to 1
     #[arg(long, default_value_t = 0.05, value_name = "PART")]
     verify: f64,
@@ -244,6 +248,7 @@ impl Bench {
             rounds: self.rounds.unwrap_or(default_rounds),
             warm_up: self.warm_up,
             warm_up_reads: self.warm_up_reads,
+            start_at: Duration::from_millis(self.start_at.unwrap_or(0)),
             fill: !self.no_fill,
             threads: self.threads,
             prefix: self.prefix.clone(),
