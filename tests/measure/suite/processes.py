@@ -37,13 +37,13 @@ def until(holds, what, seconds=60):
     raise Failed(f"timed out waiting for {what}")
 
 
-def spawn(words, last_signal=signal.SIGKILL, **options):
-    """Starts a process that receives `last_signal` when this one ends, even if it is killed."""
+def spawn(words, **options):
+    """Starts a process that is killed when this one ends, even by SIGKILL."""
     return subprocess.Popen(
         list(map(str, words)),
         stdin=subprocess.DEVNULL,
         text=True,
-        preexec_fn=lambda: LIBC.prctl(PR_SET_PDEATHSIG, int(last_signal)),
+        preexec_fn=lambda: LIBC.prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL)),
         **options,
     )
 
@@ -114,9 +114,8 @@ class Processes(contextlib.AbstractContextManager):
         self.folder = Path(tempfile.mkdtemp(prefix="infinicache-measure-"))
 
     def start(self, words):
-        # SIGTERM lets `up` stop its own children.
         environment = {**os.environ, "TMPDIR": str(self.folder), "INFINICACHE_LOG": "error"}
-        process = spawn(words, signal.SIGTERM, stdout=subprocess.DEVNULL, cwd=self.folder, env=environment)
+        process = spawn(words, stdout=subprocess.DEVNULL, cwd=self.folder, env=environment)
         self.started.append(process)
         return process
 
