@@ -63,6 +63,18 @@ impl NativeUser {
             pattern,
             mode: style.read,
         };
+        if style.batch > 1 {
+            let mut in_flight = FuturesUnordered::new();
+            for (number, batch) in requests.chunks(style.batch).enumerate() {
+                in_flight.push(async move { (number * style.batch, calls.many(batch).await) });
+            }
+            while let Some((first, outcomes)) = in_flight.next().await {
+                for (index, outcome) in (first..).zip(outcomes) {
+                    on_result(index, outcome);
+                }
+            }
+            return;
+        }
         if self.buffers.len() < requests.len() {
             self.buffers.resize_with(requests.len(), Vec::new);
         }
@@ -89,6 +101,39 @@ struct Calls<'a> {
 }
 
 impl Calls<'_> {
+    /// Makes one batch call. `get_many` allocates its values, whatever the read mode.
+    async fn many(self, batch: &[Request]) -> Vec<Outcome> {
+        let names: Vec<_> = batch.iter().map(|it| self.keys.name(it.key)).collect();
+        let size = |request: &Request| request.size.unwrap_or(0);
+        let mut outcomes = Vec::with_capacity(batch.len());
+        match batch[0].operation {
+            Operation::Get => {
+                for (value, request) in self.client.get_many(names).await.into_iter().zip(batch) {
+                    outcomes.push(
+                        value.map_or_else(failed_get, |it| request.received(&it, self.pattern)),
+                    );
+                }
+            }
+            Operation::Set => {
+                let values = batch
+                    .iter()
+                    .map(|it| self.pattern.value(it.key, it.version, size(it)));
+                let entries: Vec<_> = names.into_iter().zip(values).collect();
+                for (stored, request) in self.client.put_many(entries).await.into_iter().zip(batch)
+                {
+                    let stored = stored.map(|_| RequestOutcome::Stored(size(request)));
+                    outcomes.push(stored.map_err(Failure::from));
+                }
+            }
+            Operation::Delete => {
+                for request in batch {
+                    outcomes.push(self.one(request, &mut Vec::new()).await);
+                }
+            }
+        }
+        outcomes
+    }
+
     async fn one(self, request: &Request, buffer: &mut Vec<u8>) -> Outcome {
         let name = self.keys.name(request.key);
         match request.operation {
@@ -115,16 +160,22 @@ impl Calls<'_> {
         request: &Request,
         buffer: &mut Vec<u8>,
     ) -> Result<Outcome, Error> {
-        match self.mode {
-            ReadMode::Stream => self.stream(name, request).await,
-            ReadMode::Allocate => Ok(request.received(&self.client.get(name).await?, self.pattern)),
-            ReadMode::Buffer => {
-                buffer.clear();
-                let mut download = self.client.open(name).await?;
-                while let Some(piece) = download.try_next().await? {
-                    buffer.extend_from_slice(&piece);
+        match (self.mode, request.size) {
+            (ReadMode::Stream, _) => self.stream(name, request).await,
+            (ReadMode::Allocate, _) | (ReadMode::Buffer, None) => {
+                Ok(request.received(&self.client.get(name).await?, self.pattern))
+            }
+            (ReadMode::Buffer, Some(size)) => {
+                if buffer.len() < size as usize {
+                    *buffer = vec![0; size as usize];
                 }
-                Ok(request.received(buffer, self.pattern))
+                match self.client.read_into(name, buffer).await {
+                    // The value is longer than the buffer.
+                    Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                        Ok(Err(Failure::WrongLength))
+                    }
+                    length => Ok(request.received(&buffer[..length?], self.pattern)),
+                }
             }
         }
     }
