@@ -1,6 +1,9 @@
 //! Runs a series of workloads on one target, or on two targets in alternating rounds.
 
-use std::time::Duration;
+use std::{
+    thread,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use crate::{
     compare::{Ratio, Round, compare},
@@ -27,6 +30,12 @@ pub struct Plan {
     pub rounds: u64,
     /// How long to run each workload on each target before its first measurement.
     pub warm_up: Duration,
+    /// Number of times that every key is read before the warm-up.
+    pub warm_up_reads: u64,
+    /// Earliest start of the first round, since the Unix epoch.
+    pub start_at: Duration,
+    /// If false, the keys are not set first, because an earlier run has kept them.
+    pub fill: bool,
     /// Number of load generator threads. See [`TargetSession::open`].
     pub threads: Option<usize>,
     /// Prefix of all key names.
@@ -105,6 +114,9 @@ impl Plan {
         )?;
         check_range("the number of rounds", self.rounds, 1, 1_000)?;
         check_range("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
+        check_range("the number of warm-up reads", self.warm_up_reads, 0, 100)?;
+        let delay = self.delay().as_secs();
+        check_range("the time until the start in seconds", delay, 0, 86_400)?;
         check_range("the prefix length", self.prefix.len(), 1, 200)?;
         check_range(
             "the warm-up in seconds",
@@ -149,13 +161,19 @@ impl Plan {
                 keys,
                 pattern.clone(),
             )?;
-            progress(format!("  {target}: setting {} keys", workload.key_count()));
-            let filled = session.fill(workload)?;
-            if filled.succeeded() == 0 {
-                let why = filled.failed.into_keys().next().unwrap_or_default();
-                return Err(PlanError::Fill(target.clone(), why));
+            let mut setup = Tally::default();
+            if self.fill {
+                progress(format!("  {target}: setting {} keys", workload.key_count()));
+                setup = session.fill(workload)?;
+                if setup.succeeded() == 0 {
+                    let why = setup.failed.into_keys().next().unwrap_or_default();
+                    return Err(PlanError::Fill(target.clone(), why));
+                }
             }
-            fills.push(filled);
+            for _ in 0..self.warm_up_reads {
+                setup.merge(&session.read_all(workload)?);
+            }
+            fills.push(setup);
             memory.push(session.memory(target, workload.timeout));
             sessions.push(session);
         }
@@ -170,6 +188,7 @@ impl Plan {
                         ..workload.clone()
                     })?;
                 }
+                thread::sleep(self.delay());
                 let (took, tally) = session.measure(workload)?;
                 let round = Round {
                     target,
@@ -192,6 +211,12 @@ impl Plan {
             setup_and_cleanup: fills,
             memory,
         })
+    }
+
+    /// Returns the time that remains until [`Plan::start_at`].
+    fn delay(&self) -> Duration {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        self.start_at.saturating_sub(now.unwrap_or_default())
     }
 
     /// Returns the order of the targets in a round. It alternates, since order may affect results.
@@ -230,6 +255,9 @@ mod tests {
             workloads: vec![small()],
             rounds: 3,
             warm_up: Duration::ZERO,
+            warm_up_reads: 0,
+            start_at: Duration::ZERO,
+            fill: true,
             threads: None,
             prefix: "bench:".into(),
             keep: false,
@@ -258,6 +286,7 @@ mod tests {
         assert!(refused(|plan| plan.workloads = vec![small(); 101]));
         assert!(refused(|plan| plan.workloads[0].rate = Some(f64::INFINITY)));
         assert!(refused(|plan| plan.threads = Some(0)));
+        assert!(refused(|plan| plan.start_at = Duration::MAX));
         assert!(refused(|plan| plan.prefix.clear()));
         assert!(refused(|plan| plan.warm_up = Duration::MAX));
     }
