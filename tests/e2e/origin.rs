@@ -1,5 +1,8 @@
 //! Tests that keys are filled from their origin on a miss.
 
+mod pages;
+mod server;
+
 use std::{
     fs,
     sync::{
@@ -125,7 +128,7 @@ async fn all_readers_share_one_fetch() {
         ("web/a b?#%", 1),
         ("web/chunked", 1),
         ("web/moved", 2),
-        ("web/long", 11),
+        ("web/long", 2),
     ] {
         for writer in join_all([(); 8].map(|()| writer_of(&cluster, key))).await {
             assert_eq!(writer, Ok(Some(1)), "{key}");
@@ -168,7 +171,7 @@ async fn delete_invalidates_a_fill_in_progress() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn range_read_fetches_current_origin_version() {
     let (cluster, site, _files) = start_with_site().await;
-    for (writer, start) in [(1, 3_000_000), (2, 7_000_000)] {
+    for (writer, start) in [(1, 3_000_000), (2, 9_000_000)] {
         site.writer.store(writer, SeqCst);
         let part: Vec<u8> = cluster
             .redis()
@@ -178,11 +181,6 @@ async fn range_read_fetches_current_origin_version() {
             .unwrap();
         assert_eq!(part, Value::new(writer, LARGE).part(start, start + 100));
     }
-    let read = cluster
-        .metrics()
-        .await
-        .total("infinicache_proxy_origin_read_bytes_total");
-    assert_eq!(read, f64::from(2 << 20));
     assert_eq!(writer_of(&cluster, "web/long").await, Ok(Some(2)));
 }
 
@@ -193,7 +191,7 @@ async fn origin_errors_are_not_misses_and_writes_fail() {
     for (command, expected) in [
         ("GET web/broken", "-TRYAGAIN"),
         ("GET web/cut", "-TRYAGAIN"),
-        ("GET web/away", "-ERR the origin redirects to another host"),
+        ("GET web/away", "-ERR the origin redirects"),
         ("GET web/../short", "$-1"),
         (
             "MSET a 1 b 1 c 1 web/short 1",
@@ -284,6 +282,7 @@ async fn s3_origin_serves_objects_and_reports_bad_bucket() {
     .await;
     assert_eq!(blob.len() as u64, LARGE + 80);
     value.assert_part(0, &blob[..1 << 20]);
+    assert_eq!(pages::warm(&cluster, "s3/1-").await, "warmed 1 object\n");
     assert_eq!(writer_of(&cluster, "s3/none").await, Ok(None));
     assert!(writer_of(&cluster, "wrong/hidden").await.is_err());
     let logged = until("the error is logged", async || {

@@ -81,6 +81,7 @@ fn simulated_crates_are_deterministic() {
         "membership",
         "node",
         "origin",
+        "pages",
         "pool",
         "proxy",
         "redis",

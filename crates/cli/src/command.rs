@@ -23,6 +23,7 @@ mod replay;
 mod stat;
 mod target;
 mod up;
+mod warm;
 
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -80,6 +81,12 @@ pub enum Command {
 
     /// Download a value to a file or standard output, or a prefix to a directory
     Get(get::Get),
+
+    /// Fetch the objects under a prefix from their origin into the cache
+    ///
+    /// Pages that are already cached are not fetched again. A web server has no
+    /// listing, so name each of its objects.
+    Warm(warm::Warm),
 
     /// List keys and their sizes
     ///
@@ -160,6 +167,7 @@ impl Cli {
             Command::Up(up) => up.run(self.log),
             Command::Put(put) => put.run(),
             Command::Get(get) => get.run(),
+            Command::Warm(warm) => warm.run(),
             Command::Ls(ls) => ls.run(),
             Command::Del(del) => del.run(),
             Command::Stat(stat) => stat.run(),

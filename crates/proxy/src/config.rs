@@ -331,7 +331,7 @@ impl Config {
         self.access.load().map(drop)
     }
 
-    /// Returns a task that reloads the users and policies until it is dropped.
+    /// Returns the policies, and a task that reloads them and the users until it is dropped.
     ///
     /// A replica also runs it as a follower. Otherwise a term that starts while a file is invalid
     /// would fall back to the contents from the start of the process, and restore deleted users.

@@ -16,6 +16,7 @@
 //! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]]
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
+//! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways

@@ -323,6 +323,7 @@ fn located(found: &FakeFound) -> Located {
     let code = found.geometry.code();
     Located {
         parked: false,
+        record: None,
         level: 0,
         write: found.write,
         version: Version {

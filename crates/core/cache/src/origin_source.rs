@@ -224,6 +224,11 @@ impl OriginSource {
         opening.try_flatten_stream().boxed()
     }
 
+    /// See [`Origin::list`].
+    pub(crate) async fn list(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, PageError> {
+        self.origin.list(prefix).await.map_err(|error| self.failed(error))
+    }
+
     /// Converts an error, and logs at most one per second.
     fn failed(&self, error: OriginError) -> PageError {
         if matches!(error, OriginError::NotFound | OriginError::Changed) {

@@ -49,7 +49,7 @@ pub(crate) struct Client {
     pub(crate) kind: Kind,
     pub(crate) quirks: Quirks,
     pub(crate) metrics: OriginMetrics,
-    source: Arc<dyn Source>,
+    pub(crate) source: Arc<dyn Source>,
     limiter: Arc<Limiter>,
     timeout: Duration,
     /// When a request last gave up.

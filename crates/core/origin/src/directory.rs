@@ -19,10 +19,11 @@ use hyper::{
 };
 use infinicache_host::{clock, task};
 use tokio::{sync::Semaphore, time};
+use walkdir::WalkDir;
 
 use crate::{
     error::OriginError,
-    source::{ByteStream, Request, Response, Source},
+    source::{ByteStream, Listing, Request, Response, Source},
 };
 
 /// The number of bytes read at once.
@@ -83,6 +84,32 @@ impl Directory {
 
 #[async_trait]
 impl Source for Directory {
+    async fn list(&self, prefix: &str, limit: usize) -> Result<Option<Listing>, OriginError> {
+        let (root, prefix) = (self.root.clone(), prefix.to_owned());
+        let list = move || {
+            let start = root.join(prefix.rsplit_once('/').unwrap_or_default().0);
+            let name = |path: &Path| Some(path.strip_prefix(&root).ok()?.to_str()?.to_owned());
+            let walk = WalkDir::new(start).min_depth(1).follow_links(true).into_iter();
+            let mut found = Vec::new();
+            for entry in walk.filter_entry(|it| name(it.path()).is_some_and(|it| it.starts_with(&prefix))) {
+                match entry.and_then(|it| Ok((name(it.path()), it.metadata()?))) {
+                    Ok((Some(name), file)) if file.is_file() => found.push((name, file.len())),
+                    Ok(_) => {}
+                    // A loop of links, or a file that was deleted meanwhile, is not an object.
+                    Err(error) => match error.into_io_error().map(|it| classify(it, &root)) {
+                        None | Some(OriginError::NotFound) => {}
+                        Some(error) => return Err(error),
+                    },
+                }
+                if found.len() == limit {
+                    break;
+                }
+            }
+            Ok(Some(found))
+        };
+        self.blocking(list).await
+    }
+
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
         let mut file = self.open(&request.name).await?;
         if let Some(wait) = file.time_to_settle() {

@@ -1,6 +1,8 @@
 //! The operations on one origin.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
+
+use infinicache_host::clock;
 
 use crate::{
     body::{Body, Transfer},
@@ -13,7 +15,7 @@ use crate::{
     negotiate,
     object::{Access, ObjectInfo, ReadRequest, Revalidation},
     options::OriginOptions,
-    source::Source,
+    source::{Listing, Source},
     store::Store,
     template::{self, Location, Naming},
     web::WebServer,
@@ -112,6 +114,30 @@ impl Origin {
         known: &ObjectInfo,
     ) -> Result<Revalidation, OriginError> {
         self.record(negotiate::revalidate(&self.client, &self.name(key)?, known).await)
+    }
+
+    /// Returns the keys that start with `prefix` and their sizes, or `None` for a web server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the origin does, if it takes over a minute, or if more than 100,000 objects match.
+    pub async fn list(&self, prefix: &[u8]) -> Result<Option<Listing>, OriginError> {
+        const LIMIT: usize = 100_000;
+        let Some(prefix) = self.naming.prefix(prefix) else {
+            return Ok(Some(Vec::new()));
+        };
+        let listing = self.client.source.list(&prefix, LIMIT + 1);
+        let late = || OriginError::Unavailable("its listing takes too long".into());
+        let listed = clock::within(Duration::from_secs(60), listing).await;
+        let Some(objects) = self.record(listed.ok_or_else(late).flatten())? else {
+            return Ok(None);
+        };
+        if objects.len() > LIMIT {
+            let text = format!("more than {LIMIT} objects match: use a longer prefix");
+            return Err(OriginError::InvalidResponse(text));
+        }
+        let key = |(name, size): (String, u64)| Some((self.naming.key(&name)?.to_owned(), size));
+        Ok(Some(objects.into_iter().filter_map(key).collect()))
     }
 
     async fn start_read(

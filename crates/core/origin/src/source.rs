@@ -31,7 +31,20 @@ pub trait Source: Debug + Send + Sync {
     ///
     /// [`OriginError::Unavailable`] is retried. Other errors are final.
     async fn send(&self, request: &Request) -> Result<Response, OriginError>;
+
+    /// Returns the names and sizes of up to `limit` objects whose names start with `prefix`, or
+    /// `None` if the origin has no listing. The directories in `prefix` are valid names.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the origin does.
+    async fn list(&self, _prefix: &str, _limit: usize) -> Result<Option<Listing>, OriginError> {
+        Ok(None)
+    }
 }
+
+/// The names and sizes of objects, in any order.
+pub type Listing = Vec<(String, u64)>;
 
 /// A `GET` or `HEAD` request.
 #[derive(Clone, Debug, Default)]

@@ -31,7 +31,7 @@ use crate::{
     error::OriginError,
     http::{HttpPool, error_code},
     secrets::{self, SecretFile},
-    source::{Request, Response, Source},
+    source::{Listing, Request, Response, Source},
 };
 
 /// The maximum number of bytes read from an error response.
@@ -116,6 +116,28 @@ impl Store {
 
 #[async_trait]
 impl Source for Store {
+    async fn list(&self, prefix: &str, limit: usize) -> Result<Option<Listing>, OriginError> {
+        let directory = prefix.rsplit_once('/').unwrap_or_default().0;
+        let Ok(directory) = Path::parse(format!("{}/{directory}", self.root)) else {
+            return Ok(Some(Vec::new()));
+        };
+        // The error's text may contain the key or a token.
+        let failed = |_| {
+            OriginError::config("cannot list the origin: check its address, and the permission to list")
+        };
+        let (mut objects, mut found) = (self.signer().await?.list(Some(&directory)), Vec::new());
+        while found.len() < limit
+            && let Some(object) = objects.try_next().await.map_err(failed)?
+        {
+            let name = object.location.as_ref().strip_prefix(self.root.as_ref());
+            let name = name.unwrap_or_default().trim_start_matches('/');
+            if name.starts_with(prefix) {
+                found.push((name.to_owned(), object.size));
+            }
+        }
+        Ok(Some(found))
+    }
+
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
         let mut signed = self.sign(request).await?;
         // Google decompresses objects that were stored compressed, unless gzip is accepted.

@@ -49,6 +49,18 @@ impl WebLocation {
 pub(crate) struct Naming(String, String);
 
 impl Naming {
+    /// Returns how the names of all keys with `prefix` start, unless they would leave the directory.
+    pub(crate) fn prefix(&self, prefix: &[u8]) -> Option<String> {
+        self.name(&[prefix, b"x"].concat())?;
+        Some([&self.0, str::from_utf8(prefix).ok()?].concat())
+    }
+
+    /// Returns the key of the object `name`, if it has one.
+    pub(crate) fn key<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let key = name.strip_prefix(&self.0)?.strip_suffix(&self.1)?;
+        self.name(key.as_bytes()).map(|_| key)
+    }
+
     /// Returns the name of the object for `key`, unless it would leave the origin's directory.
     pub(crate) fn name(&self, key: &[u8]) -> Option<String> {
         let name = [&self.0, str::from_utf8(key).ok()?, &self.1].concat();

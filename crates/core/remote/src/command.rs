@@ -15,6 +15,17 @@ use crate::{
 };
 
 impl Control {
+    /// Lists the objects whose keys start with `prefix` at its origin. Returns the rest of each key
+    /// and its size, or `None` if the origin has no listing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does, or if the prefix has no origin.
+    pub async fn list_origin(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, Error> {
+        let prefix = prefix.to_vec().into();
+        self.query(&ControlCommand::List { prefix }).await
+    }
+
     /// Sends a command and parses its JSON reply.
     pub(crate) async fn query<T: DeserializeOwned>(
         &self,
@@ -77,6 +88,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Replace { .. }
         | ControlCommand::Locate { .. }
         | ControlCommand::Page { .. }
+        | ControlCommand::List { .. }
         | ControlCommand::Link => Harmless,
     }
 }

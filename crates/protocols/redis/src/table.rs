@@ -137,7 +137,7 @@ const fn smart(
 ) -> Spec {
     let needs_values = !matches!(verb, control::Verb::Nodes | control::Verb::Link);
     let flags: &[&str] = match verb {
-        control::Verb::Nodes | control::Verb::Locate | control::Verb::Page | control::Verb::Release => {
+        control::Verb::Nodes | control::Verb::Locate | control::Verb::Page | control::Verb::List | control::Verb::Release => {
             &["readonly", "noscript"]
         }
         control::Verb::Link => &["readonly", "write", "noscript"],
@@ -489,6 +489,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("ic.read", 3, &["readonly", "noscript"], keys(ONE, READ), 0, "infinicache", "", Values(ReadVersion),
         "", "Get a range of one version of a value"),
     smart("ic.fetch", control::Verb::Fetch, ANY_KEY, "", "Lease a missing page, and store it"),
+    smart("ic.list", control::Verb::List, ANY_KEY, "", "List the objects of an origin"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),

@@ -9,6 +9,7 @@
 //! - `departures`: chunks move because nodes leave or are lost.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `internal_objects`: values written in parts, and flush markers.
+//! - `origins`: the objects of an origin change.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
@@ -18,6 +19,7 @@ mod changes;
 mod departures;
 mod direct_links;
 mod internal_objects;
+mod origins;
 mod replicas;
 mod silence;
 mod stage;
@@ -54,7 +56,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             has_hot_cache: true,
             ..Swarm::directed((4, 2, 1), Size::Medium)
         },
-        Directed::Pieces => small((5, 2, 1)),
+        Directed::Pieces | Directed::ChangingOrigin => small((5, 2, 1)),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -138,6 +140,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LateOpening => store::late_opening(world).await,
         Directed::ParkedExpiry => store::parked_expiry(world).await,
         Directed::Pieces => internal_objects::pieces(world).await,
+        Directed::ChangingOrigin => origins::changing(world).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,
     }

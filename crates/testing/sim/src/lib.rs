@@ -8,7 +8,7 @@
 //!
 //! - `scenario` describes what to simulate, and `rules` lists the protocol rules.
 //! - `world` holds the processes, and `platform` starts them as Kubernetes would.
-//! - `witness` and `bucket` simulate the witness and the backing store.
+//! - `witness`, `bucket` and `origin` simulate the witness, the backing store and an origin.
 //! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
 //! - `clients` sends commands, and `faults` injects faults.
 //! - `directed` has scripted scenarios for specific histories.
@@ -26,6 +26,7 @@ mod draw;
 mod faults;
 mod history;
 mod log;
+mod origin;
 mod pages;
 mod panics;
 mod platform;

@@ -242,6 +242,12 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         tiers.checkpoint_every = store.checkpoint_every;
         tiers.store_max_objects = store.objects;
     }
+    if let Some(origin) = &world.origin {
+        let tiers = &mut options.proxy.tiers;
+        tiers.origins.origin_source = Some(origin.clone());
+        tiers.policy_file = Some(origin.policies.path().into());
+        tiers.page_bytes = Some(crate::origin::PAGE_BYTES);
+    }
     name_proxies(world);
     let (world, ended_run) = (world.clone(), run.clone());
     run.process.spawn(async move {

@@ -258,6 +258,11 @@ pub const RULES: &[Rule] = &[
         "time for which the proxy itself was paused does not count toward members' timeouts",
     ),
     rule(
+        "pages_of_one_version",
+        Directed::ChangingOrigin,
+        "a page is fetched only from the version of the object that its record names",
+    ),
+    rule(
         "parked_when_durable",
         Directed::UnloggedBackup,
         "a value is removed from the nodes only after its backup is durable in the log",

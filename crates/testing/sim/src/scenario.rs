@@ -211,6 +211,8 @@ pub enum Directed {
     Pieces,
     /// The proxy is killed after an asynchronous flush.
     Flush,
+    /// An origin's objects change while they are read through both proxies.
+    ChangingOrigin,
     /// A parked value is deleted while the store is full, and everything is killed.
     FullStore,
 }
@@ -264,6 +266,7 @@ impl Directed {
         Self::ParkedExpiry,
         Self::Pieces,
         Self::Flush,
+        Self::ChangingOrigin,
         Self::FullStore,
     ];
 
@@ -278,6 +281,7 @@ impl Directed {
             | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
+            | Self::ChangingOrigin
             | Self::WithoutWitness
             | Self::HotReads
             | Self::Uncommitted => 2,
@@ -303,6 +307,7 @@ impl Directed {
             | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
+            | Self::ChangingOrigin
             | Self::HotReads
             | Self::Pieces
             | Self::Flush

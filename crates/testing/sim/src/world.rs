@@ -18,7 +18,8 @@ use crate::{
     draw::chance,
     history::{History, Millis},
     log::Log,
-    scenario::{Faults, Scenario},
+    origin::SimulatedOrigin,
+    scenario::{Directed, Faults, Scenario},
     swarm::Swarm,
     witness::SimulatedWitness,
 };
@@ -92,6 +93,7 @@ pub(crate) struct World {
     pub(crate) replicas: usize,
     pub(crate) witness: Arc<SimulatedWitness>,
     pub(crate) bucket: Option<SimulatedBucket>,
+    pub(crate) origin: Option<Arc<SimulatedOrigin>>,
     /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
     log: Log,
@@ -111,6 +113,7 @@ impl World {
             bucket: swarm
                 .store
                 .map(|it| SimulatedBucket::new(it.faults, log.clone())),
+            origin: (scenario.directed == Some(Directed::ChangingOrigin)).then(|| Arc::new(SimulatedOrigin::new())),
             swarm,
             replicas: scenario.replicas,
             witness: Arc::new(SimulatedWitness::new()),

@@ -82,6 +82,11 @@ pub enum ControlCommand {
         /// The operation.
         request: Box<FetchRequest>,
     },
+    /// `IC.LIST`: lists the objects of an origin.
+    List {
+        /// The start of their keys.
+        prefix: Bytes,
+    },
     /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
     Release {
         /// The lease that `IC.LOCATE` granted.
@@ -109,6 +114,7 @@ pub enum Verb {
     Locate,
     Page,
     Fetch,
+    List,
     Release,
     Link,
 }
@@ -137,7 +143,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -147,6 +153,7 @@ impl Verb {
         Self::Locate,
         Self::Page,
         Self::Fetch,
+        Self::List,
         Self::Release,
         Self::Link,
     ];
@@ -163,6 +170,7 @@ impl Verb {
             Self::Locate => "IC.LOCATE",
             Self::Page => "IC.PAGE",
             Self::Fetch => "IC.FETCH",
+            Self::List => "IC.LIST",
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
         }
@@ -172,7 +180,7 @@ impl Verb {
     pub const fn arity(self) -> i64 {
         match self {
             Self::Nodes | Self::Link => 1,
-            Self::Abort | Self::Release => 2,
+            Self::Abort | Self::List | Self::Release => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
             Self::Open | Self::Replace | Self::Commit => -3,
@@ -199,6 +207,7 @@ impl ControlCommand {
             Self::Locate { .. } => Verb::Locate,
             Self::Page { .. } => Verb::Page,
             Self::Fetch { .. } => Verb::Fetch,
+            Self::List { .. } => Verb::List,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
         }
@@ -254,6 +263,7 @@ impl ControlCommand {
             }
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
+            Self::List { prefix } => words.push(prefix.clone()),
             Self::Release { lease } => words.push(text(lease)),
         }
         words
@@ -341,6 +351,7 @@ impl ControlCommand {
                 Ok(write) => (Self::ReleaseWrite { write }, rest),
                 Err(_) => (Self::Release { lease: number(id)? }, rest),
             },
+            (Verb::List, [prefix, rest @ ..]) => (Self::List { prefix: prefix.clone() }, rest),
             (Verb::Link, rest) => (Self::Link, rest),
             _ => return Err(CommandError::Arity),
         };

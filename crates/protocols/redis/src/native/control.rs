@@ -65,6 +65,7 @@ pub(crate) async fn run(
         ControlCommand::Fetch { key, request } => {
             document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
+        ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);
             ok()

@@ -22,7 +22,7 @@ use crate::{
 const KEY: &str = "pieces";
 
 /// Sends a command. The result is `None` without a reply.
-fn send(run: &Run, words: &[&[u8]]) -> JoinHandle<Option<BytesFrame>> {
+pub(super) fn send(run: &Run, words: &[&[u8]]) -> JoinHandle<Option<BytesFrame>> {
     let (address, words) = (
         run.redis(),
         Vec::from_iter(words.iter().map(|it| it.to_vec())),
@@ -46,7 +46,7 @@ async fn get(run: &Run, key: &str) -> Option<Option<Vec<u8>>> {
     None
 }
 
-async fn is_acknowledged(sent: JoinHandle<Option<BytesFrame>>) -> bool {
+pub(super) async fn is_acknowledged(sent: JoinHandle<Option<BytesFrame>>) -> bool {
     !matches!(sent.await, Err(_) | Ok(None | Some(BytesFrame::Error(_))))
 }
 
