@@ -185,7 +185,13 @@ impl StripeStream {
                     return Err(Error::new(ErrorKind::Lost, text));
                 }
             };
-            self.reader = ValueReader::new(&self.proxy, &self.key, &self.found, rest.clone(), self.deadline);
+            self.reader = ValueReader::new(
+                &self.proxy,
+                &self.key,
+                &self.found,
+                rest.clone(),
+                self.deadline,
+            );
         }
     }
 }

@@ -324,7 +324,11 @@ async fn read_to_bytes(
 ) -> Result<Bytes, EngineError> {
     let geometry = found.geometry();
     let is_one_unit = geometry.size() > 0 && geometry.unit_len(0, 0) as u64 == geometry.size();
-    if is_one_unit && found.located().record.is_none() && range.start == 0 && range.end >= geometry.size() {
+    if is_one_unit
+        && found.located().record.is_none()
+        && range.start == 0
+        && range.end >= geometry.size()
+    {
         return read_single_unit(proxy, &found).await;
     }
     let mut reader = ValueReader::new(proxy, key, &found, range, deadline);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use infinicache_engine::{Error as EngineError, ReadError, ReadRetry};
 use infinicache_host::clock;
-use bytes::Bytes;
 use infinicache_remote::{Found, LeaderClient, LocatedValue};
 
 use crate::error::{Error, ErrorKind};
@@ -59,7 +59,9 @@ impl<'a> Relocator<'a> {
 
     async fn locate(&self) -> Result<LocatedValue, Error> {
         let keys = [Bytes::copy_from_slice(self.key)];
-        let found = Box::pin(self.proxy.look_up(&keys, &(0..0), true)).await.pop();
+        let found = Box::pin(self.proxy.look_up(&keys, &(0..0), true))
+            .await
+            .pop();
         match found.expect("each key has a result") {
             Ok(Some(Found::Located(found))) => Ok(found),
             Ok(Some(Found::Value(_))) => unreachable!("the lookup asked for a location"),

@@ -1,6 +1,6 @@
 //! The proxy's configuration. Every flag can also be set by an environment variable.
 
-use std::{sync::Arc, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use clap::{Args, ValueEnum, builder::TypedValueParser};
 use futures_util::{
@@ -339,7 +339,9 @@ impl Config {
     /// # Errors
     ///
     /// Fails if a file has never been valid.
-    pub fn follow_files(&self) -> anyhow::Result<(Arc<Policies>, impl Future<Output = ()> + Send + use<>)> {
+    pub fn follow_files(
+        &self,
+    ) -> anyhow::Result<(Arc<Policies>, impl Future<Output = ()> + Send + use<>)> {
         let users = self.access.load()?.follow(|_| ());
         let policies = Policies::load(&self.tiers, self.code()?, &TierMetrics::default())?;
         let has_policies = self.tiers.policy_file.is_some();

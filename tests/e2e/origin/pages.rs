@@ -28,7 +28,10 @@ async fn start(proxies: usize, settings: &str, has_store: bool) -> (Cluster, Arc
     let server = Server::start().await;
     let files = Scratch::new(&format!("pages-{}", server.url.rsplit(':').next().unwrap()));
     let (policies, directory) = (files.0.join("policies"), files.0.display());
-    let text = format!("o/* origin={}/{{key}} {settings}\nf/* origin=file://{directory}/{{key}}", server.url);
+    let text = format!(
+        "o/* origin={}/{{key}} {settings}\nf/* origin=file://{directory}/{{key}}",
+        server.url
+    );
     fs::write(&policies, text).unwrap();
     let cluster = Cluster::start(|up| {
         let up = up.nodes(3).code(2, 1).memory("24MiB").proxies(proxies);
@@ -81,16 +84,34 @@ async fn ranges_of_an_object_larger_than_the_pool_are_cached() {
     server.traffic();
     for expected in [3 * MIB, 0] {
         for start in [size - 16, 5 * MIB + 700_000] {
-            let part: Vec<u8> = redis.getrange(&key, start as isize, start as isize + 15).await.unwrap();
+            let part: Vec<u8> = redis
+                .getrange(&key, start as isize, start as isize + 15)
+                .await
+                .unwrap();
             assert_eq!(part, value.part(start, start + 16));
         }
-        assert_eq!(client.get_range(&key, 0..16).await.unwrap(), value.part(0, 16));
+        assert_eq!(
+            client.get_range(&key, 0..16).await.unwrap(),
+            value.part(0, 16)
+        );
         until_metric(&cluster, "objects_bytes", 3 * MIB).await;
-        assert_eq!(metric(&cluster, "read_through_fetched_bytes_total").await, 3 * MIB);
+        assert_eq!(
+            metric(&cluster, "read_through_fetched_bytes_total").await,
+            3 * MIB
+        );
         assert_eq!(server.traffic().0 == 0, expected == 0);
     }
-    let info: String = redis::cmd("INFO").arg("everything").query_async(&mut redis).await.unwrap();
-    for field in ["keyspace_misses:3", "origin_hits:3", "origin_miss_bytes:48", "db0:keys=1,"] {
+    let info: String = redis::cmd("INFO")
+        .arg("everything")
+        .query_async(&mut redis)
+        .await
+        .unwrap();
+    for field in [
+        "keyspace_misses:3",
+        "origin_hits:3",
+        "origin_miss_bytes:48",
+        "db0:keys=1,",
+    ] {
         assert!(info.contains(field), "{field}: {info}");
     }
     assert_eq!(redis.del::<_, u64>(&key).await, Ok(1));
@@ -108,7 +129,12 @@ async fn each_byte_is_fetched_once_and_stays_cached_after_a_failover() {
     assert_eq!((server.traffic().1, fetched_by_leader), (size, MIB));
 
     let key = format!("o/model-{size}");
-    let addresses = [leader.redis, others[0].redis, others[1].redis, front.address];
+    let addresses = [
+        leader.redis,
+        others[0].redis,
+        others[1].redis,
+        front.address,
+    ];
     let readers = join_all(addresses.repeat(2).into_iter().map(|it| get(it, &key)));
     let client = leader.client().await;
     let (values, bytes) = tokio::join!(readers, client.get(&key));
@@ -124,10 +150,20 @@ async fn each_byte_is_fetched_once_and_stays_cached_after_a_failover() {
 async fn cold_and_parked_reads_survive_a_failover() {
     let (cluster, server, _files) = start(3, "park-after=never", true).await;
     let (leader, others) = roles(&cluster).await;
-    let (front, parked) = (Front::start_at(others[0].redis, &[]).await, Value::new(7, 30 * MIB));
-    Raw::connect(leader.redis).await.set("parked", &parked).await;
+    let (front, parked) = (
+        Front::start_at(others[0].redis, &[]).await,
+        Value::new(7, 30 * MIB),
+    );
+    Raw::connect(leader.redis)
+        .await
+        .set("parked", &parked)
+        .await;
     until_metric(&cluster, "objects_parked", 1).await;
-    let part = leader.client().await.get_range("parked", 9 * MIB..9 * MIB + 16).await;
+    let part = leader
+        .client()
+        .await
+        .get_range("parked", 9 * MIB..9 * MIB + 16)
+        .await;
     parked.assert_part(9 * MIB, &part.unwrap());
     assert!(metric(&cluster, "store_read_bytes_total").await < 2 * MIB);
 
@@ -184,7 +220,10 @@ async fn sequential_origins_are_fetched_once_and_count_toward_quotas() {
     })
     .await;
     let reply = cluster.raw().await.ask("GET o/denied-1").await;
-    assert!(reply.starts_with("-ERR") && reply.contains("403"), "{reply}");
+    assert!(
+        reply.starts_with("-ERR") && reply.contains("403"),
+        "{reply}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,7 +259,11 @@ async fn expired_objects_are_revalidated_or_served_stale() {
 async fn warm_fetches_a_prefix_that_old_clients_can_read_too() {
     let (cluster, _server, files) = start(1, "", false).await;
     fs::create_dir_all(files.0.join("data/inner")).unwrap();
-    let objects = [("data/a", 3 * MIB), ("data/inner/b", 5_000), ("database", 100)];
+    let objects = [
+        ("data/a", 3 * MIB),
+        ("data/inner/b", 5_000),
+        ("database", 100),
+    ];
     for (name, size) in objects {
         fs::write(files.0.join(name), Value::new(3, size).bytes()).unwrap();
     }
@@ -233,8 +276,15 @@ async fn warm_fetches_a_prefix_that_old_clients_can_read_too() {
     let proxies = cluster.proxies().await;
     for (name, size) in objects {
         let key = format!("f/{name}");
-        let found = proxies.all()[0].locate(key.as_bytes()).await.unwrap().unwrap();
-        assert_eq!((found.located().size, found.located().parked), (size, false));
+        let found = proxies.all()[0]
+            .locate(key.as_bytes())
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            (found.located().size, found.located().parked),
+            (size, false)
+        );
         assert_eq!(get(cluster.address(), &key).await, Value::new(3, size));
     }
 }

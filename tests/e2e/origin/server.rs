@@ -77,9 +77,15 @@ async fn respond(
     }
     let mut range = 0..size;
     if !matches!(kind, "untagged" | "chunked") {
-        response = response.header("etag", etag).header("accept-ranges", "bytes");
+        response = response
+            .header("etag", etag)
+            .header("accept-ranges", "bytes");
         if let Some(asked) = header("range").filter(|_| kind != "unranged") {
-            let (first, last) = asked.strip_prefix("bytes=").unwrap().split_once('-').unwrap();
+            let (first, last) = asked
+                .strip_prefix("bytes=")
+                .unwrap()
+                .split_once('-')
+                .unwrap();
             range = first.parse().unwrap()..size.min(last.parse().unwrap_or(size) + 1);
             let span = format!("bytes {}-{}/{size}", range.start, range.end - 1);
             response = response.status(206).header("content-range", span);

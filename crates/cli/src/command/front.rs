@@ -69,7 +69,9 @@ impl Front {
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
             }
-            let policies = self.policy_file.map(|file| Policies::load_origins(file, self.origins));
+            let policies = self
+                .policy_file
+                .map(|file| Policies::load_origins(file, self.origins));
             let policies = policies.transpose()?;
             if let Some(policies) = policies.clone() {
                 task::spawn(follow("policies", move || policies.refresh(), |_| ()));

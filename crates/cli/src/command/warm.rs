@@ -69,7 +69,9 @@ impl Warm {
         };
         let reads = objects.keys().map(async |key| {
             let what = || format!("cannot warm {}", Key::from_bytes(&key[..]));
-            with_retries(async || read(key).await).await.with_context(what)
+            with_retries(async || read(key).await)
+                .await
+                .with_context(what)
         });
         Batch::new(objects.len(), &progress)
             .run(self.concurrency, reads)
@@ -78,7 +80,10 @@ impl Warm {
         if self.quiet {
             return Ok(());
         }
-        exit::print(&format!("warmed {}\n", human::count(objects.len(), "object")))
+        exit::print(&format!(
+            "warmed {}\n",
+            human::count(objects.len(), "object")
+        ))
     }
 }
 

@@ -175,7 +175,11 @@ impl Keyspace {
 
     /// Like [`Self::find`], for a caller that reads only `offsets`. If the key has an origin, the
     /// lookup then downloads nothing that the caller does not need.
-    pub async fn find_part(&self, key: &[u8], offsets: Offsets) -> Result<Option<ObjectRef>, Error> {
+    pub async fn find_part(
+        &self,
+        key: &[u8],
+        offsets: Offsets,
+    ) -> Result<Option<ObjectRef>, Error> {
         let (metadata, held) = (self.cache.metadata(), self.cache.held_locks());
         let key = self.keys.encode(key);
         metadata.wait_for_atomic_change(&key, held).await;

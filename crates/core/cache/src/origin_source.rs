@@ -77,7 +77,10 @@ pub(crate) struct OriginSource {
 
 /// Returns whether separately fetched ranges of `record` are known to belong together.
 pub(crate) fn is_strong(record: &Record) -> bool {
-    record.validator.as_ref().is_some_and(|it| it.starts_with(STRONG))
+    record
+        .validator
+        .as_ref()
+        .is_some_and(|it| it.starts_with(STRONG))
 }
 
 fn validator(info: &ObjectInfo) -> Option<String> {
@@ -118,8 +121,14 @@ impl OriginSource {
 
     #[cfg(test)]
     pub(crate) fn of_directory(path: &std::path::Path) -> Self {
-        let config = infinicache_origin::OriginConfig::new(format!("file://{}/{{key}}", path.display()));
-        Self::new(infinicache_origin::Origins::default().open(&config).unwrap(), None)
+        let config =
+            infinicache_origin::OriginConfig::new(format!("file://{}/{{key}}", path.display()));
+        Self::new(
+            infinicache_origin::Origins::default()
+                .open(&config)
+                .unwrap(),
+            None,
+        )
     }
 
     /// Returns a number that is the same in all processes that have the same origin.
@@ -225,8 +234,14 @@ impl OriginSource {
     }
 
     /// See [`Origin::list`].
-    pub(crate) async fn list(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, PageError> {
-        self.origin.list(prefix).await.map_err(|error| self.failed(error))
+    pub(crate) async fn list(
+        &self,
+        prefix: &[u8],
+    ) -> Result<Option<Vec<(String, u64)>>, PageError> {
+        self.origin
+            .list(prefix)
+            .await
+            .map_err(|error| self.failed(error))
     }
 
     /// Converts an error, and logs at most one per second.

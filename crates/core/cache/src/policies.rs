@@ -9,14 +9,17 @@ use std::{
 
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt};
+use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_origin::{OriginOptions, Origins};
 use infinicache_pages::{OpenRange, PageError};
-use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_tiers::{
     TierMetrics,
     policy::{self, KeyPolicy},
 };
-use infinicache_wire::{NodeClass, pages::{PAGE_BYTES, Record}};
+use infinicache_wire::{
+    NodeClass,
+    pages::{PAGE_BYTES, Record},
+};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::warn;
 

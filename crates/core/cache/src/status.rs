@@ -80,7 +80,8 @@ impl Cache {
             parked_objects: all.parked,
             parked_bytes: all.parked_bytes,
             store: tiers::report(self),
-            origins: Some(self.metrics().origins.report()).filter(|it| *it != OriginReport::default()),
+            origins: Some(self.metrics().origins.report())
+                .filter(|it| *it != OriginReport::default()),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,
             epoch: self.settings().epoch.get(),
@@ -90,7 +91,11 @@ impl Cache {
             misses,
             capacity_bytes: awake().map(|node| node.capacity).sum(),
             used_bytes: awake().map(|node| node.used).sum(),
-            total_capacity_bytes: tiers::capacity(self, NodeClass::Memory, self.settings().presumed_capacity),
+            total_capacity_bytes: tiers::capacity(
+                self,
+                NodeClass::Memory,
+                self.settings().presumed_capacity,
+            ),
             evicted_objects: self.metrics().removals("evicted"),
             released: released(self),
             wanted_nodes: Some(self.writes().growth.update(|it| it.wanted_nodes())),

@@ -5,11 +5,11 @@ use std::{num::NonZero, path::PathBuf, sync::Arc, time::Duration};
 use anyhow::Context;
 use clap::Args;
 use infinicache_daemon::{ByteSize, LastGood, parse_duration};
+use infinicache_origin::OriginOptions;
 use infinicache_tiers::{
     Bucket, Provider,
     policy::{KeyPolicy, format_delay, parse_delay, parse_unit_min},
 };
-use infinicache_origin::OriginOptions;
 use infinicache_wire::pages::{MIN_PAGE_BYTES, PAGE_BYTES};
 use tokio_util::sync::CancellationToken;
 
@@ -150,7 +150,10 @@ impl TierOptions {
                 "INFINICACHE_POLICY_FILE",
                 self.policy_file.as_ref().map(|it| it.display().to_string()),
             ),
-            ("INFINICACHE_PAGE_BYTES", self.page_bytes.map(|it| it.to_string())),
+            (
+                "INFINICACHE_PAGE_BYTES",
+                self.page_bytes.map(|it| it.to_string()),
+            ),
         ];
         variables
             .into_iter()

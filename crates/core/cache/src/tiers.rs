@@ -216,7 +216,8 @@ impl Tiers {
             has_started_pass: false.into(),
         };
         // Fail before the first byte if the read is certain to fail later.
-        let is_doomed = !download::is_repeatable(record) && missing_bytes(cache, record, &range) > 0;
+        let is_doomed =
+            !download::is_repeatable(record) && missing_bytes(cache, record, &range) > 0;
         let chunks = if is_doomed {
             futures_util::stream::iter([Err(PageError::Changed)]).boxed()
         } else {
@@ -245,7 +246,9 @@ impl Tiers {
         let size = found.size();
         let bytes = match found.0.origin_record() {
             Some(record) => Some(self.read_origin(cache, record, 0..size, size, false)),
-            None if found.0.residence.is_parked() => parked::read(cache, &self.pages, &found.0, 0..size),
+            None if found.0.residence.is_parked() => {
+                parked::read(cache, &self.pages, &found.0, 0..size)
+            }
             None => None,
         };
         match bytes {

@@ -89,9 +89,14 @@ impl Source for Directory {
         let list = move || {
             let start = root.join(prefix.rsplit_once('/').unwrap_or_default().0);
             let name = |path: &Path| Some(path.strip_prefix(&root).ok()?.to_str()?.to_owned());
-            let walk = WalkDir::new(start).min_depth(1).follow_links(true).into_iter();
+            let walk = WalkDir::new(start)
+                .min_depth(1)
+                .follow_links(true)
+                .into_iter();
             let mut found = Vec::new();
-            for entry in walk.filter_entry(|it| name(it.path()).is_some_and(|it| it.starts_with(&prefix))) {
+            for entry in
+                walk.filter_entry(|it| name(it.path()).is_some_and(|it| it.starts_with(&prefix)))
+            {
                 match entry.and_then(|it| Ok((name(it.path()), it.metadata()?))) {
                     Ok((Some(name), file)) if file.is_file() => found.push((name, file.len())),
                     Ok(_) => {}

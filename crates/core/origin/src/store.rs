@@ -123,7 +123,9 @@ impl Source for Store {
         };
         // The error's text may contain the key or a token.
         let failed = |_| {
-            OriginError::config("cannot list the origin: check its address, and the permission to list")
+            OriginError::config(
+                "cannot list the origin: check its address, and the permission to list",
+            )
         };
         let (mut objects, mut found) = (self.signer().await?.list(Some(&directory)), Vec::new());
         while found.len() < limit

@@ -94,7 +94,11 @@ impl Pages {
     pub(crate) fn fetch(
         &self,
         directory: Arc<dyn Directory>,
-        PageQuery { index, range, intent }: PageQuery,
+        PageQuery {
+            index,
+            range,
+            intent,
+        }: PageQuery,
         lease: Option<Box<dyn Lease>>,
         share: Option<Share>,
     ) -> Arc<Flight> {

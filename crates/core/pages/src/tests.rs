@@ -166,7 +166,10 @@ async fn staggered_readers_in_several_processes_fetch_each_byte_once() {
 #[tokio::test(start_paused = true)]
 async fn cold_read_fetches_pages_concurrently() {
     let (object, started) = (Object::new(1, 32 * PAGE), Instant::now());
-    object.read(&process(256 * MIB), 0..32 * PAGE).await.unwrap();
+    object
+        .read(&process(256 * MIB), 0..32 * PAGE)
+        .await
+        .unwrap();
     assert_eq!(started.elapsed().as_millis() / LATENCY.as_millis(), 2);
 }
 

@@ -81,7 +81,9 @@ impl Control {
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
         ControlCommand::Commit { .. } | ControlCommand::ReleaseWrite { .. } => Never,
-        ControlCommand::Abort { .. } | ControlCommand::Release { .. } | ControlCommand::Fetch { .. } => SameLeader,
+        ControlCommand::Abort { .. }
+        | ControlCommand::Release { .. }
+        | ControlCommand::Fetch { .. } => SameLeader,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }
         | ControlCommand::Reserve { .. }

@@ -100,7 +100,10 @@ impl Connection {
     /// The caller reads the bytes with [`Self::read_part`], and then calls [`Self::end_bulk`].
     ///
     /// Errors and cancellation are as for [`Self::exchange`].
-    pub(crate) async fn begin_bulk(&mut self, request: &[Bytes]) -> io::Result<Result<u64, String>> {
+    pub(crate) async fn begin_bulk(
+        &mut self,
+        request: &[Bytes],
+    ) -> io::Result<Result<u64, String>> {
         let mut encoded = BytesMut::new();
         request::encode(&mut encoded, request);
         self.socket.lock().await.1.write_all(&encoded).await?;
@@ -109,7 +112,9 @@ impl Connection {
             return Ok(Err(error.to_owned()));
         }
         let length = line.strip_prefix('$').and_then(|it| it.parse().ok());
-        length.map(Ok).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        length
+            .map(Ok)
+            .ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
     /// Returns between 1 and `most` bytes of a bulk string.
@@ -140,7 +145,14 @@ impl Connection {
 
     async fn fill(&mut self, capacity: usize) -> io::Result<()> {
         self.buffer.reserve(capacity);
-        match self.socket.lock().await.0.read_buf(&mut self.buffer).await? {
+        match self
+            .socket
+            .lock()
+            .await
+            .0
+            .read_buf(&mut self.buffer)
+            .await?
+        {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }

@@ -4,7 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{Error, Pool, Upload, hand_over};
-use infinicache_wire::{control::{ControlCommand, Located}, front, pages::Wanted};
+use infinicache_wire::{
+    control::{ControlCommand, Located},
+    front,
+    pages::Wanted,
+};
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
 
@@ -89,7 +93,11 @@ impl LeaderClient {
     /// # Errors
     ///
     /// Fails if the leader or the key's origin does.
-    pub async fn locate_range(&self, key: Bytes, wanted: Wanted) -> Result<Option<LocatedValue>, Error> {
+    pub async fn locate_range(
+        &self,
+        key: Bytes,
+        wanted: Wanted,
+    ) -> Result<Option<LocatedValue>, Error> {
         let locate = ControlCommand::Locate {
             key,
             direct: self.direct().is_some(),

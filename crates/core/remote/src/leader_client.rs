@@ -318,7 +318,12 @@ impl LeaderClient {
         peek: bool,
     ) -> Result<Option<LocatedValue>, Error> {
         let key = Bytes::copy_from_slice(key);
-        let locate = ControlCommand::Locate { key, direct, peek, wanted: None };
+        let locate = ControlCommand::Locate {
+            key,
+            direct,
+            peek,
+            wanted: None,
+        };
         let located = self.0.control.query_with_owner(&locate).await?;
         let found = |(located, owner)| LocatedValue::new(self.clone(), located, Some(owner));
         located.map(found).transpose()
@@ -380,7 +385,12 @@ impl LeaderClient {
         }
     }
 
-    pub(crate) fn on_opened(&self, view: Option<&PoolStatus>, mut opened: Opened, owner: Owner) -> Unclaimed {
+    pub(crate) fn on_opened(
+        &self,
+        view: Option<&PoolStatus>,
+        mut opened: Opened,
+        owner: Owner,
+    ) -> Unclaimed {
         let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
         let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
         let routes = self.direct().map(register);

@@ -12,7 +12,10 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, Reservation, read::stripe_memory};
 use infinicache_erasure::Geometry;
 use infinicache_host::clock;
-use infinicache_wire::{control::{ControlCommand, Located}, pages::Wanted};
+use infinicache_wire::{
+    control::{ControlCommand, Located},
+    pages::Wanted,
+};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -94,7 +97,9 @@ impl LeaderClient {
                 };
                 let result = self.confirm(&keys[at], plan, reply);
                 results[at] = result.unwrap_or_else(|| {
-                    Err(Error::Unreachable("the leader was replaced by an older release".into()))
+                    Err(Error::Unreachable(
+                        "the leader was replaced by an older release".into(),
+                    ))
                 });
             }
         }

@@ -35,7 +35,10 @@ pub(crate) struct RemoteLease {
 
 impl RemoteLease {
     pub(crate) fn new(leader: LeaderClient, key: Bytes, lease: u64, owner: Owner) -> Self {
-        let (renewer, renew) = (leader.clone(), fetch_command(&key, FetchRequest::Renew(lease)));
+        let (renewer, renew) = (
+            leader.clone(),
+            fetch_command(&key, FetchRequest::Renew(lease)),
+        );
         let renewing = task::spawn(async move {
             loop {
                 time::sleep(LEASE_TIME / 4).await;
@@ -59,8 +62,15 @@ impl RemoteLease {
         let PageReply::Opened(opened) = self.leader.control().query(&open).await? else {
             return Err(Error::Protocol("unexpected reply to IC.FETCH".into()));
         };
-        let opened = self.leader.on_opened(self.leader.cached_status().as_deref(), opened, self.owner.clone());
-        let (pool, source) = (BatchedWrite::new(&self.leader, Ok(opened)), ChunkSource::from(blocks));
+        let opened = self.leader.on_opened(
+            self.leader.cached_status().as_deref(),
+            opened,
+            self.owner.clone(),
+        );
+        let (pool, source) = (
+            BatchedWrite::new(&self.leader, Ok(opened)),
+            ChunkSource::from(blocks),
+        );
         let upload = upload(&pool, &self.key, Some(source.buffered()), source).await?;
         upload.commit(&WriteOptions::default()).await.map(drop)
     }
@@ -78,7 +88,10 @@ impl Lease for RemoteLease {
 impl Drop for RemoteLease {
     fn drop(&mut self) {
         self.renewing.abort();
-        let (leader, end) = (self.leader.clone(), fetch_command(&self.key, FetchRequest::End(self.lease)));
+        let (leader, end) = (
+            self.leader.clone(),
+            fetch_command(&self.key, FetchRequest::End(self.lease)),
+        );
         self.leader
             .notify(async move { leader.control().execute(&end).await });
     }

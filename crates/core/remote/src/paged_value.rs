@@ -107,7 +107,10 @@ impl Shared {
         let replaced = async {
             loop {
                 time::sleep(CHECK_INTERVAL).await;
-                if find_leader().await.is_some_and(|it| it.address() != leader.address()) {
+                if find_leader()
+                    .await
+                    .is_some_and(|it| it.address() != leader.address())
+                {
                     return PageError::Interrupted("the leader changed".into());
                 }
             }
@@ -157,7 +160,8 @@ impl Shared {
             })),
             Some((PageReply::Busy, _)) => Page::Busy,
             Some((PageReply::Relayed(end), _)) => {
-                self.bypass.fetch_or(query.intent == Intent::Bypass, Relaxed);
+                self.bypass
+                    .fetch_or(query.intent == Intent::Bypass, Relaxed);
                 Page::Relayed(end)
             }
             _ => return Err(Error::Protocol("unexpected reply about a page".into())),
@@ -186,7 +190,10 @@ impl Fetch {
 impl Drop for Fetch {
     fn drop(&mut self) {
         let (leader, bytes, failed) = (self.shared.leader(), self.bytes, self.failed);
-        let report = fetch_command(&self.shared.value.key, FetchRequest::Report { bytes, failed });
+        let report = fetch_command(
+            &self.shared.value.key,
+            FetchRequest::Report { bytes, failed },
+        );
         let reporter = leader.clone();
         leader.notify(async move { reporter.control().execute(&report).await });
     }
@@ -243,11 +250,16 @@ impl Directory for RemoteDirectory {
         let next = move |reply: Option<StreamedReply>| {
             let (shared, request) = (shared.clone(), request.clone());
             async move {
-                let leader = reply.as_ref().map_or_else(|| shared.leader(), |it| it.leader.clone());
+                let leader = reply
+                    .as_ref()
+                    .map_or_else(|| shared.leader(), |it| it.leader.clone());
                 let reading = async {
                     let mut reply = match reply {
                         Some(reply) => reply,
-                        None => StreamedReply::begin(leader.clone(), &shared.value.key, &request).await?,
+                        None => {
+                            StreamedReply::begin(leader.clone(), &shared.value.key, &request)
+                                .await?
+                        }
                     };
                     Ok(reply.next().await?.map(|piece| (vec![piece], Some(reply))))
                 };

@@ -36,13 +36,18 @@ impl StreamedReply {
     ) -> Result<Self, PageError> {
         let json = serde_json::to_vec(request).expect("plain data serializes to JSON");
         let words = [READ.into(), key.clone(), json.into()];
-        let (mut connection, generation) = leader.control().check_out().await.map_err(page_error)?;
+        let (mut connection, generation) =
+            leader.control().check_out().await.map_err(page_error)?;
         let endpoint = leader.control().endpoint();
         let begun = endpoint.unless_stuck(generation, connection.begin_bulk(&words));
         let text = match begun.await.flatten().map_err(broken)? {
             Ok(left) if left == request.range.end - request.range.start => {
                 let connection = Some((connection, generation));
-                return Ok(Self { leader, connection, left });
+                return Ok(Self {
+                    leader,
+                    connection,
+                    left,
+                });
             }
             Ok(_) => return Err(PageError::Refused("the leader sent another range".into())),
             Err(text) => text,

@@ -48,12 +48,19 @@ impl ValueReader {
 
     /// Creates a reader for a value without a record.
     pub fn of_object(leader: &LeaderClient, found: &LocatedValue, range: Range<u64>) -> Self {
-        Self(Layout::Whole(Reader::new(leader.clone(), found.clone(), range)))
+        Self(Layout::Whole(Reader::new(
+            leader.clone(),
+            found.clone(),
+            range,
+        )))
     }
 
     /// Creates a reader for a value with a record.
     pub fn of_pages(value: PagedValue, pages: &Pages, range: Range<u64>) -> Self {
-        let length = range.end.min(value.found.located().size).saturating_sub(range.start);
+        let length = range
+            .end
+            .min(value.found.located().size)
+            .saturating_sub(range.start);
         Self(Layout::Pages(value.read(pages, range), length))
     }
 
@@ -94,7 +101,11 @@ impl ValueReader {
             PageError::Changed => Error::Lost { have: 0, need: 1 },
             error => error.into(),
         })?;
-        *remaining -= pieces.iter().flatten().map(|it| it.len() as u64).sum::<u64>();
+        *remaining -= pieces
+            .iter()
+            .flatten()
+            .map(|it| it.len() as u64)
+            .sum::<u64>();
         Ok(pieces)
     }
 }

@@ -1,6 +1,9 @@
 //! Configuration of a front.
 
-use std::{sync::{Arc, OnceLock}, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use infinicache_connection::{Shedder, Timeouts};
 use infinicache_host::watch;

@@ -163,7 +163,11 @@ impl<W: Output> Replies<'_, W> {
         outbox: &mut Outbox,
     ) -> Result<(), SessionError> {
         let reference: ValueReference = serde_json::from_slice(text)?;
-        let Begun { mut reader, length, first } = match self.values.begin(proxy, self.peer, reference).await {
+        let Begun {
+            mut reader,
+            length,
+            first,
+        } = match self.values.begin(proxy, self.peer, reference).await {
             Ok(begun) => begun,
             Err(error) => {
                 outbox.error(format_error_reply(&error).as_bytes());

@@ -57,18 +57,28 @@ impl Values {
         loop {
             let mut reader = match paged.filter(|_| found.located().record.is_some()) {
                 Some(paged) => {
-                    let pages = self.pages.get_or_init(|| Pages::new(proxy.budget().clone()));
+                    let pages = self
+                        .pages
+                        .get_or_init(|| Pages::new(proxy.budget().clone()));
                     ValueReader::of_pages(self.paged(proxy, peer, paged, found), pages, range)
                 }
                 None => ValueReader::of_object(proxy, &found, range),
             };
             let length = reader.remaining();
             let error = match self.read(&mut reader).await {
-                Ok(first) => return Ok(Begun { reader, length, first }),
+                Ok(first) => {
+                    return Ok(Begun {
+                        reader,
+                        length,
+                        first,
+                    });
+                }
                 Err(error) => error,
             };
             let may_restart = matches!(error, Error::Lost { .. }) && restarts < MAX_RESTARTS;
-            let Some((paged, offsets)) = paged.and_then(|it| Some((it, it.offsets?))).filter(|_| may_restart)
+            let Some((paged, offsets)) = paged
+                .and_then(|it| Some((it, it.offsets?)))
+                .filter(|_| may_restart)
             else {
                 return Err(not_final(error));
             };
@@ -90,7 +100,9 @@ impl Values {
             reader.next().await
         } else {
             let late = |_| Error::TimedOut("no data received for the value".into());
-            time::timeout(self.deadline, reader.next()).await.map_err(late)?
+            time::timeout(self.deadline, reader.next())
+                .await
+                .map_err(late)?
         };
         Ok(parts?.unwrap_or_default())
     }
@@ -105,14 +117,20 @@ impl Values {
         let (leader, peer) = (self.leader.clone(), peer.to_owned());
         let find_leader = move || {
             let (leader, peer) = (leader.clone(), peer.clone());
-            async move { time::timeout(SEARCH_TIMEOUT, leader.current(&peer)).await.ok()? }.boxed()
+            async move {
+                time::timeout(SEARCH_TIMEOUT, leader.current(&peer))
+                    .await
+                    .ok()?
+            }
+            .boxed()
         };
         let origin = self.origins.as_ref().zip(found.located().record.as_ref());
         PagedValue {
             leader: proxy.clone(),
             key: paged.key.clone().into(),
             database: Some(paged.database),
-            origin: origin.and_then(|(origins, record)| origins.open(paged.database, &paged.key, record)),
+            origin: origin
+                .and_then(|(origins, record)| origins.open(paged.database, &paged.key, record)),
             found,
             find_leader: Some(Arc::new(find_leader)),
             patience: self.deadline,

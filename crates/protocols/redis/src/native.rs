@@ -5,5 +5,5 @@
 
 pub(crate) mod command;
 pub(crate) mod control;
-pub(crate) mod relay;
 pub(crate) mod read_version;
+pub(crate) mod relay;

@@ -137,9 +137,11 @@ const fn smart(
 ) -> Spec {
     let needs_values = !matches!(verb, control::Verb::Nodes | control::Verb::Link);
     let flags: &[&str] = match verb {
-        control::Verb::Nodes | control::Verb::Locate | control::Verb::Page | control::Verb::List | control::Verb::Release => {
-            &["readonly", "noscript"]
-        }
+        control::Verb::Nodes
+        | control::Verb::Locate
+        | control::Verb::Page
+        | control::Verb::List
+        | control::Verb::Release => &["readonly", "noscript"],
         control::Verb::Link => &["readonly", "write", "noscript"],
         _ => &["write", "noscript"],
     };

@@ -34,7 +34,8 @@ pub(crate) struct SimulatedOrigin {
 impl SimulatedOrigin {
     pub(crate) fn new() -> Self {
         let policies = NamedTempFile::new().expect("a temporary file");
-        fs::write(&policies, "origin/* origin=http://origin/{key} ttl=5s").expect("a writable file");
+        fs::write(&policies, "origin/* origin=http://origin/{key} ttl=5s")
+            .expect("a writable file");
         Self {
             version: 1.into(),
             policies,
@@ -54,7 +55,11 @@ impl Source for SimulatedOrigin {
             let half = (range.end - range.start) as usize / 2;
             let rest = vec![version; (range.end - range.start) as usize - half];
             let broken = OriginError::Unavailable("connection reset".into());
-            let rest = if chance(10) { Err(broken) } else { Ok(rest.into()) };
+            let rest = if chance(10) {
+                Err(broken)
+            } else {
+                Ok(rest.into())
+            };
             stream::iter([Ok(vec![version; half].into()), rest]).boxed()
         };
         if request.name != "sequential" {

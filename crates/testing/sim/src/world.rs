@@ -113,7 +113,8 @@ impl World {
             bucket: swarm
                 .store
                 .map(|it| SimulatedBucket::new(it.faults, log.clone())),
-            origin: (scenario.directed == Some(Directed::ChangingOrigin)).then(|| Arc::new(SimulatedOrigin::new())),
+            origin: (scenario.directed == Some(Directed::ChangingOrigin))
+                .then(|| Arc::new(SimulatedOrigin::new())),
             swarm,
             replicas: scenario.replicas,
             witness: Arc::new(SimulatedWitness::new()),

@@ -252,7 +252,12 @@ impl ControlCommand {
                 words.extend(terms.options());
             }
             Self::Abort { write } | Self::ReleaseWrite { write } => words.push(text(write)),
-            Self::Locate { key, direct, peek, wanted } => {
+            Self::Locate {
+                key,
+                direct,
+                peek,
+                wanted,
+            } => {
                 words.push(key.clone());
                 words.extend(direct.then(|| word(DIRECT)));
                 words.extend(peek.then(|| word(PEEK)));
@@ -351,7 +356,12 @@ impl ControlCommand {
                 Ok(write) => (Self::ReleaseWrite { write }, rest),
                 Err(_) => (Self::Release { lease: number(id)? }, rest),
             },
-            (Verb::List, [prefix, rest @ ..]) => (Self::List { prefix: prefix.clone() }, rest),
+            (Verb::List, [prefix, rest @ ..]) => (
+                Self::List {
+                    prefix: prefix.clone(),
+                },
+                rest,
+            ),
             (Verb::Link, rest) => (Self::Link, rest),
             _ => return Err(CommandError::Arity),
         };
@@ -494,6 +504,10 @@ mod tests {
                 .prop_map(|(write, size, terms)| ControlCommand::Commit { write, size, terms }),
             writes().prop_map(|write| ControlCommand::Abort { write }),
             (keys(), any::<[bool; 2]>()).prop_map(|(key, [direct, peek])| ControlCommand::Locate {
+                wanted: (!peek).then(|| Wanted {
+                    offsets: Offsets(3, -1),
+                    database: direct.then_some(2)
+                }),
                 key,
                 direct,
                 peek

@@ -39,7 +39,10 @@ use crate::{
     keys::database::Database,
     metadata::{
         Metadata,
-        catalog::{ChunkReclaimer, Object, ObjectRef, object::{Content, label_kind}},
+        catalog::{
+            ChunkReclaimer, Object, ObjectRef,
+            object::{Content, label_kind},
+        },
         key_locks::HeldKeys,
     },
 };

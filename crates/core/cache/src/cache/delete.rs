@@ -25,7 +25,10 @@ use super::quorum_call::{Quorum, QuorumCaller, UNKNOWN_OUTCOME};
 use crate::{
     gc_queue::{GcQueue, GcTask},
     metadata::{
-        Metadata, catalog::{Object, object::Content}, key_changes::Change as KeyChange, tombstones::KeyTombstones,
+        Metadata,
+        catalog::{Object, object::Content},
+        key_changes::Change as KeyChange,
+        tombstones::KeyTombstones,
     },
     metrics::Metrics,
 };
@@ -231,7 +234,10 @@ impl Deletes {
         let backup = residence.backup().filter(|it| it.is_durable());
         let content = object.origin_record().cloned().map(Content::Pages);
         let can_park = !residence.is_parked() && (backup.is_some() || content.is_some());
-        let Some(_lock) = can_park.then(|| self.metadata.key_locks.try_lock(key)).flatten() else {
+        let Some(_lock) = can_park
+            .then(|| self.metadata.key_locks.try_lock(key))
+            .flatten()
+        else {
             return false;
         };
         let expiration = object.expiration().entry().into();

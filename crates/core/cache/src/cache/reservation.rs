@@ -235,7 +235,9 @@ impl Reservations {
     fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> Result<(), Outlook> {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
         self.metadata.catalog.visit_coldest(scope, |object| {
-            let class = object.counts_for_quotas().then(|| self.eviction_class(object, spared, false));
+            let class = object
+                .counts_for_quotas()
+                .then(|| self.eviction_class(object, spared, false));
             if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
                 victim = Some(object.clone());
             }

@@ -37,27 +37,34 @@ impl Keyspace {
     ) -> Result<PageReply, Error> {
         let (cache, key) = (&self.cache, self.encode_in(request.database, key)?);
         let record = self.origin_record(&key, &request.record)?;
-        let FindPage { index, intent, length, .. } = *request;
+        let FindPage {
+            index,
+            intent,
+            length,
+            ..
+        } = *request;
         if index >= record.record.pages() {
             return Err(invalid());
         }
-        Ok(match origin_pages::find_remote(cache, &record, index, intent, length, can_fetch) {
-            RemotePage::Stored(page) => {
-                let lease = match page.geometry().stripes() {
-                    ..=1 => None,
-                    _ => cache.metadata().read_leases.grant(&page, clock::now()),
-                };
-                lease.into_iter().for_each(|lease| owned.add_lease(lease));
-                PageReply::Stored(self.location(&page, None, lease, request.direct).located)
-            }
-            RemotePage::Missing(lease) => PageReply::Missing(lease.map(|lease| {
-                let lease = self.tiers.leases.grant(lease);
-                owned.add_fetch(lease.clone());
-                lease.id
-            })),
-            RemotePage::Busy => PageReply::Busy,
-            RemotePage::Relayed(end) => PageReply::Relayed(end),
-        })
+        Ok(
+            match origin_pages::find_remote(cache, &record, index, intent, length, can_fetch) {
+                RemotePage::Stored(page) => {
+                    let lease = match page.geometry().stripes() {
+                        ..=1 => None,
+                        _ => cache.metadata().read_leases.grant(&page, clock::now()),
+                    };
+                    lease.into_iter().for_each(|lease| owned.add_lease(lease));
+                    PageReply::Stored(self.location(&page, None, lease, request.direct).located)
+                }
+                RemotePage::Missing(lease) => PageReply::Missing(lease.map(|lease| {
+                    let lease = self.tiers.leases.grant(lease);
+                    owned.add_fetch(lease.clone());
+                    lease.id
+                })),
+                RemotePage::Busy => PageReply::Busy,
+                RemotePage::Relayed(end) => PageReply::Relayed(end),
+            },
+        )
     }
 
     /// Runs a request of a process that fetches pages itself.
@@ -75,7 +82,10 @@ impl Keyspace {
         match *request {
             FetchRequest::Claim(ref request) => return self.find_page(owned, key, request, true),
             FetchRequest::Renew(lease) => {
-                leases.get(lease).filter(|it| it.renew()).ok_or(Error::NoWrite)?;
+                leases
+                    .get(lease)
+                    .filter(|it| it.renew())
+                    .ok_or(Error::NoWrite)?;
             }
             FetchRequest::End(lease) => leases.get(lease).iter().for_each(|it| it.end()),
             FetchRequest::Report { bytes, failed } => {
@@ -85,14 +95,17 @@ impl Keyspace {
             FetchRequest::Store { lease, direct } => {
                 let lease = leases.get(lease).ok_or(Error::NoWrite)?;
                 let (key, size) = lease.begin_store().ok_or(Error::NoWrite)?;
-                let opening = cache.writes().open_on(key, Some(size), false, RESERVE_MODE, &[]);
+                let opening = cache
+                    .writes()
+                    .open_on(key, Some(size), false, RESERVE_MODE, &[]);
                 let mut opened = opening.await?;
                 if !lease.own(opened.write) {
                     cache.abort(opened.write);
                     return Err(Error::NoWrite);
                 }
                 if direct {
-                    let (routes, members) = (cache.nodes().routes(), opened.members.iter().copied());
+                    let (routes, members) =
+                        (cache.nodes().routes(), opened.members.iter().copied());
                     opened.routes = routes.to(members, opened.write, Permission::Put);
                 }
                 return Ok(PageReply::Opened(opened));
@@ -113,15 +126,22 @@ impl Keyspace {
     ) -> Result<TieredReader, PageError> {
         let (cache, key) = (&self.cache, self.encode_in(request.database, key)?);
         let (metadata, range) = (cache.metadata(), request.range.clone());
-        let check = |size| (range.start <= range.end && range.end <= size).then_some(()).ok_or_else(invalid);
+        let check = |size| {
+            (range.start <= range.end && range.end <= size)
+                .then_some(())
+                .ok_or_else(invalid)
+        };
         if request.record.origin.is_some() {
             let record = self.origin_record(&key, &request.record)?;
             check(record.record.size)?;
             let (length, bypass) = (request.length, request.bypass);
-            let chunks = self.tiers.read_origin(cache, &record, range.clone(), length, bypass);
+            let chunks = self
+                .tiers
+                .read_origin(cache, &record, range.clone(), length, bypass);
             return TieredReader::begin(cache, chunks, range.end - range.start).await;
         }
-        let is_wanted = |it: &ObjectRef| it.0.key() == &key[..] && it.0.version() == request.record.id;
+        let is_wanted =
+            |it: &ObjectRef| it.0.key() == &key[..] && it.0.version() == request.record.id;
         let current = metadata.find(&key).filter(is_wanted);
         let leased = || metadata.read_leases.leased(request.write).filter(is_wanted);
         let found = current.or_else(leased).ok_or(PageError::Changed)?;

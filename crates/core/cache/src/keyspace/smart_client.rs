@@ -15,7 +15,10 @@ use infinicache_wire::{
 
 use super::{Keyspace, connection_resources::ConnectionResources};
 use crate::{
-    capacity::open_writes::ReserveMode, keys::database::Database, metadata::catalog::ObjectRef, tiers::{self, check_writable, parked},
+    capacity::open_writes::ReserveMode,
+    keys::database::Database,
+    metadata::catalog::ObjectRef,
+    tiers::{self, check_writable, parked},
 };
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
@@ -134,7 +137,9 @@ impl Keyspace {
     ) -> Result<Option<Location>, Error> {
         let key = &*self.encode_in(wanted.and_then(|it| it.database), key)?;
         let (cache, offsets) = (&self.cache, wanted.map_or(Offsets::ALL, |it| it.offsets));
-        let resolving = self.tiers.resolve(cache, key, cache.metadata().find(key), offsets);
+        let resolving = self
+            .tiers
+            .resolve(cache, key, cache.metadata().find(key), offsets);
         let mut found = resolving.await?;
         if found.as_ref().is_some_and(|it| it.0.parts().is_some()) {
             found = Box::pin(cache.merge_parts(&Bytes::copy_from_slice(key))).await?;
@@ -161,7 +166,9 @@ impl Keyspace {
         let leased = page.as_ref().unwrap_or(&found);
         let needs_lease = leased.geometry().stripes() > 1 || leased.0.origin_record().is_some();
         let leases = &cache.metadata().read_leases;
-        let lease = needs_lease.then(|| leases.grant(leased, clock::now())).flatten();
+        let lease = needs_lease
+            .then(|| leases.grant(leased, clock::now()))
+            .flatten();
         lease.into_iter().for_each(|lease| owned.add_lease(lease));
         Ok(Some(self.location(&found, page.as_ref(), lease, direct)))
     }
@@ -213,7 +220,9 @@ impl Keyspace {
         Some(ValueReference {
             offset: range.start,
             length,
-            located: self.location(found, page.as_ref(), Some(lease), true).located,
+            located: self
+                .location(found, page.as_ref(), Some(lease), true)
+                .located,
             paged: is_paged.then(|| PagedReference {
                 database: Database::of(object.key()).number(),
                 key: Database::key(object.key()).to_vec(),

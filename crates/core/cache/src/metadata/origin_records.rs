@@ -103,7 +103,9 @@ impl OriginRecords {
                     && !is_sized
                     && length < record.page_bytes
                 {
-                    record.size = last.saturating_mul(record.page_bytes).saturating_add(length);
+                    record.size = last
+                        .saturating_mul(record.page_bytes)
+                        .saturating_add(length);
                 }
                 let is_usable = record.is_valid() && self.current(&key).is_none();
                 let recovered = self.add(OriginRecord::new(key, record, is_sized));
@@ -158,7 +160,10 @@ mod tests {
         let first = (page(1, UNKNOWN_SIZE, 0), 1 << 10);
         let records = recover(&[first.clone(), (page(1, UNKNOWN_SIZE, 1), 5)]);
         let current = records.current(b"key").unwrap();
-        assert_eq!((current.record.size, current.page_key(0)), (1_029, first.0.clone()));
+        assert_eq!(
+            (current.record.size, current.page_key(0)),
+            (1_029, first.0.clone())
+        );
         assert!(recover(&[first]).current(b"key").is_none());
     }
 }

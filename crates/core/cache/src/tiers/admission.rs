@@ -74,7 +74,9 @@ pub(super) fn admits(cache: &Cache, origin: &OriginRecord, length: u64) -> bool 
     if pages.len() as u64 * page_bytes + incoming <= allowance {
         return true;
     }
-    let coldest = pages.into_iter().min_by_key(|it| it.reference_bit().stamp());
+    let coldest = pages
+        .into_iter()
+        .min_by_key(|it| it.reference_bit().stamp());
     coldest.is_some_and(|it| cache.deletes().park(&it) || cache.deletes().discard(&it, "evicted"))
 }
 

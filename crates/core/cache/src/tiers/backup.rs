@@ -119,8 +119,7 @@ impl Backups {
             match back_up(&cache, &claim.object, backup, &pace).await {
                 Ok(Some(backup)) => {
                     drop(permits);
-                    if backup.until_durable().await
-                    {
+                    if backup.until_durable().await {
                         requests(&cache).finished();
                     }
                 }

@@ -44,7 +44,10 @@ pub(super) fn counted(cache: &Cache, record: &Arc<OriginRecord>, body: OriginBod
             Err(PageError::Interrupted("the origin ignores ranges".into()))
         }
         Err(FetchError::Page(error)) => {
-            metrics.origins.errors.inc_by((error != PageError::Changed).into());
+            metrics
+                .origins
+                .errors
+                .inc_by((error != PageError::Changed).into());
             Err(error)
         }
     };
@@ -52,10 +55,19 @@ pub(super) fn counted(cache: &Cache, record: &Arc<OriginRecord>, body: OriginBod
 }
 
 /// Requests a range of `record`, or all of it.
-pub(super) fn request(cache: &Cache, record: &Arc<OriginRecord>, range: Option<Range<u64>>, intent: Intent) -> Body {
+pub(super) fn request(
+    cache: &Cache,
+    record: &Arc<OriginRecord>,
+    range: Option<Range<u64>>,
+    intent: Intent,
+) -> Body {
     let source = cache.metadata().policies.origin(&record.key);
     match source.filter(|(source, _)| Some(source.id()) == record.record.origin) {
-        Some((source, name)) => counted(cache, record, source.read(name, &record.record, range, intent)),
+        Some((source, name)) => counted(
+            cache,
+            record,
+            source.read(name, &record.record, range, intent),
+        ),
         // The policy has changed.
         None => stream::iter([Err(PageError::Changed)]).boxed(),
     }
@@ -112,7 +124,9 @@ pub(super) fn uncached(cache: &Cache, record: &Arc<OriginRecord>, range: Range<u
 
 async fn skip(blocks: &mut Blocks, range: Range<u64>, block: u64) -> Result<(), PageError> {
     for at in range.clone().step_by(block as usize) {
-        blocks.exactly(block.min(range.end - at) as usize, false).await?;
+        blocks
+            .exactly(block.min(range.end - at) as usize, false)
+            .await?;
     }
     Ok(())
 }
@@ -156,7 +170,10 @@ impl Pass {
             Claim::Uncached => None,
             Claim::Busy => return None,
         };
-        Some(Incoming(self.pages.begin(&self.record.record, index), lease))
+        Some(Incoming(
+            self.pages.begin(&self.record.record, index),
+            lease,
+        ))
     }
 
     async fn run(
@@ -216,7 +233,11 @@ impl Pass {
             while size < end {
                 let block = match next.take() {
                     Some(block) => block,
-                    None => blocks.next(record.block_bytes().min(end - size) as usize).await?,
+                    None => {
+                        blocks
+                            .next(record.block_bytes().min(end - size) as usize)
+                            .await?
+                    }
                 };
                 if block.is_empty() {
                     break;
@@ -228,7 +249,8 @@ impl Pass {
             let is_failing = self.record.state().is_store_failing;
             if !page.is_empty()
                 && !is_failing
-                && let Claim::Granted(lease) = PageLease::claim(&self.cache, &self.record, index, size)
+                && let Claim::Granted(lease) =
+                    PageLease::claim(&self.cache, &self.record, index, size)
             {
                 lease.store(page).await;
             }
@@ -242,7 +264,9 @@ impl Pass {
                 return Ok(self.cache.metadata().origin_records.add(measured));
             }
         }
-        Err(PageError::Refused("the origin's object is too large".into()))
+        Err(PageError::Refused(
+            "the origin's object is too large".into(),
+        ))
     }
 }
 

@@ -91,7 +91,11 @@ impl Fills {
                 .then(|| token.revoked.drop_guard_ref());
             if let Some(stale) = stale(cache, source, key) {
                 let is_failing = stale.state().is_origin_failing;
-                let wait = if is_failing { Duration::ZERO } else { STALE_AFTER };
+                let wait = if is_failing {
+                    Duration::ZERO
+                } else {
+                    STALE_AFTER
+                };
                 let is_late = clock::within(wait, token.ended.cancelled()).await.is_none();
                 let has_failed = matches!(token.result.get(), Some(Err(PageError::Unavailable(_))));
                 if (is_late || has_failed) && !token.revoked.is_cancelled() {
@@ -168,7 +172,9 @@ impl Fills {
         } else {
             cache.without_locks()
         };
-        let run = self.clone().run(cache, key, token.clone(), wants_start, pending);
+        let run = self
+            .clone()
+            .run(cache, key, token.clone(), wants_start, pending);
         task::spawn(run.instrument(debug_span!("fill")));
         Ok(token)
     }
@@ -241,7 +247,10 @@ impl Fills {
 /// Returns the expired version of a key, if its policy allows it while the origin is unavailable.
 fn stale(cache: &Cache, source: &OriginSource, key: &[u8]) -> Option<Arc<OriginRecord>> {
     let (metadata, allowed) = (cache.metadata(), source.stale_if_error());
-    let record = metadata.origin_records.current(key).filter(|_| !allowed.is_zero())?;
+    let record = metadata
+        .origin_records
+        .current(key)
+        .filter(|_| !allowed.is_zero())?;
     let (expires_at, is_confirmed) = {
         let state = record.state();
         (state.expires_at.unwrap_or(u64::MAX), state.is_confirmed)

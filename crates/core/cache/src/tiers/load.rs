@@ -82,12 +82,20 @@ fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Arc<Backup>
     let expiry = on_nodes
         .as_ref()
         .map_or(entry.expiry, |it| it.expiration().entry());
-    if on_nodes.is_some_and(|it| catalog.while_current(&it, || it.residence.set_backup(backup.clone())))
+    if on_nodes
+        .is_some_and(|it| catalog.while_current(&it, || it.residence.set_backup(backup.clone())))
     {
         return;
     }
     let (write, reclaimer) = (cache.writes().open().next_id(), cache.reclaimer().clone());
-    let parked = Object::parked(key, write, entry.version, Some(backup), expiry.into(), reclaimer);
+    let parked = Object::parked(
+        key,
+        write,
+        entry.version,
+        Some(backup),
+        expiry.into(),
+        reclaimer,
+    );
     parked.reference_bit().rank_by_write(entry.version);
     if let Some(earlier) = catalog.insert(parked) {
         cache.deletes().delete_in_background(&earlier, "replaced");

@@ -79,7 +79,9 @@ impl Lookup<'_> {
                 validator: found.validator.clone(),
             };
             if !record.is_valid() {
-                return Err(PageError::Refused("the origin's object is too large".into()));
+                return Err(PageError::Refused(
+                    "the origin's object is too large".into(),
+                ));
             }
             let is_sequential = found.is_whole && record.pages() > 1;
             let record = OriginRecord::new(self.key.clone(), record, is_sized);
@@ -96,7 +98,10 @@ impl Lookup<'_> {
         };
         let mut body = download::counted(cache, &record, body);
         if found.size.is_none() {
-            let (block, mut blocks) = (record.record.block_bytes(), download::verified(&record, body));
+            let (block, mut blocks) = (
+                record.record.block_bytes(),
+                download::verified(&record, body),
+            );
             let first = blocks.next(block as usize).await?;
             if !blocks.is_finished().await? {
                 let pass = Pass::new(cache, self.pages, &record);
@@ -107,7 +112,11 @@ impl Lookup<'_> {
             record = new(first.len() as u64, true)?;
             body = stream::iter([Ok(first)]).boxed();
         }
-        let count = if found.is_whole { record.record.pages() } else { 1 };
+        let count = if found.is_whole {
+            record.record.pages()
+        } else {
+            1
+        };
         let downloaded = record.record.page(count - 1).end;
         record.uncounted.store(downloaded, Relaxed);
         record.state().pass = Some(0);

@@ -48,7 +48,9 @@ pub(crate) enum RemotePage {
 pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<u64>) -> u64 {
     let (record, catalog) = (&origin.record, &cache.metadata().catalog);
     let known = Vec::from_iter(origin.state().pages.range(record.pages_of(range)).copied());
-    let stored = known.into_iter().filter(|it| catalog.peek(&origin.page_key(*it)).is_some());
+    let stored = known
+        .into_iter()
+        .filter(|it| catalog.peek(&origin.page_key(*it)).is_some());
     let overlap = |page: Range<u64>| page.end.min(range.end) - page.start.max(range.start);
     range.end - range.start - stored.map(|it| overlap(record.page(it))).sum::<u64>()
 }
@@ -83,7 +85,13 @@ pub(crate) fn find_remote(
         return RemotePage::Relayed(layout.page(end).start);
     }
     // The leader fetches the first page with its lookup, and can serve it before it is stored.
-    if index == 0 && record.state().leases.get(&0).is_some_and(|it| it.until.is_none()) {
+    if index == 0
+        && record
+            .state()
+            .leases
+            .get(&0)
+            .is_some_and(|it| it.until.is_none())
+    {
         return RemotePage::Relayed(page_end);
     }
     match claim(cache, record, index, intent, length) {
@@ -166,7 +174,12 @@ impl OriginPages {
         }
     }
 
-    fn find_sequential(&self, index: u64, intent: Intent, is_bypassed: bool) -> Result<Page, PageError> {
+    fn find_sequential(
+        &self,
+        index: u64,
+        intent: Intent,
+        is_bypassed: bool,
+    ) -> Result<Page, PageError> {
         let (cache, record) = (&self.cache, &self.record);
         if !matches!(intent, Intent::Read | Intent::Bypass) {
             return Ok(Page::Busy);
@@ -181,7 +194,11 @@ impl OriginPages {
         let fits = record.is_tracked && admission::fits(cache, record);
         {
             let mut state = record.state();
-            let is_stored = cache.metadata().catalog.peek(&record.page_key(index)).is_some();
+            let is_stored = cache
+                .metadata()
+                .catalog
+                .peek(&record.page_key(index))
+                .is_some();
             let is_coming = state.pass.is_some_and(|next| next <= index);
             if is_stored || is_coming || is_leased(&mut state, index) {
                 return Ok(Page::Busy);
@@ -191,7 +208,8 @@ impl OriginPages {
             {
                 return Err(error.clone());
             }
-            let is_useless = state.pass.is_some() || state.is_store_failing && !state.leases.is_empty();
+            let is_useless =
+                state.pass.is_some() || state.is_store_failing && !state.leases.is_empty();
             if !fits || is_useless || self.has_started_pass.swap(true, Relaxed) {
                 return uncached;
             }

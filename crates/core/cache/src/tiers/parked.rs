@@ -97,7 +97,9 @@ impl Directory for ParkedValue {
     }
 
     fn relay(&self, range: Range<u64>) -> Chunks {
-        self.fetch(range, Intent::Read).map_ok(|piece| vec![piece]).boxed()
+        self.fetch(range, Intent::Read)
+            .map_ok(|piece| vec![piece])
+            .boxed()
     }
 }
 

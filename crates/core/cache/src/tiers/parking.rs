@@ -12,9 +12,7 @@ use tokio::time;
 
 use super::{backup::Backups, heads, round::round};
 use crate::{
-    cache::Cache,
-    capacity::backup_requests::awaits_backup,
-    metadata::catalog::Object,
+    cache::Cache, capacity::backup_requests::awaits_backup, metadata::catalog::Object,
     tier_options::TierOptions,
 };
 
@@ -66,7 +64,8 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             {
                 cache.deletes().park(&object);
             }
-        } else if !residence.is_parked() && options.has_store() && size <= options.store_max_bytes.0 {
+        } else if !residence.is_parked() && options.has_store() && size <= options.store_max_bytes.0
+        {
             let is_urgent = is_pool_deleted && awaits_backup(metadata, &object);
             let lag = unread.max(metadata.backup_lag(&object));
             let Some(lag) = lag.or(is_urgent.then_some(Duration::ZERO)) else {

@@ -62,7 +62,11 @@ impl Restores {
         range: Range<u64>,
     ) -> Option<Chunks> {
         if object.residence.is_parked() && self.is_due(object, range.end - range.start) {
-            self.begin(cache, object, parked::read(cache, pages, object, 0..object.size())?);
+            self.begin(
+                cache,
+                object,
+                parked::read(cache, pages, object, 0..object.size())?,
+            );
         }
         parked::read(cache, pages, object, range)
     }
@@ -126,7 +130,9 @@ impl Restores {
         let (mut pending, version) = (self.lock_in_progress(), parked.version());
         if !pending.contains_key(&version) && pending.len() < MAX_PENDING {
             pending.insert(version, watch::Sender::default());
-            let run = self.clone().run(cache.without_locks(), parked.clone(), bytes);
+            let run = self
+                .clone()
+                .run(cache.without_locks(), parked.clone(), bytes);
             let (write, size) = (parked.write(), parked.size());
             task::spawn(run.instrument(debug_span!("restore", %write, size)));
         }
@@ -168,7 +174,9 @@ async fn restore(cache: &Cache, parked: &Arc<Object>, bytes: Chunks) -> Result<(
     let upload = upload(cache, key, Some(size), ChunkSource::from(bytes)).await?;
     if commit_in_place(cache, upload, parked).await? {
         match parked.origin_record() {
-            Some(record) => metadata.origin_records.retire_if(key, |it| Arc::ptr_eq(it, record)),
+            Some(record) => metadata
+                .origin_records
+                .retire_if(key, |it| Arc::ptr_eq(it, record)),
             None => _ = cache.metrics().tiers.restored.inc(),
         }
     }

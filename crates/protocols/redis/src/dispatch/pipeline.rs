@@ -148,7 +148,9 @@ async fn finish(buffering: Buffering<'_>, begun: Begun<'_>) -> Outcome {
         }
         Begun::Read(readable) if buffering.allows(readable.value_size()) => {
             let is_hit = readable.is_hit(buffering.keyspace);
-            read_small(buffering.keyspace, readable).await.with_hit(is_hit)
+            read_small(buffering.keyspace, readable)
+                .await
+                .with_hit(is_hit)
         }
         Begun::Read(readable) => Outcome::Value {
             hit: Some(readable.is_hit(buffering.keyspace)),

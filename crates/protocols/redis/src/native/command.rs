@@ -22,7 +22,10 @@ pub(crate) async fn run(
 ) -> Result<(BytesFrame, Flow), ErrorReply> {
     let mut command = ControlCommand::parse(args)?;
     match &mut command {
-        ControlCommand::Open { key: name, .. } | ControlCommand::Locate { key: name, .. } | ControlCommand::Page { key: name, .. } | ControlCommand::Fetch { key: name, .. } => {
+        ControlCommand::Open { key: name, .. }
+        | ControlCommand::Locate { key: name, .. }
+        | ControlCommand::Page { key: name, .. }
+        | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;
         }
         ControlCommand::Commit { terms, .. } => {

@@ -56,9 +56,12 @@ pub(crate) async fn run(
         ControlCommand::Locate {
             key, peek: true, ..
         } => location(keyspace.peek_location(&key).await?),
-        ControlCommand::Locate { key, direct, wanted, .. } => {
-            location(keyspace.locate(owned, &key, direct, wanted).await?)
-        }
+        ControlCommand::Locate {
+            key,
+            direct,
+            wanted,
+            ..
+        } => location(keyspace.locate(owned, &key, direct, wanted).await?),
         ControlCommand::Page { key, request } => {
             document(&keyspace.find_page(owned, &key, &request, false)?)
         }

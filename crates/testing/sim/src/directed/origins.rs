@@ -40,7 +40,10 @@ pub(super) async fn changing(world: &Arc<World>) {
         }
         let reads = [(); 3].map(|()| match one_of(&[0, 0, 20_000, 150_000]) {
             0 => send(&any_proxy(), &[b"GET", key]),
-            start => send(&any_proxy(), &[b"GETRANGE", key, start.to_string().as_bytes(), b"-1"]),
+            start => send(
+                &any_proxy(),
+                &[b"GETRANGE", key, start.to_string().as_bytes(), b"-1"],
+            ),
         });
         pause(0, 250).await;
         match range(0, 8) {

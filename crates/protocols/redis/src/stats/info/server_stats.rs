@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use infinicache_cache::{Database, KeyCount, Prefix, TenantUsage};
 use infinicache_tiers::policy::KeyPolicy;
-use infinicache_wire::{cache_report::{OriginReport, StoreReport}, control::ClassUsage};
+use infinicache_wire::{
+    cache_report::{OriginReport, StoreReport},
+    control::ClassUsage,
+};
 
 /// A snapshot of the counters and gauges of the server and the cache.
 #[derive(Clone, Debug, Default)]
