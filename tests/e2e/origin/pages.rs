@@ -206,7 +206,7 @@ async fn objects_that_do_not_fit_leave_the_hot_set_cached() {
 async fn sequential_origins_are_fetched_once_and_count_toward_quotas() {
     let (cluster, server, _files) = start(1, "quota=8MiB", false).await;
     let size = 3 * MIB + 9;
-    for (number, kind) in (1..).zip(["untagged", "chunked", "unranged"]) {
+    for (number, kind) in (1..).zip(["chunked", "untagged", "unranged"]) {
         let key = format!("o/{kind}-{size}");
         assert_eq!(get(cluster.address(), &key).await, Value::new(0, size));
         if number < 3 {
