@@ -287,4 +287,10 @@ async fn warm_fetches_a_prefix_that_old_clients_can_read_too() {
         );
         assert_eq!(get(cluster.address(), &key).await, Value::new(3, size));
     }
+    // The copy of a cold object races with the storing of its empty head.
+    for size in 2 * MIB..2 * MIB + 8 {
+        let key = format!("o/cold-{size}");
+        proxies.all()[0].locate(key.as_bytes()).await.unwrap();
+        assert_eq!(get(cluster.address(), &key).await, Value::new(0, size));
+    }
 }

@@ -82,6 +82,13 @@ pub(crate) async fn commit_in_place(
     let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
     // Lock across all commit attempts. After a delete between two, the first could be recovered.
     let held = cache.lock(&[Bytes::copy_from_slice(object.key())]).await;
+    // An origin's head and the value that it was copied to share a version. The empty head must not
+    // replace that value.
+    let current = cache.metadata().peek(object.key());
+    let is_head = current.is_some_and(|it| it.0.origin_record().is_some());
+    if object.origin_record().is_some() && !is_head {
+        return Ok(false);
+    }
     let options = WriteOptions {
         replaces,
         ..WriteOptions::default()
