@@ -22,7 +22,8 @@ use futures_util::{
 use infinicache_host::{clock, task};
 use infinicache_socket::Stream;
 use infinicache_wire::{
-    ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request, frame::NO_REPLY_ID,
+    ByeReason, Decoder, Frame, FrameError, Kind, MAX_PAYLOAD, Outbox, Reply, Request,
+    frame::NO_REPLY_ID,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -41,9 +42,13 @@ const MAX_FRAMES: usize = 1024;
 /// Maximum bytes of queued replies, including payloads.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Number of queued replies that triggers a write even if there is more to read. Eight units arrive
-/// in about 0.3 ms, which bounds how long a reply waits.
-const BATCH_FRAMES: usize = 8;
+/// Number of queued replies that triggers a write even if there is more to read. Small writes that
+/// arrive together are thus acknowledged together.
+const BATCH_FRAMES: usize = 256;
+
+/// Bytes of requests after which their replies are written even if there is more to read. Eight
+/// full units arrive in about 0.3 ms, which bounds how long a reply waits.
+const BATCH_INPUT: usize = 8 * MAX_PAYLOAD;
 
 /// Bytes of queued replies that trigger a write, so that large units are sent immediately.
 const BATCH_BYTES: usize = 64 << 10;
@@ -120,6 +125,8 @@ pub(crate) struct Link {
     outbox: Outbox,
     /// Total weight of the replies that are waiting for other nodes or for the disk.
     deferred: usize,
+    /// Bytes read since the last write.
+    input: usize,
     /// When the peer last made progress.
     progress: Instant,
 }
@@ -144,6 +151,7 @@ impl Link {
             decoder,
             outbox: Outbox::new(),
             deferred: 0,
+            input: 0,
             progress: clock::now(),
         }
     }
@@ -314,7 +322,9 @@ impl Link {
                 return Poll::Ready(Ok(()));
             }
         }
-        let enough = self.outbox.frames() >= BATCH_FRAMES || self.outbox.remaining() >= BATCH_BYTES;
+        let enough = self.outbox.frames() >= BATCH_FRAMES
+            || self.outbox.remaining() >= BATCH_BYTES
+            || self.input >= BATCH_INPUT && self.outbox.has_remaining();
         if enough && let Poll::Ready(written) = self.poll_write(context) {
             return Poll::Ready(written);
         }
@@ -322,6 +332,7 @@ impl Link {
             let buffer = &mut self.decoder.buffer();
             if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut self.stream), context, buffer)? {
                 self.record_input();
+                self.input = self.input.saturating_add(read);
                 return Poll::Ready(if read > 0 {
                     Ok(())
                 } else {
@@ -345,7 +356,7 @@ impl Link {
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
         let stream = Pin::new(&mut self.stream);
         ready!(poll_write_buf(stream, context, &mut self.outbox))?;
-        self.progress = clock::now();
+        (self.progress, self.input) = (clock::now(), 0);
         Poll::Ready(Ok(()))
     }
 

@@ -48,7 +48,7 @@ use infinicache_wire::{
 
 pub use self::units::StoredUnit;
 use self::{
-    chunk::{Chunk, ChunkState, Owner, Part},
+    chunk::{Chunk, ChunkState, Owner, pack_label, pack_unit},
     deadlines::Deadlines,
     listing::Listing,
     slab::{RECORD_MAX, Slabs},
@@ -212,16 +212,7 @@ impl Store {
         if let ChunkState::Pending { touched, .. } = &mut chunk.state {
             *touched = now;
         }
-        let owner = Owner {
-            chunk: id,
-            part: Part::Unit(number),
-        };
-        // A small unit may be a slice of the decoder's buffer. Copying it releases that buffer.
-        let payload = if bytes.len() <= RECORD_MAX {
-            Payload::Packed(self.slabs.insert(&bytes, owner))
-        } else {
-            Payload::Own(Medium::Memory(bytes))
-        };
+        let payload = pack_unit(&mut self.slabs, id, number, bytes);
         let replaced = chunk.units.put(number, UnitEntry { payload, checksum });
         chunk.weight = chunk.weight + added - removed;
         self.usage.used = self.usage.used + added - removed;
@@ -307,14 +298,7 @@ impl Store {
             return Finish::Full;
         }
 
-        let owner = Owner {
-            chunk: id,
-            part: Part::Label,
-        };
-        let label = match label.len() {
-            1..=RECORD_MAX => Payload::Packed(self.slabs.insert(&label, owner)),
-            _ => Payload::Own(Box::from(&label[..])),
-        };
+        let label = pack_label(&mut self.slabs, id, &label);
         let chunk = self.chunks.entry(id).or_insert_with(|| Chunk {
             units: Units::new(),
             state: ChunkState::Complete {
@@ -349,6 +333,9 @@ impl Store {
         unit: &LabelledUnit,
         checksum: u64,
     ) -> Put {
+        if !self.chunks.contains_key(&id) {
+            return self.insert_complete(id, unit, checksum);
+        }
         if self.is_complete(id, 1) {
             return Put::Stored;
         }
@@ -367,6 +354,28 @@ impl Store {
                 Put::Full
             }
         }
+    }
+
+    /// Inserts a new chunk of one unit that is never pending, which is the usual small write.
+    fn insert_complete(&mut self, id: ChunkId, whole: &LabelledUnit, checksum: u64) -> Put {
+        let (label, unit) = (whole.label(), whole.unit());
+        let weight = CHUNK_OVERHEAD + unit_weight(unit.len() as u64) + label_weight(label.len());
+        if !self.make_room(weight, 0) {
+            return Put::Full;
+        }
+        let payload = pack_unit(&mut self.slabs, id, 0, unit);
+        let chunk = Chunk {
+            units: Units::One(UnitEntry { payload, checksum }),
+            state: ChunkState::Complete {
+                label: pack_label(&mut self.slabs, id, &label),
+                expiry: Expiry::default(),
+            },
+            weight,
+        };
+        self.chunks.insert(id, chunk);
+        self.usage.used += weight;
+        self.usage.complete_chunks += 1;
+        Put::Stored
     }
 
     /// Sets a complete chunk's expiry, unless a later change is known. Returns whether it exists.

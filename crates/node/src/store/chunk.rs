@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use infinicache_wire::{
     ChunkId,
     footprint::{CHUNK_OVERHEAD, UNIT_OVERHEAD},
@@ -9,8 +10,8 @@ use infinicache_wire::{
 };
 
 use super::{
-    slab::Place,
-    units::{Payload, UnitEntry, Units},
+    slab::{Place, RECORD_MAX, Slabs},
+    units::{Medium, Payload, UnitEntry, Units},
 };
 
 #[derive(Debug)]
@@ -33,6 +34,35 @@ pub(super) struct Owner {
 pub(super) enum Part {
     Label,
     Unit(u32),
+}
+
+/// Stores unit `number` of a chunk: in a slab if it is small.
+pub(super) fn pack_unit(
+    slabs: &mut Slabs<Owner>,
+    chunk: ChunkId,
+    number: u32,
+    bytes: Bytes,
+) -> Payload<Medium> {
+    let part = Part::Unit(number);
+    // A small unit may be a slice of the decoder's buffer. Copying it releases that buffer.
+    if bytes.len() <= RECORD_MAX {
+        Payload::Packed(slabs.insert(&bytes, Owner { chunk, part }))
+    } else {
+        Payload::Own(Medium::Memory(bytes))
+    }
+}
+
+/// Stores the label of a chunk: in a slab if it is small.
+pub(super) fn pack_label(
+    slabs: &mut Slabs<Owner>,
+    chunk: ChunkId,
+    label: &[u8],
+) -> Payload<Box<[u8]>> {
+    let part = Part::Label;
+    match label.len() {
+        1..=RECORD_MAX => Payload::Packed(slabs.insert(label, Owner { chunk, part })),
+        _ => Payload::Own(label.into()),
+    }
 }
 
 impl Chunk {
