@@ -12,9 +12,10 @@ use std::{iter, pin::pin, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt,
+    FutureExt, StreamExt,
     future::{join, join_all},
     poll,
+    stream::FuturesOrdered,
 };
 use infinicache_cache::Keyspace;
 use infinicache_connection::{Connection, Error, Input, Output};
@@ -48,6 +49,10 @@ use crate::{
 /// Maximum size in bytes of a value that is buffered for a slow client. Up to this size, the value
 /// uses less memory than the state needed to read it later.
 const MAX_BUFFERED_WHEN_BEHIND: u64 = 512;
+
+/// Maximum length in bytes of a value that an event loop sends. For longer ones the copy costs more
+/// than scheduling, and the workers can use more cores.
+const MAX_ON_EVENT_LOOP: u64 = 256 << 10;
 
 /// A command that has run as far as it can without a node.
 enum Begun<'a> {
@@ -232,7 +237,7 @@ pub(crate) fn answer_cached<R: Input, W: Output>(
             session.record_slow_log(spec, &command.args, command.count);
             true
         }
-        Some(Begun::Read(readable)) => {
+        Some(Begun::Read(readable)) if readable.length() <= MAX_ON_EVENT_LOOP => {
             let Some(bytes) = readable.cached_stripe(keyspace) else {
                 return false;
             };
@@ -282,9 +287,14 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
             return Ok(Flow::Immediate);
         }
         Ran::Stripe(bytes) => {
+            let is_short = bytes.len() as u64 <= MAX_ON_EVENT_LOOP;
             answer_stripe(session, spec.name, bytes);
             session.record_slow_log(spec, &command.args, command.count);
-            return Ok(Flow::Immediate);
+            return Ok(if is_short {
+                Flow::Immediate
+            } else {
+                Flow::Continue
+            });
         }
         Ran::Waited(first, rest) => (first, rest),
     };
@@ -426,7 +436,9 @@ async fn run_concurrently<R: Input, W: Output>(
         let begun = begin(buffering, spec, *verb, &command.args).await;
         finish(buffering, begun).await
     });
-    let (first, rest) = join(first, join_all(rest)).await;
+    // Unlike `join_all`, this polls only the commands whose nodes have replied.
+    let rest = rest.collect::<FuturesOrdered<_>>().collect::<Vec<_>>();
+    let (first, rest) = join(first, rest).await;
     Ran::Waited(first, others.into_iter().zip(rest).collect())
 }
 

@@ -4,7 +4,7 @@
 //! share all connections still wake each other every few commands, which takes CPU from clients on
 //! the same machine. So a connection that has only read cached values for a while moves to an event
 //! loop: a single thread that polls all of its connections. It moves back with the first command
-//! that needs anything else, so an event loop never waits for a node or sends more than one stripe.
+//! that needs anything else, so an event loop never waits for a node or sends a large value.
 
 use std::{
     io,
