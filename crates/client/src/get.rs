@@ -11,7 +11,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{
     Error as EngineError, Holders, Pool, Reader,
-    read::{fetch, reserve, stripe_memory},
+    read::{fetch, read_into, reserve, stripe_memory},
 };
 use infinicache_remote::{Found, LeaderClient, LocatedValue};
 
@@ -166,8 +166,7 @@ impl Client {
         let mut relocator = Relocator::new(proxy, key, deadline);
         loop {
             check_fits(found.located().size)?;
-            let reader = Reader::new(proxy.clone(), found.clone(), range.clone());
-            match read_to_slice(reader.eager(), buffer, deadline).await {
+            match read_into(proxy, &found, start, buffer, deadline).await {
                 Ok(length) => return Ok(length),
                 Err(error) => found = relocator.after(&found, error).await?,
             }
@@ -295,22 +294,6 @@ pub(crate) async fn read_found(
             Err(error) => found = relocator.after(&found, error).await?,
         }
     }
-}
-
-/// Copies all of `reader`, which must fit, into `buffer`. Returns the number of bytes.
-async fn read_to_slice(
-    mut reader: Reader<LeaderClient>,
-    buffer: &mut [u8],
-    deadline: Duration,
-) -> Result<usize, EngineError> {
-    let mut length = 0;
-    while reader.remaining() > 0 {
-        for piece in next_pieces(&mut reader, deadline).await? {
-            buffer[length..][..piece.len()].copy_from_slice(&piece);
-            length += piece.len();
-        }
-    }
-    Ok(length)
 }
 
 /// Reads a range into a newly allocated buffer.

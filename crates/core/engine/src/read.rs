@@ -1,12 +1,17 @@
 //! Reads a value from k of its k+p chunks, one stripe after another.
 //!
-//! `fetch` retrieves the wanted units of one stripe, and is also used for rebuilding. `part` puts
-//! the [hot cache](crate::hot_cache) in front of it. A [`Reader`]
-//! prefetches a few stripes while memory is plentiful, and otherwise fetches only on demand. An
-//! eager reader yields each unit of the first stripe as it arrives, so the caller can forward it
-//! while later units are still in flight.
+//! A [`Reader`] streams a range. It prefetches a few stripes while memory is plentiful, and
+//! otherwise fetches only on demand. An eager reader yields each unit of the first stripe as it
+//! arrives, so the caller can forward it while later units are still in flight.
+//!
+//! - `fetch` retrieves the wanted units of one stripe, and is also used for rebuilding.
+//! - `part` puts the [hot cache](crate::hot_cache) in front of it.
+//! - `into_slice` fills the caller's buffer instead of streaming.
+//! - `memory` bounds the stripes in flight.
 
 mod fetch;
+mod into_slice;
+mod memory;
 mod part;
 
 use std::{
@@ -14,57 +19,27 @@ use std::{
     future::{Future, ready},
     ops::Range,
     pin::Pin,
-    time::Duration,
 };
 
 use bytes::Bytes;
-use infinicache_erasure::{Geometry, UNIT_MAX};
-use infinicache_host::{clock, task};
+use infinicache_erasure::Geometry;
+use infinicache_host::task;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::fetch::fetch;
+pub(crate) use self::memory::window;
 use self::part::StripePart;
+pub use self::{
+    fetch::fetch,
+    into_slice::read_into,
+    memory::{reserve, stripe_memory},
+};
 use crate::{
-    budget::{Budget, Reservation},
+    budget::Reservation,
     error::Error,
     hot_cache::{HotCache, StripeId},
-    mux::MEMBER_CREDIT,
     pool::{Holders, Pool},
 };
-
-/// The maximum wait for buffer memory.
-const MEMORY_DEADLINE: Duration = Duration::from_secs(60);
-
-/// Reserves `bytes` from `budget`, waiting for up to a minute.
-///
-/// # Errors
-///
-/// [`Error::TimedOut`] if the memory does not become available.
-pub async fn reserve(budget: &Budget, bytes: usize) -> Result<Reservation, Error> {
-    let reserved = clock::within(MEMORY_DEADLINE, budget.reserve(bytes)).await;
-    reserved.ok_or_else(|| Error::TimedOut("waiting for buffer memory".into()))
-}
-
-/// The target number of bytes in flight per value. `WINDOW` bounds the resulting number of stripes.
-///
-/// With two stripes of ten units, the nodes and the proxy occasionally wait for each other. Three
-/// make a 10 MiB read 10% faster, and a fourth adds nothing. Narrow codes need more stripes for the
-/// same effect, but any beyond a member's credit would only queue.
-const WINDOW_BYTES: usize = 5 << 20;
-const WINDOW: (usize, usize) = (3, MEMBER_CREDIT / UNIT_MAX);
-
-/// Returns the window size in stripes: how many a reader holds or prefetches while memory is
-/// plentiful, and how many a writer sends ahead of their acknowledgements.
-pub(crate) fn window(geometry: &Geometry) -> usize {
-    let stripe = geometry.code().data() * UNIT_MAX;
-    (WINDOW_BYTES / stripe).clamp(WINDOW.0, WINDOW.1)
-}
-
-/// Returns the worst-case memory for one stripe in bytes, including all parity units.
-pub fn stripe_memory(geometry: &Geometry) -> usize {
-    geometry.unit() * geometry.code().width()
-}
 
 type Pending<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 

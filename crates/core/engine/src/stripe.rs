@@ -128,15 +128,23 @@ impl FetchPlan {
     }
 
     /// Marks and returns the units that have become late by `now`.
-    pub(crate) fn mark_late(&mut self, now: Instant) -> Vec<usize> {
+    ///
+    /// If they are more than the parity can replace, the cause is probably the reader's own link,
+    /// which more requests would only slow down. They then become late at `later` instead.
+    pub(crate) fn mark_late(&mut self, now: Instant, later: Instant) -> Vec<usize> {
         let is_late = |unit: &Unit| matches!(unit, Unit::Requested { late_at } if *late_at <= now);
         let late: Vec<usize> = (0..self.units.len())
             .filter(|&index| is_late(&self.units[index]))
             .collect();
+        let is_congested = late.len() > self.units.len() - self.need;
         for &index in &late {
-            self.units[index] = Unit::Late;
+            self.units[index] = if is_congested {
+                Unit::Requested { late_at: later }
+            } else {
+                Unit::Late
+            };
         }
-        late
+        if is_congested { Vec::new() } else { late }
     }
 
     /// Returns the earliest time at which a requested unit becomes late.
@@ -252,12 +260,29 @@ mod tests {
         for index in [0, 1, 2] {
             plan.received(index);
         }
-        assert_eq!(plan.mark_late(late_at - Duration::from_millis(1)), [0; 0]);
+        assert_eq!(
+            plan.mark_late(late_at - Duration::from_millis(1), late_at),
+            [0; 0]
+        );
         assert_eq!(plan.next_late(), Some(late_at));
-        assert_eq!(plan.mark_late(late_at), [3]);
+        assert_eq!(plan.mark_late(late_at, late_at), [3]);
         assert_eq!(plan.next_requests(soon()), [4]);
         plan.received(3);
         assert_eq!(plan.status(), FetchStatus::Complete);
+    }
+
+    #[test]
+    fn congestion_is_not_hedged() {
+        let mut plan = plan([Holder::Quick; 6]);
+        let (late_at, later) = (soon(), soon() + Duration::from_secs(1));
+        plan.next_requests(late_at);
+        plan.received(0);
+        assert_eq!(plan.mark_late(late_at, later), [0; 0]);
+        assert_eq!(plan.next_requests(later), [0; 0]);
+        assert_eq!(plan.next_late(), Some(later));
+        plan.received(1);
+        assert_eq!(plan.mark_late(later, later), [2, 3]);
+        assert_eq!(plan.next_requests(later), [4, 5]);
     }
 
     #[test]
@@ -333,7 +358,7 @@ mod tests {
             for _round in 0..20 {
                 let now = Instant::now();
                 let asks = plan.next_requests(now);
-                plan.mark_late(now);
+                plan.mark_late(now, now);
                 for index in asks {
                     prop_assert!(!asked.contains(&index), "unit requested twice");
                     asked.push(index);

@@ -2,6 +2,7 @@
 
 use std::{
     future::Future,
+    ops::Range,
     pin::{Pin, pin},
     time::{Duration, Instant},
 };
@@ -93,6 +94,22 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             unreachable: 0,
             deadline: now + STRIPE_DEADLINE,
         }
+    }
+
+    /// Prepares to fetch the units that overlap `range` of a stripe. Also returns the range that
+    /// they cover.
+    pub(super) fn of_range(
+        pool: &P,
+        found: &F,
+        stripe: u32,
+        range: &Range<usize>,
+    ) -> (Self, Range<usize>) {
+        let geometry = found.geometry();
+        let unit = geometry.unit_len(stripe, 0);
+        let wanted = range.start / unit..range.end.div_ceil(unit);
+        let covered = wanted.start * unit..geometry.stripe_len(stripe).min(wanted.end * unit);
+        let fetch = Self::new(pool.clone(), found.clone(), stripe, wanted.collect());
+        (fetch, covered)
     }
 
     /// Returns the next wanted unit and any consecutive ones that have arrived. The result is empty
@@ -255,7 +272,8 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     /// Marks late members as slow, so that other units are requested instead.
     fn hedge(&mut self) {
         let now = clock::now();
-        for index in self.plan.mark_late(now) {
+        let later = self.pool.late_at(self.found.level());
+        for index in self.plan.mark_late(now, later) {
             self.pool.note(Incident::Hedged);
             if let Some(member) = self.members[index] {
                 self.pool.latencies().was_late(member, now);

@@ -95,16 +95,8 @@ impl<P: Pool> StripePart<P> {
         result.await.expect("the flight has sent its result")
     }
 
-    /// Prepares to fetch the units that overlap `range`. Also returns the range that they cover.
     fn fetch(&self, range: &Range<usize>) -> (Fetch<P, P::Value>, Range<usize>) {
-        let geometry = self.found.geometry();
-        let unit = geometry.unit_len(self.stripe, 0);
-        let wanted = range.start / unit..range.end.div_ceil(unit);
-        let end = geometry.stripe_len(self.stripe).min(wanted.end * unit);
-        let covered = wanted.start * unit..end;
-        let (pool, found) = (self.pool.clone(), self.found.clone());
-        let fetch = Fetch::new(pool, found, self.stripe, wanted.collect());
-        (fetch, covered)
+        Fetch::of_range(&self.pool, &self.found, self.stripe, range)
     }
 
     fn into_output(self) -> Output {

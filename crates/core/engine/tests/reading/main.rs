@@ -6,7 +6,7 @@ mod support;
 
 use std::time::Duration;
 
-use infinicache_engine::{Error, Holders, Incident, Pool, Reader};
+use infinicache_engine::{Error, Holders, Incident, Pool, Reader, read::read_into};
 use proptest::prelude::*;
 use support::{
     Behavior, FakeFound, FakePool, assert_nothing_buffered, get, get_range, put, stripe, value,
@@ -36,6 +36,32 @@ fn without(found: &FakeFound, chunks: &[usize]) -> FakeFound {
     let mut found = found.clone();
     chunks.iter().for_each(|&chunk| found.members[chunk] = None);
     found
+}
+
+#[tokio::test]
+async fn read_into_fills_the_buffer_from_any_offset() {
+    // The second budget allows only one stripe at a time.
+    for budget in [1 << 30, stripe(3)] {
+        let (pool, value) = (
+            FakePool::with_budget("2+1", 0, budget),
+            value(11 * stripe(2) + 77),
+        );
+        let found = without(&put(&pool, "key", &value).await.unwrap(), &[1]);
+        let size = value.len();
+        for (offset, length) in [
+            (0, size + 9),
+            (300_000, 600_000),
+            (size - 1, 5),
+            (size + 1, 5),
+            (7, 0),
+        ] {
+            let mut buffer = vec![0; length];
+            let timeout = Duration::from_secs(600);
+            let read = read_into(&pool, &found, offset as u64, &mut buffer, timeout).await;
+            assert!(buffer[..read.unwrap()] == value[offset.min(size)..size.min(offset + length)]);
+        }
+        assert_nothing_buffered(&pool).await;
+    }
 }
 
 #[test]
