@@ -11,7 +11,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{
     Error as EngineError, Holders, Pool,
-    read::{fetch, reserve, stripe_memory},
+    read::{fetch, read_into, reserve, stripe_memory},
 };
 use infinicache_remote::{Found, LeaderClient, LocatedValue, ValueReader};
 
@@ -166,8 +166,13 @@ impl Client {
         let mut relocator = Relocator::new(proxy, key, deadline);
         loop {
             check_fits(found.located().size)?;
-            let reader = ValueReader::new(proxy, key, &found, range.clone(), deadline);
-            match read_to_slice(reader.eager(), buffer, deadline).await {
+            let read = if found.located().record.is_some() {
+                let reader = ValueReader::new(proxy, key, &found, range.clone(), deadline);
+                read_to_slice(reader.eager(), buffer, deadline).await
+            } else {
+                read_into(proxy, &found, start, buffer, deadline).await
+            };
+            match read {
                 Ok(length) => return Ok(length),
                 Err(error) => found = relocator.after(&found, error).await?,
             }

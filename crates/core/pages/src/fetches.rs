@@ -115,6 +115,9 @@ impl Pages {
         };
         let mut filling = self.begin_part(record, index, whole.clone());
         let flight = filling.flight.clone();
+        // Take the memory now if possible, or the reader's own read-ahead would get it first.
+        let length = whole.end - whole.start;
+        let share = share.or_else(|| self.memory().take_now(filling.origin, length));
         task::spawn(async move {
             filling.is_optional = lease.is_none();
             if filling.reserve_with(share).await.is_err() {

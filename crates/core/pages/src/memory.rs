@@ -54,12 +54,17 @@ impl Memory {
         self.try_take(origin, bytes, true)
     }
 
+    /// Takes a share for a page that a reader needs, unless that has to wait.
+    pub(crate) fn take_now(self: &Arc<Self>, origin: u64, bytes: u64) -> Option<Share> {
+        self.try_take(origin, bytes, false)
+    }
+
     /// Takes a share. Every share is released in bounded time, so this needs no deadline.
     pub(crate) async fn take(self: &Arc<Self>, origin: u64, bytes: u64) -> Share {
         let mut waiting = None;
         loop {
             let released = self.released.notified();
-            if let Some(share) = self.try_take(origin, bytes, false) {
+            if let Some(share) = self.take_now(origin, bytes) {
                 return share;
             }
             waiting.get_or_insert_with(|| Waiting::new(self, origin));

@@ -52,7 +52,7 @@ pub(super) async fn changing(world: &Arc<World>) {
                 kill_proxy(world, &any_proxy());
                 start_proxy(world);
             }
-            5 => kill_node(world, &instances(world)[0]),
+            5 if let Some(node) = instances(world).first() => kill_node(world, node),
             _ => {}
         }
         for read in reads {
