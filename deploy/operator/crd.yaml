@@ -521,8 +521,100 @@ spec:
                         URL to fetch on a miss, such as s3://BUCKET/{key}, where {key} is the key
                         without the prefix
                       maxLength: 1024
-                      pattern: ^(s3|gs|az|https?)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*$
+                      pattern: >-
+                        ^((s3|gs|az)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*|https?://[^\s/@{?]+[/?][^\s#]*\{key\}[^\s#]*)$
                       type: string
+                    originAnonymous:
+                      description: Sends unsigned requests, for a public bucket
+                      type: boolean
+                    originConcurrency:
+                      description: >-
+                        Maximum number of concurrent requests from each proxy to the origin. Defaults
+                        to 64
+                      format: int32
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                    originCredentialsSecretRef:
+                      description: Credentials for the origin's object store, as NAME=VALUE lines
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    originEndpoint:
+                      description: URL of the origin's object store, such as http://minio:9000
+                      maxLength: 1024
+                      pattern: ^https?://[^\s@?#]+$
+                      type: string
+                    originHeadersSecretRef:
+                      description: "Headers for the origin's web server, as \"Name: value\" lines"
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    originProxy:
+                      description: HTTP proxy for the origin, such as http://proxy:3128, or none
+                      maxLength: 270
+                      pattern: ^(none|http://[^\s/@?#]+/?)$
+                      type: string
+                    originRedirectHosts:
+                      description: "Hosts to which the origin may redirect: HOST, HOST:PORT or *.DOMAIN"
+                      items:
+                        maxLength: 260
+                        pattern: ^(\*\.)?[-._:a-zA-Z0-9\[\]]+$
+                        type: string
+                      maxItems: 16
+                      type: array
+                    originRegion:
+                      description: Region of the origin's S3 bucket
+                      pattern: ^[-_a-zA-Z0-9]{1,64}$
+                      type: string
+                    originTimeout:
+                      description: How long the origin may send nothing. Defaults to 10s
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "originTimeout: a duration such as 90s, 1h30m or 7d, from 1ms to 1h"
+                        rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) > duration('0s') && duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    originTokenSecretRef:
+                      description: Bearer token for the origin's web server
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
                     parkAfter:
                       description: Overrides store.parkAfter
                       maxLength: 40
@@ -546,6 +638,15 @@ spec:
                         rule: >-
                           self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
                           *([kmgtp]i?b?|e[+]?[0-9]+))$')
+                    staleIfError:
+                      description: How long after its ttl a value may still be read while the origin is down
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "staleIfError: a duration such as 90s, 1h30m or 7d, greater than 0"
+                        rule: >-
+                          self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$') && self.matches('[1-9]')
                     ttl:
                       description: Time to live of values that are stored without one
                       maxLength: 40
@@ -589,6 +690,26 @@ spec:
                   required:
                   - prefix
                   type: object
+                  x-kubernetes-validations:
+                  - message: originProxy, originConcurrency, originTimeout and staleIfError require origin
+                    rule: >-
+                      has(self.origin) || !(has(self.originProxy) || has(self.originConcurrency) ||
+                      has(self.originTimeout) || has(self.staleIfError))
+                  - message: >-
+                      originEndpoint, originRegion, originCredentialsSecretRef and originAnonymous
+                      require an s3://, gs:// or az:// origin
+                    rule: >-
+                      has(self.origin) && !self.origin.startsWith('http') ||
+                      !(has(self.originEndpoint) || has(self.originRegion) || has(self.originCredentialsSecretRef) ||
+                      has(self.originAnonymous))
+                  - message: >-
+                      originTokenSecretRef, originHeadersSecretRef and originRedirectHosts require an
+                      http:// or https:// origin
+                    rule: >-
+                      has(self.origin) && self.origin.startsWith('http') ||
+                      !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) || has(self.originRedirectHosts))
+                  - message: originAnonymous cannot be combined with originCredentialsSecretRef
+                    rule: "!(has(self.originCredentialsSecretRef) && has(self.originAnonymous) && self.originAnonymous)"
                 maxItems: 64
                 type: array
                 x-kubernetes-list-map-keys:

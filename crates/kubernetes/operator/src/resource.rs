@@ -18,6 +18,7 @@ pub mod access;
 pub mod crd;
 pub mod idle;
 pub mod nodes;
+pub mod origin;
 pub mod proxies;
 pub mod schema;
 pub mod status;

@@ -1,5 +1,7 @@
 //! Renders the Secrets that proxies mount, and the environment variables that point to them.
 
+use std::collections::BTreeSet;
+
 use infinicache_manifests::{
     Map, map,
     proxy::{REDIS_PORT, SECRETS},
@@ -7,7 +9,7 @@ use infinicache_manifests::{
 use serde_json::{Value, json};
 
 use super::Desired;
-use crate::resource::access::Authentication;
+use crate::resource::{access::Authentication, origin::SecretKey};
 
 /// The proxy's TLS port. The port of the Service is the same with and without TLS.
 pub(crate) const TLS_PORT: u16 = 6390;
@@ -78,10 +80,19 @@ impl Desired<'_> {
                 ("INFINICACHE_TLS_ONLY", "true"),
             ]));
         }
+        let origins = self.origin_secrets().into_iter();
+        sources.extend(origins.map(|it| source(&it.name, &it.key, &it.path(), false)));
         ProxyAccess {
             volume: json!({ "projected": { "defaultMode": MODE, "sources": sources } }),
             variables,
         }
+    }
+
+    /// Returns the keys that the policies' origins use. A volume cannot have a path twice.
+    fn origin_secrets(&self) -> BTreeSet<&SecretKey> {
+        let policies = self.cache.spec.policies.iter().flatten();
+        let secrets = policies.flat_map(|it| it.origin_fields.secrets());
+        secrets.map(|(_, secret)| secret).collect()
     }
 
     /// Returns the names of the user-provided Secrets that pods need.
@@ -103,6 +114,7 @@ impl Desired<'_> {
         }
         let store = self.cache.spec.store.as_ref();
         names.extend(store.and_then(|it| Some(it.secret_ref.as_ref()?.name.clone())));
+        names.extend(self.origin_secrets().iter().map(|it| it.name.clone()));
         names.sort();
         names.dedup();
         names

@@ -1,10 +1,12 @@
 //! The `store` and `policies` sections of the spec.
 
+use infinicache_origin::redact_url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
     access::SecretName,
+    origin::{OriginFields, origin_rules},
     schema::{date, delay, lifetime, size},
     units::{FieldKind, InvalidField},
 };
@@ -77,6 +79,7 @@ impl BackingStore {
 /// Settings for the keys with a given prefix.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = origin_rules()))]
 pub struct PrefixPolicy {
     /// Key prefix. The longest matching prefix applies
     #[schemars(length(max = 256), regex(pattern = r"^([!$-~][!-~]*)?$"))]
@@ -101,9 +104,18 @@ pub struct PrefixPolicy {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 1024),
-        regex(pattern = r"^(s3|gs|az|https?)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*$")
+        regex(
+            pattern = r"^((s3|gs|az)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*|https?://[^\s/@{?]+[/?][^\s#]*\{key\}[^\s#]*)$"
+        )
     )]
     pub origin: Option<String>,
+
+    #[serde(flatten)]
+    #[allow(
+        missing_docs,
+        reason = "the text would replace the policy's description in the CRD"
+    )]
+    pub origin_fields: OriginFields,
 
     /// Node class that new values are written to
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -145,14 +157,25 @@ impl PrefixPolicy {
     ///
     /// Fails if a setting is invalid.
     pub fn line(&self) -> Result<String, InvalidField> {
+        check_word("policies: prefix", &self.prefix)?;
+        let schemes = ["s3://", "gs://", "az://", "http://", "https://"];
+        if let Some(origin) = &self.origin
+            && !schemes.iter().any(|it| origin.starts_with(it))
+        {
+            let field = format!("policies: {}*: origin", self.prefix);
+            let reason = "expected an s3://, gs://, az://, http:// or https:// URL";
+            return Err(InvalidField::new(&field, &redact_url(origin), reason));
+        }
         let mut line = format!("{}*", self.prefix);
         for (name, kind, value) in self.clone().settings() {
             if let Some(value) = value {
                 let field = format!("policies: {}*: {name}", self.prefix);
-                line += &format!(" {name}={}", kind.for_proxy(&field, value)?);
+                let value = kind.for_proxy(&field, value)?;
+                check_word(&field, &value)?;
+                line += &format!(" {name}={value}");
             }
         }
-        Ok(line + "\n")
+        Ok(line + &self.origin_fields.words(&self.prefix)? + "\n")
     }
 
     /// Parses a line of a policy file.
@@ -165,6 +188,7 @@ impl PrefixPolicy {
             .into();
         let mut policy = Self {
             prefix,
+            origin_fields: OriginFields::from_line(line),
             ..Self::default()
         };
         for (name, _, value) in policy.settings() {
@@ -190,4 +214,14 @@ impl PrefixPolicy {
             ("until", Date, &mut self.until),
         ]
     }
+}
+
+/// Rejects text that would start another setting or line. The schema's patterns are not enough,
+/// because proxies also split at white space outside ASCII.
+fn check_word(field: &str, value: &str) -> Result<(), InvalidField> {
+    if value.contains(char::is_whitespace) {
+        let reason = "must not contain white space";
+        return Err(InvalidField::new(field, &redact_url(value), reason));
+    }
+    Ok(())
 }
