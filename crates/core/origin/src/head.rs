@@ -125,6 +125,41 @@ fn date(headers: &HeaderMap, name: HeaderName) -> Option<u64> {
     Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
 
+/// Parses `Name: value` lines as the headers of a response, and checks what callers rely on.
+///
+/// # Panics
+///
+/// If the result is inconsistent.
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+pub fn check_response_headers(bytes: &[u8]) {
+    let header = |line: &[u8]| {
+        let (name, value) = line.split_at(line.iter().position(|it| *it == b':')?);
+        let value = hyper::header::HeaderValue::from_bytes(&value[1..]).ok()?;
+        Some((HeaderName::from_bytes(name).ok()?, value))
+    };
+    let lines = bytes.split(|it| *it == b'\n').take(100);
+    let headers: HeaderMap = lines.filter_map(header).collect();
+    let _ = retry_after(&headers);
+    for status in [StatusCode::OK, StatusCode::PARTIAL_CONTENT] {
+        for decodes in [false, true] {
+            let Ok(Head { info, part, .. }) = Head::parse(status, &headers, decodes) else {
+                continue;
+            };
+            if let Some(part) = part {
+                assert!(!part.is_empty() && info.size.is_none_or(|it| part.end <= it));
+            }
+            if info.access == Access::Ranges {
+                assert!(info.size.is_some() && info.strong_etag().is_some());
+            }
+            let mut texts = [&info.etag, &info.content_type, &info.content_encoding]
+                .into_iter()
+                .flatten();
+            assert!(texts.all(|it| it.is_ascii() && it.len() <= MAX_HEADER_LEN));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
@@ -152,6 +187,13 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn parsed_headers_are_consistent(
+            text in "((etag: (W/)?\"[aé]?\"|content-length: [0-9]|content-range: bytes [0-9]-[0-9]/[0-9]|accept-ranges: bytes|content-encoding: (gzip|br)|retry-after: 1e[0-9]{1,3})\n){0,5}",
+        ) {
+            check_response_headers(text.as_bytes());
+        }
 
         #[test]
         fn content_range_lies_within_the_object(

@@ -114,16 +114,19 @@ impl HttpPool {
     /// Creates a pool. Without `proxy`, it uses `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
     pub fn new(proxy: Option<&Proxy>) -> Self {
         let variable = |name: &str| {
-            let value = env::var(name).or_else(|_| env::var(name.to_ascii_lowercase()));
-            value.unwrap_or_default()
+            let value = env::var(name).ok().filter(|it| !it.is_empty());
+            value.unwrap_or_else(|| env::var(name.to_ascii_lowercase()).unwrap_or_default())
         };
+        let exceptions = variable("NO_PROXY");
         let proxies = match proxy {
             Some(Proxy(Some(url))) => Matcher::builder().all(url.to_string()),
             Some(Proxy(None)) => Matcher::builder(),
+            // The matcher applies `*` to names, but not to IP addresses.
+            None if exceptions.split(',').any(|it| it.trim() == "*") => Matcher::builder(),
             None => Matcher::builder()
                 .http(variable("HTTP_PROXY"))
                 .https(variable("HTTPS_PROXY"))
-                .no(variable("NO_PROXY")),
+                .no(exceptions),
         };
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);

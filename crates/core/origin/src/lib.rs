@@ -43,6 +43,8 @@ mod web;
 
 pub use hyper::StatusCode;
 
+#[cfg(fuzzing)]
+pub use crate::head::check_response_headers;
 pub use crate::{
     body::Body,
     config::{OriginConfig, OriginSettings},

@@ -211,7 +211,8 @@ fn build(
         "s3" => {
             use AmazonS3ConfigKey as Key;
             let mut builder = configure!(AmazonS3Builder,
-                inherit: [Key::Region, Key::Endpoint, Key::S3Endpoint, Key::VirtualHostedStyleRequest],
+                inherit: [Key::Region, Key::Endpoint, Key::S3Endpoint, Key::VirtualHostedStyleRequest,
+                    Key::WebIdentityTokenFile, Key::StsEndpoint],
                 endpoint: Key::S3Endpoint, anonymous: Key::SkipSignature);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_role = has(Key::RoleArn) && has(Key::WebIdentityTokenFile);
@@ -251,7 +252,7 @@ fn build(
 
 /// Parses `NAME=VALUE` lines, as in an environment file or an AWS credentials file with one
 /// profile. A JSON document is the key of a Google service account.
-fn variables<K: FromStr>(text: &str) -> Result<Vec<(K, &str)>, OriginError> {
+fn variables<K: FromStr + AsRef<str>>(text: &str) -> Result<Vec<(K, &str)>, OriginError> {
     if text.trim_start().starts_with('{')
         && let Ok(key) = "google_service_account_key".parse()
     {
@@ -260,14 +261,27 @@ fn variables<K: FromStr>(text: &str) -> Result<Vec<(K, &str)>, OriginError> {
     let mut lines = secrets::lines(text).peekable();
     lines.next_if(|(_, line)| line.starts_with('['));
     let parse = |(number, line)| {
-        variable(line).ok_or_else(|| {
-            OriginError::config(format!(
-                "origin-credentials-file: line {number}: expected NAME=VALUE with one of the \
-                 store's variables"
-            ))
-        })
+        let reason = match variable::<K>(line) {
+            Some((key, value)) if !exposes_file(key.as_ref()) => return Ok((key, value)),
+            Some(_) => "set this variable in the environment instead",
+            None => "expected NAME=VALUE with one of the store's variables",
+        };
+        let message = format!("origin-credentials-file: line {number}: {reason}");
+        Err(OriginError::config(message))
     };
     lines.map(parse).collect()
+}
+
+/// Returns whether a variable names a file, or the server that its content is sent to. Whoever
+/// supplies an origin's credentials must not get at the other files of this process.
+fn exposes_file(name: &str) -> bool {
+    let endings = [
+        "_file",
+        "_sts",
+        "service_account",
+        "application_credentials",
+    ];
+    endings.iter().any(|it| name.ends_with(it))
 }
 
 fn variable<K: FromStr>(line: &str) -> Option<(K, &str)> {

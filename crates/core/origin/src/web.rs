@@ -171,6 +171,23 @@ impl WebServer {
     }
 }
 
+/// Forgets an object's link when it is dropped, which also covers a request that times out.
+struct UnconfirmedLink<'a>(&'a WebServer, Option<&'a str>);
+
+impl UnconfirmedLink<'_> {
+    fn confirm(&mut self) {
+        self.1 = None;
+    }
+}
+
+impl Drop for UnconfirmedLink<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = self.1 {
+            self.0.set_link(name, None);
+        }
+    }
+}
+
 #[async_trait]
 impl Source for WebServer {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
@@ -180,15 +197,14 @@ impl Source for WebServer {
             && !request.is_recheck
             && let Some(target) = self.link(name)
         {
-            match self.send_to(&target, request).await {
-                Ok(response)
-                    if response.status().is_success()
-                        || response.status() == StatusCode::TOO_MANY_REQUESTS =>
-                {
-                    return Ok(response);
-                }
-                // Servers report an expired link with many different statuses.
-                _ => self.set_link(name, None),
+            let mut link = UnconfirmedLink(self, Some(name));
+            // Servers report an expired link with many different statuses.
+            if let Ok(response) = self.send_to(&target, request).await
+                && (response.status().is_success()
+                    || response.status() == StatusCode::TOO_MANY_REQUESTS)
+            {
+                link.confirm();
+                return Ok(response);
             }
         }
         let mut target = Target {

@@ -1,5 +1,7 @@
 //! Reads from local servers and directories that misbehave.
 
+mod connections;
+
 use std::{
     fs,
     io::Write,
@@ -383,5 +385,28 @@ async fn signed_link_is_reused_until_it_expires() {
     let origin = open(&format!("http://{}/{{key}}", server.await));
     for _ in 0..3 {
         assert_eq!(read(&origin, 0..10, Some("\"1\"")).await.unwrap(), DATA);
+    }
+}
+
+#[test]
+fn credentials_file_cannot_name_another_file() {
+    let keys = "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().display();
+    for (scheme, first, name) in [
+        ("s3", keys, "AWS_WEB_IDENTITY_TOKEN_FILE"),
+        ("s3", keys, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+        ("s3", keys, "AWS_ENDPOINT_URL_STS"),
+        ("gs", "\n", "GOOGLE_SERVICE_ACCOUNT_PATH"),
+        ("gs", "\n", "GOOGLE_APPLICATION_CREDENTIALS"),
+        ("az", "\n", "AZURE_FEDERATED_TOKEN_FILE"),
+    ] {
+        fs::write(&file, format!("{first}\n{name}={path}")).unwrap();
+        let config = format!(
+            "{scheme}://b/{{key}} origin-endpoint=http://127.0.0.1:1 origin-credentials-file={path}"
+        );
+        let opened = Origins::default().open(&config.parse().unwrap());
+        let error = opened.expect_err(name).to_string();
+        assert!(error.contains("line 3: set this"), "{name}: {error}");
     }
 }
