@@ -102,6 +102,14 @@ async fn batches_request_all_their_values_before_any_arrives() {
         };
         assert!(redis::from_redis_value::<Vec<Vec<u8>>>(reply).unwrap() == values);
     }
+    let front = Front::start(&cluster).await;
+    let client = redis::Client::open(format!("redis://{}", front.address)).unwrap();
+    let mut through_front = Cluster::connect(&client).await.unwrap();
+    let with_gap = [&keys[..8], &["missing".into()], &keys[8..]].concat();
+    let mut read: Vec<Option<Vec<u8>>> = query(&mut through_front, "MGET", with_gap).await;
+    assert_eq!(read.remove(8), None);
+    assert!(read.into_iter().eq(values.into_iter().map(Some)));
+
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_small_values_bytes"), 0.0);
 }

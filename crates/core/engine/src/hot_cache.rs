@@ -11,18 +11,20 @@
 
 mod admission;
 pub(crate) mod flights;
+mod stripe_id;
 
 use std::{fmt, num::NonZero, ops::Range, sync::Arc};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::Geometry;
-use infinicache_host::{counter::ShardedCounter, fail_point, hash::IdState, task};
+use infinicache_host::{counter::ShardedCounter, hash::IdState, task};
 use infinicache_wire::WriteId;
 use quick_cache::{
     OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
 
+pub(crate) use self::stripe_id::StripeId;
 use self::{admission::Admission, flights::Flights};
 
 /// The bytes that an entry uses in addition to its data.
@@ -34,28 +36,15 @@ const SMALL_VALUE: u64 = 16 << 10;
 /// The minimum capacity of a shard. Each shard evicts on its own, so it must hold many stripes.
 const MIN_SHARD_BYTES: u64 = 32 << 20;
 
-/// The share of the capacity for entries that have had a hit. New entries compete for the rest.
-const PROTECTED_SHARE: f64 = 0.9;
+/// The share of a shard that new entries compete for. The rest is for entries that have had a hit.
+const PROBATION_SHARE: f64 = 0.1;
+
+/// The minimum space for new entries. If a stripe did not fit there, it would evict older ones.
+const MIN_PROBATION_BYTES: f64 = 3_000_000.0;
 
 /// The offset of large entries in their page-aligned allocation. It avoids 4K aliasing when the
 /// kernel copies them: see [`Decoder::avoid_page_alignment`](infinicache_wire::Decoder).
 const LEAD: usize = 1024;
-
-/// Identifies one stripe of one write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct StripeId {
-    write: WriteId,
-    stripe: u32,
-}
-
-impl StripeId {
-    pub(crate) fn new(mut write: WriteId, stripe: u32) -> Self {
-        if fail_point("hot_cache_by_write") {
-            write.sequence = 0;
-        }
-        Self { write, stripe }
-    }
-}
 
 /// Consecutive bytes of a stripe.
 #[derive(Clone)]
@@ -106,13 +95,14 @@ impl HotCache {
     pub fn new(capacity: u64) -> Self {
         let cores = task::cores().map_or(1, NonZero::get) as u64;
         let shards = 1 << (capacity / MIN_SHARD_BYTES).clamp(1, 4 * cores).ilog2();
+        let probation = MIN_PROBATION_BYTES * shards as f64 / capacity as f64;
         let options = OptionsBuilder::new()
             .shards(shards)
             .weight_capacity(capacity)
             .estimated_items_capacity((capacity / 4096).min(1 << 20) as usize)
-            .hot_allocation(PROTECTED_SHARE)
+            .hot_allocation(1.0 - probation.clamp(PROBATION_SHARE, 0.5))
             .build()
-            .expect("the options are constant and valid");
+            .expect("the options are in range");
         let lifecycle = DefaultLifecycle::default();
         Self(Arc::new(Shared {
             entries: Cache::with_options(options, Weight, IdState::default(), lifecycle),

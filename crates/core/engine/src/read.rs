@@ -7,12 +7,13 @@
 //! - `fetch` retrieves the wanted units of one stripe, and is also used for rebuilding.
 //! - `part` puts the [hot cache](crate::hot_cache) in front of it.
 //! - `into_slice` fills the caller's buffer instead of streaming.
-//! - `memory` bounds the stripes in flight.
+//! - `memory` bounds the stripes in flight, and `window` the values of a batch.
 
 mod fetch;
 mod into_slice;
 mod memory;
 mod part;
+mod window;
 
 use std::{
     collections::VecDeque,
@@ -27,12 +28,13 @@ use infinicache_host::task;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::memory::window;
+pub(crate) use self::memory::stripes_in_flight;
 use self::part::StripePart;
 pub use self::{
     fetch::fetch,
     into_slice::read_into,
     memory::{reserve, stripe_memory},
+    window::Window,
 };
 use crate::{
     budget::Reservation,
@@ -202,7 +204,9 @@ impl<P: Pool> Reader<P> {
     /// This runs only after the current stripe has arrived, because prefetching would delay it.
     fn prefetch(&mut self) {
         let bytes = stripe_memory(&self.geometry);
-        while self.arriving.len() < window(&self.geometry) - 1 && !self.stripes.is_empty() {
+        while self.arriving.len() < stripes_in_flight(&self.geometry) - 1
+            && !self.stripes.is_empty()
+        {
             let Some(memory) = self.pool.budget().reserve_spare(bytes) else {
                 return;
             };
@@ -250,7 +254,7 @@ mod tests {
     fn narrower_codes_get_larger_windows() {
         let windows = [(1, 2), (4, 2), (7, 2), (10, 2), (100, 20)].map(|(data, parity)| {
             let code = Code::new(data, parity).unwrap();
-            window(&Geometry::unbounded(code))
+            stripes_in_flight(&Geometry::unbounded(code))
         });
         assert_eq!(windows, [8, 5, 3, 3, 3]);
     }

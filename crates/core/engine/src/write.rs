@@ -39,7 +39,7 @@ use crate::{
     error::Error,
     in_flight::InFlight,
     pool::{Holders, Pool},
-    read::{reserve, stripe_memory, window},
+    read::{reserve, stripe_memory, stripes_in_flight},
     rebuild::rebuild,
     source::{Chained, Source},
     unit::put,
@@ -380,7 +380,7 @@ impl<P: Pool> Upload<P> {
 
     /// Waits for space in the send window, and then reserves the memory for one stripe.
     async fn stripe_memory(&mut self) -> Result<Reservation, Error> {
-        let open = self.chunks.len() * (window(&self.geometry) - 1);
+        let open = self.chunks.len() * (stripes_in_flight(&self.geometry) - 1);
         while self.unacknowledged() > open {
             self.wait_or_release().await?;
         }

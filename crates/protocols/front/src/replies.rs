@@ -3,14 +3,15 @@
 //! Replies are buffered until the leader marks their commands as answered, so that a client never
 //! receives part of a reply that the next leader would repeat. Large replies are streamed instead.
 
-use std::{io, mem};
+use std::{collections::VecDeque, io, mem};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
+use infinicache_engine::Error as PoolError;
 use infinicache_host::watch;
 use infinicache_remote::{LeaderClient, format_error_reply};
 use infinicache_resp::Outbox;
-use infinicache_wire::front::{Mark, ValueReference};
+use infinicache_wire::front::Mark;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::sync::CancellationToken;
@@ -135,10 +136,28 @@ impl<W: Output> Replies<'_, W> {
         held: &mut Vec<Piece>,
         outbox: &mut Outbox,
     ) -> Result<(), SessionError> {
+        let mut references = VecDeque::new();
+        for piece in held.iter() {
+            if let Piece::Reference(text) = piece {
+                references.push_back(serde_json::from_slice(text)?);
+            }
+        }
+        let mut begun = Vec::new().into_iter();
         for piece in held.drain(..) {
             match piece {
                 Piece::Replies(replies) => outbox.part(replies),
-                Piece::Reference(text) => self.value(proxy, &text, outbox).await?,
+                Piece::Reference(_) => {
+                    if begun.len() == 0 {
+                        // Earlier values hold buffer memory until they are sent.
+                        if outbox.remaining() > RECEIVE {
+                            self.client.send(outbox).await?;
+                        }
+                        let values = self.values.begin_window(proxy, self.peer, &mut references);
+                        begun = values.await.into_iter();
+                    }
+                    let value = begun.next().expect("a window has at least one value");
+                    self.value(value, outbox).await?;
+                }
                 Piece::Mark(_) | Piece::Session(..) => {}
             }
         }
@@ -155,19 +174,17 @@ impl<W: Output> Replies<'_, W> {
         Ok(())
     }
 
-    /// Reads a referenced value and streams it to the client.
+    /// Streams a referenced value to the client.
     async fn value(
         &mut self,
-        proxy: &LeaderClient,
-        text: &Bytes,
+        begun: Result<Begun, PoolError>,
         outbox: &mut Outbox,
     ) -> Result<(), SessionError> {
-        let reference: ValueReference = serde_json::from_slice(text)?;
         let Begun {
             mut reader,
             length,
             first,
-        } = match self.values.begin(proxy, self.peer, reference).await {
+        } = match begun {
             Ok(begun) => begun,
             Err(error) => {
                 outbox.error(format_error_reply(&error).as_bytes());

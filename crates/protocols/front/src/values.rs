@@ -1,13 +1,14 @@
 //! Reads the values that the leader refers to: from the nodes, or page by page.
 
 use std::{
+    collections::VecDeque,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use infinicache_engine::{Error, Pool};
+use futures_util::{FutureExt, future::join_all};
+use infinicache_engine::{Error, Pool, read::Window};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, LocatedValue, PagedValue, ValueReader};
 use infinicache_wire::{
@@ -44,8 +45,23 @@ pub(crate) struct Begun {
 }
 
 impl Values {
+    /// Takes the first of `references` and those after it that fit in a [`Window`], and starts
+    /// reading them concurrently.
+    pub(crate) async fn begin_window(
+        &self,
+        proxy: &LeaderClient,
+        peer: &str,
+        references: &mut VecDeque<ValueReference>,
+    ) -> Vec<Result<Begun, Error>> {
+        let mut window = Window::new(proxy.budget().spare());
+        let fits = |it: &&ValueReference| window.try_add(it.length, it.located.size);
+        let count = references.iter().take_while(fits).count().max(1);
+        let taken = references.drain(..count);
+        join_all(taken.map(|reference| self.begin(proxy, peer, reference))).await
+    }
+
     /// Starts reading a value that `proxy` has referred to, for the client at `peer`.
-    pub(crate) async fn begin(
+    async fn begin(
         &self,
         proxy: &LeaderClient,
         peer: &str,

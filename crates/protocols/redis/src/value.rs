@@ -7,4 +7,3 @@ pub(crate) mod body;
 pub(crate) mod derived;
 pub(crate) mod read;
 pub(crate) mod splice;
-pub(crate) mod window;

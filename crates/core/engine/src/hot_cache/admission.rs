@@ -10,7 +10,7 @@ use std::{hash::BuildHasher, ops::Range};
 use infinicache_host::hash::IdState;
 use parking_lot::Mutex;
 
-use super::StripeId;
+use super::stripe_id::StripeId;
 
 /// The table has one slot per this many bytes of capacity, within `SLOTS`.
 const BYTES_PER_SLOT: u64 = 8 << 10;

@@ -19,7 +19,7 @@ use futures_util::{
 use infinicache_host::hash::IdMap;
 use parking_lot::Mutex;
 
-use super::StripeId;
+use super::stripe_id::StripeId;
 
 /// Resolves to the consecutive pieces that were fetched, or to `None` if the fetch failed.
 type Fetching = BoxFuture<'static, Option<Arc<[Bytes]>>>;

@@ -11,7 +11,7 @@ use tokio::time;
 
 use super::{
     fetch::Fetch,
-    memory::{reserve, stripe_memory, window},
+    memory::{reserve, stripe_memory, stripes_in_flight},
 };
 use crate::{
     budget::Reservation,
@@ -34,7 +34,7 @@ pub async fn read_into<P: Pool>(
     timeout: Duration,
 ) -> Result<usize, Error> {
     let geometry = found.geometry();
-    let most = window(&geometry) + 1;
+    let most = stripes_in_flight(&geometry) + 1;
     let length = (geometry.size().saturating_sub(offset)).min(buffer.len() as u64);
     let mut stripes = geometry.stripes_of(offset..offset + length);
     let (mut rest, mut reading) = (&mut buffer[..length as usize], FuturesUnordered::new());

@@ -39,7 +39,7 @@ const WINDOW: (usize, usize) = (3, MEMBER_CREDIT / UNIT_MAX);
 
 /// Returns the window size in stripes: how many a reader holds or prefetches while memory is
 /// plentiful, and how many a writer sends ahead of their acknowledgements.
-pub(crate) fn window(geometry: &Geometry) -> usize {
+pub(crate) fn stripes_in_flight(geometry: &Geometry) -> usize {
     let stripe = geometry.code().data() * UNIT_MAX;
     (WINDOW_BYTES / stripe).clamp(WINDOW.0, WINDOW.1)
 }

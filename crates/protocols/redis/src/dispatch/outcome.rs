@@ -5,6 +5,7 @@ use std::mem;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_cache::{Keyspace, ObjectRef};
+use infinicache_engine::read::Window;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -13,7 +14,6 @@ use crate::{
     value::{
         read,
         read::{Readable, Reading},
-        window::Window,
     },
 };
 
@@ -141,7 +141,7 @@ impl Outcome {
 
 /// Starts the reads of as many of the first `outcomes` as fit in a [`Window`], concurrently.
 pub(crate) async fn start_window(keyspace: &Keyspace, outcomes: Vec<&mut Outcome>) {
-    let (mut window, mut starting) = (Window::new(keyspace), Vec::new());
+    let (mut window, mut starting) = (Window::new(keyspace.spare_buffer_bytes()), Vec::new());
     for outcome in outcomes {
         let Some(readable) = outcome.unread() else {
             continue;

@@ -19,6 +19,7 @@ use futures_util::{
 };
 use infinicache_cache::Keyspace;
 use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_engine::read::Window;
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -40,10 +41,7 @@ use crate::{
     stats::record::{CommandRecord, CommandResult},
     table,
     table::spec::{Spec, ValueVerb, Verb, arity_allows},
-    value::{
-        read::{Found, Readable, Reading, read_to_end},
-        window::Window,
-    },
+    value::read::{Found, Readable, Reading, read_to_end},
 };
 
 /// Maximum size in bytes of a value that is buffered for a slow client. Up to this size, the value

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
 use infinicache_connection::{Error, Output, Writer};
+use infinicache_engine::read::Window;
 use infinicache_resp::Outbox;
 use redis_protocol::resp2::types::BytesFrame;
 use tracing::warn;
@@ -20,7 +21,6 @@ use crate::{
     value::{
         read,
         read::{Readable, Reading},
-        window::Window,
     },
 };
 
@@ -86,7 +86,7 @@ impl<W: Output> ReplySender<W> {
         self.replies.begin_array(values.len());
         let mut values = values.into_iter().peekable();
         while values.peek().is_some() {
-            let mut window = Window::new(keyspace);
+            let mut window = Window::new(keyspace.spare_buffer_bytes());
             let mut fits = |value: &Option<ObjectRef>| {
                 let size = value.as_ref().map_or(0, ObjectRef::size);
                 window.try_add(size, size)

@@ -1,9 +1,7 @@
-//! Decides how many values of an `MGET` or a pipeline are read at once.
+//! Decides how many values of a batch are read at once.
 //!
 //! Reads that start together share one exchange with each node. They use only spare buffer memory,
 //! so values that wait for a slow client cannot block the reads of others.
-
-use infinicache_cache::Keyspace;
 
 /// The maximum buffer memory for one window, in bytes.
 const MAX_BYTES: u64 = 12 << 20;
@@ -17,35 +15,36 @@ const STRIPE_BYTES: u64 = 5 << 19;
 /// The minimum that a value counts for, which limits a window to 512 values.
 const MIN_BYTES: u64 = MAX_BYTES / 512;
 
-/// The number of small values that a window takes even without spare memory.
+/// The size and the number of values that a window takes even without spare memory.
+const SMALL_VALUE: u64 = 16 << 10;
 const MIN_SMALL_VALUES: u64 = 32;
 
 /// The remaining capacity of a set of concurrent reads.
-pub(crate) struct Window<'a> {
-    keyspace: &'a Keyspace,
+#[derive(Debug)]
+pub struct Window {
     bytes: u64,
     count: u64,
 }
 
-impl<'a> Window<'a> {
-    pub(crate) fn new(keyspace: &'a Keyspace) -> Self {
+impl Window {
+    /// Creates a window that uses up to `spare_bytes` of [spare](crate::Budget::spare) memory.
+    pub fn new(spare_bytes: usize) -> Self {
         Self {
-            keyspace,
-            bytes: MAX_BYTES.min(keyspace.spare_buffer_bytes() as u64),
+            bytes: MAX_BYTES.min(spare_bytes as u64),
             count: 0,
         }
     }
 
     /// Returns whether a range of `length` bytes may share a window at all.
-    pub(crate) fn suits(length: u64) -> bool {
+    pub fn suits(length: u64) -> bool {
         length <= MAX_LENGTH
     }
 
     /// Adds the read of `length` bytes of a value of `size` bytes, if it fits.
-    pub(crate) fn try_add(&mut self, length: u64, size: u64) -> bool {
+    pub fn try_add(&mut self, length: u64, size: u64) -> bool {
         // Parity adds half, as with the code 4+2.
         let bytes = (size.min(STRIPE_BYTES) * 3 / 2).max(MIN_BYTES);
-        let is_small = size == 0 || self.keyspace.is_small(size);
+        let is_small = size <= SMALL_VALUE;
         let fits =
             Self::suits(length) && bytes <= self.bytes || is_small && self.count < MIN_SMALL_VALUES;
         if fits {
