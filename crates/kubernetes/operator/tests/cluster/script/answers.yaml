@@ -210,6 +210,27 @@
       quota: 1gb
       ttl: 7 days
       until: "2027-01-31T14:00:00+02:00"
+- what: origins with a query and with settings
+  status: 201
+  fields:
+    /spec/policies:
+    - origin: https://hub.example/{key}?v=1
+      originProxy: http://proxy:3128
+      originRedirectHosts:
+      - "*.cdn.example"
+      - "[::1]:8"
+      originTimeout: 30s
+      originTokenSecretRef:
+        key: .token
+        name: hub
+      prefix: a/
+    - origin: http://hub.example?name={key}
+      prefix: b/
+      staleIfError: 1d
+    - origin: s3://b/{key}
+      originAnonymous: true
+      originEndpoint: http://minio:9000
+      prefix: c/
 - what: quota with an unknown unit
   status: 422
   fields:

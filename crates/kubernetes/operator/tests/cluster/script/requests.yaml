@@ -214,6 +214,23 @@
       store: {url: "s3://b", backupAfter: 1h30m, parkAfter: Never, capacity: "1e12"}
       policies: [{prefix: a/, ttl: 7 days, quota: 1gb, until: "2027-01-31T14:00:00+02:00"}]
   fields: [/spec/nodes/memory, /spec/policies]
+- what: origins with a query and with settings
+  ask: create infinicache.io/v1alpha1/caches?dryRun=All
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: dry}
+    spec:
+      policies:
+        - prefix: a/
+          origin: "https://hub.example/{key}?v=1"
+          originTokenSecretRef: {name: hub, key: .token}
+          originRedirectHosts: ["*.cdn.example", "[::1]:8"]
+          originProxy: "http://proxy:3128"
+          originTimeout: 30s
+        - {prefix: b/, origin: "http://hub.example?name={key}", staleIfError: 1d}
+        - {prefix: c/, origin: "s3://b/{key}", originEndpoint: "http://minio:9000", originAnonymous: true}
+  fields: [/spec/policies]
 - what: quota with an unknown unit
   ask: create infinicache.io/v1alpha1/caches
   body:
