@@ -55,7 +55,7 @@ pub enum PlanError {
     Session(#[from] SessionError),
     /// The target rejected every key, so there is nothing to read.
     #[error("{0}: none of its keys could be set: {1}")]
-    Fill(Target, String),
+    Fill(Box<Target>, String),
 }
 
 /// The results of one workload.
@@ -167,7 +167,7 @@ impl Plan {
                 setup = session.fill(workload)?;
                 if setup.succeeded() == 0 {
                     let why = setup.failed.into_keys().next().unwrap_or_default();
-                    return Err(PlanError::Fill(target.clone(), why));
+                    return Err(PlanError::Fill(Box::new(target.clone()), why));
                 }
             }
             for _ in 0..self.warm_up_reads {

@@ -192,7 +192,7 @@ impl KeyPolicy {
             "park-after" => self.park_after = Some(parse_delay(value).with_context(invalid)?),
             "origin" => self.origin = Some(value.to_owned()),
             "stale-if-error" => {
-                self.stale_if_error = Some(parse_duration(value).with_context(invalid)?)
+                self.stale_if_error = Some(parse_duration(value).with_context(invalid)?);
             }
             // The value may be a URL with a password, so the error omits it.
             _ if name.starts_with("origin-") => {
