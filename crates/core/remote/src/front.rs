@@ -15,7 +15,7 @@ use tokio::time;
 use crate::{
     connection::{Halves, Owner},
     error_reply::parse_error_reply,
-    leader_client::{LeaderClient, LocatedValue},
+    leader_client::{LeaderClient, located_value::LocatedValue},
 };
 
 /// The timeout for the leader to start a client's session.

@@ -66,4 +66,4 @@ pub use stat::{ChunkStat, Stat};
 pub use value_reader::ValueReader;
 pub use write_batch::BatchedWrite;
 
-pub use crate::leader_client::{LeaderClient, LocatedValue, ProxyOptions};
+pub use crate::leader_client::{LeaderClient, ProxyOptions, located_value::LocatedValue};

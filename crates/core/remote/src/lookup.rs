@@ -23,7 +23,7 @@ use crate::{
     control::Repeat,
     direct::EarlyReads,
     error_reply::{document, is_syntax_error},
-    leader_client::{LeaderClient, LocatedValue},
+    leader_client::{LeaderClient, located_value::LocatedValue},
     recent::{Hint, Location},
 };
 

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::time;
 
 use crate::{
-    leader_client::{LeaderClient, LocatedValue},
+    leader_client::{LeaderClient, located_value::LocatedValue},
     page_write::{RemoteLease, fetch_command},
     streamed_reply::{StreamedReply, page_error},
 };

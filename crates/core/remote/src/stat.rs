@@ -10,7 +10,7 @@ use infinicache_wire::{
 };
 
 use crate::{
-    leader_client::{LeaderClient, LocatedValue},
+    leader_client::{LeaderClient, located_value::LocatedValue},
     proxies::ProxySet,
 };
 

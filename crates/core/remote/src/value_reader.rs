@@ -8,7 +8,7 @@ use infinicache_engine::{Error, Pool, Reader};
 use infinicache_pages::{Chunks, PageError, Pages};
 
 use crate::{
-    leader_client::{LeaderClient, LocatedValue},
+    leader_client::{LeaderClient, located_value::LocatedValue},
     paged_value::PagedValue,
 };
 

@@ -20,7 +20,7 @@ use crate::{
     control::Repeat,
     direct::Routed,
     error_reply::document,
-    leader_client::{LeaderClient, LocatedValue, Unclaimed},
+    leader_client::{LeaderClient, located_value::LocatedValue, pool::Unclaimed},
 };
 
 /// The number of connections over which commits are spread. The leader runs those of one connection

@@ -1,0 +1,239 @@
+//! Opens, commits and aborts writes, and so implements [`Pool`] with `IC.*` commands.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use infinicache_engine::{
+    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, Pool, WriteOptions,
+};
+use infinicache_erasure::UNIT_MAX;
+use infinicache_host::{clock, task};
+use infinicache_wire::{
+    MemberId, WriteId,
+    control::{CommitReply, ControlCommand, Opened, Placed, PoolStatus},
+    token::Permission,
+};
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use super::{LeaderClient, located_value::LocatedValue};
+use crate::{
+    connection::Owner,
+    control::Repeat,
+    direct::{Direct, Routed},
+    error_reply::document,
+    pool_status::propose,
+    relay::Relayed,
+};
+
+/// The number of data chunks to assume until the pool's status is known.
+const PRESUMED_DATA: usize = 10;
+
+impl LeaderClient {
+    /// Drops the routes of a write that sends no more units, and returns its connection guard.
+    pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
+        self.0.writes.lock().remove(&write).map(|(owner, _)| owner)
+    }
+
+    /// Opens a write for each key and size, in one round trip. This runs to completion even if the
+    /// caller is canceled, so that no write is left open.
+    pub(crate) async fn open_writes(
+        &self,
+        values: Vec<(Bytes, Option<u64>)>,
+        blind: bool,
+    ) -> Vec<Result<Unclaimed, Error>> {
+        let (sender, receiver) = oneshot::channel();
+        let (proxy, view, count) = (self.clone(), self.cached_status(), values.len());
+        let open = |(key, size)| {
+            self.open_command(view.as_deref(), key, size, blind)
+                .encode()
+        };
+        let requests: Vec<_> = values.into_iter().map(open).collect();
+        self.0.runtime.spawn(task::scoped(async move {
+            let replies = proxy.control().pipeline(Repeat::Harmless, &requests).await;
+            let opened = replies.into_iter().map(|reply| {
+                let (reply, owner) = reply?;
+                Ok(proxy.on_opened(view.as_deref(), document(reply)?, owner))
+            });
+            // If the caller was canceled, dropping the guards aborts the writes.
+            let _ = sender.send(opened.collect());
+        }));
+        let stopped = |_| {
+            Err(Error::Unreachable(
+                "the client's runtime is shutting down".into(),
+            ))
+        };
+        let opened = receiver.await;
+        opened.unwrap_or_else(|_| (0..count).map(stopped).collect())
+    }
+
+    fn open_command(
+        &self,
+        view: Option<&PoolStatus>,
+        key: Bytes,
+        size: Option<u64>,
+        blind: bool,
+    ) -> ControlCommand {
+        self.0.recent.remove(&key);
+        let seed = self.0.seed.fetch_add(1, Relaxed);
+        let is_slow = |member| self.0.latencies.is_slow(member, clock::now());
+        ControlCommand::Open {
+            key,
+            size,
+            proposal: view.map_or(Vec::new(), |view| propose(view, size, seed, is_slow)),
+            direct: self.0.direct.is_some(),
+            blind,
+        }
+    }
+
+    pub(crate) fn on_opened(
+        &self,
+        view: Option<&PoolStatus>,
+        mut opened: Opened,
+        owner: Owner,
+    ) -> Unclaimed {
+        let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
+        let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
+        let routes = self.direct().map(register);
+        self.0.writes.lock().insert(write, (owner, routes));
+        // Only unknown members imply a stale status. An overwrite may ignore the proposal.
+        let is_known = |id: &MemberId| {
+            view.iter()
+                .flat_map(|it| &it.nodes)
+                .any(|it| it.member == Some(*id))
+        };
+        if !opened.members.iter().all(is_known) {
+            self.0.view.mark_stale();
+        }
+        Unclaimed {
+            proxy: self.clone(),
+            opened: Some(opened),
+        }
+    }
+
+    /// Ends `write` if `reply` is final, and returns the outcome.
+    pub(crate) fn on_commit_reply(
+        &self,
+        write: WriteId,
+        reply: CommitReply,
+    ) -> CommitOutcome<LocatedValue> {
+        if let CommitReply::Stored { version } = reply {
+            self.observe(version);
+        }
+        if !matches!(reply, CommitReply::Incomplete { .. }) {
+            self.finish_sending(write);
+        }
+        reply.into()
+    }
+}
+
+impl Pool for LeaderClient {
+    type Link = Routed;
+    type Value = LocatedValue;
+
+    fn link(&self, member: MemberId) -> Option<Routed> {
+        let relay = self.0.relay.clone();
+        Some(Routed {
+            direct: self.0.direct.clone(),
+            relayed: Relayed { relay, member },
+        })
+    }
+
+    fn budget(&self) -> &Budget {
+        &self.0.budget
+    }
+
+    fn hot_cache(&self) -> Option<&HotCache> {
+        self.0.hot_cache.as_ref()
+    }
+
+    fn latencies(&self) -> &LatencyTracker {
+        &self.0.latencies
+    }
+
+    fn note(&self, incident: Incident) {
+        debug!(
+            proxy = self.address(),
+            ?incident,
+            "read worked around a fault"
+        );
+    }
+
+    fn full_stripe(&self) -> usize {
+        let view = self.cached_status();
+        view.map_or(PRESUMED_DATA, |view| usize::from(view.data).max(1)) * UNIT_MAX
+    }
+
+    async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
+        let value = (Bytes::copy_from_slice(key), size);
+        let opened = self.open_writes(vec![value], blind).boxed().await.pop();
+        opened
+            .expect("each write has a result")
+            .map(Unclaimed::claim)
+    }
+
+    async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        let reserve = ControlCommand::Reserve { write, bytes };
+        let reserved = self.0.control.query_number(&reserve).await?;
+        Ok(reserved.max(bytes))
+    }
+
+    async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
+        self.0.view.mark_stale();
+        let replace = ControlCommand::Replace {
+            write,
+            index,
+            direct: self.0.direct.is_some(),
+        };
+        let mut placed: Placed = self.0.control.query(&replace).await?;
+        if let (Some(direct), Some(route)) = (&self.0.direct, placed.route.take()) {
+            direct.add_route(write, Permission::Put, route);
+        }
+        Ok(placed)
+    }
+
+    async fn commit(
+        &self,
+        write: WriteId,
+        size: u64,
+        terms: &WriteOptions,
+    ) -> Result<CommitOutcome<LocatedValue>, Error> {
+        let terms = *terms;
+        let commit = ControlCommand::Commit { write, size, terms };
+        let reply = self.0.control.query(&commit).await?;
+        Ok(self.on_commit_reply(write, reply))
+    }
+
+    fn abort(&self, write: WriteId) {
+        self.finish_sending(write);
+        let proxy = self.clone();
+        self.notify(async move {
+            proxy
+                .control()
+                .execute(&ControlCommand::Abort { write })
+                .await
+        });
+    }
+}
+
+/// An open write that its caller has not received yet. Dropping it aborts the write.
+pub(crate) struct Unclaimed {
+    proxy: LeaderClient,
+    opened: Option<Opened>,
+}
+
+impl Unclaimed {
+    /// Makes the caller responsible for ending the write.
+    pub(crate) fn claim(mut self) -> Opened {
+        self.opened.take().expect("claimed only once")
+    }
+}
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        if let Some(opened) = &self.opened {
+            self.proxy.abort(opened.write);
+        }
+    }
+}
