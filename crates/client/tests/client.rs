@@ -380,6 +380,16 @@ async fn download_never_continues_with_another_version() {
 }
 
 #[tokio::test]
+async fn stale_hint_works_with_an_older_leader() {
+    let (client, proxy) = start().await;
+    client.put("key", "x").await.unwrap();
+    client.get("key").await.unwrap();
+    // The fake proxy refuses `GETRANGE`, so the value is located in a second round trip.
+    proxy.refuse("IC.LOCATE", "ERR syntax error");
+    assert_eq!(client.get("key").await.unwrap(), "x");
+}
+
+#[tokio::test]
 async fn dropped_put_is_aborted() {
     let (client, proxy) = start().await;
     let (reader, _writer) = tokio::io::duplex(1024);

@@ -6,7 +6,7 @@
 //!   same write, and verifies them like any others. Otherwise they are dropped unseen.
 //! - If the nodes still accept the value's tokens, the leader is not asked to sign new ones.
 
-use std::{ops::Range, sync::Arc};
+use std::{mem, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, Reservation, read::stripe_memory};
@@ -78,30 +78,36 @@ impl LeaderClient {
         let replies = self.control().pipeline(Repeat::Harmless, &requests).await;
 
         let (mut results, mut stale) = (Vec::with_capacity(keys.len()), Vec::new());
-        requests.clear();
         for ((key, plan), reply) in keys.iter().zip(plans).zip(replies) {
             let before = plan.before.clone();
             let result = self.confirm(key, plan, reply);
             if result.is_none() {
-                requests.push(self.request(key, range, &Plan::default()));
                 stale.push((results.len(), before));
             }
             results.push(result.unwrap_or(Ok(None)));
         }
-        if !stale.is_empty() {
+        // The second round trip can be the first to show that the leader is an older release.
+        for _ in 0..2 {
+            if stale.is_empty() {
+                break;
+            }
+            let plain = |(at, _): &(usize, _)| self.request(&keys[*at], range, &Plan::default());
+            let requests: Vec<_> = stale.iter().map(plain).collect();
             let replies = Box::pin(self.control().pipeline(Repeat::Harmless, &requests)).await;
-            for ((at, before), reply) in stale.into_iter().zip(replies) {
+            for ((at, before), reply) in mem::take(&mut stale).into_iter().zip(replies) {
                 let plan = Plan {
-                    before,
+                    before: before.clone(),
                     ..Plan::default()
                 };
-                let result = self.confirm(&keys[at], plan, reply);
-                results[at] = result.unwrap_or_else(|| {
-                    Err(Error::Unreachable(
-                        "the leader was replaced by an older release".into(),
-                    ))
-                });
+                match self.confirm(&keys[at], plan, reply) {
+                    Some(result) => results[at] = result,
+                    None => stale.push((at, before)),
+                }
             }
+        }
+        for (at, _) in stale {
+            let text = "the leader was replaced by an older release";
+            results[at] = Err(Error::Unreachable(text.into()));
         }
         results
     }
