@@ -14,6 +14,7 @@ use infinicache_engine::{
     read::{fetch, read_into, reserve, stripe_memory},
 };
 use infinicache_remote::{Found, LeaderClient, LocatedValue, ValueReader};
+use tokio::time;
 
 use crate::{
     download::{Download, next_pieces, try_allocate},
@@ -334,7 +335,8 @@ async fn read_to_bytes(
         && range.start == 0
         && range.end >= geometry.size()
     {
-        return read_single_unit(proxy, &found).await;
+        let unit = time::timeout(deadline, read_single_unit(proxy, &found)).await;
+        return unit.map_err(|_| EngineError::TimedOut("no data received for the value".into()))?;
     }
     let mut reader = ValueReader::new(proxy, key, &found, range, deadline);
     let mut value = try_allocate(reader.remaining())?;

@@ -390,6 +390,27 @@ async fn stale_hint_works_with_an_older_leader() {
 }
 
 #[tokio::test]
+async fn wait_for_buffer_memory_ends_at_the_deadline() {
+    let proxy = FakeProxy::start(FakePool::new("4+2", 0)).await;
+    let deadline = Duration::from_secs(20);
+    let options = ClientOptions::default().budget(1).deadline(deadline);
+    let options = options.failover_wait(Duration::ZERO);
+    let client = options.connect([proxy.address()]).await.unwrap();
+    client.put("key", "x").await.unwrap();
+    let _holds_the_budget = client.open("key").await.unwrap();
+    let mut buffer = [0];
+    let reads = async { tokio::join!(client.get("key"), client.read_into("key", &mut buffer)) };
+    let expire = async {
+        proxy.wait_for_command("IC.LOCATE", 3).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::pause();
+    };
+    let (results, ()) = tokio::join!(timeout(2 * deadline, reads), expire);
+    let (value, length) = results.expect("the reads outlasted their deadline");
+    assert_eq!([kind(value), kind(length)], [ErrorKind::TimedOut; 2]);
+}
+
+#[tokio::test]
 async fn dropped_put_is_aborted() {
     let (client, proxy) = start().await;
     let (reader, _writer) = tokio::io::duplex(1024);

@@ -44,7 +44,10 @@ pub async fn read_into<P: Pool>(
         while is_low && reading.len() < most && !stripes.is_empty() {
             let memory = match pool.budget().reserve_spare(bytes) {
                 Some(memory) => memory,
-                None if reading.is_empty() => reserve(pool.budget(), bytes).await?,
+                None if reading.is_empty() => {
+                    let reserved = time::timeout(timeout, reserve(pool.budget(), bytes)).await;
+                    reserved.map_err(|_| Error::TimedOut("waiting for buffer memory".into()))??
+                }
                 None => break,
             };
             let stripe = stripes.start;
