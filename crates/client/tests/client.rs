@@ -411,6 +411,47 @@ async fn wait_for_buffer_memory_ends_at_the_deadline() {
 }
 
 #[tokio::test]
+async fn repeated_read_reuses_its_tokens_and_asks_the_nodes_before_the_leader_replies() {
+    let (client, proxy) = start().await;
+    proxy.listen_on_nodes().await;
+    let value = value(200_000);
+    client.put("key", value.clone()).await.unwrap();
+    let lookups = || proxy.received("IC.LOCATE");
+    let asked_for_tokens = || lookups().last().unwrap().contains(" DIRECT");
+    let gets = || -> usize { proxy.pool().nodes().iter().map(|it| it.state().gets).sum() };
+    // The links open in the background, and a node that was late is avoided for a while.
+    let repeating = async {
+        loop {
+            assert!(client.get("key").await.unwrap() == value);
+            if asked_for_tokens() {
+                continue;
+            }
+            let (sent, before) = (lookups().len(), gets());
+            proxy.silence("IC.LOCATE");
+            let watching = async {
+                proxy.wait_for_command("IC.LOCATE", sent + 1).await;
+                while !asked_for_tokens() && gets() < before + 4 {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                read = client.get("key") => panic!("not confirmed by the leader: {read:?}"),
+                () = watching => {}
+            }
+            if !asked_for_tokens() {
+                break;
+            }
+        }
+    };
+    timeout(Duration::from_secs(50), repeating).await.unwrap();
+    assert!(lookups()[0].contains(" DIRECT"));
+
+    // The nodes still return the value early, but the leader has the last word.
+    proxy.refuse("IC.LOCATE", "NOPERM no access");
+    client.get("key").await.unwrap_err();
+}
+
+#[tokio::test]
 async fn dropped_put_is_aborted() {
     let (client, proxy) = start().await;
     let (reader, _writer) = tokio::io::duplex(1024);

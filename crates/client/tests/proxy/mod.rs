@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use infinicache_engine::{Condition, Error, Expiry, NodeLink, Pool, Version, WriteOptions};
 use infinicache_wire::{
     Decoder, MemberId, Request, WriteId,
-    control::{CommitReply, Located, NodeState, NodeStatus, PoolStatus},
+    control::{CommitReply, Located, NodeState, NodeStatus, PoolStatus, Route},
 };
 use redis_protocol::resp2::{decode::decode_bytes_mut, encode::extend_encode, types::BytesFrame};
 use serde::Serialize;
@@ -39,6 +39,8 @@ struct Inner {
     scripted: Mutex<VecDeque<(&'static str, BytesFrame)>>,
     /// Commands that get no reply.
     silenced: Mutex<Vec<&'static str>>,
+    /// The direct routes to the nodes, if they listen.
+    routes: Mutex<Vec<Route>>,
     connections: Mutex<CancellationToken>,
     /// Number of connections that the client has closed.
     closed_connections: AtomicUsize,
@@ -53,6 +55,7 @@ impl FakeProxy {
             log: Mutex::default(),
             scripted: Mutex::default(),
             silenced: Mutex::default(),
+            routes: Mutex::default(),
             connections: Mutex::default(),
             closed_connections: AtomicUsize::new(0),
         }));
@@ -72,6 +75,27 @@ impl FakeProxy {
             }
         });
         proxy
+    }
+
+    /// Makes each node accept direct links, with any token.
+    pub(crate) async fn listen_on_nodes(&self) {
+        for member in (0..self.pool().nodes().len() as u32).map(MemberId) {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            self.0.routes.lock().unwrap().push(Route {
+                member,
+                address: listener.local_addr().unwrap().to_string(),
+                until_ms: 0,
+                ttl_ms: 300_000,
+                proof: "proof".into(),
+            });
+            let proxy = self.clone();
+            tokio::spawn(async move {
+                loop {
+                    let (stream, _) = listener.accept().await.unwrap();
+                    proxy.relay(stream, BytesMut::new(), Some(member)).await;
+                }
+            });
+        }
     }
 
     pub(crate) fn pool(&self) -> &FakePool {
@@ -188,7 +212,7 @@ impl FakeProxy {
                 return;
             }
             if words[0] == "IC.LINK" {
-                return self.relay(stream, buffer).await;
+                return self.relay(stream, buffer, None).await;
             }
         }
     }
@@ -231,7 +255,11 @@ impl FakeProxy {
                 pool.abort(id(write));
                 return ok;
             }
-            ["IC.LOCATE", key, ..] => match pool.found(key) {
+            ["IC.LOCATE", key, ref options @ ..] => match pool.found(key) {
+                Some(found) if options.contains(&"DIRECT") => document(&Located {
+                    routes: self.0.routes.lock().unwrap().clone(),
+                    ..located(&found)
+                }),
                 Some(found) => document(&located(&found)),
                 None => BytesFrame::Null,
             },
@@ -269,14 +297,19 @@ impl FakeProxy {
         }
     }
 
-    async fn relay(&self, stream: TcpStream, ahead: BytesMut) {
+    /// Serves a link to the member `only`, or else to the member that each request names.
+    async fn relay(&self, stream: TcpStream, ahead: BytesMut, only: Option<MemberId>) {
         let (mut reader, writer) = stream.into_split();
         let writer = Arc::new(tokio::sync::Mutex::new(writer));
         let mut decoder = Decoder::starting_with(ahead);
         loop {
             while let Some(frame) = decoder.decode().unwrap() {
-                let (id, member) = (frame.header.id, frame.header.member);
-                let request = Request::from_frame(frame).unwrap();
+                let (id, member) = (frame.header.id, only.unwrap_or(frame.header.member));
+                let request = match Request::from_frame(frame) {
+                    // A token.
+                    Err(_) if only.is_some() => continue,
+                    request => request.unwrap(),
+                };
                 let (node, writer) = (self.0.pool.node(member).clone(), writer.clone());
                 tokio::spawn(async move {
                     let reply = node.call(request).await.into_frame(id);
