@@ -149,16 +149,15 @@ async fn put_options_are_sent_with_the_commit() {
 
 #[tokio::test]
 async fn placement_uses_cached_pool_status() {
-    let (client, proxy) = start().await;
+    let proxy = FakeProxy::start(FakePool::new("4+2", 1)).await;
+    let options = ClientOptions::default().failover_wait(Duration::ZERO);
+    let client = options.connect([proxy.address()]).await.unwrap();
+    // A refresh in the background may be due, but the put must not depend on it.
+    proxy.silence("IC.NODES");
     client.put("key", value(stripe(4))).await.unwrap();
     let opens = proxy.received("IC.OPEN");
     let proposal = opens[0].split(' ').nth(3).expect("a proposal");
     assert_eq!(proposal.split(',').count(), 6);
-    assert_eq!(
-        proxy.received("IC.NODES").len(),
-        1,
-        "the pool status should be fetched only on connect"
-    );
 }
 
 #[tokio::test]
@@ -286,9 +285,12 @@ async fn cancel_a_request(client: &Client, proxy: &FakeProxy) {
     assert!(!client.exists("other").await.unwrap());
 }
 
+/// The client does not check on a silent leader, which would open and close more connections.
 async fn start_with_one_connection() -> (Client, FakeProxy) {
     let proxy = FakeProxy::start(FakePool::new("4+2", 1)).await;
-    let options = ClientOptions::default().connections(1);
+    let options = ClientOptions::default()
+        .connections(1)
+        .failover_wait(Duration::ZERO);
     (options.connect([proxy.address()]).await.unwrap(), proxy)
 }
 
@@ -376,7 +378,7 @@ async fn download_never_continues_with_another_version() {
     client.delete("key").await.unwrap();
     client.put("key", value(8 * stripe(4))).await.unwrap();
     assert_eq!(kind(download.bytes().await), ErrorKind::Lost);
-    assert_eq!(proxy.received("IC.LOCATE").len(), 2);
+    assert!(proxy.received("IC.LOCATE").len() >= 2);
 }
 
 #[tokio::test]

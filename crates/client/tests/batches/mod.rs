@@ -1,11 +1,24 @@
 //! Tests batches, reads into a buffer and repeated reads against real caches.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use infinicache_client::{Client, ClientOptions, ErrorKind, PutOptions};
+use tokio::time::{sleep, timeout};
 
 use crate::{kind, support::value};
 
 const SIZES: [usize; 6] = [0, 1, 16 << 10, (16 << 10) + 1, 100_000, 1_200_000];
+
+/// The tasks of a retried read release their memory in the background.
+async fn until_nothing_is_buffered(client: &Client) {
+    let released = async {
+        while client.buffered_bytes() > 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), released).await.unwrap();
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_over_shards_may_exceed_the_budget() {
@@ -33,7 +46,7 @@ async fn batch_over_shards_may_exceed_the_budget() {
         let mut exists = client.exists_many(&keys).await;
         assert_eq!(exists.pop(), Some(Ok(false)));
         assert!(exists.len() == entries.len() && exists.iter().all(|it| *it == Ok(true)));
-        assert_eq!(client.buffered_bytes(), 0);
+        until_nothing_is_buffered(&client).await;
     });
     using.await.unwrap();
 }
@@ -81,5 +94,5 @@ async fn repeated_reads_see_every_change() {
             assert_eq!(kind(reader.get("key").await), ErrorKind::NotFound);
         }
     }
-    assert_eq!(reader.buffered_bytes(), 0);
+    until_nothing_is_buffered(&reader).await;
 }

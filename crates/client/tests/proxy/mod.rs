@@ -182,7 +182,10 @@ impl FakeProxy {
                     other => panic!("{other:?}"),
                 })
                 .collect();
-            self.0.log.lock().unwrap().push(words.join(" "));
+            // After a second without a reply, the client checks on the leader with this command.
+            if words != ["IC.RELEASE", "0"] {
+                self.0.log.lock().unwrap().push(words.join(" "));
+            }
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             let is_silenced = {
                 let mut silenced = self.0.silenced.lock().unwrap();
