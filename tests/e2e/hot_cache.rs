@@ -55,8 +55,11 @@ async fn leader_follower_and_front_serve_popular_values_without_the_nodes() {
     for client in &mut clients {
         assert_eq!(get(client, "key").await, None);
     }
-    let metrics = leader.metrics().await;
-    assert_eq!(metrics.total("infinicache_proxy_hot_cache_bytes"), 0.0);
+    until("the leader frees its copy", async || {
+        let metrics = leader.metrics().await;
+        (metrics.total("infinicache_proxy_hot_cache_bytes") == 0.0).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +94,8 @@ async fn batches_request_all_their_values_before_any_arrives() {
         let nodes = cluster.awake().await;
         nodes.iter().for_each(|node| node.freeze());
         let thaw = async {
-            let check = async || (requested().await == all).then_some(());
+            // A read that is retried counts again.
+            let check = async || (requested().await >= all).then_some(());
             until("all reads have started", check).await;
             nodes.iter().for_each(|node| node.thaw());
         };

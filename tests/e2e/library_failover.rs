@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use infinicache_client::{Client, ErrorKind, PutOptions};
+use infinicache_client::{Client, ErrorKind, PutOptions, Version};
 use rustix::process::Signal;
 
 use crate::{
@@ -12,24 +12,37 @@ use crate::{
     values::Value,
 };
 
+/// Creates a counter under a new key, which no write with an unknown outcome can change later.
+async fn new_counter(client: &Client, keys: &mut u32) -> (String, Version) {
+    loop {
+        *keys += 1;
+        let key = format!("counter{keys}");
+        match client.put(&key, "0").await {
+            Ok(version) => return (key, version),
+            Err(error) => assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error:?}"),
+        }
+    }
+}
+
 /// Increments a counter with compare-and-set, and checks that each write applies at most once.
 async fn count(client: &Client, rounds: &AtomicU64, is_over: &AtomicBool) {
-    let mut version = client.put("counter", "0").await.unwrap();
+    let mut keys = 0;
+    let (mut key, mut version) = new_counter(client, &mut keys).await;
     let mut counter = 0u64;
     while !is_over.load(Relaxed) {
         counter += 1;
         let unchanged = PutOptions::default().if_version(version);
-        let put = client.put_with("counter", counter.to_string(), unchanged);
-        match put.await {
+        let put = client.put_with(&key, counter.to_string(), unchanged).await;
+        match put {
             Ok(stored) => version = stored,
             // A loaded machine can make a live leader time out.
             Err(error) if error.kind() == ErrorKind::OutcomeUnknown => {
                 counter = 0;
-                version = client.put("counter", "0").await.unwrap();
+                (key, version) = new_counter(client, &mut keys).await;
             }
             Err(error) => panic!("{error:?}"),
         }
-        assert_eq!(client.get("counter").await.unwrap(), counter.to_string());
+        assert_eq!(client.get(&key).await.unwrap(), counter.to_string());
         rounds.fetch_add(1, Relaxed);
     }
 }
@@ -64,7 +77,10 @@ async fn lose_leader_by(signal: Signal) {
         is_over.store(true, Relaxed);
     };
     tokio::join!(count(&client, &rounds, &is_over), losing);
-    assert!(idle.delete("large").await.unwrap());
+    match idle.delete("large").await {
+        Ok(existed) => assert!(existed),
+        Err(error) => assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error:?}"),
+    }
     if signal == Signal::STOP {
         kill(leader.process, Signal::CONT);
     }

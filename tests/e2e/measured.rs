@@ -68,7 +68,7 @@ impl Redis {
     /// Runs a command whose reply is text.
     async fn ask(&self, line: &str) -> String {
         let client = redis::Client::open(self.url.as_str()).unwrap();
-        let mut connection = client.get_multiplexed_async_connection().await.unwrap();
+        let mut connection = Cluster::connect(&client).await.unwrap();
         let mut command = redis::Cmd::new();
         command.arg(line.split(' ').collect::<Vec<_>>());
         command.query_async(&mut connection).await.unwrap()

@@ -95,10 +95,7 @@ async fn ranges_of_an_object_larger_than_the_pool_are_cached() {
             value.part(0, 16)
         );
         until_metric(&cluster, "objects_bytes", 3 * MIB).await;
-        assert_eq!(
-            metric(&cluster, "read_through_fetched_bytes_total").await,
-            3 * MIB
-        );
+        until_metric(&cluster, "read_through_fetched_bytes_total", 3 * MIB).await;
         assert_eq!(server.traffic().0 == 0, expected == 0);
     }
     let info: String = redis::cmd("INFO")
