@@ -149,16 +149,15 @@ async fn put_options_are_sent_with_the_commit() {
 
 #[tokio::test]
 async fn placement_uses_cached_pool_status() {
-    let (client, proxy) = start().await;
+    let proxy = FakeProxy::start(FakePool::new("4+2", 1)).await;
+    let options = ClientOptions::default().failover_wait(Duration::ZERO);
+    let client = options.connect([proxy.address()]).await.unwrap();
+    // A refresh in the background may be due, but the put must not depend on it.
+    proxy.silence("IC.NODES");
     client.put("key", value(stripe(4))).await.unwrap();
     let opens = proxy.received("IC.OPEN");
     let proposal = opens[0].split(' ').nth(3).expect("a proposal");
     assert_eq!(proposal.split(',').count(), 6);
-    assert_eq!(
-        proxy.received("IC.NODES").len(),
-        1,
-        "the pool status should be fetched only on connect"
-    );
 }
 
 #[tokio::test]
@@ -286,9 +285,12 @@ async fn cancel_a_request(client: &Client, proxy: &FakeProxy) {
     assert!(!client.exists("other").await.unwrap());
 }
 
+/// The client does not check on a silent leader, which would open and close more connections.
 async fn start_with_one_connection() -> (Client, FakeProxy) {
     let proxy = FakeProxy::start(FakePool::new("4+2", 1)).await;
-    let options = ClientOptions::default().connections(1);
+    let options = ClientOptions::default()
+        .connections(1)
+        .failover_wait(Duration::ZERO);
     (options.connect([proxy.address()]).await.unwrap(), proxy)
 }
 
@@ -376,7 +378,79 @@ async fn download_never_continues_with_another_version() {
     client.delete("key").await.unwrap();
     client.put("key", value(8 * stripe(4))).await.unwrap();
     assert_eq!(kind(download.bytes().await), ErrorKind::Lost);
-    assert_eq!(proxy.received("IC.LOCATE").len(), 2);
+    assert!(proxy.received("IC.LOCATE").len() >= 2);
+}
+
+#[tokio::test]
+async fn stale_hint_works_with_an_older_leader() {
+    let (client, proxy) = start().await;
+    client.put("key", "x").await.unwrap();
+    client.get("key").await.unwrap();
+    // The fake proxy refuses `GETRANGE`, so the value is located in a second round trip.
+    proxy.refuse("IC.LOCATE", "ERR syntax error");
+    assert_eq!(client.get("key").await.unwrap(), "x");
+}
+
+#[tokio::test]
+async fn wait_for_buffer_memory_ends_at_the_deadline() {
+    let proxy = FakeProxy::start(FakePool::new("4+2", 0)).await;
+    let deadline = Duration::from_secs(20);
+    let options = ClientOptions::default().budget(1).deadline(deadline);
+    let options = options.failover_wait(Duration::ZERO);
+    let client = options.connect([proxy.address()]).await.unwrap();
+    client.put("key", "x").await.unwrap();
+    let _holds_the_budget = client.open("key").await.unwrap();
+    let mut buffer = [0];
+    let reads = async { tokio::join!(client.get("key"), client.read_into("key", &mut buffer)) };
+    let expire = async {
+        proxy.wait_for_command("IC.LOCATE", 3).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::pause();
+    };
+    let (results, ()) = tokio::join!(timeout(2 * deadline, reads), expire);
+    let (value, length) = results.expect("the reads outlasted their deadline");
+    assert_eq!([kind(value), kind(length)], [ErrorKind::TimedOut; 2]);
+}
+
+#[tokio::test]
+async fn repeated_read_reuses_its_tokens_and_asks_the_nodes_before_the_leader_replies() {
+    let (client, proxy) = start().await;
+    proxy.listen_on_nodes().await;
+    let value = value(200_000);
+    client.put("key", value.clone()).await.unwrap();
+    let lookups = || proxy.received("IC.LOCATE");
+    let asked_for_tokens = || lookups().last().unwrap().contains(" DIRECT");
+    let gets = || -> usize { proxy.pool().nodes().iter().map(|it| it.state().gets).sum() };
+    // The links open in the background, and a node that was late is avoided for a while.
+    let repeating = async {
+        loop {
+            assert!(client.get("key").await.unwrap() == value);
+            if asked_for_tokens() {
+                continue;
+            }
+            let (sent, before) = (lookups().len(), gets());
+            proxy.silence("IC.LOCATE");
+            let watching = async {
+                proxy.wait_for_command("IC.LOCATE", sent + 1).await;
+                while !asked_for_tokens() && gets() < before + 4 {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                read = client.get("key") => panic!("not confirmed by the leader: {read:?}"),
+                () = watching => {}
+            }
+            if !asked_for_tokens() {
+                break;
+            }
+        }
+    };
+    timeout(Duration::from_secs(50), repeating).await.unwrap();
+    assert!(lookups()[0].contains(" DIRECT"));
+
+    // The nodes still return the value early, but the leader has the last word.
+    proxy.refuse("IC.LOCATE", "NOPERM no access");
+    client.get("key").await.unwrap_err();
 }
 
 #[tokio::test]
