@@ -56,6 +56,7 @@ async fn lose_leader_by(signal: Signal) {
     let (leader, _) = roles(&cluster).await;
     let (client, idle) = (leader.client().await, leader.client().await);
     let options = infinicache_client::ClientOptions::default().direct(false);
+    let options = options.failover_wait(std::time::Duration::MAX);
     let relayed = options.connect([leader.redis.to_string()]).await.unwrap();
     let value = Value::new(1, 12_000_000);
     client.put("large", value.bytes()).await.unwrap();

@@ -38,7 +38,7 @@ impl Default for ClientOptions {
         Self {
             proxy: ProxyOptions::default(),
             budget: 256 << 20,
-            failover_wait: Duration::MAX,
+            failover_wait: Duration::from_secs(10),
             authorities: None,
         }
     }
@@ -53,7 +53,7 @@ impl ClientOptions {
     }
 
     /// Sets how long an operation waits for the next leader when the current one fails. Defaults to
-    /// the [`deadline`](Self::deadline), which is also the maximum.
+    /// 10 s, as in a front. The [`deadline`](Self::deadline) is the maximum.
     ///
     /// With zero, operations fail immediately, and the client uses only the configured addresses.
     #[must_use]

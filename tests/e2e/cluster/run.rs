@@ -182,7 +182,8 @@ pub(crate) struct Replica {
 impl Replica {
     /// Connects the Rust client to this proxy only.
     pub(crate) async fn client(&self) -> Client {
-        let options = ClientOptions::default();
+        // A failover can take longer than the default 10 s on a busy machine.
+        let options = ClientOptions::default().failover_wait(super::PATIENCE);
         options.connect([self.redis.to_string()]).await.unwrap()
     }
 

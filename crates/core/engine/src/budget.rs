@@ -82,11 +82,6 @@ impl Reservation {
         Self(self.0.split(bytes).expect("clamped to the permits held"))
     }
 
-    /// Like [`Self::hold`], but first releases what exceeds the length of `bytes`.
-    pub fn hold_only(mut self, bytes: Bytes) -> Bytes {
-        self.split(bytes.len()).hold(bytes)
-    }
-
     /// Attaches the reservation to `bytes`. It is released when the last clone or slice is dropped.
     pub fn hold(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(BudgetedBytes {

@@ -26,6 +26,7 @@ use quick_cache::{
 
 pub(crate) use self::stripe_id::StripeId;
 use self::{admission::Admission, flights::Flights};
+use crate::budget::Reservation;
 
 /// The bytes that an entry uses in addition to its data.
 const OVERHEAD: u64 = 128;
@@ -74,6 +75,23 @@ struct Shared {
     capacity: u64,
     hit_bytes: ShardedCounter,
     miss_bytes: ShardedCounter,
+}
+
+/// Bytes that were found in a [`HotCache`].
+#[derive(Debug)]
+pub struct Hit {
+    /// The requested range.
+    pub bytes: Bytes,
+    /// The size of the entry, which `bytes` keeps alive even after its eviction.
+    entry_bytes: usize,
+}
+
+impl Hit {
+    /// Returns the bytes, counted against `memory` until they are dropped. This bounds the evicted
+    /// entries that slow clients keep alive.
+    pub fn hold(self, mut memory: Reservation) -> Bytes {
+        memory.split(self.entry_bytes).hold(self.bytes)
+    }
 }
 
 /// The size and the counters of a [`HotCache`].
@@ -125,7 +143,7 @@ impl HotCache {
     }
 
     /// Returns `range` of the value that `write` stored, if it is cached and within one stripe.
-    pub fn get(&self, write: WriteId, geometry: &Geometry, range: Range<u64>) -> Option<Bytes> {
+    pub fn get(&self, write: WriteId, geometry: &Geometry, range: Range<u64>) -> Option<Hit> {
         // Most values have one stripe, so avoid the slow division for them.
         let stripe = match geometry.stripe() as u64 {
             length if range.start < length => 0,
@@ -159,16 +177,17 @@ impl HotCache {
     }
 
     /// Returns `range` of a stripe if all of it is cached, and counts the hit.
-    pub(crate) fn get_in_stripe(&self, id: StripeId, range: Range<usize>) -> Option<Bytes> {
+    pub(crate) fn get_in_stripe(&self, id: StripeId, range: Range<usize>) -> Option<Hit> {
         let Entry { start, mut bytes } = self.0.entries.get(&id)?;
         if range.start < start || range.end > start + bytes.len() {
             return None;
         }
+        let entry_bytes = bytes.len();
         // `slice` would update the reference count again, which all cores contend for.
         bytes.truncate(range.end - start);
         bytes.advance(range.start - start);
         self.count_hit(bytes.len());
-        Some(bytes)
+        Some(Hit { bytes, entry_bytes })
     }
 
     pub(crate) fn count_hit(&self, bytes: usize) {

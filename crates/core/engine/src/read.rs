@@ -228,9 +228,8 @@ impl<P: Pool> Reader<P> {
         let to = (self.range.end - start).min(length) as usize;
         let hot_cache = self.pool.hot_cache().filter(|_| self.uses_hot_cache);
         let id = StripeId::new(self.found.write(), stripe);
-        if let Some(bytes) = hot_cache.and_then(|it| it.get_in_stripe(id, from..to)) {
-            // A slow client keeps the entry alive after its eviction, so it counts as a buffer.
-            return Part::Cached(memory.hold_only(bytes));
+        if let Some(hit) = hot_cache.and_then(|it| it.get_in_stripe(id, from..to)) {
+            return Part::Cached(hit.hold(memory));
         }
         let part = StripePart {
             pool: self.pool.clone(),

@@ -124,7 +124,7 @@ impl Source for Store {
         // The error's text may contain the key or a token.
         let failed = |_| {
             OriginError::config(
-                "cannot list the origin: check its address, and the permission to list",
+                "cannot list the origin: check its address, the credentials and the permission to list",
             )
         };
         let (mut objects, mut found) = (self.signer().await?.list(Some(&directory)), Vec::new());

@@ -89,7 +89,9 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
     }
     let (folder, before) = before.rsplit_once('/').unwrap_or_default();
     let Some((_, path)) = folder.split_once("://").filter(|it| !it.1.is_empty()) else {
-        return invalid("{key} must be in the path or the query of a URL");
+        return invalid(
+            "{key} must be in the path or the query of a URL, such as s3://bucket/{key} or file:///dir/{key}",
+        );
     };
     let (after, query) = after.split_at(after.find('?').unwrap_or(after.len()));
     let location = match scheme {

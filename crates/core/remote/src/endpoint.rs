@@ -156,17 +156,16 @@ impl Endpoint {
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::TimedOut`] if the request hangs and a newer generation has started, or
-    /// there was no leader for the whole failover wait. A slow leader causes no error.
+    /// [`io::ErrorKind::TimedOut`] if the request hangs and a newer generation has started. A slow
+    /// leader causes no error, and neither does a cache that is waking from hibernation.
     pub(crate) async fn unless_stuck<T>(
         &self,
         generation: u64,
         request: impl Future<Output = T>,
     ) -> io::Result<T> {
         let stuck = async {
-            let began = clock::now();
             time::sleep(SILENCE).await;
-            self.until_stuck(generation, began).boxed().await;
+            self.until_stuck(generation).boxed().await;
         };
         tokio::select! {
             biased;
@@ -177,15 +176,9 @@ impl Endpoint {
         }
     }
 
-    async fn until_stuck(&self, generation: u64, mut leaderless_since: Instant) {
+    async fn until_stuck(&self, generation: u64) {
         while self.generation() == generation {
-            if self.search(SILENCE).await {
-                leaderless_since = clock::now();
-            } else if self.known.lock().is_reached()
-                && self.remaining_wait(leaderless_since).is_zero()
-            {
-                return;
-            }
+            self.search(SILENCE).await;
             time::sleep(CHECK_INTERVAL).await;
         }
     }

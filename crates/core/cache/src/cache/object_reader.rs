@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use infinicache_engine::{Error, ReadError};
+use infinicache_engine::{Error, ReadError, hot_cache::Hit};
 use infinicache_wire::WriteId;
 use tracing::warn;
 
@@ -49,7 +49,7 @@ impl Cache {
         if !self.is_small(found.size()) {
             return None;
         }
-        let bytes = self.in_hot_cache(found, range);
+        let bytes = self.in_hot_cache(found, range).map(|hit| hit.bytes);
         self.shared.metrics.requests().small_read(bytes.is_some());
         bytes
     }
@@ -57,21 +57,21 @@ impl Cache {
     /// Returns `range` of a value of any size if it is within one cached stripe, and counts the
     /// bytes as sent. They use spare buffer memory until they are dropped.
     pub(crate) fn cached_stripe(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
-        let length = usize::try_from(range.end - range.start).ok()?;
-        let memory = self.shared.budget.reserve_spare(length)?;
-        Some(memory.hold(self.in_hot_cache(found, range)?))
+        let stripe = found.0.geometry().stripe();
+        let memory = self.shared.budget.reserve_spare(stripe)?;
+        Some(self.in_hot_cache(found, range)?.hold(memory))
     }
 
-    fn in_hot_cache(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
+    fn in_hot_cache(&self, found: &ObjectRef, range: Range<u64>) -> Option<Hit> {
         let ObjectRef(object) = found;
         if object.content().is_some() {
             return None;
         }
         let hot_cache = &self.shared.settings.hot_cache;
-        let bytes = hot_cache.get(object.write(), &object.geometry(), range)?;
+        let hit = hot_cache.get(object.write(), &object.geometry(), range)?;
         let requests = self.shared.metrics.requests();
-        requests.add_bytes_out(bytes.len() as u64);
-        Some(bytes)
+        requests.add_bytes_out(hit.bytes.len() as u64);
+        Some(hit)
     }
 
     /// Starts to read a range of a value, and waits for the first pieces.

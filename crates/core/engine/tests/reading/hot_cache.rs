@@ -67,6 +67,10 @@ async fn repeated_range_caches_only_its_unit() {
         assert_eq!(take_gets(&pool), gets);
     }
     assert!(cached_bytes(&pool) < stripe(1) as u64 + 1000);
+    // A client that has not taken the footer yet keeps the whole unit alive.
+    let mut reader = Reader::new(pool.clone(), found, footer as u64..u64::MAX);
+    let _pieces = reader.next().await.unwrap();
+    assert_eq!(pool.budget().used(), stripe(1));
 }
 
 #[tokio::test(start_paused = true)]
