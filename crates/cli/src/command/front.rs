@@ -11,7 +11,7 @@ use infinicache_host::task;
 use infinicache_proxy::config::HotCacheOptions;
 use infinicache_socket::Keepalive;
 use tokio::runtime::Builder;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::connect::{Servers, positive_duration};
 
@@ -39,7 +39,7 @@ pub struct Front {
     failover_wait: Duration,
 
     /// The cache's policy file. With it, the front fetches from the origins itself, and needs their
-    /// credentials. Without it, the proxy fetches for the front
+    /// credentials and the pool secret. Without it, the proxy fetches for the front
     #[arg(long, env = "INFINICACHE_FRONT_POLICY_FILE", value_name = "FILE")]
     policy_file: Option<PathBuf>,
 
@@ -69,8 +69,15 @@ impl Front {
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
             }
+            if self.policy_file.is_some() && !has_secret {
+                warn!(
+                    event = "policy_file_ignored",
+                    "--policy-file requires the pool secret, so the proxy fetches for this front"
+                );
+            }
             let policies = self
                 .policy_file
+                .filter(|_| has_secret)
                 .map(|file| Policies::load_origins(file, self.origins));
             let policies = policies.transpose()?;
             if let Some(policies) = policies.clone() {

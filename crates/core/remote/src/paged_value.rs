@@ -213,7 +213,7 @@ impl Directory for RemoteDirectory {
             let (leader, can_fetch) = (shared.leader(), shared.can_fetch());
             let finding = shared.find(&leader, query).map(|it| it.map_err(page_error));
             match shared.watch(&leader, finding).await {
-                // This process's user may be allowed to read pages, but not to store them.
+                // Without the pool secret, this process may read pages but not store them.
                 Err(PageError::Refused(reason)) if can_fetch => {
                     shared.has_fetch_failed.store(true, Relaxed);
                     Err(PageError::Interrupted(reason))

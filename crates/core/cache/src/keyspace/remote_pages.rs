@@ -182,7 +182,17 @@ impl Keyspace {
             return Err(invalid());
         }
         let known = self.cache.metadata().origin_records.find(key, record.id);
-        let untracked = || OriginRecord::untracked(Bytes::copy_from_slice(key), record.clone());
+        let untracked = || {
+            // Readers share fetches by ID, and a client may name the ID of any other key's object.
+            let id = self.cache.next_version();
+            OriginRecord::untracked(
+                Bytes::copy_from_slice(key),
+                Record {
+                    id,
+                    ..record.clone()
+                },
+            )
+        };
         let known = known.filter(|it| it.record == *record);
         Ok(known.unwrap_or_else(|| Arc::new(untracked())))
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace};
 use infinicache_connection::{Input, Output};
 use infinicache_resp::Protocol;
+use infinicache_wire::control;
 
 use crate::{
     commands::{
@@ -39,6 +40,12 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
             forwarded::attach_front(session, args)?.into(),
             Flow::Continue,
         ));
+    }
+    // Every reader trusts a stored page. A front's proof does not cover the commands of its client.
+    let is_pool_process = forwarded::is_proven_peer(session) && session.front.is_none();
+    let is_fetch = || args[0].eq_ignore_ascii_case(control::Verb::Fetch.name().as_bytes());
+    if matches!(verb, Verb::Smart(_)) && !is_pool_process && is_fetch() {
+        return Err(ErrorReply::text("NOPERM IC.FETCH requires the pool secret"));
     }
     let call = Call {
         state: &session.state,
