@@ -341,9 +341,10 @@ impl Config {
     /// Fails if a file has never been valid.
     pub fn follow_files(
         &self,
+        metrics: &TierMetrics,
     ) -> anyhow::Result<(Arc<Policies>, impl Future<Output = ()> + Send + use<>)> {
         let users = self.access.load()?.follow(|_| ());
-        let policies = Policies::load(&self.tiers, self.code()?, &TierMetrics::default())?;
+        let policies = Policies::load(&self.tiers, self.code()?, metrics)?;
         let has_policies = self.tiers.policy_file.is_some();
         Ok((policies.clone(), async move {
             let policies = async {

@@ -170,7 +170,15 @@ async fn bind_pool(
     let pool = settings::pool(config, code, secret, node_port.advertise, witness)?;
     let proxies = proxies.unwrap_or_else(|| watch::channel(Vec::new()).1);
     let hot_cache = term.map_or_else(|| config.hot_cache.create(), |it| it.hot_cache.clone());
-    let settings = settings::cache(config, code, pool.epoch.clone(), proxies, hot_cache)?;
+    let metrics = term.map(|it| it.tier_metrics.clone()).unwrap_or_default();
+    let settings = settings::cache(
+        config,
+        code,
+        pool.epoch.clone(),
+        proxies,
+        hot_cache,
+        &metrics,
+    )?;
     let nodes = Nodes::new(pool, config.nodes.clone());
     let cache = Cache::new(settings, nodes.clone());
     Ok((nodes, cache, node_port.listener))

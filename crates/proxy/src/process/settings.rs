@@ -103,8 +103,8 @@ pub(super) fn cache(
     epoch: Epoch,
     proxies: watch::Receiver<Vec<ProxyStatus>>,
     hot_cache: HotCache,
+    metrics: &TierMetrics,
 ) -> anyhow::Result<infinicache_cache::Settings> {
-    let metrics = &TierMetrics::default();
     Ok(infinicache_cache::Settings {
         policies: Policies::load(&config.tiers, code, metrics)?,
         log: config

@@ -9,6 +9,7 @@ use infinicache_engine::HotCache;
 use infinicache_host::watch;
 use infinicache_platform::witness::Witness;
 use infinicache_pool::{NodeAddress, Nodes, StepDown};
+use infinicache_tiers::TierMetrics;
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
 
@@ -31,6 +32,8 @@ pub struct Term {
     pub shedder: Shedder,
     /// The replica's hot cache, which stays valid when its role changes.
     pub hot_cache: HotCache,
+    /// The replica's counters of store and origin traffic, which continue when its role changes.
+    pub tier_metrics: TierMetrics,
 }
 
 /// The state that a leader shares with the other replicas, so that one of them can take over.

@@ -11,11 +11,13 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use infinicache_daemon::{pages::status, process_metrics};
+use infinicache_daemon::{exposition, pages::status, process_metrics};
 use infinicache_engine::HotCache;
 use infinicache_host::watch;
 use infinicache_remote::LeaderClient;
+use infinicache_tiers::TierMetrics;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
+use prometheus_client::registry::Registry;
 use tower::ServiceExt;
 
 use super::{metrics::Metrics, readiness::Readiness, status::Status};
@@ -30,6 +32,7 @@ pub(crate) struct AdminPages {
     pub(crate) own: watch::Receiver<Status>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) hot_cache: HotCache,
+    pub(crate) tier_metrics: TierMetrics,
     pub(crate) leader: watch::Receiver<Option<LeaderClient>>,
     /// The routes of the current term, if there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
@@ -77,11 +80,18 @@ async fn status_page(State(admin): State<AdminPages>, request: Request) -> Respo
 async fn metrics(State(admin): State<AdminPages>, request: Request) -> Response {
     let mut text = match admin.term.borrow() {
         Some(routes) => text_of(routes.oneshot(request).await.into_response()).await,
-        None => process_metrics() + &hot_cache::metrics(&admin.hot_cache),
+        None => follower_metrics(&admin),
     };
     text += &admin.metrics.render(admin.own.borrow().role.kind());
     text.extend(admin.certificate.as_ref().map(Certificate::metrics));
     infinicache_daemon::pages::metrics(text)
+}
+
+/// Returns the metrics that a term's routes include while there is one.
+fn follower_metrics(admin: &AdminPages) -> String {
+    let mut registry = Registry::with_prefix("infinicache_proxy");
+    admin.tier_metrics.origins().register(&mut registry);
+    process_metrics() + &hot_cache::metrics(&admin.hot_cache) + &exposition::text(&registry)
 }
 
 async fn text_of(response: Response<Body>) -> String {

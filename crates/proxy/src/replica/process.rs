@@ -87,9 +87,9 @@ pub async fn beside_peers(
     let listeners = ports.redis.iter().filter(|it| !it.is_for_peers);
     let listeners = listeners.cloned().collect();
     let certificate = ports.certificate.clone();
-    let (policies, files) = options.proxy.follow_files()?;
     let store = options.proxy.reach_store()?;
     let replica = Replica::new(options, ports, secret, witness)?;
+    let (policies, files) = replica.options.proxy.follow_files(&replica.tier_metrics)?;
 
     let _status_server = in_background(listener::serve(
         peer_port,
@@ -145,6 +145,7 @@ fn serve_admin(
         own: replica.own.subscribe(),
         metrics: replica.metrics.clone(),
         hot_cache: replica.hot_cache.clone(),
+        tier_metrics: replica.tier_metrics.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
         readiness: replica.readiness(),

@@ -16,6 +16,7 @@ use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
 use infinicache_platform::witness::Witness;
 use infinicache_remote::{LeaderClient, ProxyOptions};
+use infinicache_tiers::TierMetrics;
 use infinicache_wire::{RunId, Secret, control::FailoverCounts};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -65,6 +66,8 @@ pub(crate) struct Replica {
     pub(crate) shedder: Shedder,
     /// The hot cache of both its front and its proxy.
     pub(crate) hot_cache: HotCache,
+    /// The store and origin traffic of both.
+    pub(crate) tier_metrics: TierMetrics,
     /// The admin routes of the current term, if there is one.
     pub(crate) term_pages: watch::Sender<Option<axum::Router>>,
     /// Canceled when the process starts to shut down.
@@ -119,6 +122,7 @@ impl Replica {
             sessions,
             shedder: Shedder::default(),
             hot_cache: options.proxy.hot_cache.create(),
+            tier_metrics: TierMetrics::default(),
             term_pages: watch::Sender::new(None),
             stop: CancellationToken::new(),
             ports: Mutex::new(Some(ports)),
