@@ -29,6 +29,10 @@ const WINDOW: u64 = 16;
 /// The maximum number of pages that are fetched beyond a request that continues earlier ones.
 const MAX_BEYOND: u64 = 8;
 
+/// The next stored page is started this many bytes before the end of the current one. That is about
+/// when the current one has requested its last stripe.
+const EARLY_BYTES: u64 = 4 << 20;
+
 /// The delay between questions about a page that another process is fetching. Polling keeps the
 /// connections to the leader free for that fetch.
 const POLL: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
@@ -138,6 +142,10 @@ impl Reader {
             }
         };
         self.range.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
+        let is_ending = segment.end.saturating_sub(self.range.start) <= EARLY_BYTES;
+        if is_ending && matches!(segment.supply, Supply::Stored(_)) {
+            self.start_early(self.record().page_of(segment.end - 1) + 1);
+        }
         self.current = (self.range.start < segment.end).then_some(segment);
         Ok(Some(pieces))
     }
@@ -183,9 +191,6 @@ impl Reader {
         };
         let next = self.record().page_of(segment.end - 1) + 1;
         let is_stored = matches!(segment.supply, Supply::Stored(_));
-        if is_stored {
-            self.start_early(next);
-        }
         if is_cold || !is_stored || self.beyond > 0 {
             self.fetch_ahead(next);
         }

@@ -43,6 +43,16 @@ impl ValueReader {
         Self::with_options(cache, object, range, Reader::eager)
     }
 
+    /// Like [`Self::for_client`], for a value whose turn has not come yet. It yields whole stripes,
+    /// so the first call also starts to prefetch the following ones.
+    pub(crate) fn ahead_of_client(
+        cache: &Cache,
+        object: &Arc<Object>,
+        range: Range<u64>,
+    ) -> Result<Self, Error> {
+        Self::with_options(cache, object, range, |reader| reader)
+    }
+
     fn with_options(
         cache: &Cache,
         object: &Arc<Object>,

@@ -160,7 +160,7 @@ impl OriginPages {
         let start = self.record.record.page(query.index).start;
         let range = query.range.start - start..query.range.end - start;
         if !page.residence.is_parked() {
-            return Page::Stored(parked::from_nodes(&self.cache, page, range));
+            return Page::Stored(parked::from_nodes(&self.cache, page, range, query.intent));
         }
         // Reading a parked page may start its restore, so do it only for a reader that needs it.
         if matches!(query.intent, Intent::ReadAhead | Intent::Speculate) {

@@ -46,9 +46,18 @@ pub(super) fn read(
 }
 
 /// Returns `range` of an object on the nodes. All errors are worth a retry.
-pub(super) fn from_nodes(cache: &Cache, object: Arc<Object>, range: Range<u64>) -> Chunks {
+pub(super) fn from_nodes(
+    cache: &Cache,
+    object: Arc<Object>,
+    range: Range<u64>,
+    intent: Intent,
+) -> Chunks {
     let interrupted = |error: Error| PageError::Interrupted(error.to_string());
-    let reader = match ValueReader::for_client(cache, &object, range) {
+    let open = match intent {
+        Intent::Peek => ValueReader::ahead_of_client,
+        _ => ValueReader::for_client,
+    };
+    let reader = match open(cache, &object, range) {
         Ok(reader) => reader,
         Err(error) => return stream::iter([Err(interrupted(error))]).boxed(),
     };
@@ -79,7 +88,9 @@ impl Directory for ParkedValue {
             is_copy && !it.residence.is_parked() && query.intent != Intent::Bypass
         });
         let page = match (restored, query.intent) {
-            (Some(restored), _) => Page::Stored(from_nodes(&self.cache, restored, query.range)),
+            (Some(restored), intent) => {
+                Page::Stored(from_nodes(&self.cache, restored, query.range, intent))
+            }
             (None, Intent::Peek | Intent::Speculate) => Page::Busy,
             (None, _) => Page::Missing(None),
         };
