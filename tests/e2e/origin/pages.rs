@@ -9,6 +9,7 @@ use std::{
 use futures_util::future::join_all;
 use redis::AsyncCommands;
 use rustix::process::Signal;
+use serde_json::{Value as Json, json};
 
 use super::server::{GATED_FROM, Server};
 use crate::{
@@ -127,6 +128,16 @@ async fn each_byte_is_fetched_once_and_stays_cached_after_a_failover() {
     assert_eq!(get(others[0].redis, &key).await, value);
     let fetched_by_leader = metric(&cluster, "origin_read_bytes_total").await;
     assert_eq!((server.traffic().1, fetched_by_leader), (size, MIB));
+    let of_follower = others[0].metrics().await;
+    let fetched_by_follower = of_follower.total("infinicache_proxy_origin_read_bytes_total");
+    assert_eq!(fetched_by_follower as u64, size - MIB);
+    // The secret that a follower proves does not extend to its clients.
+    for address in [leader.redis, others[0].redis, front.address] {
+        let mut raw = Raw::connect(address).await;
+        let reply = raw.ask(&format!(r#"IC.FETCH {key} '{{"end":1}}'"#)).await;
+        let is_redirected = address != leader.redis && reply.starts_with("-REDIRECT");
+        assert!(is_redirected || reply.contains("pool secret"), "{reply}");
+    }
 
     let key = format!("o/model-{size}");
     let addresses = [
@@ -293,4 +304,91 @@ async fn warm_fetches_a_prefix_that_old_clients_can_read_too() {
         proxies.all()[0].locate(key.as_bytes()).await.unwrap();
         assert_eq!(get(cluster.address(), &key).await, Value::new(0, size));
     }
+}
+
+/// Returns the JSON reply to `IC.LOCATE`, or null.
+async fn locate(cluster: &Cluster, key: &str, options: &[&str]) -> Json {
+    let mut command = redis::cmd("IC.LOCATE");
+    let command = command.arg(key).arg(options);
+    let reply: Option<String> = command
+        .query_async(&mut cluster.redis().await)
+        .await
+        .unwrap();
+    reply.map_or(Json::Null, |it| serde_json::from_str(&it).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn record_with_the_id_of_another_key_does_not_share_its_fetch() {
+    let (cluster, server, files) = start(1, "", false).await;
+    let size = GATED_FROM + MIB;
+    let (key, own, other) = (
+        format!("o/other-{size}"),
+        Value::new(3, size),
+        Value::new(0, size),
+    );
+    fs::write(files.0.join("own"), own.bytes()).unwrap();
+    let (closed, mut raw) = (server.gate.write().await, cluster.raw().await);
+    assert_eq!(raw.begin_get(&key).await, Some(size));
+    until("the last page is being fetched", async || {
+        (server.requests.load(SeqCst) == 3).then_some(())
+    })
+    .await;
+    let no_bytes = ["RANGE", "-1", "-2"];
+    let mut located = locate(&cluster, "f/own", &no_bytes).await;
+    located["record"]["id"] = locate(&cluster, &key, &no_bytes).await["record"]["id"].take();
+    let request = json!({
+        "record": located["record"],
+        "write": located["write"],
+        "range": {"start": GATED_FROM, "end": size},
+        "length": size,
+        "bypass": false,
+    });
+    let (mut command, mut redis) = (redis::cmd("IC.READ"), cluster.redis().await);
+    let command = command.arg("f/own").arg(request.to_string());
+    let part: Vec<u8> = command.query_async(&mut redis).await.unwrap();
+    own.assert_part(GATED_FROM, &part);
+    drop(closed);
+    assert_eq!(raw.end_get(size, async || {}).await, other);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_lengths_displace_a_bounded_share_of_a_full_cache() {
+    let (cluster, server, _files) = start(1, "quota=16MiB", false).await;
+    let hot = Vec::from_iter((0..15).map(|it| format!("o/hot{it}-{MIB}")));
+    for key in &hot {
+        get(cluster.address(), key).await;
+    }
+    until_metric(&cluster, "objects_bytes", 15 * MIB).await;
+    server.traffic();
+    let size = 3 * MIB + 9;
+    for expected in [(1, size), (0, 0)] {
+        let value = get(cluster.address(), &format!("o/chunked-{size}")).await;
+        assert_eq!((value, server.traffic()), (Value::new(0, size), expected));
+    }
+    let mut raw = cluster.raw().await;
+    for size in 17 * MIB..17 * MIB + 4 {
+        let length = raw.ask(&format!("STRLEN o/chunked-{size}")).await;
+        assert_eq!(length, format!(":{size}"));
+    }
+    let mut cached = 0;
+    for key in &hot {
+        let located = locate(&cluster, key, &["PEEK"]).await;
+        cached += u32::from(!located.is_null() && located["record"].is_null());
+    }
+    assert!(cached >= 6, "{cached} objects are left");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_follows_its_policy_to_another_origin() {
+    let (cluster, _server, files) = start(1, "", false).await;
+    let (key, size) = ("o/model-5000", 5_000);
+    assert_eq!(get(cluster.address(), key).await, Value::new(0, size));
+    until_metric(&cluster, "objects_bytes", size).await;
+    fs::write(files.0.join("model-5000"), Value::new(4, size).bytes()).unwrap();
+    let policy = format!("o/* origin=file://{}/{{key}}", files.0.display());
+    fs::write(files.0.join("policies"), policy).unwrap();
+    until("the other origin's object is served", async || {
+        (get(cluster.address(), key).await == Value::new(4, size)).then_some(())
+    })
+    .await;
 }

@@ -103,7 +103,7 @@ impl Tiers {
         if !fail_point("reads_wait_for_the_log") {
             cache.metadata().until_logged(key).await?;
         }
-        let found = found.filter(fill::is_usable);
+        let found = found.filter(|it| fill::is_usable(cache, it));
         if found.is_none()
             && let Some((source, _)) = cache.metadata().policies.origin(key)
         {

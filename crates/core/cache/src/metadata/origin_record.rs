@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_pages::PageError;
-use infinicache_wire::pages::Record;
+use infinicache_wire::pages::{MAX_OBJECT_BYTES, Record};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::keys::page_key::{self, UNKNOWN_SIZE};
@@ -106,6 +106,16 @@ impl OriginRecord {
     /// Returns whether the origin is known to have another version by now.
     pub(crate) fn has_changed(&self) -> bool {
         self.has_changed.load(Relaxed)
+    }
+
+    /// Returns whether this version came from `origin`, and is not known to have changed there.
+    pub(crate) fn may_be_current_at(&self, origin: u64) -> bool {
+        self.record.origin == Some(origin) && !self.has_changed()
+    }
+
+    /// Returns whether the object is being downloaded to find out its size.
+    pub(crate) fn is_size_unknown(&self) -> bool {
+        self.key_size == UNKNOWN_SIZE && self.record.size == MAX_OBJECT_BYTES
     }
 
     /// Records that the origin has another version. Returns `false` if that was known.

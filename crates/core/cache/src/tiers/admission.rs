@@ -3,6 +3,9 @@
 //! The pages of an object that fits are stored like values. A larger object may use free space.
 //! Beyond that, a scan of it stores nothing, and shorter reads get an eighth of the cache, in which
 //! they replace the object's own pages.
+//!
+//! An object of unknown size may or may not fit, so it gets a quarter of the cache. If it turns out
+//! not to fit, it gives that space back for the next one.
 
 use infinicache_pool::Usable;
 use infinicache_wire::NodeClass;
@@ -18,11 +21,20 @@ const FREE_PERCENT: u64 = 70;
 /// The part of the capacity for which an object that does not fit may evict others.
 const ALLOWANCE_DIVISOR: u64 = 8;
 
+/// The part of the capacity for which an object of unknown size may evict others.
+const UNKNOWN_SIZE_DIVISOR: u64 = 4;
+
 /// A limit on the bytes that a key's pages can use, without parity.
 struct Limit {
     capacity: u64,
     used: u64,
     largest: u64,
+}
+
+impl Limit {
+    fn has_free(&self, bytes: u64) -> bool {
+        self.used + bytes <= self.capacity / 100 * FREE_PERCENT
+    }
 }
 
 /// Returns the capacity of all usable nodes of `class`, including those that are asleep. A node that
@@ -47,7 +59,7 @@ pub(super) fn fits(cache: &Cache, origin: &OriginRecord) -> bool {
 }
 
 /// Returns whether another page should be stored for a read of `length` bytes. May evict the
-/// object's coldest page for it.
+/// object's coldest page for it. If the size is unknown, `length` is the size so far.
 pub(super) fn admits(cache: &Cache, origin: &OriginRecord, length: u64) -> bool {
     let record = &origin.record;
     let page_bytes = record.page(0).end;
@@ -59,11 +71,13 @@ pub(super) fn admits(cache: &Cache, origin: &OriginRecord, length: u64) -> bool 
     }
     let limits = Vec::from_iter(limits(cache, origin));
     let incoming = (origin.state().leases.len() as u64 + 1) * page_bytes;
-    let is_free = |it: &Limit| it.used + incoming <= it.capacity / 100 * FREE_PERCENT;
-    if limits.iter().all(is_free) {
+    if limits.iter().all(|it| it.has_free(incoming)) {
         return true;
     }
     let smallest = limits.iter().map(|it| it.capacity).min().unwrap_or(0);
+    if origin.is_size_unknown() {
+        return length <= (smallest / UNKNOWN_SIZE_DIVISOR).max(page_bytes);
+    }
     let allowance = (smallest / ALLOWANCE_DIVISOR).max(page_bytes);
     if length > allowance {
         return false;
@@ -78,6 +92,18 @@ pub(super) fn admits(cache: &Cache, origin: &OriginRecord, length: u64) -> bool 
         .into_iter()
         .min_by_key(|it| it.reference_bit().stamp());
     coldest.is_some_and(|it| cache.deletes().park(&it) || cache.deletes().discard(&it, "evicted"))
+}
+
+/// Evicts the pages of an object whose size has just become known, if it does not fit and they use
+/// more than free space. Otherwise a few such objects in a row would empty the cache.
+pub(super) fn evict_if_oversized(cache: &Cache, origin: &OriginRecord) {
+    if fits(cache, origin) || limits(cache, origin).all(|it| it.has_free(0)) {
+        return;
+    }
+    let catalog = &cache.metadata().catalog;
+    for page in origin.page_keys().filter_map(|key| catalog.peek(&key)) {
+        cache.deletes().discard(&page, "evicted");
+    }
 }
 
 /// Returns the limits of the nodes and of the key's quotas.

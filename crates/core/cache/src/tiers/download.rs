@@ -218,7 +218,7 @@ impl Pass {
     }
 
     /// Reads a response of unknown length to its end, and returns the record with the real size.
-    /// `first` is its first block. Pages are stored as for an object that does not fit.
+    /// `first` is its first block. Pages are stored as far as [`admission`] allows.
     pub(super) async fn measure(
         self,
         first: Bytes,
@@ -261,6 +261,7 @@ impl Pass {
                 };
                 let measured = OriginRecord::new(self.record.key.clone(), record, false);
                 *measured.state() = std::mem::take(&mut *self.record.state());
+                admission::evict_if_oversized(&self.cache, &measured);
                 return Ok(self.cache.metadata().origin_records.add(measured));
             }
         }

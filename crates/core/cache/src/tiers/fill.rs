@@ -57,9 +57,15 @@ struct FillToken {
     result: OnceLock<Result<Option<ObjectRef>, PageError>>,
 }
 
-/// Returns whether `found` may be served, as opposed to being the head of a version that is gone.
-pub(super) fn is_usable(found: &ObjectRef) -> bool {
-    found.0.origin_record().is_none_or(|it| !it.has_changed())
+/// Returns whether `found` may be served, as opposed to being the head of a version that is gone
+/// or of an origin that the policy no longer names.
+pub(super) fn is_usable(cache: &Cache, found: &ObjectRef) -> bool {
+    found.0.origin_record().is_none_or(|it| {
+        let source = cache.metadata().policies.origin(&it.key);
+        source.map_or(!it.has_changed(), |(source, _)| {
+            it.may_be_current_at(source.id())
+        })
+    })
 }
 
 impl Fills {
@@ -212,7 +218,11 @@ impl Fills {
         wants_start: bool,
     ) -> Option<Result<Option<ObjectRef>, PageError>> {
         // A previous fill may have finished between the miss and the creation of this token.
-        if let Some(found) = cache.metadata().find(key).filter(is_usable) {
+        if let Some(found) = cache
+            .metadata()
+            .find(key)
+            .filter(|it| is_usable(&cache, it))
+        {
             return Some(Ok(Some(found)));
         }
         let lookup = Lookup {
@@ -256,7 +266,7 @@ fn stale(cache: &Cache, source: &OriginSource, key: &[u8]) -> Option<Arc<OriginR
         (state.expires_at.unwrap_or(u64::MAX), state.is_confirmed)
     };
     let expired_for = Duration::from_millis(metadata.now_ms().saturating_sub(expires_at));
-    let is_allowed = is_confirmed && expired_for < allowed && !record.has_changed();
+    let is_allowed = is_confirmed && expired_for < allowed && record.may_be_current_at(source.id());
     (is_allowed && metadata.has_pages(&record)).then_some(record)
 }
 

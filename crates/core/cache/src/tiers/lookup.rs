@@ -32,7 +32,7 @@ impl Lookup<'_> {
             return Ok(None);
         };
         let cached = metadata.origin_records.current(self.key);
-        let cached = cached.filter(|it| it.record.origin == Some(source.id()) && !it.has_changed());
+        let cached = cached.filter(|it| it.may_be_current_at(source.id()));
         // A confirmation is of no use if missing pages cannot be fetched afterwards.
         let renewable = cached.as_ref().filter(|it| {
             let is_complete = || {

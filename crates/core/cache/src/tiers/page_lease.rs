@@ -2,7 +2,10 @@
 //!
 //! A lease only saves traffic. Pages never change, so it is harmless if two processes store one.
 
-use std::sync::{Arc, Weak};
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -34,6 +37,7 @@ pub(crate) struct PageLease {
     record: Arc<OriginRecord>,
     index: u64,
     number: u64,
+    has_begun_store: AtomicBool,
 }
 
 impl PageLease {
@@ -66,12 +70,14 @@ impl PageLease {
             record: record.clone(),
             index,
             number,
+            has_begun_store: AtomicBool::new(false),
         })
     }
 
     /// Returns the page's key and length. From now on, the lease counts as failed if it ends without
     /// the page in the catalog.
     pub(crate) fn begin_store(&self) -> (Bytes, u64) {
+        self.has_begun_store.store(true, Relaxed);
         self.record.state().pages.insert(self.index);
         let page = self.record.record.page(self.index);
         (self.record.page_key(self.index), page.end - page.start)
@@ -130,7 +136,7 @@ impl Drop for PageLease {
             if state.leases.get(&self.index).map(|it| it.number) == Some(self.number) {
                 state.leases.remove(&self.index);
             }
-            if state.pages.contains(&self.index) {
+            if self.has_begun_store.load(Relaxed) {
                 state.is_store_failing = !is_stored;
             }
         }
@@ -207,5 +213,38 @@ impl RemoteLease {
 impl Drop for RemoteLease {
     fn drop(&mut self) {
         self.end();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_wire::pages::Record;
+
+    use super::*;
+    use crate::cache::fixture::OneNode;
+
+    #[tokio::test]
+    async fn only_a_failed_store_counts_against_the_pool() {
+        let one = OneNode::new().await;
+        let record = Record {
+            id: one.cache.next_version(),
+            size: 1_000,
+            page_bytes: 1 << 10,
+            origin: Some(1),
+            validator: None,
+        };
+        let record = Arc::new(OriginRecord::new("key".into(), record, true));
+        // The page was stored once, and has been evicted.
+        record.state().pages.insert(0);
+        for begins_store in [false, true] {
+            let Claim::Granted(lease) = PageLease::claim(&one.cache, &record, 0, 1_000) else {
+                panic!("no lease");
+            };
+            if begins_store {
+                lease.begin_store();
+            }
+            drop(lease);
+            assert_eq!(record.state().is_store_failing, begins_store);
+        }
     }
 }
