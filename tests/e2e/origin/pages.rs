@@ -304,6 +304,7 @@ async fn warm_fetches_a_prefix_that_old_clients_can_read_too() {
         proxies.all()[0].locate(key.as_bytes()).await.unwrap();
         assert_eq!(get(cluster.address(), &key).await, Value::new(0, size));
     }
+    assert_eq!(cluster.count_logged("restore_failed"), 0);
 }
 
 /// Returns the JSON reply to `IC.LOCATE`, or null.

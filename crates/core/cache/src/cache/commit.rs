@@ -331,7 +331,10 @@ impl Commits {
         let is_swapped = self.metadata.catalog.swap(before, object);
         let leftover = if is_swapped { before } else { object };
         if !leftover.residence.is_parked() {
-            self.deletes.delete_in_background(leftover, "migrated");
+            // The commit waits for this delete while it holds a reference, which may be the last.
+            // A second one has the chunks deleted now, instead of when the object is dropped.
+            let leftover = leftover.clone();
+            self.deletes.delete_in_background(&leftover, "migrated");
         }
         is_swapped
     }

@@ -146,7 +146,7 @@ impl Restores {
         };
         let restored = restore(&cache, &parked, bytes).await;
         if let Err(error) = &restored {
-            info!(object = ?parked, %error, "cannot restore a parked object");
+            info!(event = "restore_failed", object = ?parked, %error, "cannot restore a parked object");
         }
         if let Some(ended) = self.lock_in_progress().remove(&parked.version()) {
             ended.send_replace(Some(match restored {
