@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use infinicache_engine::Pool;
+use infinicache_engine::{HotCacheStats, Pool};
 use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     NodeClass,
@@ -55,6 +55,8 @@ pub struct Usage {
     pub parked: u64,
     /// The reads of keys that have an origin.
     pub origins: OriginReport,
+    /// The size and the counters of the hot cache.
+    pub hot_cache: HotCacheStats,
     /// The policies in effect.
     pub policies: Vec<KeyPolicy>,
 }
@@ -154,6 +156,7 @@ impl Cache {
             store: tiers::report(self),
             parked: all.parked,
             origins: metrics.origins.report(),
+            hot_cache: self.settings().hot_cache.stats(),
             policies: metadata.policies.all(),
         }
     }

@@ -112,7 +112,8 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
 
 /// Parses a URL that has a host and no credentials.
 pub(crate) fn parse_url(text: &str) -> Result<Url, OriginError> {
-    let url = Url::parse(text).map_err(|it| OriginError::config(format!("invalid URL: {it}")))?;
+    let url = Url::parse(text)
+        .map_err(|it| OriginError::config(format!("invalid URL: {it}: expected SCHEME://HOST")))?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err(OriginError::config(
             "the URL must not contain credentials: put them in a file",

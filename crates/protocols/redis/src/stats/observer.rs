@@ -154,6 +154,7 @@ impl RedisObserver {
             store: usage.store,
             parked: usage.parked,
             origins: usage.origins,
+            hot_cache: usage.hot_cache,
             policies: usage.policies,
         }
     }

@@ -48,6 +48,8 @@ pub(crate) struct ServerStats {
     /// Number of objects that are only in the backing store.
     pub(crate) parked: u64,
     pub(crate) origins: OriginReport,
+    /// The size and the counters of the hot cache.
+    pub(crate) hot_cache: infinicache_engine::HotCacheStats,
     pub(crate) policies: Vec<KeyPolicy>,
 }
 

@@ -193,6 +193,10 @@ pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
     lines.put("parked_keys", stats.parked);
     let origins = &stats.origins;
     for (name, count) in [
+        ("hot_cache_bytes", stats.hot_cache.bytes),
+        ("hot_cache_capacity_bytes", stats.hot_cache.capacity),
+        ("hot_cache_hit_bytes", stats.hot_cache.hit_bytes),
+        ("hot_cache_miss_bytes", stats.hot_cache.miss_bytes),
         ("origin_hits", origins.hits),
         ("origin_misses", origins.misses),
         ("origin_hit_bytes", origins.hit_bytes),
