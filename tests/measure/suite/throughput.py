@@ -40,7 +40,7 @@ class Row:
 
 
 HOT = ((100 * KIB, 0.9), (MIB, 1.0), (10 * MIB, 1.0))
-LIBRARY = {"data": "uniform", "way": "library", "read": "buffer"}
+LIBRARY = {"data": "uniform", "way": "library"}
 ROWS = [
     *(Row("hot", "get", size, 8, bar, "hot") for size, bar in HOT),
     *(Row(way, "get", size, 8, None, "hot", way) for way in ("follower", "front") for size, _ in HOT),
@@ -48,7 +48,12 @@ ROWS = [
     Row("library", "get", MIB, 8, 1.0, **LIBRARY),
     Row("library", "get", 10 * MIB, 1, 1.25, **LIBRARY),
     Row("library", "get", 100 * MIB, 1, 1.45, **LIBRARY),
-    Row("library", "get", 100 * KIB, 1, 0.7, batch=64, **LIBRARY),
+    Row("library", "get", 100 * KIB, 1, 0.7, batch=64, read="buffer", **LIBRARY),
+    # Both clients keep the whole value here, which costs the library one more copy.
+    *(
+        Row("buffer", "get", size, count, read="buffer", **LIBRARY)
+        for size, count in ((MIB, 8), (10 * MIB, 1), (100 * MIB, 1))
+    ),
     *(
         Row("replicated", "set", size, 1, bar, replicas=2)
         for size, bar in ((KIB, 1.0), (100 * KIB, 1.1), (MIB, 1.8), (10 * MIB, 3.6))
@@ -125,7 +130,7 @@ class Servers:
         before = self.options.before
         sides = [self.cache_side("infinicache", self.options.binary, row), self.valkey_side(row)]
         # With us in the middle, both of our ratios compare neighboring rounds.
-        if before and (row.batch == 1 or has_current_flags(before)):
+        if before and (row.read == "stream" or has_current_flags(before)):
             sides.insert(0, self.cache_side("before", before, row))
         return sides
 

@@ -38,8 +38,8 @@ const SEEDS: Seeds = Seeds {
 /// Seeds per fault severity, with replicas, a store or classes.
 const REPLICA_SEEDS: Seeds = Seeds { short: 3, full: 40 };
 
-/// Seeds per directed scenario.
-const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 8 };
+/// Seeds per directed scenario. Some scenarios reach a fail point with only half of their seeds.
+const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 16 };
 
 fn check_random(faults: Faults) {
     if chosen_faults().is_some_and(|chosen| chosen != faults) {

@@ -1,8 +1,7 @@
 //! Reads a range of a value into the caller's buffer.
 //!
-//! The destination of every byte is known, so stripes need not finish in order. They are requested
-//! several at a time, which wakes each node once for all of them, and each unit is copied right
-//! after its verification, while it is in the CPU cache.
+//! The destination of every byte is known, so stripes need not finish in order, and each unit is
+//! copied right after its verification, while it is in the CPU cache.
 
 use std::{mem, ops::Range, time::Duration};
 
@@ -34,14 +33,15 @@ pub async fn read_into<P: Pool>(
     timeout: Duration,
 ) -> Result<usize, Error> {
     let geometry = found.geometry();
-    let most = stripes_in_flight(&geometry) + 1;
+    // No stripe waits for the caller here. More in flight gain nothing, and overflow the queue of a
+    // slow link.
+    let most = stripes_in_flight(&geometry) - 1;
     let length = (geometry.size().saturating_sub(offset)).min(buffer.len() as u64);
     let mut stripes = geometry.stripes_of(offset..offset + length);
     let (mut rest, mut reading) = (&mut buffer[..length as usize], FuturesUnordered::new());
     let bytes = stripe_memory(&geometry);
     loop {
-        let is_low = reading.len() <= most / 4;
-        while is_low && reading.len() < most && !stripes.is_empty() {
+        while reading.len() < most && !stripes.is_empty() {
             let memory = match pool.budget().reserve_spare(bytes) {
                 Some(memory) => memory,
                 None if reading.is_empty() => {

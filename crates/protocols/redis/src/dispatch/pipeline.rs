@@ -12,10 +12,9 @@ use std::{iter, pin::pin, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, StreamExt,
+    FutureExt,
     future::{join, join_all},
     poll,
-    stream::FuturesOrdered,
 };
 use infinicache_cache::Keyspace;
 use infinicache_connection::{Connection, Error, Input, Output};
@@ -437,9 +436,7 @@ async fn run_concurrently<R: Input, W: Output>(
         let begun = begin(buffering, spec, *verb, &command.args).await;
         finish(buffering, begun).await
     });
-    // Unlike `join_all`, this polls only the commands whose nodes have replied.
-    let rest = rest.collect::<FuturesOrdered<_>>().collect::<Vec<_>>();
-    let (first, rest) = join(first, rest).await;
+    let (first, rest) = join(first, join_all(rest)).await;
     Ran::Waited(first, others.into_iter().zip(rest).collect())
 }
 
