@@ -173,6 +173,8 @@ pub enum PageReply {
     Opened(Opened),
     /// The request was carried out.
     Done,
+    /// The state of an object whose readers supply its pages.
+    Declared(crate::pages::Declared),
 }
 
 /// The reply to `IC.NODES`: the state of the pool as seen by the proxy.

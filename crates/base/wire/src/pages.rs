@@ -40,6 +40,9 @@ pub const CHANGED: &str = "CHANGED";
 /// The prefix of the error of `IC.READ` if the origin or the backing store is unavailable.
 pub const UPSTREAM: &str = "UPSTREAM";
 
+/// The validator of an object whose readers supply its pages. No origin's validator equals it.
+pub const SUPPLIED: &str = "S";
+
 /// The description of one version of an object. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -61,6 +64,12 @@ impl Record {
     /// Returns whether the sizes are within their limits. The other methods require that.
     pub fn is_valid(&self) -> bool {
         (MIN_PAGE_BYTES..=PAGE_BYTES).contains(&self.page_bytes) && self.size <= MAX_OBJECT_BYTES
+    }
+
+    /// Returns whether the object was [declared](FetchRequest::Declare), so that the leader cannot
+    /// fetch its pages.
+    pub fn is_supplied(&self) -> bool {
+        self.validator.as_deref() == Some(SUPPLIED)
     }
 
     /// Returns the number of pages. An empty object has one empty page.
@@ -202,6 +211,28 @@ pub enum FetchRequest {
         /// True if the request failed.
         failed: bool,
     },
+    /// Returns the record of an object that never changes and whose readers supply its pages, and
+    /// creates it if necessary.
+    Declare {
+        /// The number that stands for its source in [`Record::origin`].
+        origin: u64,
+        /// The object's size in bytes.
+        size: u64,
+    },
+    /// Deletes the pages of a declared object, if its record still has this ID.
+    Discard(Version),
+}
+
+/// The reply to [`FetchRequest::Declare`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declared {
+    /// The object.
+    pub record: Record,
+    /// The number of pages that are neither stored nor being fetched.
+    pub missing: u64,
+    /// The highest version of a page, if all pages are stored. It identifies their bytes, because a
+    /// page that is fetched again gets a higher one.
+    pub newest: Option<Version>,
 }
 
 /// The argument of `IC.READ`.

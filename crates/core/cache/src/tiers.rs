@@ -14,7 +14,8 @@
 //! - `heads`: the lifetime of the key of an origin's object;
 //! - [`origin_pages`]: finds its pages for readers;
 //! - [`page_lease`] and `admission`: decide who fetches a page, and whether it is stored;
-//! - `download`: reads an object from its start.
+//! - `download`: reads an object from its start;
+//! - [`supplied`]: objects whose pages only their readers can fetch.
 
 mod admission;
 pub(crate) mod backup;
@@ -36,6 +37,7 @@ mod read;
 mod restore;
 mod round;
 pub(crate) mod store_limits;
+pub(crate) mod supplied;
 
 use std::{
     ops::Range,

@@ -15,6 +15,7 @@
 //! - `direct`, `peer` and `relay`: the links that carry units, directly or through the proxy;
 //! - `value_reader`: reads a located value of any kind;
 //! - `paged_value`, `page_write` and `streamed_reply`: parked values and the objects of origins;
+//! - `supplied_object`: objects whose pages only their readers can fetch;
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
 //! - `endpoint` and `known_proxies`: finding the next leader;
@@ -46,6 +47,7 @@ mod relay;
 mod releases;
 mod stat;
 mod streamed_reply;
+mod supplied_object;
 mod value_reader;
 mod write_batch;
 
@@ -63,6 +65,7 @@ pub use lookup::Found;
 pub use paged_value::{FindLeader, PagedValue};
 pub use proxies::ProxySet;
 pub use stat::{ChunkStat, Stat};
+pub use supplied_object::{SuppliedObject, Supplier};
 pub use value_reader::ValueReader;
 pub use write_batch::BatchedWrite;
 

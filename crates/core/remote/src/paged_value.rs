@@ -20,6 +20,7 @@ use infinicache_pages::{
     Body, Chunks, Directory, OpenRange, Page, PageError, PageQuery, Pages, from_nodes,
 };
 use infinicache_wire::{
+    Version,
     control::{ControlCommand, PageReply},
     pages::{FetchRequest, FindPage, Intent, ReadRequest, Record},
 };
@@ -142,31 +143,45 @@ impl Shared {
             length: self.length,
             direct: leader.direct().is_some(),
         };
-        let command = if self.can_fetch() {
-            fetch_command(key, FetchRequest::Claim(request))
-        } else {
-            let (key, request) = (key.clone(), Box::new(request));
-            ControlCommand::Page { key, request }
-        };
-        let page = self.record.page(query.index);
-        Ok(match leader.control().query_with_owner(&command).await? {
-            Some((PageReply::Stored(located), owner)) if located.size == page.end - page.start => {
-                let found = LocatedValue::new(leader.clone(), located, Some(owner))?;
-                let range = query.range.start - page.start..query.range.end - page.start;
-                Page::Stored(from_nodes(Reader::new(leader.clone(), found, range)))
-            }
-            Some((PageReply::Missing(lease), owner)) => Page::Missing(lease.map(|lease| {
-                Box::new(RemoteLease::new(leader.clone(), key.clone(), lease, owner)) as _
-            })),
-            Some((PageReply::Busy, _)) => Page::Busy,
-            Some((PageReply::Relayed(end), _)) => {
-                self.bypass
-                    .fetch_or(query.intent == Intent::Bypass, Relaxed);
-                Page::Relayed(end)
-            }
-            _ => return Err(Error::Protocol("unexpected reply about a page".into())),
-        })
+        let (page, _) = find_page(leader, key, request, query.range, self.can_fetch()).await?;
+        if query.intent == Intent::Bypass && matches!(page, Page::Relayed(_)) {
+            self.bypass.store(true, Relaxed);
+        }
+        Ok(page)
     }
+}
+
+/// Asks `leader` about `range` of a page. Also returns the page's version if it is on the nodes.
+pub(crate) async fn find_page(
+    leader: &LeaderClient,
+    key: &Bytes,
+    request: FindPage,
+    range: Range<u64>,
+    can_fetch: bool,
+) -> Result<(Page, Option<Version>), Error> {
+    let page = request.record.page(request.index);
+    let command = if can_fetch {
+        fetch_command(key, FetchRequest::Claim(request))
+    } else {
+        let (key, request) = (key.clone(), Box::new(request));
+        ControlCommand::Page { key, request }
+    };
+    let mut version = None;
+    let found = match leader.control().query_with_owner(&command).await? {
+        Some((PageReply::Stored(located), owner)) if located.size == page.end - page.start => {
+            version = Some(located.version);
+            let found = LocatedValue::new(leader.clone(), located, Some(owner))?;
+            let range = range.start - page.start..range.end - page.start;
+            Page::Stored(from_nodes(Reader::new(leader.clone(), found, range)))
+        }
+        Some((PageReply::Missing(lease), owner)) => Page::Missing(lease.map(|lease| {
+            Box::new(RemoteLease::new(leader.clone(), key.clone(), lease, owner)) as _
+        })),
+        Some((PageReply::Busy, _)) => Page::Busy,
+        Some((PageReply::Relayed(end), _)) => Page::Relayed(end),
+        _ => return Err(Error::Protocol("unexpected reply about a page".into())),
+    };
+    Ok((found, version))
 }
 
 /// A request to the origin, which is reported to the leader when it ends.

@@ -19,6 +19,7 @@ use crate::{
     tiers::{
         TieredReader,
         origin_pages::{self, RemotePage},
+        supplied,
     },
 };
 
@@ -92,6 +93,11 @@ impl Keyspace {
                 cache.metrics().origins.fetched_bytes.inc_by(bytes);
                 cache.metrics().origins.errors.inc_by(failed.into());
             }
+            FetchRequest::Declare { origin, size } => {
+                let declared = supplied::declare(cache, &self.keys.encode(key), origin, size);
+                return declared.map(PageReply::Declared);
+            }
+            FetchRequest::Discard(id) => supplied::discard(cache, &self.keys.encode(key), id),
             FetchRequest::Store { lease, direct } => {
                 let lease = leases.get(lease).ok_or(Error::NoWrite)?;
                 let (key, size) = lease.begin_store().ok_or(Error::NoWrite)?;

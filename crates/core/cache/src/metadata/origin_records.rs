@@ -50,6 +50,19 @@ impl OriginRecords {
         retired.remove(&record.record.id);
     }
 
+    /// Returns the current record of a stored key, after creating one if there is none.
+    pub(crate) fn current_or(
+        &self,
+        key: &[u8],
+        create: impl FnOnce(Bytes) -> OriginRecord,
+    ) -> Arc<OriginRecord> {
+        self.current(key).unwrap_or_else(|| {
+            let key = Bytes::copy_from_slice(key);
+            let entry = self.current.entry(key.clone());
+            entry.or_insert_with(|| Arc::new(create(key))).clone()
+        })
+    }
+
     /// Retires the current record of a stored key if `should_retire` returns `true` for it.
     pub(crate) fn retire_if(&self, key: &[u8], should_retire: impl Fn(&Arc<OriginRecord>) -> bool) {
         // Deletes of keys without an origin must not contend for the lock.

@@ -75,7 +75,8 @@ pub(super) fn request(
 
 /// Returns whether a new download can be shown to have the same bytes as the earlier ones.
 pub(super) fn is_repeatable(record: &OriginRecord) -> bool {
-    origin_source::is_strong(&record.record) || record.state().hashes.is_some()
+    let is_identified = record.record.is_supplied() || origin_source::is_strong(&record.record);
+    is_identified || record.state().hashes.is_some()
 }
 
 /// Returns the blocks of a response that starts at the first byte. Unless the origin vouches for

@@ -10,6 +10,7 @@ use infinicache_engine::upload;
 use infinicache_host::task;
 use tracing::debug;
 
+use super::supplied;
 use crate::{
     cache::{Cache, migration::commit_in_place},
     metadata::{
@@ -112,6 +113,9 @@ pub(super) fn retire_abandoned(cache: &Cache) {
     let is_abandoned = |record: &Arc<OriginRecord>| {
         if Arc::strong_count(record) > 1 {
             return false;
+        }
+        if record.record.is_supplied() {
+            return supplied::is_abandoned(metadata, record);
         }
         let Some((source, _)) = metadata.policies.origin(&record.key) else {
             return true;

@@ -56,7 +56,8 @@ pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<
 }
 
 fn is_sequential(record: &OriginRecord) -> bool {
-    !origin_source::is_strong(&record.record) || record.state().is_sequential
+    let has_ranges = record.record.is_supplied() || origin_source::is_strong(&record.record);
+    !has_ranges || record.state().is_sequential
 }
 
 /// Finds a page for another process. What that process cannot fetch, the leader relays.
@@ -146,6 +147,9 @@ impl OriginPages {
         let stored = cache.metadata().find(&record.page_key(index));
         if let Some(page) = stored.filter(|_| !is_bypassed) {
             return Ok(self.stored(page, query));
+        }
+        if record.record.is_supplied() {
+            return Err(PageError::Unavailable("the page is not cached".into()));
         }
         if is_sequential(record) {
             return self.find_sequential(index, query.intent, is_bypassed);

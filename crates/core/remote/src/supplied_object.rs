@@ -1,0 +1,219 @@
+//! Reads an object that never changes and whose readers supply its missing pages.
+//!
+//! Each reader has its own [`Supplier`], and so its own credentials. If a shared fetch fails, only
+//! the reader that started it gets the error. The others fetch the page themselves.
+
+use std::{
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::BoxFuture, stream};
+use infinicache_engine::{Error, Pool};
+use infinicache_host::clock;
+use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
+use infinicache_wire::{
+    Version, WriteId,
+    control::PageReply,
+    pages::{Declared, FetchRequest, FindPage, Intent, ReadRequest, Record},
+};
+use parking_lot::Mutex;
+
+use crate::{
+    leader_client::LeaderClient, page_write::fetch_command, paged_value::find_page,
+    streamed_reply::StreamedReply,
+};
+
+/// How long the leader or the nodes may fail or be silent. It is short, because a reader can turn
+/// to its supplier instead.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// How long a failed fetch keeps its reader from starting another.
+const FAILURE_TIME: Duration = Duration::from_secs(1);
+
+/// The source of one reader's missing pages.
+pub trait Supplier: Send + Sync {
+    /// Requests a range of the object.
+    fn open(self: Arc<Self>, range: Range<u64>, intent: Intent) -> Body;
+
+    /// Returns whether it pays to request several pages at a time.
+    fn has_ranges(&self) -> bool;
+}
+
+/// An object, and the state of its pages when it was declared.
+///
+/// A read fails with [`PageError::Refused`] only if its own supplier has failed, and with
+/// [`PageError::Unavailable`] or [`PageError::Interrupted`] if the cache has.
+#[derive(Clone, Debug)]
+pub struct SuppliedObject {
+    leader: LeaderClient,
+    key: Bytes,
+    state: Declared,
+}
+
+impl LeaderClient {
+    /// Returns the object `key` of `size` bytes, and creates it without pages if it does not exist.
+    /// Objects with the same `origin` share a limit on buffer memory.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Refused`] without the pool secret, or if the leader is an older release.
+    pub async fn declare(&self, key: Bytes, origin: u64, size: u64) -> Result<SuppliedObject, Error> {
+        let command = fetch_command(&key, FetchRequest::Declare { origin, size });
+        match self.control().query(&command).await? {
+            PageReply::Declared(state) if state.record.is_valid() && state.record.size == size => {
+                let leader = self.clone();
+                Ok(SuppliedObject { leader, key, state })
+            }
+            _ => Err(Error::Protocol("unexpected reply to IC.FETCH".into())),
+        }
+    }
+}
+
+impl SuppliedObject {
+    /// Returns the leader's description.
+    pub fn state(&self) -> &Declared {
+        &self.state
+    }
+
+    /// Returns the bytes of `range`. Missing pages come from `supplier`, and are stored.
+    pub fn read(&self, pages: &Pages, range: Range<u64>, supplier: Arc<dyn Supplier>) -> Chunks {
+        self.read_from(pages, range, Some(supplier))
+    }
+
+    /// Returns the bytes of `range` from the pages that were stored when the object was declared.
+    /// Fails with [`PageError::Changed`] at a page that has been evicted or fetched again since.
+    pub fn read_stored(&self, range: Range<u64>) -> Chunks {
+        // The fetches of other readers may have other bytes, so they are not shared.
+        self.read_from(&Pages::new(self.leader.budget().clone()), range, None)
+    }
+
+    /// Deletes the object's pages.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does.
+    pub async fn discard(&self) -> Result<(), Error> {
+        let command = fetch_command(&self.key, FetchRequest::Discard(self.state.record.id));
+        self.leader.control().execute(&command).await
+    }
+
+    fn read_from(&self, pages: &Pages, range: Range<u64>, supplier: Option<Arc<dyn Supplier>>) -> Chunks {
+        let directory = SuppliedPages {
+            object: self.clone(),
+            length: range.end.saturating_sub(range.start),
+            supplier,
+            failure: Arc::default(),
+        };
+        pages.read(Arc::new(directory), range)
+    }
+}
+
+struct SuppliedPages {
+    object: SuppliedObject,
+    /// The length of the read in bytes.
+    length: u64,
+    supplier: Option<Arc<dyn Supplier>>,
+    /// The supplier's last error, and its time.
+    failure: Arc<Mutex<Option<(String, Instant)>>>,
+}
+
+impl SuppliedPages {
+    async fn find(&self, query: PageQuery) -> Result<Page, PageError> {
+        let SuppliedObject { leader, key, state } = &self.object;
+        let request = FindPage {
+            database: None,
+            record: state.record.clone(),
+            index: query.index,
+            intent: query.intent,
+            length: self.length,
+            direct: leader.direct().is_some(),
+        };
+        let finding = find_page(leader, key, request, query.range, true);
+        let found = clock::within(PATIENCE, finding).await.ok_or_else(silence)?;
+        let (page, version): (_, Option<Version>) = found.map_err(interrupted)?;
+        match page {
+            Page::Stored(chunks) if self.supplier.is_some() || version <= state.newest => {
+                Ok(Page::Stored(unless_silent(chunks)))
+            }
+            Page::Relayed(_) => Ok(page),
+            _ if self.supplier.is_none() => Err(PageError::Changed),
+            _ => match &*self.failure.lock() {
+                Some((reason, at)) if clock::now() < *at + FAILURE_TIME => {
+                    Err(PageError::Refused(reason.clone()))
+                }
+                _ => Ok(page),
+            },
+        }
+    }
+}
+
+impl Directory for SuppliedPages {
+    fn record(&self) -> &Record {
+        &self.object.state.record
+    }
+
+    fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
+        Self::find(self, query).boxed()
+    }
+
+    fn fetch(&self, range: Range<u64>, intent: Intent) -> Body {
+        let Some(supplier) = self.supplier.clone() else {
+            return stream::iter([Err(PageError::Changed)]).boxed();
+        };
+        let failure = self.failure.clone();
+        let failed = move |error: PageError| {
+            *failure.lock() = Some((error.to_string(), clock::now()));
+            interrupted(error)
+        };
+        supplier.open(range, intent).map_err(failed).boxed()
+    }
+
+    /// Streams a page that is parked in the backing store.
+    fn relay(&self, range: Range<u64>) -> Chunks {
+        let SuppliedObject { leader, key, state } = self.object.clone();
+        let request = ReadRequest {
+            database: None,
+            record: state.record,
+            // A record with an origin needs no read lease.
+            write: WriteId { epoch: 0, sequence: 0 },
+            range,
+            length: self.length,
+            bypass: false,
+        };
+        let next = async |mut reply: StreamedReply| -> Result<_, PageError> {
+            Ok(reply.next().await?.map(|piece| (vec![piece], reply)))
+        };
+        let opening = async move {
+            let reply = StreamedReply::begin(leader, &key, &request).await?;
+            Ok::<_, PageError>(stream::try_unfold(reply, next))
+        };
+        unless_silent(opening.try_flatten_stream().map_err(interrupted).boxed())
+    }
+
+    fn can_fetch(&self) -> bool {
+        self.supplier.as_ref().is_some_and(|it| it.has_ranges())
+    }
+
+    fn patience(&self) -> Duration {
+        PATIENCE
+    }
+}
+
+fn interrupted(error: impl ToString) -> PageError {
+    PageError::Interrupted(error.to_string())
+}
+
+fn silence() -> PageError {
+    PageError::Unavailable("the cache is not responding".into())
+}
+
+fn unless_silent(chunks: Chunks) -> Chunks {
+    let next = async |mut chunks: Chunks| {
+        let pieces = clock::within(PATIENCE, chunks.try_next()).await;
+        Ok(pieces.ok_or_else(silence)??.map(|it| (it, chunks)))
+    };
+    stream::try_unfold(chunks, next).boxed()
+}
