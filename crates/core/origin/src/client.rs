@@ -65,6 +65,8 @@ pub(crate) struct Attempts {
     pauses: u32,
     silences: u32,
     is_resuming: bool,
+    /// A limit below the usual number of retries.
+    pub(crate) max_retries: u32,
 }
 
 impl Attempts {
@@ -76,6 +78,7 @@ impl Attempts {
             pauses: 0,
             silences: 0,
             is_resuming: false,
+            max_retries: RETRIES,
         }
     }
 
@@ -206,7 +209,7 @@ impl Client {
         } else {
             RETRIES
         };
-        if attempts.failures >= retries {
+        if attempts.failures >= retries.min(attempts.max_retries) {
             return Err(self.give_up(error));
         }
         debug!(event = "origin_retry", %error, "request to the origin failed; retrying");

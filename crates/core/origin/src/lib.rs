@@ -12,6 +12,7 @@
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
 //! - `client`, `limiter`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
+//! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - [`http`], `secrets`: connections, HTTP proxies and credential files.
 //!
 //! This crate knows nothing about the cache. Its errors and logs never contain keys, URLs or
@@ -40,6 +41,8 @@ pub mod source;
 mod store;
 mod template;
 mod web;
+mod web_client;
+mod web_request;
 
 pub use hyper::StatusCode;
 
@@ -57,4 +60,6 @@ pub use crate::{
     origin::{Download, Origin},
     origins::Origins,
     template::redact_url,
+    web_client::{WebClient, WebResponse},
+    web_request::WebRequest,
 };

@@ -27,7 +27,7 @@ use crate::{
     template::WebLocation,
 };
 
-const MAX_REDIRECTS: usize = 5;
+pub(crate) const MAX_REDIRECTS: usize = 5;
 
 /// How many redirect targets are remembered, and for how long.
 const MAX_LINKS: usize = 256;
@@ -48,10 +48,41 @@ pub(crate) struct WebServer {
 }
 
 #[derive(Clone)]
-struct Target {
-    url: Url,
+pub(crate) struct Target {
+    pub(crate) url: Url,
     /// Whether no redirect so far has left the origin's own server.
-    gets_credentials: bool,
+    pub(crate) gets_credentials: bool,
+}
+
+impl Target {
+    /// Returns the target of a redirect, if it is on the server of `own` or on one of `hosts`.
+    pub(crate) fn follow(&self, location: &[u8], own: &Url, hosts: &[HostPattern]) -> Result<Self, OriginError> {
+        let refused =
+            |to: &str| OriginError::InvalidResponse(format!("the origin redirects to {to}"));
+        let url = str::from_utf8(location).ok();
+        let mut url = url
+            .and_then(|it| self.url.join(it).ok())
+            .filter(|it| matches!(it.scheme(), "http" | "https"))
+            .filter(|it| it.username().is_empty() && it.password().is_none())
+            .ok_or_else(|| refused("an invalid URL"))?;
+        url.set_fragment(None);
+        if self.url.scheme() == "https" && url.scheme() == "http" {
+            return Err(refused("http:// from https://"));
+        }
+        // With default ports, this also covers the step from http:// to https://.
+        let is_own = url.origin() == own.origin()
+            || url.host() == own.host() && url.port().is_none() && own.port().is_none();
+        if !is_own && !hosts.iter().any(|it| it.matches(&url)) {
+            return Err(OriginError::config(format!(
+                "the origin redirects to another host: to allow it, set --origin-redirect-host {}",
+                url.authority()
+            )));
+        }
+        Ok(Self {
+            url,
+            gets_credentials: self.gets_credentials && is_own,
+        })
+    }
 }
 
 impl WebServer {
@@ -127,32 +158,7 @@ impl WebServer {
 
     /// Returns the target of a redirect, if it may be followed.
     fn follow(&self, from: &Target, location: &[u8]) -> Result<Target, OriginError> {
-        let refused =
-            |to: &str| OriginError::InvalidResponse(format!("the origin redirects to {to}"));
-        let url = str::from_utf8(location).ok();
-        let mut url = url
-            .and_then(|it| from.url.join(it).ok())
-            .filter(|it| matches!(it.scheme(), "http" | "https"))
-            .filter(|it| it.username().is_empty() && it.password().is_none())
-            .ok_or_else(|| refused("an invalid URL"))?;
-        url.set_fragment(None);
-        if from.url.scheme() == "https" && url.scheme() == "http" {
-            return Err(refused("http:// from https://"));
-        }
-        let own = &self.location.start;
-        // With default ports, this also covers the step from http:// to https://.
-        let is_own = url.origin() == own.origin()
-            || url.host() == own.host() && url.port().is_none() && own.port().is_none();
-        if !is_own && !self.redirect_hosts.iter().any(|it| it.matches(&url)) {
-            return Err(OriginError::config(format!(
-                "the origin redirects to another host: to allow it, set --origin-redirect-host {}",
-                url.authority()
-            )));
-        }
-        Ok(Target {
-            url,
-            gets_credentials: from.gets_credentials && is_own,
-        })
+        from.follow(location, &self.location.start, &self.redirect_hosts)
     }
 
     fn link(&self, name: &str) -> Option<Target> {

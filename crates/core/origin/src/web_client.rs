@@ -1,0 +1,251 @@
+//! A client for the API of a web server, with the limits, retries and redirects of an origin.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, TryStreamExt};
+use http_body_util::{BodyExt, Full};
+use hyper::{
+    HeaderMap, StatusCode,
+    header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderValue, LOCATION},
+};
+use parking_lot::Mutex;
+use url::Url;
+
+use crate::{
+    client::{Attempts, Client, Kind, Reply},
+    config::OriginSettings,
+    error::OriginError,
+    gzip::Gunzip,
+    head::Head,
+    hosts::HostPattern,
+    http::HttpPool,
+    metrics::OriginMetrics,
+    options::OriginOptions,
+    source::{Request, Response, Source},
+    web::{MAX_REDIRECTS, Target},
+    web_request::{Prepared, WebRequest},
+};
+
+/// A client with its own connections, concurrency limit and pauses.
+#[derive(Debug)]
+pub struct WebClient {
+    client: Client,
+    sender: Arc<Sender>,
+}
+
+impl WebClient {
+    /// Creates a client. Of `settings`, it uses the redirect hosts, proxy, concurrency and timeout.
+    pub fn new(settings: &OriginSettings, options: &OriginOptions, metrics: OriginMetrics) -> Self {
+        let sender = Arc::new(Sender {
+            pool: HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref())),
+            hosts: [&settings.redirect_hosts[..], &options.origin_redirect_hosts].concat(),
+            is_throttled: AtomicBool::new(false),
+        });
+        let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
+        let timeout = settings.timeout.unwrap_or(options.origin_timeout);
+        let source = sender.clone();
+        let client = Client::new(Kind::Web, source, concurrency.get().into(), timeout, metrics);
+        Self { client, sender }
+    }
+
+    /// Returns the URL that the server of `base` names by `location`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a redirect to it would not be followed.
+    pub fn resolve(&self, base: &Url, location: &str) -> Result<Url, OriginError> {
+        let from = Target {
+            url: base.clone(),
+            gets_credentials: true,
+        };
+        Ok(from.follow(location.as_bytes(), base, &self.sender.hosts)?.url)
+    }
+
+    /// Returns whether the last response was a 429.
+    pub fn is_throttled(&self) -> bool {
+        self.sender.is_throttled.load(Relaxed)
+    }
+
+    /// Returns the first response whose status is not worth a retry, after any redirects. Cancel
+    /// safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server stays unavailable, or redirects to a host that is not allowed.
+    pub async fn send(&self, request: WebRequest) -> Result<WebResponse, OriginError> {
+        let mut attempts = Attempts::new(request.priority);
+        attempts.max_retries = request.max_retries.unwrap_or(attempts.max_retries);
+        let link = Mutex::default();
+        let prepared = Arc::new(Prepared { request, link });
+        let request = Request {
+            prepared: Some(prepared.clone()),
+            ..Request::default()
+        };
+        let reply = self.client.send(&request, &mut attempts).await;
+        let reply = reply.inspect_err(|error| self.client.metrics.record_error(error))?;
+        let head = Head::parse(reply.status, &reply.headers, true)?;
+        let link = prepared.link.lock().take();
+        Ok(WebResponse {
+            gunzip: head.is_gzip.then(Gunzip::new),
+            link,
+            head,
+            reply,
+        })
+    }
+}
+
+/// Sends a request once, and follows its redirects.
+#[derive(Debug)]
+struct Sender {
+    pool: HttpPool,
+    hosts: Vec<HostPattern>,
+    is_throttled: AtomicBool,
+}
+
+impl Sender {
+    async fn send_to(&self, target: &Target, request: &WebRequest) -> Result<Response, OriginError> {
+        let body = Full::new(request.body.clone()).map_err(|never| match never {});
+        let mut outgoing = hyper::Request::new(body.boxed_unsync());
+        let invalid = |_| OriginError::InvalidResponse("the URL is invalid or too long".into());
+        *outgoing.uri_mut() = target.url.as_str().parse().map_err(invalid)?;
+        *outgoing.method_mut() = request.method.clone();
+        let headers = outgoing.headers_mut();
+        headers.clone_from(&request.headers);
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        if let Some(credentials) = &request.authorization
+            && target.gets_credentials
+        {
+            headers.insert(AUTHORIZATION, credentials.clone());
+        }
+        let response = self.pool.send(outgoing).await;
+        let status = response.as_ref().ok().map(|it| it.status());
+        let is_throttled = status == Some(StatusCode::TOO_MANY_REQUESTS);
+        self.is_throttled.store(is_throttled, Relaxed);
+        Ok(response.map_err(OriginError::unavailable)?.map(|body| {
+            let pieces = body.into_data_stream();
+            pieces.map_err(OriginError::unavailable).boxed()
+        }))
+    }
+}
+
+#[async_trait]
+impl Source for Sender {
+    async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        let prepared = request.prepared.as_deref();
+        let Prepared { request, link } = prepared.expect("the client has prepared the request");
+        let mut target = Target {
+            url: request.url.clone(),
+            gets_credentials: true,
+        };
+        let mut extensions = HeaderMap::new();
+        for _ in 0..=MAX_REDIRECTS {
+            let mut response = self.send_to(&target, request).await?;
+            let headers = response.headers();
+            let is_final = request.final_header.iter().any(|it| headers.contains_key(it));
+            let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+            let Some(location) = headers.get(LOCATION).filter(|_| is_redirect && !is_final) else {
+                response.headers_mut().extend(extensions);
+                *link.lock() = (!target.gets_credentials).then_some(target.url);
+                return Ok(response);
+            };
+            for (name, value) in headers {
+                if name.as_str().starts_with("x-") {
+                    extensions.entry(name).or_insert_with(|| value.clone());
+                }
+            }
+            target = target.follow(location.as_bytes(), &request.url, &self.hosts)?;
+        }
+        Err(OriginError::InvalidResponse(
+            "too many redirects from the origin".into(),
+        ))
+    }
+}
+
+/// A response, which counts toward its client's limit until it is dropped.
+pub struct WebResponse {
+    reply: Reply,
+    head: Head,
+    gunzip: Option<Gunzip>,
+    link: Option<Url>,
+}
+
+impl WebResponse {
+    /// Returns the status.
+    pub fn status(&self) -> StatusCode {
+        self.reply.status
+    }
+
+    /// Returns the headers. The `X-*` headers of redirects take precedence, the earliest first.
+    pub fn headers(&self) -> &HeaderMap {
+        &self.reply.headers
+    }
+
+    /// Returns the value of a header, if it is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers().get(name)?.to_str().ok()
+    }
+
+    /// Returns the URL that answered, if a redirect led to another server. It may be signed.
+    pub fn link(&self) -> Option<&Url> {
+        self.link.as_ref()
+    }
+
+    /// Returns the size of the whole object, if the response states it.
+    pub fn size(&self) -> Option<u64> {
+        self.head.info.size
+    }
+
+    /// Returns the offset of the body in the object, or `None` for a 206 without a valid range.
+    pub fn offset(&self) -> Option<u64> {
+        let part = self.head.part.as_ref().filter(|_| !self.head.is_gzip);
+        self.head.is_whole.then_some(0).or(part.map(|it| it.start))
+    }
+
+    /// Returns the next bytes of the decoded body, or `None` at its end.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Unavailable`] if the connection breaks or falls silent.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, OriginError> {
+        match &mut self.gunzip {
+            Some(gunzip) => gunzip.next(&mut self.reply).await,
+            None => self.reply.next().await,
+        }
+    }
+
+    /// Returns the whole body.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection does, or if the body is longer than `limit` bytes.
+    pub async fn bytes(mut self, limit: usize) -> Result<Bytes, OriginError> {
+        let mut body = BytesMut::new();
+        while let Some(piece) = self.next().await? {
+            if body.len() + piece.len() > limit {
+                let text = format!("the origin's response is longer than {limit} bytes");
+                return Err(OriginError::InvalidResponse(text));
+            }
+            body.extend_from_slice(&piece);
+        }
+        Ok(body.freeze())
+    }
+
+    /// Ends a response whose bytes have all arrived, so that its connection is reused.
+    pub async fn finish(self) {
+        self.reply.finish().await;
+    }
+}
+
+impl fmt::Debug for WebResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "WebResponse({})", self.status())
+    }
+}

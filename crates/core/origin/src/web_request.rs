@@ -1,0 +1,70 @@
+//! A request that a caller builds itself, with credentials of its own choice.
+
+use std::fmt;
+
+use bytes::Bytes;
+use hyper::{
+    HeaderMap, Method,
+    header::{HeaderName, HeaderValue},
+};
+use parking_lot::Mutex;
+use url::Url;
+
+use crate::object::Priority;
+
+/// A request for a [`WebClient`](crate::WebClient). It must be safe to repeat.
+#[derive(Clone)]
+pub struct WebRequest {
+    /// The method.
+    pub method: Method,
+    /// The URL.
+    pub url: Url,
+    /// The headers. They follow every redirect, so they must not contain secrets.
+    pub headers: HeaderMap,
+    /// The `Authorization` header. Only the server of `url` gets it.
+    pub authorization: Option<HeaderValue>,
+    /// The body.
+    pub body: Bytes,
+    /// A redirect that has this header is returned instead of followed.
+    pub final_header: Option<HeaderName>,
+    /// The priority.
+    pub priority: Priority,
+    /// The maximum number of retries, if it should be lower than for an origin.
+    pub max_retries: Option<u32>,
+}
+
+impl WebRequest {
+    /// Creates a request without headers or a body.
+    pub fn new(method: Method, url: Url) -> Self {
+        Self {
+            method,
+            url,
+            headers: HeaderMap::new(),
+            authorization: None,
+            body: Bytes::new(),
+            final_header: None,
+            priority: Priority::Demand,
+            max_retries: None,
+        }
+    }
+}
+
+/// Omits the URL and the headers.
+impl fmt::Debug for WebRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "WebRequest({})", self.method)
+    }
+}
+
+/// A request in progress.
+pub(crate) struct Prepared {
+    pub(crate) request: WebRequest,
+    /// The URL that gave the last response, if a redirect led away from the request's server.
+    pub(crate) link: Mutex<Option<Url>>,
+}
+
+impl fmt::Debug for Prepared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.request.fmt(f)
+    }
+}
