@@ -11,6 +11,7 @@ use clap::Args;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::{Budget, HotCache};
+use infinicache_proxy::gateway::LEADER_CONNECTIONS;
 use infinicache_remote::{Address, LeaderClient, Login, ParseAddressError, ProxyOptions, ProxySet};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::Secret;
@@ -203,6 +204,32 @@ impl Servers {
         };
         let reach = move |at| LeaderClient::new(at, &options, tls.as_ref(), budget.clone());
         Ok((address.clone().with_database(0), probe, reach))
+    }
+
+    /// Returns the client for the HTTP ports of a front, which finds the next leader by itself.
+    /// Call [`Self::pool`] first, which validates the addresses.
+    ///
+    /// # Errors
+    ///
+    /// If the files cannot be read.
+    pub fn gateway_client(
+        &self,
+        at: Address,
+        secret: Option<Secret>,
+        hot_cache: HotCache,
+        failover_wait: Duration,
+    ) -> Result<LeaderClient> {
+        let tls = at.is_tls().then(|| TlsClient::new(self.ca_file.as_deref()));
+        let options = ProxyOptions {
+            connections: LEADER_CONNECTIONS,
+            max_backoff: FRONT_PAUSE,
+            secret,
+            hot_cache: Some(hot_cache),
+            ..self.proxy_options()?
+        };
+        let (tls, budget) = (tls.transpose()?, Budget::new(FRONT_BUDGET));
+        let client = LeaderClient::with_failover(at, &options, tls.as_ref(), budget, failover_wait);
+        Ok(client)
     }
 
     fn login(&self) -> Result<Option<Login>> {

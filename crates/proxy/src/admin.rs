@@ -22,7 +22,7 @@ use infinicache_wire::{
     cache_report::{CacheReport, ThroughputSample},
 };
 
-use crate::certificate::Certificate;
+use crate::{certificate::Certificate, gateway::GatewayMetrics};
 
 /// The number of slow commands in a report.
 const SLOW_COMMANDS: usize = 10;
@@ -40,6 +40,7 @@ pub(crate) struct Admin {
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) throughput: watch::Receiver<Vec<ThroughputSample>>,
     pub(crate) certificate: Option<Certificate>,
+    pub(crate) gateway: GatewayMetrics,
 }
 
 /// Returns the routes of the admin port.
@@ -70,13 +71,14 @@ async fn status_page(State(admin): State<Admin>) -> Response {
 }
 
 async fn metrics(State(admin): State<Admin>) -> Response {
-    pages::metrics(metrics::render(
+    let text = metrics::render(
         &admin.redis_metrics,
         &admin.cache,
         &admin.nodes,
         admin.certificate.as_ref(),
         admin.repair_bytes_per_second,
-    ))
+    );
+    pages::metrics(text + &admin.gateway.render())
 }
 
 impl Admin {

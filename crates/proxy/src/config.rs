@@ -21,7 +21,7 @@ use tracing::warn;
 
 use crate::optional_password;
 pub use crate::{
-    deprecated::DeprecatedOptions, hot_cache::HotCacheOptions, last_good::LastGoodDir,
+    deprecated::DeprecatedOptions, gateway::GatewayOptions, hot_cache::HotCacheOptions, last_good::LastGoodDir,
     session_options::SessionOptions,
 };
 
@@ -260,6 +260,10 @@ pub struct Config {
     #[command(flatten)]
     pub tiers: TierOptions,
 
+    /// The S3 gateway and the mirrors.
+    #[command(flatten)]
+    pub gateway: GatewayOptions,
+
     /// The source of the pool's secret.
     #[command(flatten)]
     pub secret: SecretSource,
@@ -328,6 +332,8 @@ impl Config {
         );
         self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
+        let requires_login = self.access.password_file.is_some() || self.access.acl_file.is_some();
+        self.gateway.s3.check(requires_login)?;
         self.access.load().map(drop)
     }
 

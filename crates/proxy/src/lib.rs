@@ -17,6 +17,7 @@
 //! - [`config`], `session_options`, `optional_password` and `deprecated`: the flags;
 //! - `process`: startup and shutdown of the leader;
 //! - [`replica`]: elections, and serving clients as a follower;
+//! - [`gateway`]: the S3 and mirror ports, in any role;
 //! - `hot_cache`: the size and the metrics of the hot cache;
 //! - `admin`: the HTTP port for probes, metrics and the status page;
 //! - `certificate` and `last_good`: reloading files, and starting while one is invalid;
@@ -28,6 +29,7 @@ mod certificate;
 pub mod config;
 mod connection_limit;
 mod deprecated;
+pub mod gateway;
 mod hot_cache;
 mod last_good;
 mod optional_password;

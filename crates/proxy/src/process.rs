@@ -1,11 +1,13 @@
 //! Starts the leader's pool, cache and Redis server in order, and shuts them down.
 
+mod gateway;
 mod ports;
 mod settings;
 mod term;
 
 use std::{
     future::Future,
+    mem,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -20,17 +22,19 @@ use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
 use infinicache_redis::{Access, Metrics as RedisMetrics, Server, ServerSettings, SlowLog};
 use infinicache_socket::{Listener, client_listener::ClientListener};
+use infinicache_tiers::TierMetrics;
 use infinicache_wire::Secret;
 use tokio::time;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
+pub(crate) use self::gateway::ProxyGateway;
 use self::ports::NodePort;
 pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},
 };
-use crate::{admin, config::Config, connection_limit};
+use crate::{admin, config::Config, connection_limit, gateway::GatewayMetrics};
 
 /// The maximum interval between reports of a term's status to its replica.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
@@ -71,7 +75,7 @@ pub fn lead(
 
 async fn serve(
     config: Config,
-    ports: Ports,
+    mut ports: Ports,
     term: Option<Term>,
     shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
@@ -85,7 +89,10 @@ async fn serve(
     let access = config.access.load()?;
     let max_connections = connection_limit::max_connections(&config, files::limit());
 
-    let (nodes, cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
+    let tier_metrics = term.as_ref().map(|it| it.tier_metrics.clone());
+    let tier_metrics = tier_metrics.unwrap_or_default();
+    let (nodes, cache, node_listener) =
+        bind_pool(&config, code, &secret, term.as_ref(), &tier_metrics).await?;
     if let Some(timeouts) = settings::prepare_timeouts(&config, term.is_some()) {
         cache.prepare_recovery(config.nodes.len(), timeouts);
     }
@@ -108,7 +115,17 @@ async fn serve(
     );
     cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
-    let state = admin_state(&mut tasks, &config, &nodes, &cache, &secret);
+    let mut state = admin_state(&mut tasks, &config, &nodes, &cache, &secret);
+    let mut shutdown = shutdown;
+    // A replica runs the gateway itself, in any role.
+    if term.is_none() && config.gateway.is_enabled() {
+        let (policies, files) = config.follow_files(&tier_metrics)?;
+        tasks.spawn(files);
+        let gateway = ProxyGateway::of_single(&config, &ports, &cache, &secret, policies)?;
+        let gateway = gateway.create(mem::take(&mut ports.gateway))?;
+        state.gateway = gateway.metrics.clone();
+        shutdown = gateway::run_until(gateway, shutdown);
+    }
     let (slow_log, metrics) = (state.slow_log.clone(), state.redis_metrics.clone());
     let admin = Admin::start(state, &ports, term.as_ref());
 
@@ -163,6 +180,7 @@ async fn bind_pool(
     code: Code,
     secret: &Secret,
     term: Option<&Term>,
+    metrics: &TierMetrics,
 ) -> anyhow::Result<(Nodes, Cache, Listener)> {
     let witness = term.map(|it| it.witness.clone());
     let proxies = term.map(|it| it.proxies.clone());
@@ -170,14 +188,13 @@ async fn bind_pool(
     let pool = settings::pool(config, code, secret, node_port.advertise, witness)?;
     let proxies = proxies.unwrap_or_else(|| watch::channel(Vec::new()).1);
     let hot_cache = term.map_or_else(|| config.hot_cache.create(), |it| it.hot_cache.clone());
-    let metrics = term.map(|it| it.tier_metrics.clone()).unwrap_or_default();
     let settings = settings::cache(
         config,
         code,
         pool.epoch.clone(),
         proxies,
         hot_cache,
-        &metrics,
+        metrics,
     )?;
     let nodes = Nodes::new(pool, config.nodes.clone());
     let cache = Cache::new(settings, nodes.clone());
@@ -297,6 +314,7 @@ fn admin_state(
         slow_log: Arc::default(),
         throughput,
         certificate: None,
+        gateway: GatewayMetrics::default(),
     }
 }
 

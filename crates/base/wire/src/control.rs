@@ -193,6 +193,14 @@ pub struct PoolStatus {
     pub proxies: Vec<ProxyStatus>,
 }
 
+/// The field that the reply to `IC.NODES` has besides those of [`PoolStatus`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnonymousAccess {
+    /// True if the `default` user needs no password and may do everything. Older leaders omit it.
+    #[serde(default)]
+    pub allows_anonymous: bool,
+}
+
 /// The state of one replica, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyStatus {

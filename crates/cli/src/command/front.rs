@@ -8,7 +8,9 @@ use infinicache_cache::{OriginOptions, Policies};
 use infinicache_daemon::{SecretSource, follow, memory, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
-use infinicache_proxy::config::HotCacheOptions;
+use futures_util::future::join;
+use infinicache_proxy::{config::HotCacheOptions, gateway::{Gateway, GatewayContext, GatewayOptions}};
+use tokio_util::sync::CancellationToken;
 use infinicache_socket::Keepalive;
 use tokio::runtime::Builder;
 use tracing::{info, warn};
@@ -44,6 +46,9 @@ pub struct Front {
     policy_file: Option<PathBuf>,
 
     #[command(flatten)]
+    gateway: GatewayOptions,
+
+    #[command(flatten)]
     origins: OriginOptions,
 
     #[command(flatten)]
@@ -63,8 +68,12 @@ impl Front {
         runtime.block_on(async {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
-            let (first, probe, reach) =
-                self.servers.pool(secret.clone(), self.hot_cache.create())?;
+            self.gateway.s3.check(false)?;
+            let (hot_cache, failover_wait) = (self.hot_cache.create(), self.failover_wait);
+            let (first, probe, reach) = self.servers.pool(secret.clone(), hot_cache.clone())?;
+            let leader =
+                self.servers
+                    .gateway_client(first.clone(), secret.clone(), hot_cache, failover_wait)?;
             let has_secret = secret.is_some();
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
@@ -84,6 +93,16 @@ impl Front {
                 task::spawn(follow("policies", move || policies.refresh(), |_| ()));
             }
             let listener = infinicache_socket::listen(self.listen, Keepalive::INTERNAL).await?;
+            let ports = self.gateway.bind(self.listen.ip(), Keepalive::INTERNAL, None);
+            let context = GatewayContext {
+                leader,
+                failover_wait,
+                policies: policies.clone(),
+                server: Default::default(),
+            };
+            let gateway = Gateway::new(&self.gateway, ports.await?, context)?;
+            let stopping = CancellationToken::new();
+            let gateway = gateway.run(stopping.clone());
             info!(address = %listener.local_addr()?, proxy = %first, "serving");
             let options = FrontOptions {
                 failover_wait: self.failover_wait,
@@ -96,11 +115,14 @@ impl Front {
                 listeners,
                 LeadingProxy::search(first, reach),
                 options,
-                Box::pin(stop),
+                Box::pin(async move {
+                    stop.await;
+                    stopping.cancel();
+                }),
             );
             // Concurrently, because a front must also start while its cache is down.
             tokio::select! {
-                () = serve => Ok(()),
+                _ = join(serve, gateway) => Ok(()),
                 Err(error) = async move { probe.ensure_not_redis().await } => {
                     Err(error).with_context(|| format!("cannot use {}", self.servers))
                 }

@@ -25,7 +25,7 @@ use tracing::debug;
 use crate::{
     connection::Connection,
     connector::Connector,
-    error_reply::{Interruption, document},
+    error_reply::{Interruption, document, redirection},
     known_proxies::KnownProxies,
 };
 
@@ -123,12 +123,36 @@ impl Endpoint {
     /// See [`Connector::open`].
     pub(crate) async fn open(&self, must_reply: bool) -> Result<Connection, Error> {
         let current = self.current.lock().clone();
-        let mut connection = current.open().await?;
+        let (leader, mut connection) = self.enter(&current).await?;
+        if let Some(leader) = leader {
+            let status = self.status(&current, &mut connection).await?;
+            self.learn_from(&leader, &status);
+            self.move_to(leader);
+            return Ok(connection);
+        }
         if !self.is_configured(&current) || must_reply && self.follows_leader() {
             let status = self.status(&current, &mut connection).await?;
             self.learn_from(&current, &status);
         }
         Ok(connection)
+    }
+
+    /// Opens a connection to `proxy`. A follower redirects a client with the pool secret, so this
+    /// may instead return the leader and a connection to it.
+    async fn enter(&self, proxy: &Connector) -> Result<(Option<Connector>, Connection), Error> {
+        let error = match proxy.open().await {
+            Ok(connection) => return Ok((None, connection)),
+            Err(error) => error,
+        };
+        let leader = redirection(&error).filter(|_| self.follows_leader());
+        let leader = proxy.for_replica(leader.ok_or(error)?.to_string());
+        match leader.open().await {
+            Ok(connection) => Ok((Some(leader), connection)),
+            Err(error) if redirection(&error).is_some() => {
+                Err(Error::Unreachable("the leader changed".into()))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     fn is_configured(&self, proxy: &Connector) -> bool {
@@ -253,8 +277,9 @@ impl Endpoint {
     /// Returns a connector for `address` if the proxy there serves requests.
     async fn probe(&self, address: String) -> Result<Connector, Error> {
         let proxy = self.configured.for_replica(address);
-        let mut connection = proxy.open().await?;
+        let (leader, mut connection) = self.enter(&proxy).await?;
         let status = self.status(&proxy, &mut connection).await?;
+        let proxy = leader.unwrap_or(proxy);
         // Unlike `IC.NODES`, this fails while the leader recovers or has no lease. No lease is 0.
         let check = ControlCommand::Release { lease: 0 }.encode();
         let reply = connection.exchange(&check).await;

@@ -19,7 +19,7 @@ use infinicache_host::{clock, hash::HashMap, random, task};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::{
     Secret, Version, WriteId,
-    control::{ControlCommand, PoolStatus},
+    control::{AnonymousAccess, ControlCommand, PoolStatus},
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -115,6 +115,18 @@ impl LeaderClient {
         budget: Budget,
     ) -> Self {
         Self::with_waits(at, options, tls, budget, DIAL_DEADLINE, Duration::ZERO)
+    }
+
+    /// Like [`Self::new`], but `at` may be any proxy of the cache, and requests wait up to
+    /// `failover_wait` for the next leader.
+    pub fn with_failover(
+        at: Address,
+        options: &ProxyOptions,
+        tls: Option<&TlsClient>,
+        budget: Budget,
+        failover_wait: Duration,
+    ) -> Self {
+        Self::with_waits(at, options, tls, budget, options.deadline, failover_wait)
     }
 
     /// Like [`Self::new`], but waits up to `setup_timeout` for the replies to `AUTH` and `SELECT`,
@@ -216,6 +228,16 @@ impl LeaderClient {
             .view
             .fetched(fetched.as_ref().ok().cloned(), clock::now());
         fetched
+    }
+
+    /// Returns whether the cache lets clients do everything without a password.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn allows_anonymous(&self) -> Result<bool, Error> {
+        let reply: AnonymousAccess = self.0.control.query(&ControlCommand::Nodes).await?;
+        Ok(reply.allows_anonymous)
     }
 
     /// Returns the cached pool status, and refreshes it in the background if it is old.

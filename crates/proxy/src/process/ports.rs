@@ -5,13 +5,15 @@ use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 use anyhow::Context;
 use infinicache_socket::{Keepalive, Listener, client_listener::ClientListener, shared};
 
-use crate::{certificate::Certificate, config::Config};
+use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 
 /// The bound client and admin ports. They close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Ports {
     /// The listeners for Redis clients: plaintext first, then TLS.
     pub redis: Vec<ClientListener>,
+    /// The listeners for HTTP clients, until the gateway takes them.
+    pub gateway: GatewayPorts,
     /// The listener of the admin port.
     pub admin: Arc<Listener>,
     /// The certificate of the TLS port, if there is one.
@@ -40,7 +42,7 @@ impl NodePort {
 }
 
 impl Ports {
-    /// Binds the ports in `config`. Peers use the plaintext port, even with `--tls-only`.
+    /// Binds the ports in `config`. Peers and the gateway use the plaintext port, even with `--tls-only`.
     ///
     /// # Errors
     ///
@@ -59,7 +61,7 @@ impl Ports {
         }
         let mut redis = Vec::new();
         let is_for_peers = config.tls.tls_only;
-        if has_peers || !is_for_peers {
+        if has_peers || config.gateway.is_enabled() || !is_for_peers {
             let listener = if !is_for_peers && let Some(listener) = shared.next() {
                 listener
             } else if config.listen_inherited {
@@ -88,9 +90,12 @@ impl Ports {
                 ..listener
             });
         }
+        let gateway = config.gateway.bind(config.listen.ip(), keepalive, tls.as_ref());
+        let gateway = gateway.await?;
         let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
         Ok(Self {
             redis,
+            gateway,
             admin: Arc::new(admin),
             certificate: tls.map(Certificate::new),
         })

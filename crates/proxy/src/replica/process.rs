@@ -1,7 +1,7 @@
 //! A replica's main loop: follows the leader, and tries to take over when there is none.
 
 use std::{
-    future,
+    future, mem,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -31,7 +31,7 @@ use super::{
     state::{KnownLeader, Replica},
     status::Role,
 };
-use crate::{Certificate, Ports};
+use crate::{Certificate, Ports, gateway::Gateway, process::ProxyGateway};
 
 /// How long the clients of a draining replica may take to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,7 +79,9 @@ pub async fn beside_peers(
 ) -> anyhow::Result<()> {
     options.check()?;
     let secret = options.proxy.secret.load()?;
-    let ports = Ports::bind(&options.proxy, true).await?;
+    let mut ports = Ports::bind(&options.proxy, true).await?;
+    let http_ports = mem::take(&mut ports.gateway);
+    let own_address = ports.redis[0].listener.local_addr()?;
     let peer_port = infinicache_socket::listen(options.peer_listen, Keepalive::INTERNAL)
         .await
         .with_context(|| format!("cannot listen on {}", options.peer_listen))?;
@@ -91,13 +93,26 @@ pub async fn beside_peers(
     let replica = Replica::new(options, ports, secret, witness)?;
     let (policies, files) = replica.options.proxy.follow_files(&replica.tier_metrics)?;
 
+    let gateway = ProxyGateway {
+        config: &replica.options.proxy,
+        own_address,
+        secret: replica.secret.clone(),
+        hot_cache: Some(replica.hot_cache.clone()),
+        policies: policies.clone(),
+        failover_wait: replica.options.failover_wait,
+        drain_timeout: DRAIN_TIMEOUT,
+    };
+    let gateway = gateway.create(http_ports)?;
+    let pages = serve_admin(&replica, admin_port, certificate.clone(), &gateway);
+    let gateway = in_background(gateway.run(replica.stop.clone()));
+
     let _status_server = in_background(listener::serve(
         peer_port,
         replica.own.subscribe(),
         replica.secret.clone(),
     ));
     let _peers = in_background(replica.peers.clone().run());
-    let _pages = in_background(serve_admin(&replica, admin_port, certificate.clone()));
+    let _pages = in_background(pages);
     let _counts = in_background(publish_counts(&replica));
     let idle = replica.options.rebalance_idle();
     let _rebalancing = idle.map(|idle| in_background(rebalance::run(&replica, idle)));
@@ -121,7 +136,7 @@ pub async fn beside_peers(
     let ending = async {
         shutdown.await;
         replica.drain();
-        let ended = front.await;
+        let ended = front.await.and(gateway.await);
         drained.cancel();
         ended
     };
@@ -140,6 +155,7 @@ fn serve_admin(
     replica: &Replica,
     port: Arc<Listener>,
     certificate: Option<Certificate>,
+    gateway: &Gateway,
 ) -> impl Future<Output = ()> + use<> {
     let pages = admin::routes(AdminPages {
         own: replica.own.subscribe(),
@@ -150,6 +166,7 @@ fn serve_admin(
         term: replica.term_pages.subscribe(),
         readiness: replica.readiness(),
         certificate,
+        gateway: gateway.metrics.clone(),
     });
     async {
         if let Err(error) = infinicache_daemon::pages::serve(port, pages, future::pending()).await {

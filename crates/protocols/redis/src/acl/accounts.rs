@@ -320,6 +320,11 @@ impl Account {
         self.needs_no_password.load(Relaxed)
     }
 
+    /// Returns whether the user needs no password and may do everything.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.needs_no_password() && self.user().is_some_and(|user| user.may_do_everything())
+    }
+
     /// Returns whether the user has the `nopass` flag, even if it is disabled.
     pub(crate) fn has_nopass(&self) -> bool {
         self.user().is_some_and(|user| user.has_nopass())

@@ -1,0 +1,34 @@
+//! What the S3 gateway and the mirrors share: an HTTP server, and access to the cache.
+//!
+//! ```text
+//! client ── HTTP ──▶ serve ──▶ Handler ──▶ Store ──▶ leader    lookups and commits
+//!                                            └─────▶ nodes     bytes
+//! ```
+//!
+//! This crate knows no API on top of HTTP. In reading order:
+//!
+//! - `server`: accepts connections and enforces their limits; `transport`: one connection's socket;
+//! - `body`: the bodies of requests and responses;
+//! - `range` and `conditions`: the `Range` and `If-*` headers;
+//! - `store`: finds, writes and deletes values; `object`: reads one, also across a failover;
+//! - `metrics`: counts connections, requests and bytes.
+#![forbid(unsafe_code)]
+
+mod body;
+mod conditions;
+mod metrics;
+mod object;
+mod range;
+mod server;
+mod store;
+mod transport;
+
+pub use crate::{
+    body::{Body, ByteStream},
+    conditions::{Conditions, Precondition, etag_matches, http_date},
+    metrics::HttpMetrics,
+    object::{Object, ReadFailure},
+    range::{ByteRange, content_range},
+    server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
+    store::{Store, Uncommitted},
+};

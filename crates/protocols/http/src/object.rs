@@ -1,0 +1,193 @@
+//! Reads one version of a value, from wherever it moves to during the read.
+
+use std::{io, ops::Range, sync::Arc, time::Duration, vec};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use infinicache_engine::{Error, ReadError, ReadRetry};
+use infinicache_pages::{Origins, Pages};
+use infinicache_remote::{Found, LeaderClient, LocatedValue, PagedValue, ValueReader};
+use infinicache_wire::control::Located;
+use tokio::time;
+
+use crate::body::ByteStream;
+
+/// How long the nodes may send nothing, and how long a paged read waits for a leader.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What all reads of one database share.
+#[derive(Debug)]
+pub(crate) struct Readers {
+    pub(crate) leader: LeaderClient,
+    pub(crate) origins: Option<Arc<dyn Origins>>,
+    pub(crate) pages: Pages,
+}
+
+/// One version of a key's value.
+#[derive(Clone, Debug)]
+pub struct Object {
+    readers: Arc<Readers>,
+    key: Bytes,
+    found: LocatedValue,
+}
+
+/// The reason why a version cannot be read.
+#[derive(Debug)]
+pub enum ReadFailure {
+    /// The key has another value by now, or none.
+    Replaced,
+    /// The cache or the origin failed.
+    Failed(Error),
+}
+
+impl From<Error> for ReadFailure {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<ReadFailure> for io::Error {
+    fn from(failure: ReadFailure) -> Self {
+        match failure {
+            ReadFailure::Replaced => Self::other("the object changed while it was read"),
+            ReadFailure::Failed(error) => Self::other(error),
+        }
+    }
+}
+
+impl Object {
+    pub(crate) async fn find(
+        readers: &Arc<Readers>,
+        key: &Bytes,
+        expected: Range<u64>,
+    ) -> Result<Option<Self>, Error> {
+        let keys = std::slice::from_ref(key);
+        let found = readers.leader.look_up(keys, &expected, true).await.pop();
+        Ok(match found.expect("each key has a result")? {
+            Some(Found::Located(found)) => Some(Self {
+                readers: readers.clone(),
+                key: key.clone(),
+                found,
+            }),
+            Some(Found::Value(_)) => unreachable!("the lookup asked for a location"),
+            None => None,
+        })
+    }
+
+    /// Returns the leader's description: the size, version and attributes.
+    pub fn located(&self) -> &Located {
+        self.found.located()
+    }
+
+    /// Returns the bytes of `range`, which is clamped to the size. The first of them have arrived,
+    /// so a response's status can be sent. The stream fails rather than yield another version.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the first bytes cannot be read.
+    pub async fn read(self, range: Range<u64>) -> Result<ByteStream, ReadFailure> {
+        let end = range.end.min(self.located().size);
+        let mut download = Download {
+            reader: self.reader(range),
+            object: self,
+            end,
+            pieces: Vec::new().into_iter(),
+        };
+        download.refill().await?;
+        Ok(stream::try_unfold(download, Download::next).fuse().boxed())
+    }
+
+    fn reader(&self, range: Range<u64>) -> ValueReader {
+        let (readers, found) = (&self.readers, &self.found);
+        let Some(record) = &found.located().record else {
+            return ValueReader::of_object(&readers.leader, found, range);
+        };
+        let origins = readers.origins.as_ref();
+        let value = PagedValue {
+            leader: readers.leader.clone(),
+            found: found.clone(),
+            key: self.key.clone(),
+            database: None,
+            origin: origins.and_then(|it| it.open(0, &self.key, record)),
+            find_leader: None,
+            patience: READ_TIMEOUT,
+        };
+        ValueReader::of_pages(value, &readers.pages, range)
+    }
+
+    /// Returns whether both have the same bytes. An origin's object gets a new version each time it
+    /// is revalidated, but keeps its record.
+    fn is_same(&self, other: &Self) -> bool {
+        let (one, other) = (self.located(), other.located());
+        let has_origin = one.record.as_ref().is_some_and(|it| it.origin.is_some());
+        one.version == other.version || has_origin && one.record == other.record
+    }
+}
+
+struct Download {
+    object: Object,
+    reader: ValueReader,
+    /// The offset at which the download ends.
+    end: u64,
+    pieces: vec::IntoIter<Bytes>,
+}
+
+impl Download {
+    async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        if self.pieces.len() == 0 {
+            self.refill().await?;
+        }
+        Ok(self.pieces.next().map(|piece| (piece, self)))
+    }
+
+    /// Reads the next pieces, if any are left.
+    async fn refill(&mut self) -> Result<(), ReadFailure> {
+        let rest = self.end - self.reader.remaining()..self.end;
+        let mut retry = ReadRetry::default();
+        while !rest.is_empty() {
+            match self.read().await {
+                Ok(pieces) => {
+                    self.pieces = pieces.unwrap_or_default().into_iter();
+                    break;
+                }
+                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+            }
+            self.reader = self.object.reader(rest.clone());
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        // A slow origin is not an error. Its client detects silence.
+        if self.reader.is_paged() {
+            return self.reader.next().await;
+        }
+        let read = time::timeout(READ_TIMEOUT, self.reader.next()).await;
+        read.map_err(|_| Error::TimedOut("no data received for the value".into()))?
+    }
+
+    /// Finds the same version again after reading it has failed.
+    async fn relocate(&mut self, error: Error, retry: &mut ReadRetry) -> Result<(), ReadFailure> {
+        let is_lost = matches!(error, Error::Lost { .. });
+        // A paged reader has done its own retries.
+        if !is_lost && self.reader.is_paged() {
+            return Err(error.into());
+        }
+        let object = &self.object;
+        let current = Object::find(&object.readers, &object.key, 0..0).await?;
+        let current = current.filter(|it| it.is_same(object));
+        let current = current.ok_or(ReadFailure::Replaced)?;
+        let (before, now) = (object.located(), current.located());
+        let failure = if !is_lost {
+            error.into()
+        } else if (before.write, &before.members) == (now.write, &now.members) {
+            // Chunks are missing, and the leader may not have noticed yet.
+            ReadError::Transient(error)
+        } else {
+            ReadError::Replaced(error)
+        };
+        retry.wait(failure).await?;
+        self.object = current;
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! Finds, writes and deletes values through the cache's leader, whichever proxy that is.
+
+use std::{
+    io,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use infinicache_engine::{
+    CommitOutcome, Error, Pieces, Pool, Source, Upload, WriteOptions, upload,
+};
+use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_pages::{Origins, Pages};
+use infinicache_remote::{LeaderClient, Resolution};
+use infinicache_wire::Version;
+use tokio::time;
+
+use crate::{
+    body::ByteStream,
+    object::{Object, Readers},
+};
+
+/// The backoff between attempts to reach a cache.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+
+/// How often a delete is sent if its connection breaks.
+const DELETE_ATTEMPTS: u32 = 3;
+
+/// Access to the keys of a cache. Clones share their connections.
+#[derive(Clone, Debug)]
+pub struct Store {
+    readers: Arc<Readers>,
+    failover_wait: Duration,
+    has_connected: Arc<AtomicBool>,
+}
+
+impl Store {
+    /// Creates a store that fetches missing pages from `origins` itself. `leader` must find the next
+    /// leader by itself, within `failover_wait`.
+    pub fn new(
+        leader: LeaderClient,
+        origins: Option<Arc<dyn Origins>>,
+        failover_wait: Duration,
+    ) -> Self {
+        let pages = Pages::new(leader.budget().clone());
+        Self {
+            readers: Arc::new(Readers {
+                leader,
+                origins,
+                pages,
+            }),
+            failover_wait,
+            has_connected: Arc::default(),
+        }
+    }
+
+    /// Returns a store without origins for another database of the same cache.
+    pub fn with_leader(&self, leader: LeaderClient) -> Self {
+        Self {
+            readers: Arc::new(Readers {
+                leader,
+                origins: None,
+                pages: self.readers.pages.clone(),
+            }),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the client of the leader. Call [`connect`](Self::connect) before using it.
+    pub fn leader(&self) -> &LeaderClient {
+        &self.readers.leader
+    }
+
+    /// Returns the page fetches of this process.
+    pub fn pages(&self) -> &Pages {
+        &self.readers.pages
+    }
+
+    /// Waits until the cache has been reached once. From then on, the leader's client waits for a
+    /// failover by itself. The methods of this type call it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader replies within the failover wait.
+    pub async fn connect(&self) -> Result<&LeaderClient, Error> {
+        if !self.has_connected.load(Relaxed) {
+            Box::pin(self.connect_first()).await?;
+        }
+        Ok(self.leader())
+    }
+
+    async fn connect_first(&self) -> Result<(), Error> {
+        let (deadline, mut failures) = (clock::now() + self.failover_wait, 0);
+        while let Err(error) = self.leader().fetch_status().await {
+            if matches!(error, Error::Refused(_)) || clock::now() >= deadline {
+                return Err(error);
+            }
+            time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(0))).await;
+            failures += 1;
+        }
+        self.has_connected.store(true, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the current value of `key`, of which the caller expects to read `expected`. An empty
+    /// range downloads nothing from an origin.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader or the key's origin does.
+    pub async fn find(&self, key: &Bytes, expected: Range<u64>) -> Result<Option<Object>, Error> {
+        self.connect().await?;
+        Object::find(&self.readers, key, expected).await
+    }
+
+    /// Sends `size` bytes to the nodes, and checks that `body` ends there. Nothing is visible, and
+    /// the previous value is intact, until the result is committed.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] with the error of `body`, or if its length differs.
+    pub async fn upload(
+        &self,
+        key: &Bytes,
+        size: u64,
+        body: ByteStream,
+    ) -> Result<Uncommitted, Error> {
+        let leader = self.connect().await?;
+        let mut source = StreamSource(body, Pieces::default());
+        let upload = Box::pin(upload(leader, key, Some(size), &mut source)).await?;
+        if !source.read(1).await?.is_empty() {
+            let text = "the body is longer than its declared size";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
+        }
+        let (leader, key) = (leader.clone(), key.clone());
+        Ok(Uncommitted {
+            leader,
+            key,
+            upload,
+        })
+    }
+
+    /// Deletes `keys`, whether they exist or not.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does. Some keys may have been deleted.
+    pub async fn delete(&self, keys: &[Bytes]) -> Result<(), Error> {
+        let (leader, mut attempts) = (self.connect().await?, 1);
+        while !keys.is_empty() {
+            match leader.control().delete(keys.iter().cloned()).await {
+                Err(Error::Connection { is_sent: true, .. }) if attempts < DELETE_ATTEMPTS => {}
+                result => return result.map(drop),
+            }
+            time::sleep(BACKOFF.wait(attempts)).await;
+            attempts += 1;
+        }
+        Ok(())
+    }
+}
+
+/// A value that is on the nodes but not visible yet. Dropping it frees it.
+pub struct Uncommitted {
+    leader: LeaderClient,
+    key: Bytes,
+    upload: Upload<LeaderClient>,
+}
+
+impl Uncommitted {
+    /// Makes this the value of its key. Returns `None` if a condition in `terms` is not met.
+    ///
+    /// # Errors
+    ///
+    /// Unless the error is [`Error::NoWrite`], the value may or may not have been stored.
+    pub async fn commit(self, terms: &WriteOptions) -> Result<Option<Version>, Error> {
+        let (leader, write) = (&self.leader, self.upload.write());
+        let checkpoint = leader.checkpoint();
+        let error = match self.upload.commit(terms).await {
+            Ok(CommitOutcome::Stored { version, .. }) => return Ok(Some(version)),
+            Ok(CommitOutcome::ConditionFailed { .. }) => return Ok(None),
+            Err(error @ (Error::Connection { .. } | Error::TimedOut(_))) => error,
+            Err(error) => return Err(error),
+        };
+        match Box::pin(leader.resolve_commit(&self.key, write, terms, checkpoint)).await {
+            Resolution::Stored(version) => Ok(Some(version)),
+            Resolution::NotStored => Err(Error::NoWrite),
+            Resolution::Unknown => Err(error),
+        }
+    }
+}
+
+struct StreamSource(ByteStream, Pieces);
+
+impl Source for StreamSource {
+    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
+        let Self(stream, pieces) = self;
+        while pieces.len() < length
+            && let Some(piece) = stream.try_next().await?
+        {
+            pieces.extend([piece]);
+        }
+        Ok(pieces.take(length))
+    }
+}

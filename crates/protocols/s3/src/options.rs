@@ -1,0 +1,317 @@
+//! The flags of the S3 gateway.
+
+use std::{ffi::OsString, fmt, path::PathBuf, str::FromStr};
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use infinicache_host::text::excerpt;
+
+use crate::{keys::KeyFile, names::is_valid_name};
+
+/// How long an origin bucket serves an object before it revalidates it, unless `ttl` is set.
+const DEFAULT_TTL: &str = "60s";
+
+/// The options of the S3 gateway.
+#[derive(Args, Clone, Debug)]
+pub struct S3Options {
+    /// Bucket to serve to S3 clients: NAME for a bucket in the cache, or NAME=URL for a cached view
+    /// of an origin, such as models=s3://my-models. Append ,write=through or ,public=true or any
+    /// policy setting, such as ,ttl=1h. Repeat it, or separate buckets with newlines
+    #[arg(
+        long = "bucket",
+        env = "INFINICACHE_BUCKETS",
+        hide_env_values = true,
+        value_name = "NAME[=URL]"
+    )]
+    bucket_lists: Vec<BucketList>,
+
+    /// Port for S3 clients. It is opened only with --bucket or --s3-create-buckets
+    #[arg(
+        long,
+        env = "INFINICACHE_S3_PORT",
+        default_value_t = 9000,
+        value_name = "PORT"
+    )]
+    pub s3_port: u16,
+
+    /// File with S3 access keys, as lines of "ID SECRET BUCKET:read BUCKET:write ..."; reloaded when
+    /// it changes. Required if the cache has a password or users
+    #[arg(long, env = "INFINICACHE_S3_KEYS_FILE", value_name = "FILE")]
+    pub s3_keys_file: Option<PathBuf>,
+
+    /// Domain under which BUCKET.DOMAIN names a bucket, in addition to localhost. Repeat it, or
+    /// separate domains with commas
+    #[arg(
+        long = "s3-domain",
+        env = "INFINICACHE_S3_DOMAINS",
+        value_delimiter = ',',
+        value_name = "DOMAIN"
+    )]
+    pub s3_domains: Vec<String>,
+
+    /// Allow S3 clients to create and delete buckets
+    #[arg(long, env = "INFINICACHE_S3_CREATE_BUCKETS")]
+    pub s3_create_buckets: bool,
+}
+
+impl S3Options {
+    /// Returns the configured buckets.
+    pub fn buckets(&self) -> impl Iterator<Item = &BucketSpec> {
+        self.bucket_lists.iter().flat_map(|list| &list.0)
+    }
+
+    /// Returns whether the S3 port is opened.
+    pub fn is_enabled(&self) -> bool {
+        self.s3_create_buckets || self.buckets().next().is_some()
+    }
+
+    /// Returns the lines that the buckets add to the cache's policies.
+    pub fn policies(&self) -> Vec<String> {
+        self.buckets().filter_map(BucketSpec::policy).collect()
+    }
+
+    /// Validates the options and the key file, for a cache that has a password or users if
+    /// `requires_login`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a bucket is repeated, or the key file is invalid, or required and not set.
+    pub fn check(&self, requires_login: bool) -> anyhow::Result<()> {
+        for (index, BucketSpec { name, .. }) in self.buckets().enumerate() {
+            let is_repeated = self.buckets().take(index).any(|it| it.name == *name);
+            ensure!(!is_repeated, "--bucket {name} is given more than once");
+        }
+        let is_public = !self.s3_create_buckets && self.buckets().all(|it| it.is_public);
+        match &self.s3_keys_file {
+            Some(file) => drop(KeyFile::load(file.clone())?),
+            None if requires_login && !is_public => bail!(
+                "a cache with a password or users serves S3 only to access keys: set \
+                 --s3-keys-file to a file with lines such as \"ID SECRET *:write\""
+            ),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the environment variables that pass these options to another process.
+    pub fn environment(&self) -> impl Iterator<Item = (&'static str, OsString)> + use<> {
+        let buckets: Vec<_> = self.buckets().map(BucketSpec::to_string).collect();
+        let variables: [(_, OsString); _] = [
+            ("INFINICACHE_BUCKETS", buckets.join("\n").into()),
+            ("INFINICACHE_S3_PORT", self.s3_port.to_string().into()),
+            (
+                "INFINICACHE_S3_KEYS_FILE",
+                self.s3_keys_file.clone().unwrap_or_default().into(),
+            ),
+            ("INFINICACHE_S3_DOMAINS", self.s3_domains.join(",").into()),
+            (
+                "INFINICACHE_S3_CREATE_BUCKETS",
+                self.s3_create_buckets.to_string().into(),
+            ),
+        ];
+        variables.into_iter().filter(|(_, it)| !it.is_empty())
+    }
+}
+
+/// The buckets of one flag or variable, one on each line.
+#[derive(Clone, Debug)]
+struct BucketList(Vec<BucketSpec>);
+
+impl FromStr for BucketList {
+    type Err = InvalidBucket;
+
+    fn from_str(text: &str) -> Result<Self, InvalidBucket> {
+        let lines = text.trim_start_matches('\u{feff}').lines();
+        let lines = lines.filter(|line| !line.trim().is_empty());
+        lines.map(str::parse).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// The value of `--bucket`: `NAME[=URL][,SETTING=VALUE...]`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct BucketSpec {
+    /// The bucket's name. Its objects are the keys that start with the name and a slash.
+    pub name: String,
+    /// The URL template of its origin, which contains `{key}`.
+    pub origin: Option<String>,
+    /// True if writes are passed to the origin.
+    pub writes_through: bool,
+    /// True if anyone may read it.
+    pub is_public: bool,
+    /// Its policy settings, as `name=value`.
+    pub settings: Vec<String>,
+}
+
+/// An error from parsing a [`BucketSpec`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidBucket(String);
+
+impl BucketSpec {
+    /// Returns the policy line for the bucket's keys, if it needs one.
+    pub fn policy(&self) -> Option<String> {
+        let mut settings = self.settings.clone();
+        if let Some(origin) = &self.origin {
+            settings.insert(0, format!("origin={origin}"));
+            if !settings.iter().any(|it| it.starts_with("ttl=")) {
+                settings.push(format!("ttl={DEFAULT_TTL}"));
+            }
+        }
+        (!settings.is_empty()).then(|| format!("{}/* {}", self.name, settings.join(" ")))
+    }
+
+    fn set(&mut self, setting: &str) -> Result<(), String> {
+        let Some((name, value)) = setting.split_once('=') else {
+            let setting = excerpt(setting);
+            return Err(format!("{setting}: expected SETTING=VALUE, such as ttl=1h"));
+        };
+        let name = name.to_ascii_lowercase();
+        match (name.as_str(), value.to_ascii_lowercase().as_str()) {
+            ("write", "through") => self.writes_through = true,
+            ("write", _) => return Err("the only value of write is \"through\"".into()),
+            ("public", value @ ("true" | "false")) => self.is_public = value == "true",
+            ("public", _) => return Err("public must be true or false".into()),
+            ("origin", _) => return Err("write the origin as NAME=URL".into()),
+            ("db", _) => return Err("buckets are always in database 0".into()),
+            _ => self.settings.push(format!("{name}={value}")),
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for BucketSpec {
+    type Err = InvalidBucket;
+
+    fn from_str(text: &str) -> Result<Self, InvalidBucket> {
+        let mut fields = fields(text).into_iter();
+        let first = fields.next().unwrap_or_default();
+        let (name, url) = match first.split_once('=') {
+            Some((name, url)) => (name, Some(url)),
+            None => (&first[..], None),
+        };
+        if name.contains("://") {
+            let text = "expected NAME or NAME=URL, such as models=s3://my-models";
+            return Err(InvalidBucket(text.into()));
+        } else if !is_valid_name(name) {
+            return Err(InvalidBucket(format!(
+                "invalid bucket name {}: use up to 63 lower-case letters, digits, dots and \
+                 hyphens, with a letter or digit at each end",
+                excerpt(name)
+            )));
+        } else if url.is_some_and(|url| !url.contains("://")) {
+            let text = "the origin must be a URL, such as s3://my-models or file:///srv/models";
+            return Err(InvalidBucket(text.into()));
+        }
+        let mut spec = Self {
+            name: name.to_owned(),
+            origin: url.map(template),
+            writes_through: false,
+            is_public: false,
+            settings: Vec::new(),
+        };
+        fields.try_for_each(|it| spec.set(&it)).map_err(InvalidBucket)?;
+        Ok(spec)
+    }
+}
+
+/// Formats the value of the flag, including any secret in the URL.
+impl fmt::Display for BucketSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        if let Some(origin) = &self.origin {
+            write!(f, "={origin}")?;
+        }
+        let flags = [
+            self.writes_through.then_some("write=through"),
+            self.is_public.then_some("public=true"),
+        ];
+        let settings = self.settings.iter().map(String::as_str);
+        let mut settings = flags.into_iter().flatten().chain(settings);
+        settings.try_for_each(|it| write!(f, ",{it}"))
+    }
+}
+
+/// Omits the URL, which may contain a secret.
+impl fmt::Debug for BucketSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "BucketSpec({})", self.name)
+    }
+}
+
+/// Splits at spaces and commas. A comma in a URL splits only if a setting follows it.
+fn fields(text: &str) -> Vec<String> {
+    let is_setting = |part: &str| {
+        let name = part.split_once('=').map_or("", |(name, _)| name);
+        !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphabetic() || it == b'-')
+    };
+    let mut fields = Vec::<String>::new();
+    for word in text.split_whitespace() {
+        let parts = word.split(',').filter(|part| !part.is_empty());
+        for (index, part) in parts.enumerate() {
+            match fields.last_mut() {
+                Some(url) if index > 0 && url.contains("://") && !is_setting(part) => {
+                    url.extend([",", part]);
+                }
+                _ => fields.push(part.to_owned()),
+            }
+        }
+    }
+    fields
+}
+
+/// Adds `/{key}` to the path of `url`, unless it has a `{key}`.
+fn template(url: &str) -> String {
+    if url.to_ascii_lowercase().contains("{key}") {
+        return url.to_owned();
+    }
+    let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let separator = if path.ends_with('/') { "" } else { "/" };
+    format!("{path}{separator}{{key}}{query}")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn bucket_becomes_a_policy() {
+        for (spec, policy) in [
+            ("scratch,public=TRUE", None),
+            ("scratch, TTL=1h", Some("scratch/* ttl=1h")),
+            ("m=s3://b", Some("m/* origin=s3://b/{key} ttl=60s")),
+            (
+                "m=s3://b/a,b/,write=through,ttl=5",
+                Some("m/* origin=s3://b/a,b/{key} ttl=5"),
+            ),
+            ("m=http://h/d?t=1", Some("m/* origin=http://h/d/{key}?t=1 ttl=60s")),
+            ("m=http://h/{key}.gz", Some("m/* origin=http://h/{key}.gz ttl=60s")),
+        ] {
+            let spec: BucketSpec = spec.parse().unwrap();
+            assert_eq!(spec.policy().as_deref(), policy);
+        }
+    }
+
+    #[test]
+    fn invalid_buckets_are_refused() {
+        for spec in ["", "Models", "a/b", "a*", "s3://b", "a=b", "a,b", "a,write=back", "a,db=1"] {
+            assert!(spec.parse::<BucketSpec>().is_err(), "{spec}");
+        }
+    }
+
+    #[test]
+    fn list_may_have_a_bom_and_blank_lines() {
+        let list: BucketList = "\u{feff}a\r\n\r\nb=s3://b\r\n".parse().unwrap();
+        assert_eq!(list.0, ["a".parse().unwrap(), "b=s3://b".parse().unwrap()]);
+    }
+
+    proptest! {
+        #[test]
+        fn bucket_survives_the_environment(text in "[a-b]{1,2}(=s3://[a,/?]{1,4})?([, ](ttl=1|write=through|public=true)){0,3}") {
+            if let Ok(spec) = text.parse::<BucketSpec>() {
+                prop_assert_eq!(spec.to_string().parse::<BucketSpec>().unwrap(), spec);
+            }
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Runs the HTTP ports of a proxy or a front: the S3 gateway and the mirrors.
+//!
+//! They are clients of the leader in any role, so their connections outlive a leader's term.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context;
+use clap::Args;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+use infinicache_cache::Policies;
+use infinicache_daemon::exposition;
+use infinicache_http::{Handler, HttpMetrics, ServerOptions, Store};
+use infinicache_remote::LeaderClient;
+use infinicache_s3::S3Options;
+use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
+use prometheus_client::registry::Registry;
+use tokio::time;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+/// The maximum number of concurrent requests to the leader. A lookup that waits for a slow origin
+/// occupies one, so this is well above the limit for each bucket.
+pub const LEADER_CONNECTIONS: usize = 256;
+
+/// How often a gateway with requests tells the leader that the cache is in use.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The flags of the HTTP ports.
+#[derive(Args, Clone, Debug)]
+pub struct GatewayOptions {
+    /// The S3 gateway.
+    #[command(flatten)]
+    pub s3: S3Options,
+}
+
+/// The listeners of the HTTP ports. A list is empty if its port is not enabled.
+#[derive(Clone, Debug, Default)]
+pub struct GatewayPorts {
+    /// The listeners for S3 clients.
+    pub s3: Vec<ClientListener>,
+    /// The listeners of the mirrors.
+    pub mirror: Vec<ClientListener>,
+}
+
+/// What the HTTP ports need from their process.
+#[derive(Debug)]
+pub struct GatewayContext {
+    /// A client that finds the next leader by itself.
+    pub leader: LeaderClient,
+    /// How long a request waits for a leader.
+    pub failover_wait: Duration,
+    /// The origins that this process may contact.
+    pub policies: Option<Arc<Policies>>,
+    /// The limits of each port.
+    pub server: ServerOptions,
+}
+
+/// The metrics of the HTTP ports. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GatewayMetrics(Arc<Registry>);
+
+impl GatewayMetrics {
+    /// Returns the metrics in the Prometheus text format.
+    pub(crate) fn render(&self) -> String {
+        exposition::text(&self.0)
+    }
+}
+
+impl GatewayOptions {
+    /// Returns whether any HTTP port is opened.
+    pub fn is_enabled(&self) -> bool {
+        self.s3.is_enabled()
+    }
+
+    /// Binds the enabled ports on `ip`. With `tls`, they also serve HTTPS.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a port cannot be bound.
+    pub async fn bind(
+        &self,
+        ip: IpAddr,
+        keepalive: Keepalive,
+        tls: Option<&Arc<TlsServer>>,
+    ) -> anyhow::Result<GatewayPorts> {
+        let bind = async |port, flag| {
+            let address = SocketAddr::new(ip, port);
+            let listener = infinicache_socket::listen(address, keepalive).await;
+            let listener = listener.with_context(|| format!("{flag}: cannot listen on {address}"));
+            anyhow::Ok(ClientListener {
+                tls: tls.cloned(),
+                ..Arc::new(listener?).into()
+            })
+        };
+        let mut ports = GatewayPorts::default();
+        if self.s3.is_enabled() {
+            ports.s3.push(bind(self.s3.s3_port, "--s3-port").await?);
+        }
+        Ok(ports)
+    }
+}
+
+/// The servers of the HTTP ports, before they run.
+pub struct Gateway {
+    store: Store,
+    server: ServerOptions,
+    apis: Vec<Api>,
+    /// Tasks that run as long as the servers do.
+    tasks: Vec<BoxFuture<'static, ()>>,
+    pub(crate) metrics: GatewayMetrics,
+}
+
+struct Api {
+    listeners: Vec<ClientListener>,
+    handler: Arc<dyn Handler>,
+    metrics: HttpMetrics,
+}
+
+impl Gateway {
+    /// Creates the servers for `ports`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an option is invalid, or names a file that cannot be read.
+    pub fn new(
+        options: &GatewayOptions,
+        ports: GatewayPorts,
+        context: GatewayContext,
+    ) -> anyhow::Result<Self> {
+        let origins = context.policies.clone().map(|it| it as _);
+        let store = Store::new(context.leader, origins, context.failover_wait);
+        let mut registry = Registry::with_prefix("infinicache_proxy");
+        let (mut apis, mut tasks) = (Vec::new(), Vec::new());
+        let mut add = |name, registry: &mut Registry, listeners: Vec<ClientListener>, handler| {
+            let metrics = HttpMetrics::default();
+            metrics.register(registry.sub_registry_with_prefix(name));
+            for address in listeners.iter().flat_map(|it| it.listener.local_addr()) {
+                info!(event = "http_listening", api = name, %address, "serving HTTP");
+            }
+            apis.push(Api {
+                listeners,
+                handler,
+                metrics,
+            });
+        };
+        if options.s3.is_enabled() {
+            let s3 = infinicache_s3::Gateway::new(&options.s3, store.clone())?;
+            tasks.push(s3.clone().follow_keys().boxed());
+            add("s3", &mut registry, ports.s3, s3);
+        }
+        Ok(Self {
+            store,
+            server: context.server,
+            apis,
+            tasks,
+            metrics: GatewayMetrics(Arc::new(registry)),
+        })
+    }
+
+    /// Serves until `stop` is canceled and the requests in progress have finished.
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let metrics = self.apis.iter().map(|it| it.metrics.clone()).collect();
+        let mut tasks = self.tasks;
+        tasks.push(heartbeat(self.store, metrics).boxed());
+        let serve = |api: Api| {
+            let (server, stop) = (self.server.clone(), stop.clone());
+            infinicache_http::serve(api.listeners, api.handler, server, api.metrics, stop)
+        };
+        let servers = join_all(self.apis.into_iter().map(serve));
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                _ = servers => {}
+                _ = join_all(tasks) => {}
+            }
+        })
+    }
+}
+
+/// Keeps the cache from hibernating while there are requests. Only the leader measures idleness, and
+/// a transfer may not contact it for a long time.
+async fn heartbeat(store: Store, servers: Vec<HttpMetrics>) {
+    let mut before = 0;
+    loop {
+        time::sleep(HEARTBEAT_INTERVAL).await;
+        let started = servers.iter().map(|it| it.activity().0).sum();
+        if started != before || servers.iter().any(|it| it.activity().1) {
+            let _ = store.leader().control().exists(b"").await;
+        }
+        before = started;
+    }
+}
