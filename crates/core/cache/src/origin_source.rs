@@ -131,6 +131,10 @@ impl OriginSource {
         )
     }
 
+    pub(crate) fn origin(&self) -> &Arc<Origin> {
+        &self.origin
+    }
+
     /// Returns a number that is the same in all processes that have the same origin.
     pub(crate) fn id(&self) -> u64 {
         self.id

@@ -1,5 +1,7 @@
 //! Loads the policy file and looks up the policy for a key.
 
+mod extra;
+
 use std::{
     num::NonZero,
     path::{Path, PathBuf},
@@ -10,7 +12,7 @@ use std::{
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt};
 use infinicache_erasure::{Code, UNIT_MIN};
-use infinicache_origin::{OriginOptions, Origins};
+use infinicache_origin::{KeyOrigins, Origin, OriginOptions, Origins};
 use infinicache_pages::{OpenRange, PageError};
 use infinicache_tiers::{
     TierMetrics,
@@ -23,6 +25,7 @@ use infinicache_wire::{
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::warn;
 
+use self::extra::ExtraPolicy;
 use crate::{
     keys::{database::Database, tenant::Prefix},
     origin_source::{self, FetchError, OriginSource},
@@ -36,6 +39,7 @@ type Table = Vec<(KeyPolicy, Option<OriginSource>)>;
 #[derive(Debug, Default)]
 pub struct Policies {
     file: Option<PathBuf>,
+    extra: Vec<ExtraPolicy>,
     has_store: bool,
     /// The pool's erasure code.
     code: Option<Code>,
@@ -50,8 +54,8 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Loads the policy file named in `options`. If the file is invalid when a replica takes over,
-    /// falls back to the last valid policies that this process read.
+    /// Loads the policy file and the extra policies of `options`. If the file is invalid when a
+    /// replica takes over, falls back to the last valid policies that this process read.
     ///
     /// # Errors
     ///
@@ -64,6 +68,7 @@ impl Policies {
     ) -> anyhow::Result<Arc<Self>> {
         let policies = Self {
             file: options.policy_file.clone(),
+            extra: ExtraPolicy::parse_all(&options.extra_policies)?,
             has_store: options.has_store(),
             code: Some(code),
             unit_min: Some(options.unit_min),
@@ -74,7 +79,9 @@ impl Policies {
             last: options.last_policies.clone(),
             refreshing: Mutex::default(),
         };
-        if let Err(error) = policies.refresh() {
+        if policies.file.is_none() {
+            policies.apply(&[])?;
+        } else if let Err(error) = policies.refresh() {
             policies.apply(&policies.last.fall_back(error)?)?;
         }
         Ok(Arc::new(policies))
@@ -86,13 +93,30 @@ impl Policies {
     ///
     /// Fails if the file is unreadable or invalid.
     pub fn load_origins(file: PathBuf, options: OriginOptions) -> anyhow::Result<Arc<Self>> {
+        Self::load_origins_with(Some(file), &[], options)
+    }
+
+    /// Like [`Self::load_origins`], with the lines of [`TierOptions::extra_policies`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable, or if it or a line is invalid.
+    pub fn load_origins_with(
+        file: Option<PathBuf>,
+        extra_policies: &[String],
+        options: OriginOptions,
+    ) -> anyhow::Result<Arc<Self>> {
         let policies = Self {
-            file: Some(file),
+            file,
+            extra: ExtraPolicy::parse_all(extra_policies)?,
             has_store: true,
             origins: Origins::new(options, Default::default()),
             ..Self::default()
         };
-        policies.refresh()?;
+        match policies.file {
+            Some(_) => policies.refresh()?,
+            None => policies.apply(&[])?,
+        };
         Ok(Arc::new(policies))
     }
 
@@ -110,13 +134,11 @@ impl Policies {
             let parse = |text: &[u8], last: Option<&Vec<_>>| {
                 self.parse(file, text, last.is_some_and(|it| !it.is_empty()))
             };
-            self.apply(
-                &self
-                    .last
-                    .update(infinicache_host::text::read(file)?, parse)?,
-            )
+            self.last.update(infinicache_host::text::read(file)?, parse)
         };
-        read().with_context(|| format!("cannot use the policy file {}", file.display()))
+        let policies =
+            read().with_context(|| format!("cannot use the policy file {}", file.display()))?;
+        self.apply(&policies)
     }
 
     /// Parses and validates the text of `file`, and logs its warnings.
@@ -135,6 +157,10 @@ impl Policies {
         for line in &lines {
             let checked = self.check(&line.policy);
             checked.with_context(|| format!("line {}", line.number))?;
+            for extra in self.extra.iter().filter(|it| it.applies_to(&line.policy)) {
+                let checked = extra.merge(Some(&line.policy), |it| self.check(it));
+                checked.with_context(|| format!("line {}", line.number))?;
+            }
         }
         let file = file.display();
         if lines.is_empty() {
@@ -175,9 +201,10 @@ impl Policies {
         Ok(origin.map(|it| OriginSource::new(it, policy.stale_if_error)))
     }
 
-    /// Replaces the table and returns whether it changed.
-    fn apply(&self, policies: &[KeyPolicy]) -> anyhow::Result<bool> {
-        if self.table().iter().map(|(it, _)| it).eq(policies) {
+    /// Replaces the table by the file's policies and the extra ones, and returns whether it changed.
+    fn apply(&self, from_file: &[KeyPolicy]) -> anyhow::Result<bool> {
+        let policies = extra::merge_all(from_file, &self.extra, |it| self.check(it))?;
+        if self.table().iter().map(|(it, _)| it).eq(&policies) {
             return Ok(false);
         }
         let table = policies
@@ -211,7 +238,7 @@ impl Policies {
                 && Database::key(key).starts_with(it.prefix.as_bytes())
                 && it.has_ended(now())
         };
-        self.file.is_some() && self.table().iter().any(|(it, _)| ends_it(it))
+        self.has_source() && self.table().iter().any(|(it, _)| ends_it(it))
     }
 
     /// Returns whether the policy for a stored key overrides the node class, code or unit size.
@@ -254,7 +281,7 @@ impl Policies {
         key: &[u8],
         take: impl FnOnce(&KeyPolicy, Option<&OriginSource>) -> Option<T>,
     ) -> Option<T> {
-        self.file.as_ref()?;
+        self.has_source().then_some(())?;
         let (table, database) = (self.table(), Database::of(key).number());
         let (policy, origin) = table
             .iter()
@@ -262,8 +289,24 @@ impl Policies {
         take(policy, origin.as_ref())
     }
 
+    /// Returns whether the table can have policies. If not, lookups avoid its lock.
+    fn has_source(&self) -> bool {
+        self.file.is_some() || !self.extra.is_empty()
+    }
+
     fn table(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
+    }
+}
+
+impl KeyOrigins for Policies {
+    fn origin_of<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])> {
+        let table = self.table();
+        let (policy, source) = table.iter().find(|(it, _)| it.covers(0, key))?;
+        Some((
+            source.as_ref()?.origin().clone(),
+            &key[policy.prefix.len()..],
+        ))
     }
 }
 
@@ -317,6 +360,27 @@ mod tests {
                 Policies::load(&options, Code::new(2, 1).unwrap(), &TierMetrics::default());
             assert_eq!(loaded.ok().map(|it| it.all().len()), count);
         }
+        fs::remove_file(file).unwrap();
+    }
+
+    #[test]
+    fn extra_policies_apply_without_a_file_and_survive_reloads() {
+        let file = std::env::temp_dir().join(format!("extra-policies-{}", std::process::id()));
+        let extra = ["web/* origin=http://127.0.0.1:1/{key}".to_owned()];
+        let load = |file| Policies::load_origins_with(file, &extra, OriginOptions::default());
+        let alone = load(None).unwrap();
+        assert_eq!(alone.origin_of(b"web/a").unwrap().1, b"a");
+        assert!(alone.origin(b"web/a").is_some() && alone.origin_of(b"webs/a").is_none());
+
+        fs::write(&file, "a/* ttl=1s\n").unwrap();
+        let policies = load(Some(file.clone())).unwrap();
+        fs::write(&file, "web/* ttl=5s\n").unwrap();
+        assert!(policies.refresh().unwrap());
+        fs::write(&file, "web/* until=2099-01-01T00:00:00Z\n").unwrap();
+        let error = format!("{:#}", policies.refresh().unwrap_err());
+        assert!(error.contains("line 1: --bucket web: until"), "{error}");
+        let lines = Vec::from_iter(policies.all().iter().map(ToString::to_string));
+        assert_eq!(lines, ["web/* ttl=5s origin=http://127.0.0.1:1/{key}"]);
         fs::remove_file(file).unwrap();
     }
 }

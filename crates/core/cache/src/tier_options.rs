@@ -80,6 +80,10 @@ pub struct TierOptions {
     #[arg(long, env = "INFINICACHE_POLICY_FILE", value_name = "FILE")]
     pub policy_file: Option<PathBuf>,
 
+    /// The policy lines of `--bucket` flags. Each is merged with the file's line for its prefix.
+    #[arg(skip)]
+    pub extra_policies: Vec<String>,
+
     /// Options for all origins.
     #[command(flatten)]
     pub origins: OriginOptions,
@@ -159,6 +163,11 @@ impl TierOptions {
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))
             .chain(self.origins.environment())
+    }
+
+    /// Returns whether there is a policy file or an extra policy.
+    pub(crate) fn has_policies(&self) -> bool {
+        self.policy_file.is_some() || !self.extra_policies.is_empty()
     }
 
     pub(crate) fn has_store(&self) -> bool {

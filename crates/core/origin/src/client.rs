@@ -20,7 +20,7 @@ use crate::{
     metrics::OriginMetrics,
     object::Priority,
     quirks::Quirks,
-    source::{ByteStream, Request, Source},
+    source::{ByteStream, Request, Response, Source},
 };
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -51,7 +51,7 @@ pub(crate) struct Client {
     pub(crate) metrics: OriginMetrics,
     pub(crate) source: Arc<dyn Source>,
     limiter: Arc<Limiter>,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     /// When a request last gave up.
     gave_up: Mutex<Option<Instant>>,
 }
@@ -117,11 +117,20 @@ impl Client {
         request: &Request,
         attempts: &mut Attempts,
     ) -> Result<Reply, OriginError> {
+        self.retry(&|| self.source.send(request), attempts).await
+    }
+
+    /// Like [`Self::send`], for any request that `send` can repeat.
+    pub(crate) async fn retry<F: Future<Output = Result<Response, OriginError>>>(
+        &self,
+        send: &impl Fn() -> F,
+        attempts: &mut Attempts,
+    ) -> Result<Reply, OriginError> {
         loop {
             let (priority, since) = (attempts.priority, attempts.since);
             let slot = self.limiter.acquire(priority, since).await?;
             let began = clock::now();
-            let response = clock::within(self.timeout, self.source.send(request)).await;
+            let response = clock::within(self.timeout, send()).await;
             let status = response
                 .as_ref()
                 .map(|it| it.as_ref().map(|it| it.status()));
@@ -162,6 +171,37 @@ impl Client {
             drop(slot);
             self.back_off(error, attempts).await?;
         }
+    }
+
+    /// Waits for the turn of a request that is sent only once.
+    pub(crate) async fn acquire(&self) -> Result<Slot, OriginError> {
+        self.limiter.acquire(Priority::Demand, clock::now()).await
+    }
+
+    /// Counts the result of such a request, and slows down if its response asks for that.
+    pub(crate) fn record_once(
+        &self,
+        slot: &Slot,
+        response: Result<(StatusCode, &HeaderMap), &OriginError>,
+    ) {
+        self.metrics
+            .record_request(result_label(Some(response.map(|it| it.0))));
+        if let Ok((status, headers)) = response
+            && self.pause_if_asked(status, headers, &mut Attempts::new(Priority::Demand))
+                == Ok(false)
+            && !is_temporary(status)
+        {
+            slot.record_response();
+        }
+    }
+
+    /// Fails if `step` takes longer than the origin may be silent.
+    pub(crate) async fn within_timeout<T>(
+        &self,
+        step: impl Future<Output = Result<T, OriginError>>,
+    ) -> Result<T, OriginError> {
+        let result = clock::within(self.timeout, step).await;
+        result.ok_or_else(|| silence(self.timeout))?
     }
 
     /// Slows down the whole origin if a response asks for that. Returns whether it is paused.
@@ -225,7 +265,7 @@ fn delay(failures: u32) -> Duration {
     BACKOFF.jittered(failures, random::u32().unwrap_or(0))
 }
 
-fn silence(timeout: Duration) -> OriginError {
+pub(crate) fn silence(timeout: Duration) -> OriginError {
     OriginError::Unavailable(format!("no response within {timeout:?}"))
 }
 
@@ -265,6 +305,18 @@ impl Reply {
             self.metrics.record_bytes(piece.len());
         }
         Ok(piece)
+    }
+
+    /// Returns the rest of the body. Fails if that has more than `limit` bytes.
+    pub(crate) async fn read_to_end(&mut self, limit: usize) -> Result<Vec<u8>, OriginError> {
+        let mut body = Vec::new();
+        while let Some(piece) = self.next().await? {
+            if body.len() + piece.len() > limit {
+                return Err(OriginError::too_long());
+            }
+            body.extend_from_slice(&piece);
+        }
+        Ok(body)
     }
 
     /// Briefly waits for the end of a body whose bytes have all arrived. A connection is reused

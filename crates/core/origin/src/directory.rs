@@ -7,7 +7,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use async_trait::async_trait;
@@ -19,11 +19,10 @@ use hyper::{
 };
 use infinicache_host::{clock, task};
 use tokio::{sync::Semaphore, time};
-use walkdir::WalkDir;
 
 use crate::{
     error::OriginError,
-    source::{ByteStream, Listing, Request, Response, Source},
+    source::{ByteStream, Request, Response, Source},
 };
 
 /// The number of bytes read at once.
@@ -34,7 +33,7 @@ const THREADS: usize = 32;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
-    root: PathBuf,
+    pub(crate) root: PathBuf,
     threads: Arc<Semaphore>,
 }
 
@@ -48,7 +47,7 @@ impl Directory {
         Ok(Self { root, threads })
     }
 
-    async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, OriginError> + Send + 'static,
     ) -> Result<T, OriginError> {
@@ -84,51 +83,18 @@ impl Directory {
 
 #[async_trait]
 impl Source for Directory {
-    async fn list(&self, prefix: &str, limit: usize) -> Result<Option<Listing>, OriginError> {
-        let (root, prefix) = (self.root.clone(), prefix.to_owned());
-        let list = move || {
-            let start = root.join(prefix.rsplit_once('/').unwrap_or_default().0);
-            let name = |path: &Path| Some(path.strip_prefix(&root).ok()?.to_str()?.to_owned());
-            let walk = WalkDir::new(start)
-                .min_depth(1)
-                .follow_links(true)
-                .into_iter();
-            let mut found = Vec::new();
-            for entry in
-                walk.filter_entry(|it| name(it.path()).is_some_and(|it| it.starts_with(&prefix)))
-            {
-                match entry.and_then(|it| Ok((name(it.path()), it.metadata()?))) {
-                    Ok((Some(name), file)) if file.is_file() => found.push((name, file.len())),
-                    Ok(_) => {}
-                    // A loop of links, or a file that was deleted meanwhile, is not an object.
-                    Err(error) => match error.into_io_error().map(|it| classify(it, &root)) {
-                        None | Some(OriginError::NotFound) => {}
-                        Some(error) => return Err(error),
-                    },
-                }
-                if found.len() == limit {
-                    break;
-                }
-            }
-            Ok(Some(found))
-        };
-        self.blocking(list).await
-    }
-
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
         let mut file = self.open(&request.name).await?;
         if let Some(wait) = file.time_to_settle() {
             time::sleep(wait).await;
-            let etag = file.etag();
+            let before = etag(&file.opened);
             file = self.open(&request.name).await?;
-            if file.etag() != etag {
+            if etag(&file.opened) != before {
                 return Err(OriginError::Unavailable("the file is being written".into()));
             }
         }
-        let (etag, size) = (file.etag(), file.opened.len());
-        // Formatting panics outside the years 1970 to 9999.
-        let has_date = (0..1 << 37).contains(&file.opened.mtime());
-        let modified = file.opened.modified().ok().filter(|_| has_date);
+        let (etag, size) = (etag(&file.opened), file.opened.len());
+        let modified = last_modified(&file.opened).map(|it| UNIX_EPOCH + Duration::from_secs(it));
         let modified = modified.map(httpdate::fmt_http_date);
         let mut response = request.respond(&etag, size, |range| self.stream(file, range));
         if let Some(date) = modified.and_then(|it| HeaderValue::try_from(it).ok()) {
@@ -138,7 +104,7 @@ impl Source for Directory {
     }
 }
 
-fn classify(error: io::Error, root: &Path) -> OriginError {
+pub(crate) fn classify(error: io::Error, root: &Path) -> OriginError {
     match error.kind() {
         ErrorKind::PermissionDenied => OriginError::Denied(StatusCode::FORBIDDEN),
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename => {
@@ -167,13 +133,6 @@ impl OpenFile {
         let file = File::open(path)?;
         let opened = file.metadata()?;
         Ok(Self { file, opened })
-    }
-
-    /// Includes the inode's change time, which `cp -p` and `touch` cannot set back.
-    fn etag(&self) -> String {
-        let (it, (seconds, nanos)) = (&self.opened, changed(&self.opened));
-        let (inode, size, modified) = (it.ino(), it.len(), it.mtime());
-        format!("\"{inode:x}.{size:x}.{modified:x}.{seconds:x}.{nanos:x}\"")
     }
 
     /// Returns how long to wait if the file changed so recently that another write could get the
@@ -207,6 +166,19 @@ impl OpenFile {
         }
         Ok(piece.into())
     }
+}
+
+/// Returns the ETag of a file. It includes the inode's change time, which `cp -p` and `touch` cannot
+/// set back.
+pub(crate) fn etag(file: &Metadata) -> String {
+    let (seconds, nanos) = changed(file);
+    let (inode, size, modified) = (file.ino(), file.len(), file.mtime());
+    format!("\"{inode:x}.{size:x}.{modified:x}.{seconds:x}.{nanos:x}\"")
+}
+
+/// Returns the time of a file's last change in Unix seconds, if an HTTP date can express it.
+pub(crate) fn last_modified(file: &Metadata) -> Option<u64> {
+    u64::try_from(file.mtime()).ok().filter(|it| *it < 1 << 37)
 }
 
 fn changed(metadata: &Metadata) -> (i64, i64) {

@@ -40,6 +40,18 @@ impl OriginError {
         Self::InvalidConfig(message.into())
     }
 
+    pub(crate) fn no_credentials() -> Self {
+        Self::Unavailable(
+            "cannot get credentials: set them in the environment or in origin-credentials-file, \
+             or set origin-anonymous=true"
+                .into(),
+        )
+    }
+
+    pub(crate) fn too_long() -> Self {
+        Self::InvalidResponse("the origin's response is too long".into())
+    }
+
     /// Converts an error of a connection or file, which must not contain a URL or path.
     pub(crate) fn unavailable(error: impl Error) -> Self {
         let causes = iter::successors(error.source(), |&it| it.source()).map(ToString::to_string);

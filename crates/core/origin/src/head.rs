@@ -1,6 +1,7 @@
 //! Interprets the status and headers of a response.
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     time::{Duration, UNIX_EPOCH},
 };
@@ -8,8 +9,9 @@ use std::{
 use hyper::{
     HeaderMap, StatusCode,
     header::{
-        ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG,
-        HeaderName, LAST_MODIFIED, RETRY_AFTER, TRANSFER_ENCODING,
+        ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
+        CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG, EXPIRES, HeaderName,
+        LAST_MODIFIED, RETRY_AFTER, TRANSFER_ENCODING,
     },
 };
 use infinicache_host::clock;
@@ -61,6 +63,11 @@ impl Head {
                 .filter(|it| etag.is_some() || is_settled(it)),
             content_type: owned(CONTENT_TYPE),
             content_encoding: owned(CONTENT_ENCODING).filter(|_| !decodes),
+            headers: if decodes {
+                Vec::new()
+            } else {
+                stored_headers(headers)
+            },
             access: Access::Sequential,
         };
         let announced = text(headers, ACCEPT_RANGES).filter(|it| it.eq_ignore_ascii_case("bytes"));
@@ -75,6 +82,30 @@ impl Head {
             is_gzip,
         })
     }
+}
+
+/// Returns the headers that a store keeps with an object, by their names in S3.
+fn stored_headers(headers: &HeaderMap) -> Vec<(String, String)> {
+    let stored = |name: &HeaderName| {
+        let prefixes = ["x-amz-meta-", "x-goog-meta-", "x-ms-meta-"];
+        let own = prefixes
+            .iter()
+            .find_map(|it| name.as_str().strip_prefix(it));
+        let is_standard = [
+            CACHE_CONTROL,
+            CONTENT_DISPOSITION,
+            CONTENT_LANGUAGE,
+            EXPIRES,
+        ]
+        .contains(name);
+        let own = own.map(|it| format!("x-amz-meta-{it}"));
+        let renamed = own.or_else(|| is_standard.then(|| name.to_string()))?;
+        let values = headers.get_all(name).into_iter();
+        let value = Vec::from_iter(values.map(|it| it.as_bytes())).join(&b',');
+        Some((renamed, String::from_utf8(value).ok()?))
+    };
+    let sorted = BTreeMap::from_iter(headers.keys().filter_map(stored));
+    sorted.into_iter().collect()
 }
 
 fn is_gzip(headers: &HeaderMap) -> Result<bool, OriginError> {

@@ -1,18 +1,22 @@
 //! A client for origins: the object stores, web servers and directories behind a cache.
 //!
-//! [`Origins::open`] turns an [`OriginConfig`] into an [`Origin`], which has three operations:
+//! [`Origins::open`] turns an [`OriginConfig`] into an [`Origin`], which reads with
 //! [`read`](Origin::read), [`stat`](Origin::stat) and [`revalidate`](Origin::revalidate). They wait
 //! for their turn, retry and resume by themselves, and time out only on silence. Callers need no
-//! timeouts or retries of their own.
+//! timeouts or retries of their own. Stores and directories also have listings, and S3 buckets and
+//! directories accept writes.
 //!
 //! - `config`, `options`, `template`, `hosts`: what an operator configures;
-//! - `object`, `error`, `metrics`: what callers pass and get;
-//! - `origins`, `origin`: the operations;
+//! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
+//! - `origins`, `origin`, `origin_listing`, `origin_write`: the operations;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
 //! - `client`, `limiter`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
-//! - [`http`], `secrets`: connections, HTTP proxies and credential files.
+//! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
+//! - `forward`, `directory_write`: the writes of each kind;
+//! - `signer`, `s3`, `secrets`: signatures and credential files;
+//! - [`http`]: connections and HTTP proxies.
 //!
 //! This crate knows nothing about the cache. Its errors and logs never contain keys, URLs or
 //! credentials.
@@ -22,39 +26,55 @@ mod body;
 mod client;
 mod config;
 mod directory;
+mod directory_listing;
+mod directory_write;
 mod error;
+mod forward;
 mod gzip;
 mod head;
 mod hosts;
 pub mod http;
 mod limiter;
+mod list_document;
+mod listing;
 mod metrics;
 mod negotiate;
 mod object;
 mod options;
 mod origin;
+mod origin_listing;
+mod origin_write;
 mod origins;
 mod quirks;
+mod s3;
 mod secrets;
+mod signer;
 pub mod source;
 mod store;
+mod store_listing;
 mod template;
 mod web;
+mod write;
+pub mod xml;
 
 pub use hyper::StatusCode;
 
-#[cfg(fuzzing)]
-pub use crate::head::check_response_headers;
 pub use crate::{
     body::Body,
     config::{OriginConfig, OriginSettings},
+    directory_write::WriteCondition,
     error::OriginError,
+    forward::ForwardRequest,
     hosts::HostPattern,
     http::Proxy,
+    listing::{ListQuery, ListedObject, ListedUpload, ObjectPage, UploadPage},
     metrics::OriginMetrics,
     object::{Access, ObjectInfo, Priority, ReadRequest, Revalidation},
     options::OriginOptions,
     origin::{Download, Origin},
-    origins::Origins,
+    origins::{KeyOrigins, Origins},
     template::redact_url,
+    write::WriteError,
 };
+#[cfg(fuzzing)]
+pub use crate::{head::check_response_headers, list_document::check_list_document};

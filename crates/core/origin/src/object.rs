@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-/// The metadata of one version of an object. Each string has at most 256 bytes of ASCII.
+/// The metadata of one version of an object. Apart from `headers`, each string has at most 256
+/// bytes of ASCII.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectInfo {
     /// The length in bytes, unless it is known only at the end of the body.
@@ -16,11 +17,23 @@ pub struct ObjectInfo {
     /// The `Content-Encoding` with which an object store holds the bytes, which are not decoded.
     /// Always `None` for a web server, whose responses are decoded.
     pub content_encoding: Option<String>,
+    /// The other headers that an object store keeps with the object: `cache-control`,
+    /// `content-disposition`, `content-language`, `expires`, and then `x-amz-meta-*` by name.
+    pub headers: Vec<(String, String)>,
     /// How the object can be read.
     pub access: Access,
 }
 
 impl ObjectInfo {
+    /// Returns whether the ETag, or else the date, shows that this is the `known` version.
+    pub fn is_version(&self, known: &Self) -> bool {
+        let has_same_date =
+            known.last_modified.is_some() && self.last_modified == known.last_modified;
+        self.etag == known.etag
+            && (known.etag.is_some() || has_same_date)
+            && self.size.zip(known.size).is_none_or(|(a, b)| a == b)
+    }
+
     /// Returns the ETag if it identifies the exact bytes.
     pub fn strong_etag(&self) -> Option<&str> {
         let etag = self.etag.as_deref();

@@ -1,8 +1,6 @@
 //! The operations on one origin.
 
-use std::{fmt, sync::Arc, time::Duration};
-
-use infinicache_host::clock;
+use std::{fmt, sync::Arc};
 
 use crate::{
     body::{Body, Transfer},
@@ -15,7 +13,7 @@ use crate::{
     negotiate,
     object::{Access, ObjectInfo, ReadRequest, Revalidation},
     options::OriginOptions,
-    source::{Listing, Source},
+    source::Source,
     store::Store,
     template::{self, Location, Naming},
     web::WebServer,
@@ -25,11 +23,19 @@ use crate::{
 ///
 /// A `key` is the text that replaces `{key}` in the template. One that is not UTF-8, or would leave
 /// the template's directory, is [not found](OriginError::NotFound) without a request. All methods
-/// are cancel safe.
+/// that read are cancel safe.
 pub struct Origin {
     config: OriginConfig,
-    naming: Naming,
-    client: Arc<Client>,
+    pub(crate) naming: Naming,
+    pub(crate) client: Arc<Client>,
+    pub(crate) backend: Backend,
+}
+
+/// The part of an origin that lists and writes.
+pub(crate) enum Backend {
+    Store(Arc<Store>),
+    Directory(Directory),
+    Other,
 }
 
 /// The start of a read.
@@ -61,11 +67,20 @@ impl Origin {
         let hosts = &options.origin_redirect_hosts;
         settings.redirect_hosts.extend_from_slice(hosts);
         let pool = || HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref()));
-        let source: Arc<dyn Source> = match (&options.origin_source, location) {
-            (Some(source), _) => source.clone(),
-            (None, Location::Web(web)) => Arc::new(WebServer::new(web, &settings, pool())?),
-            (None, Location::Store(url)) => Arc::new(Store::new(url, &settings, pool())?),
-            (None, Location::Directory(root)) => Arc::new(Directory::new(root)?),
+        let (source, backend): (Arc<dyn Source>, _) = match (&options.origin_source, location) {
+            (Some(source), _) => (source.clone(), Backend::Other),
+            (None, Location::Web(web)) => (
+                Arc::new(WebServer::new(web, &settings, pool())?),
+                Backend::Other,
+            ),
+            (None, Location::Store(url)) => {
+                let store = Arc::new(Store::new(url, &settings, pool())?);
+                (store.clone(), Backend::Store(store))
+            }
+            (None, Location::Directory(root)) => {
+                let directory = Directory::new(root)?;
+                (Arc::new(directory.clone()), Backend::Directory(directory))
+            }
         };
         let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
         let timeout = settings.timeout.unwrap_or(options.origin_timeout);
@@ -74,6 +89,7 @@ impl Origin {
             config: config.clone(),
             naming,
             client: Arc::new(client),
+            backend,
         })
     }
 
@@ -116,28 +132,20 @@ impl Origin {
         self.record(negotiate::revalidate(&self.client, &self.name(key)?, known).await)
     }
 
-    /// Returns the keys that start with `prefix` and their sizes, or `None` for a web server.
+    /// Returns the metadata of the current version, with the validators that a download has. Unlike
+    /// [`revalidate`](Self::revalidate), it also finds metadata that has changed without the ETag.
     ///
     /// # Errors
     ///
-    /// Fails if the origin does, if it takes over a minute, or if more than 100,000 objects match.
-    pub async fn list(&self, prefix: &[u8]) -> Result<Option<Listing>, OriginError> {
-        const LIMIT: usize = 100_000;
-        let Some(prefix) = self.naming.prefix(prefix) else {
-            return Ok(Some(Vec::new()));
-        };
-        let listing = self.client.source.list(&prefix, LIMIT + 1);
-        let late = || OriginError::Unavailable("its listing takes too long".into());
-        let listed = clock::within(Duration::from_secs(60), listing).await;
-        let Some(objects) = self.record(listed.ok_or_else(late).flatten())? else {
-            return Ok(None);
-        };
-        if objects.len() > LIMIT {
-            let text = format!("more than {LIMIT} objects match: use a longer prefix");
-            return Err(OriginError::InvalidResponse(text));
-        }
-        let key = |(name, size): (String, u64)| Some((self.naming.key(&name)?.to_owned(), size));
-        Ok(Some(objects.into_iter().filter_map(key).collect()))
+    /// Any error except [`OriginError::Changed`].
+    pub async fn describe(&self, key: &[u8]) -> Result<ObjectInfo, OriginError> {
+        self.record(negotiate::describe(&self.client, &self.name(key)?).await)
+    }
+
+    /// Returns whether the origin is an object store, whose objects can get another time or other
+    /// metadata and keep their ETag.
+    pub fn is_store(&self) -> bool {
+        matches!(self.backend, Backend::Store(_))
     }
 
     async fn start_read(
@@ -172,7 +180,7 @@ impl Origin {
         self.naming.name(key).ok_or(OriginError::NotFound)
     }
 
-    fn record<T>(&self, result: Result<T, OriginError>) -> Result<T, OriginError> {
+    pub(crate) fn record<T>(&self, result: Result<T, OriginError>) -> Result<T, OriginError> {
         result.inspect_err(|error| self.client.metrics.record_error(error))
     }
 }

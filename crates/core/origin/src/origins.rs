@@ -1,6 +1,6 @@
 //! The origins of one process.
 
-use std::sync::Arc;
+use std::{fmt::Debug, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -11,6 +11,13 @@ use crate::{
 
 /// The number of origins beyond which unused ones are closed.
 const MAX_UNUSED: usize = 512;
+
+/// The origins that the policies of a process give to keys.
+pub trait KeyOrigins: Debug + Send + Sync {
+    /// Returns the origin of a key or key prefix in database 0, and the part of it that replaces
+    /// `{key}`. The result can change when the policies are reloaded.
+    fn origin_of<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])>;
+}
 
 /// Keeps one [`Origin`] for each configuration, so that its connections, limits and pauses are
 /// shared by all callers and survive a reload of the policies. Clones share them too.

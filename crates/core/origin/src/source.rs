@@ -31,16 +31,6 @@ pub trait Source: Debug + Send + Sync {
     ///
     /// [`OriginError::Unavailable`] is retried. Other errors are final.
     async fn send(&self, request: &Request) -> Result<Response, OriginError>;
-
-    /// Returns the names and sizes of up to `limit` objects whose names start with `prefix`, or
-    /// `None` if the origin has no listing. The directories in `prefix` are valid names.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the origin does.
-    async fn list(&self, _prefix: &str, _limit: usize) -> Result<Option<Listing>, OriginError> {
-        Ok(None)
-    }
 }
 
 /// The names and sizes of objects, in any order.
@@ -49,7 +39,8 @@ pub type Listing = Vec<(String, u64)>;
 /// A `GET` or `HEAD` request.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// The object's path below the origin's directory. It has no empty, `.` or `..` segment.
+    /// The object's path below the origin's directory. It has no `.` or `..` segment, and only in S3
+    /// an empty one.
     pub name: String,
     /// Whether only the headers are wanted.
     pub is_head: bool,
@@ -69,6 +60,14 @@ pub struct Request {
 }
 
 impl Request {
+    /// Returns the value of the `Range` header.
+    pub(crate) fn range_header(&self) -> Option<String> {
+        self.range.as_ref().map(|range| match range.end {
+            u64::MAX => format!("bytes={}-", range.start),
+            end => format!("bytes={}-{}", range.start, end - 1),
+        })
+    }
+
     /// Returns the response of a correct server whose object has `etag` and `size`. `body` is
     /// called with the range to send, if the response has a body.
     ///

@@ -1,28 +1,18 @@
 //! Requests to S3, Google Cloud Storage and Azure.
 //!
 //! `object_store` finds the credentials and signs each request, but does not send it: it would hide
-//! the status and headers of the response, and refuse some valid ones.
+//! the status and headers of the response, and refuse some valid ones. Most requests to S3 are
+//! signed by [`S3Bucket`] instead.
 
-use std::{fmt, io, str::FromStr, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use futures_util::TryStreamExt;
-use http_body_util::BodyExt;
 use hyper::{
-    StatusCode,
-    header::{ACCEPT_ENCODING, ACCEPT_RANGES, HeaderValue},
+    HeaderMap, Method, StatusCode,
+    header::{ACCEPT_ENCODING, ACCEPT_RANGES, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE},
 };
-use object_store::{
-    ClientOptions, GetOptions, GetRange, ObjectStore, RetryConfig,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey},
-    azure::{AzureConfigKey, MicrosoftAzureBuilder},
-    client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-        HttpResponseBody, HttpService,
-    },
-    gcp::{GoogleCloudStorageBuilder, GoogleConfigKey},
-    path::Path,
-};
+use object_store::{GetOptions, GetRange, list::PaginatedListOptions, path::Path};
 use parking_lot::Mutex;
 use url::Url;
 
@@ -30,21 +20,25 @@ use crate::{
     config::OriginSettings,
     error::OriginError,
     http::{HttpPool, error_code},
-    secrets::{self, SecretFile},
-    source::{Listing, Request, Response, Source},
+    listing::ListQuery,
+    s3::S3Bucket,
+    secrets::SecretFile,
+    signer::{Signed, Signer, build},
+    source::{Request, Response, Source},
 };
 
 /// The maximum number of bytes read from an error response.
 const ERROR_DOCUMENT: usize = 64 << 10;
 
 pub(crate) struct Store {
-    pool: HttpPool,
+    pub(crate) pool: HttpPool,
     url: Url,
-    root: Path,
+    /// The start of each object's path. It is empty or ends with `/`.
+    root: String,
     settings: OriginSettings,
     credentials_file: Option<SecretFile>,
     /// The signer, and the text of the credentials file from which it was built.
-    signer: Mutex<(Arc<dyn ObjectStore>, Option<String>)>,
+    signer: Mutex<(Signer, Option<String>)>,
 }
 
 impl Store {
@@ -57,9 +51,10 @@ impl Store {
         let file = SecretFile::new("origin-credentials-file", path);
         let credentials = file.as_ref().map(SecretFile::read_at_start).transpose()?;
         let signer = build(&url, settings, credentials.as_deref(), &pool)?;
+        let root = Path::from_url_path(url.path());
+        let root = root.map_err(|_| OriginError::config("the origin has an invalid path"))?;
         Ok(Self {
-            root: Path::from_url_path(url.path())
-                .map_err(|_| OriginError::config("the origin has an invalid path"))?,
+            root: format!("{root}/").trim_start_matches('/').to_owned(),
             pool,
             url,
             settings: settings.clone(),
@@ -68,7 +63,31 @@ impl Store {
         })
     }
 
-    async fn signer(&self) -> Result<Arc<dyn ObjectStore>, OriginError> {
+    /// Returns the path of the object `name` in the bucket.
+    pub(crate) fn path(&self, name: &str) -> String {
+        [&self.root, name].concat()
+    }
+
+    /// Replaces a path by its name, and returns whether it is below the origin's directory.
+    pub(crate) fn strip_root(&self, path: &mut String) -> bool {
+        let is_below = path.starts_with(&self.root);
+        if is_below {
+            path.drain(..self.root.len());
+        }
+        is_below
+    }
+
+    /// Returns whether [`Self::s3`] has a result.
+    pub(crate) fn is_s3(&self) -> bool {
+        self.signer.lock().0.s3.is_some()
+    }
+
+    /// Returns the S3 bucket with its current credentials.
+    pub(crate) async fn s3(&self) -> Result<Option<Arc<S3Bucket>>, OriginError> {
+        Ok(self.signer().await?.s3)
+    }
+
+    async fn signer(&self) -> Result<Signer, OriginError> {
         let credentials = match &self.credentials_file {
             Some(file) => Some(file.read().await?),
             None => None,
@@ -87,8 +106,26 @@ impl Store {
     }
 
     async fn sign(&self, request: &Request) -> Result<hyper::Request<()>, OriginError> {
-        let path = Path::parse(format!("{}/{}", self.root, request.name));
-        let path = path.map_err(|_| OriginError::NotFound)?;
+        let (signer, name) = (self.signer().await?, self.path(&request.name));
+        if let Some(bucket) = signer.s3 {
+            let method = if request.is_head {
+                Method::HEAD
+            } else {
+                Method::GET
+            };
+            let headers = [
+                (RANGE, request.range_header()),
+                (IF_MATCH, request.if_match.clone()),
+                (IF_NONE_MATCH, request.if_none_match.clone()),
+            ];
+            let headers = headers
+                .into_iter()
+                .filter_map(|(name, value)| Some((name, HeaderValue::try_from(value?).ok()?)));
+            return bucket.request(method, &name, &[], headers.collect()).await;
+        }
+        // Parsing drops a slash at either end, which would name another object.
+        let path = Path::parse(&name).ok().filter(|it| it.as_ref() == name);
+        let path = path.ok_or(OriginError::NotFound)?;
         let signed = Signed::default();
         let mut options = GetOptions {
             head: request.is_head,
@@ -102,44 +139,94 @@ impl Store {
         };
         options.extensions.insert(signed.clone());
         // This always fails, and its error may contain the key or a token.
-        drop(self.signer().await?.get_opts(&path, options).await);
-        let request = signed.0.lock().take();
-        request.ok_or_else(|| {
-            OriginError::Unavailable(
-                "cannot get credentials: set them in the environment or in \
-                 origin-credentials-file, or set origin-anonymous=true"
-                    .into(),
-            )
-        })
+        drop(signer.objects.get_opts(&path, options).await);
+        signed.take()
+    }
+
+    /// Requests the objects for a query of names, or continues that listing at `token`.
+    pub(crate) async fn list(
+        &self,
+        query: &ListQuery,
+        token: Option<&str>,
+    ) -> Result<Response, OriginError> {
+        let (signer, prefix) = (self.signer().await?, self.path(&query.prefix));
+        let after = self.marker(query).filter(|_| token.is_none());
+        if let Some(bucket) = signer.s3 {
+            let limit = query.limit.to_string();
+            let parameters = [
+                ("list-type", "2"),
+                ("max-keys", &limit),
+                ("start-after", after.as_deref().unwrap_or_default()),
+                ("continuation-token", token.unwrap_or_default()),
+            ];
+            return self
+                .list_s3(&bucket, query, parameters.to_vec(), None)
+                .await;
+        }
+        let signed = Signed::default();
+        let mut options = PaginatedListOptions {
+            offset: after,
+            delimiter: (!query.delimiter.is_empty()).then(|| query.delimiter.clone().into()),
+            max_keys: Some(query.limit),
+            page_token: token.map(str::to_owned),
+            ..PaginatedListOptions::default()
+        };
+        options.extensions.insert(signed.clone());
+        let prefix = Some(&*prefix).filter(|it| !it.is_empty());
+        drop(signer.listings.list_paginated(prefix, options).await);
+        self.pool.fetch(signed.take()?).await
+    }
+
+    /// Requests the multipart uploads for a query of names.
+    pub(crate) async fn list_uploads(
+        &self,
+        query: &ListQuery,
+        after_upload: &str,
+    ) -> Result<Response, OriginError> {
+        let unsupported = || OriginError::config("the origin has no multipart uploads");
+        let bucket = self.s3().await?.ok_or_else(unsupported)?;
+        let (limit, after) = (query.limit.to_string(), self.marker(query));
+        let parameters = vec![
+            ("max-uploads", &*limit),
+            ("key-marker", after.as_deref().unwrap_or_default()),
+            (
+                "upload-id-marker",
+                after.as_ref().map_or("", |_| after_upload),
+            ),
+        ];
+        self.list_s3(&bucket, query, parameters, Some("uploads"))
+            .await
+    }
+
+    async fn list_s3(
+        &self,
+        bucket: &S3Bucket,
+        query: &ListQuery,
+        parameters: Vec<(&str, &str)>,
+        operation: Option<&str>,
+    ) -> Result<Response, OriginError> {
+        let prefix = self.path(&query.prefix);
+        let common = [
+            ("prefix", &*prefix),
+            ("delimiter", &query.delimiter),
+            // XML cannot express every character of a key.
+            ("encoding-type", "url"),
+        ];
+        let mut parameters = [&parameters[..], &common].concat();
+        parameters.retain(|it| !it.1.is_empty());
+        parameters.extend(operation.map(|it| (it, "")));
+        let signed = bucket.request(Method::GET, "", &parameters, HeaderMap::new());
+        self.pool.fetch(signed.await?).await
+    }
+
+    /// Returns a path that is not after the start of `query`, and as close to it as UTF-8 allows.
+    fn marker(&self, query: &ListQuery) -> Option<String> {
+        Some(self.path(query.after.utf8_chunks().next()?.valid()))
     }
 }
 
 #[async_trait]
 impl Source for Store {
-    async fn list(&self, prefix: &str, limit: usize) -> Result<Option<Listing>, OriginError> {
-        let directory = prefix.rsplit_once('/').unwrap_or_default().0;
-        let Ok(directory) = Path::parse(format!("{}/{directory}", self.root)) else {
-            return Ok(Some(Vec::new()));
-        };
-        // The error's text may contain the key or a token.
-        let failed = |_| {
-            OriginError::config(
-                "cannot list the origin: check its address, the credentials and the permission to list",
-            )
-        };
-        let (mut objects, mut found) = (self.signer().await?.list(Some(&directory)), Vec::new());
-        while found.len() < limit
-            && let Some(object) = objects.try_next().await.map_err(failed)?
-        {
-            let name = object.location.as_ref().strip_prefix(self.root.as_ref());
-            let name = name.unwrap_or_default().trim_start_matches('/');
-            if name.starts_with(prefix) {
-                found.push((name.to_owned(), object.size));
-            }
-        }
-        Ok(Some(found))
-    }
-
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
         let mut signed = self.sign(request).await?;
         // Google decompresses objects that were stored compressed, unless gzip is accepted.
@@ -152,7 +239,7 @@ impl Source for Store {
             return Err(OriginError::NotFound);
         }
         match response.status().as_u16() {
-            301 | 307 | 400 | 404 if !request.is_head => Err(explain(response).await?),
+            301 | 307 | 400 | 404 if !request.is_head => Err(read_error(response).await?),
             _ => {
                 let bytes = HeaderValue::from_static("bytes");
                 response.headers_mut().insert(ACCEPT_RANGES, bytes);
@@ -162,8 +249,7 @@ impl Source for Store {
     }
 }
 
-/// Returns the error that an error document describes.
-async fn explain(response: Response) -> Result<OriginError, OriginError> {
+async fn read_error(response: Response) -> Result<OriginError, OriginError> {
     let (status, mut body) = (response.status(), response.into_body());
     let mut document = Vec::new();
     while document.len() < ERROR_DOCUMENT
@@ -171,8 +257,13 @@ async fn explain(response: Response) -> Result<OriginError, OriginError> {
     {
         document.extend_from_slice(&piece);
     }
+    Ok(explain(status, &document))
+}
+
+/// Returns the error that an error document describes.
+pub(crate) fn explain(status: StatusCode, document: &[u8]) -> OriginError {
     let is_code = |it: &&str| it.len() <= 64 && it.bytes().all(|it| it.is_ascii_alphanumeric());
-    Ok(match error_code(&document).filter(is_code) {
+    match error_code(document).filter(is_code) {
         Some("NoSuchBucket" | "ContainerNotFound") => {
             OriginError::config(format!("the origin's bucket does not exist: {status}"))
         }
@@ -182,166 +273,18 @@ async fn explain(response: Response) -> Result<OriginError, OriginError> {
             ))
         }
         Some("ExpiredToken" | "InvalidToken") => OriginError::Denied(status),
+        // The store cannot have an object of that name.
+        Some("KeyTooLongError" | "XMinioInvalidObjectName") => OriginError::NotFound,
         Some("RequestTimeout") => OriginError::Unavailable(format!("{status}: RequestTimeout")),
-        Some(code) if status != StatusCode::NOT_FOUND => OriginError::InvalidResponse(format!(
-            "unexpected response from the origin: {status}: {code}"
-        )),
+        Some(code) if !matches!(status.as_u16(), 401 | 403 | 404) => OriginError::InvalidResponse(
+            format!("unexpected response from the origin: {status}: {code}"),
+        ),
         _ => OriginError::from_status(status),
-    })
+    }
 }
 
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.url.as_str())
-    }
-}
-
-/// Builds the signer. With `credentials`, it takes only the store's address from the environment.
-fn build(
-    url: &Url,
-    settings: &OriginSettings,
-    credentials: Option<&str>,
-    pool: &HttpPool,
-) -> Result<Arc<dyn ObjectStore>, OriginError> {
-    macro_rules! configure {
-        ($builder:ty, inherit: $inherited:expr, endpoint: $endpoint:expr, anonymous: $anonymous:expr) => {{
-            let mut builder = <$builder>::from_env();
-            if let Some(text) = credentials {
-                let environment = std::mem::take(&mut builder);
-                for key in $inherited {
-                    if let Some(value) = environment.get_config_value(&key) {
-                        builder = builder.with_config(key, value);
-                    }
-                }
-                for (key, value) in variables(text)? {
-                    builder = builder.with_config(key, value);
-                }
-            }
-            if let Some(endpoint) = &settings.endpoint {
-                builder = builder.with_config($endpoint, endpoint);
-            }
-            if settings.is_anonymous {
-                builder = builder.with_config($anonymous, "true");
-            }
-            let retry = RetryConfig {
-                max_retries: 0,
-                ..RetryConfig::default()
-            };
-            let builder = builder.with_url(url.as_str()).with_retry(retry);
-            builder.with_http_connector(Interceptor(pool.clone()))
-        }};
-    }
-    let built: object_store::Result<Arc<dyn ObjectStore>> = match url.scheme() {
-        "s3" => {
-            use AmazonS3ConfigKey as Key;
-            let mut builder = configure!(AmazonS3Builder,
-                inherit: [Key::Region, Key::Endpoint, Key::S3Endpoint, Key::VirtualHostedStyleRequest,
-                    Key::WebIdentityTokenFile, Key::StsEndpoint],
-                endpoint: Key::S3Endpoint, anonymous: Key::SkipSignature);
-            let has = |key| builder.get_config_value(&key).is_some();
-            let has_role = has(Key::RoleArn) && has(Key::WebIdentityTokenFile);
-            // Otherwise the machine's own identity would be used.
-            if credentials.is_some() && !has(Key::AccessKeyId) && !has_role {
-                return Err(OriginError::config(
-                    "origin-credentials-file: expected AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                ));
-            }
-            if let Some(region) = &settings.region {
-                builder = builder.with_region(region);
-            }
-            builder.build().map(|it| Arc::new(it) as _)
-        }
-        "gs" => {
-            use GoogleConfigKey as Key;
-            let builder = configure!(GoogleCloudStorageBuilder, inherit: [Key::BaseUrl],
-                endpoint: Key::BaseUrl, anonymous: Key::SkipSignature);
-            builder.build().map(|it| Arc::new(it) as _)
-        }
-        _ => {
-            use AzureConfigKey as Key;
-            let builder = configure!(MicrosoftAzureBuilder,
-                inherit: [Key::AccountName, Key::Endpoint],
-                endpoint: Key::Endpoint, anonymous: Key::SkipSignature);
-            builder.build().map(|it| Arc::new(it) as _)
-        }
-    };
-    built.map_err(|error| match credentials {
-        // The error may quote the file.
-        Some(_) => {
-            OriginError::config("origin-credentials-file: incomplete or invalid credentials")
-        }
-        None => OriginError::config(error.to_string()),
-    })
-}
-
-/// Parses `NAME=VALUE` lines, as in an environment file or an AWS credentials file with one
-/// profile. A JSON document is the key of a Google service account.
-fn variables<K: FromStr + AsRef<str>>(text: &str) -> Result<Vec<(K, &str)>, OriginError> {
-    if text.trim_start().starts_with('{')
-        && let Ok(key) = "google_service_account_key".parse()
-    {
-        return Ok(vec![(key, text)]);
-    }
-    let mut lines = secrets::lines(text).peekable();
-    lines.next_if(|(_, line)| line.starts_with('['));
-    let parse = |(number, line)| {
-        let reason = match variable::<K>(line) {
-            Some((key, value)) if !exposes_file(key.as_ref()) => return Ok((key, value)),
-            Some(_) => "set this variable in the environment instead",
-            None => "expected NAME=VALUE with one of the store's variables",
-        };
-        let message = format!("origin-credentials-file: line {number}: {reason}");
-        Err(OriginError::config(message))
-    };
-    lines.map(parse).collect()
-}
-
-/// Returns whether a variable names a file, or the server that its content is sent to. Whoever
-/// supplies an origin's credentials must not get at the other files of this process.
-fn exposes_file(name: &str) -> bool {
-    let endings = [
-        "_file",
-        "_sts",
-        "service_account",
-        "application_credentials",
-    ];
-    endings.iter().any(|it| name.ends_with(it))
-}
-
-fn variable<K: FromStr>(line: &str) -> Option<(K, &str)> {
-    let line = line.strip_prefix("export ").unwrap_or(line);
-    let (name, value) = line.split_once('=')?;
-    let key = name.trim().to_ascii_lowercase().parse().ok()?;
-    let value = value.trim().trim_matches(['"', '\'']);
-    // `object_store` panics if it cannot put a key or token into a header.
-    (!value.contains(char::is_control)).then_some((key, value))
-}
-
-/// The extension that marks a request as one to sign, and receives the result.
-#[derive(Clone, Default)]
-struct Signed(Arc<Mutex<Option<hyper::Request<()>>>>);
-
-/// Intercepts the requests for objects, and sends those for credentials.
-#[derive(Clone, Debug)]
-struct Interceptor(HttpPool);
-
-#[async_trait]
-impl HttpService for Interceptor {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if let Some(signed) = request.extensions_mut().remove::<Signed>() {
-            *signed.0.lock() = Some(request.map(drop));
-            let error = io::Error::other("intercepted");
-            return Err(HttpError::new(HttpErrorKind::Unknown, error));
-        }
-        let response = self.0.send(request.map(BodyExt::boxed_unsync)).await;
-        let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
-        let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(broken))))
-    }
-}
-
-impl HttpConnector for Interceptor {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.clone()))
     }
 }

@@ -12,6 +12,9 @@ const KEY: &str = "{key}";
 /// The maximum length of an object name, as in S3.
 const MAX_NAME_LEN: usize = 1024;
 
+/// The start of the name of a file that is being written to a directory.
+pub(crate) const TEMPORARY_PREFIX: &str = ".infinicache-upload-";
+
 /// The characters of a name that are percent-encoded in a URL.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
@@ -45,29 +48,60 @@ impl WebLocation {
 }
 
 /// The parts of an object's name before and after the key.
-#[derive(Default)]
-pub(crate) struct Naming(String, String);
+#[derive(Clone, Default)]
+pub(crate) struct Naming {
+    start: String,
+    end: String,
+    /// True for S3, where `a/` and `a//b` are names like any other.
+    allows_empty_segments: bool,
+    /// True for a directory, whose unfinished writes are not objects.
+    hides_temporary: bool,
+}
 
 impl Naming {
+    /// Returns the part of each name before its key.
+    pub(crate) fn start(&self) -> &str {
+        &self.start
+    }
+
+    /// Returns whether names continue after their key.
+    pub(crate) fn has_suffix(&self) -> bool {
+        !self.end.is_empty()
+    }
+
     /// Returns how the names of all keys with `prefix` start, unless they would leave the directory.
     pub(crate) fn prefix(&self, prefix: &[u8]) -> Option<String> {
-        self.name(&[prefix, b"x"].concat())?;
-        Some([&self.0, str::from_utf8(prefix).ok()?].concat())
+        let start = [&self.start, str::from_utf8(prefix).ok()?].concat();
+        self.is_valid_start(&start).then_some(start)
     }
 
     /// Returns the key of the object `name`, if it has one.
     pub(crate) fn key<'a>(&self, name: &'a str) -> Option<&'a str> {
-        let key = name.strip_prefix(&self.0)?.strip_suffix(&self.1)?;
-        self.name(key.as_bytes()).map(|_| key)
+        let key = name.strip_prefix(&self.start)?.strip_suffix(&self.end)?;
+        self.is_valid(name).then_some(key)
     }
 
     /// Returns the name of the object for `key`, unless it would leave the origin's directory.
     pub(crate) fn name(&self, key: &[u8]) -> Option<String> {
-        let name = [&self.0, str::from_utf8(key).ok()?, &self.1].concat();
-        let escapes = name
-            .split(['/', '\\'])
-            .any(|it| matches!(it, "" | "." | ".."));
-        (!escapes && !name.contains('\0') && name.len() <= MAX_NAME_LEN).then_some(name)
+        let name = [&self.start, str::from_utf8(key).ok()?, &self.end].concat();
+        self.is_valid(&name).then_some(name)
+    }
+
+    /// Returns whether `name` is that of an object within the origin's directory.
+    pub(crate) fn is_valid(&self, name: &str) -> bool {
+        let is_allowed = |segment: &str| match segment {
+            "" => self.allows_empty_segments,
+            "." | ".." => false,
+            _ => !(self.hides_temporary && segment.starts_with(TEMPORARY_PREFIX)),
+        };
+        (1..=MAX_NAME_LEN).contains(&name.len())
+            && !name.contains('\0')
+            && name.split(['/', '\\']).all(is_allowed)
+    }
+
+    /// Returns whether a valid name can start with `start`.
+    pub(crate) fn is_valid_start(&self, start: &str) -> bool {
+        self.is_valid(start) || self.is_valid(&format!("{start}x"))
     }
 }
 
@@ -107,7 +141,13 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
             );
         }
     };
-    Ok((location, Naming(before.to_owned(), after.to_owned())))
+    let naming = Naming {
+        start: before.to_owned(),
+        end: after.to_owned(),
+        allows_empty_segments: scheme == "s3",
+        hides_temporary: scheme == "file",
+    };
+    Ok((location, naming))
 }
 
 /// Parses a URL that has a host and no credentials.

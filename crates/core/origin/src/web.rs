@@ -89,10 +89,7 @@ impl WebServer {
     }
 
     async fn send_to(&self, target: &Target, request: &Request) -> Result<Response, OriginError> {
-        let range = request.range.as_ref().map(|range| match range.end {
-            u64::MAX => format!("bytes={}-", range.start),
-            end => format!("bytes={}-{}", range.start, end - 1),
-        });
+        let range = request.range_header();
         let since = request.if_modified_since.map(|seconds| {
             httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(MAX_DATE)))
         });

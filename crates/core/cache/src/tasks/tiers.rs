@@ -47,7 +47,7 @@ pub(super) fn start(
             timeout: options.final_backup_timeout,
         }
     });
-    if options.has_store() || options.policy_file.is_some() {
+    if options.has_store() || options.has_policies() {
         let backups = final_backup.as_ref().map(|it| it.backups.clone());
         tasks.spawn(parking::run(
             cache.clone(),
@@ -60,10 +60,15 @@ pub(super) fn start(
         // The file may have been replaced before it was locked. The periodic reload reports errors.
         file.lock_if_replaced();
         let _ = reloader.reload();
-        tasks.spawn(jobs::run(cache.clone(), file, reloader.clone()));
+        tasks.spawn(jobs::run(cache.clone(), Some(file), reloader.clone()));
         let stale = cache.metrics().tiers.policies_stale.clone();
         let on_reload = move |is_current: bool| _ = stale.set((!is_current).into());
         tasks.spawn(follow("policies", move || reloader.reload(), on_reload));
+    } else if options.has_policies() {
+        let reloader = Reloader::new(cache);
+        // Without a file, this only sets the quotas.
+        let _ = reloader.reload();
+        tasks.spawn(jobs::run(cache.clone(), None, reloader));
     }
     TierShutdown {
         final_backup,

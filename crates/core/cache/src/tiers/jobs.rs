@@ -64,7 +64,7 @@ impl Reloader {
 }
 
 /// Applies a replaced policy file immediately, and starts and ends jobs. Never returns.
-pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) {
+pub(crate) async fn run(cache: Cache, mut file: Option<PolicyFile>, reloader: Reloader) {
     // Policies without an end time may be much older than this term, and clients may have made
     // their keys persistent. Do not apply their TTL retroactively.
     let mut dated = current_jobs(&cache);
@@ -81,7 +81,8 @@ pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) 
         let reloader = reloader.clone();
         let checking = task::spawn_blocking(move || {
             // The periodic reload reports an invalid file.
-            let is_new = file.lock_if_replaced() && reloader.reload().is_ok();
+            let is_new = file.as_mut().is_some_and(PolicyFile::lock_if_replaced)
+                && reloader.reload().is_ok();
             (file, is_new)
         });
         let Ok(checked) = checking.await else { return };
@@ -90,7 +91,7 @@ pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) 
         if jobs.cache.check_open().is_ok() {
             jobs.apply().await;
         }
-        if is_new {
+        if is_new && let Some(file) = &mut file {
             info!(event = "policies_replaced", "the policy file was replaced");
             file.acknowledge();
         }

@@ -178,7 +178,11 @@ fn warn_about(name: &str, value: &str) -> Option<String> {
 
 impl KeyPolicy {
     /// Parses one line, which may end with a comment.
-    pub(crate) fn parse(line: &str) -> Result<Self> {
+    ///
+    /// # Errors
+    ///
+    /// If the line is invalid.
+    pub fn parse(line: &str) -> Result<Self> {
         Ok(parse_line(split_comment(line).0)?.0)
     }
 

@@ -1,0 +1,142 @@
+//! The policies of `--bucket` flags, and how they are merged with the policy file.
+//!
+//! A flag's settings override those of the file's line for the same prefix. The other settings of
+//! that line still apply.
+
+use std::{cmp::Reverse, time::Duration};
+
+use anyhow::{Context, Result};
+use infinicache_tiers::policy::KeyPolicy;
+
+/// The `ttl` of a bucket with an origin, unless the flag or the file sets one.
+const DEFAULT_ORIGIN_TTL: Duration = Duration::from_secs(60);
+
+/// The policy line of one flag.
+pub(super) struct ExtraPolicy {
+    prefix: String,
+    settings: String,
+}
+
+impl ExtraPolicy {
+    /// Splits each line into its prefix and its settings, which are checked when they are merged.
+    pub(super) fn parse_all(lines: &[String]) -> Result<Vec<Self>> {
+        let parse = |line: &String| {
+            let (keys, settings) = line.split_once(' ').unwrap_or((line, ""));
+            let prefix = keys.strip_suffix('*');
+            Ok(Self {
+                prefix: prefix.context("--bucket: invalid name")?.to_owned(),
+                settings: settings.to_owned(),
+            })
+        };
+        lines.iter().map(parse).collect()
+    }
+
+    /// Returns whether a line of the file is for this bucket, which is in database 0.
+    pub(super) fn applies_to(&self, policy: &KeyPolicy) -> bool {
+        policy.prefix == self.prefix && policy.database.is_none_or(|it| it == 0)
+    }
+
+    /// Returns this policy on top of `base`, if `check` accepts it. Errors name the flag.
+    pub(super) fn merge(
+        &self,
+        base: Option<&KeyPolicy>,
+        check: impl Fn(&KeyPolicy) -> Result<()>,
+    ) -> Result<KeyPolicy> {
+        let merge = || {
+            let mut base = base.cloned().unwrap_or_default();
+            base.prefix.clone_from(&self.prefix);
+            let mut words = self.settings.split_whitespace();
+            let origin = words.find_map(|it| it.strip_prefix("origin="));
+            // The credentials of one origin must not be sent to another.
+            if origin.is_some() && origin != base.origin.as_deref() {
+                base.origin_settings = Default::default();
+            }
+            let mut policy = KeyPolicy::parse(&format!("{base:#} {}", self.settings))?;
+            if origin.is_some() {
+                policy.ttl.get_or_insert(DEFAULT_ORIGIN_TTL);
+            }
+            check(&policy).map(|()| policy)
+        };
+        merge().with_context(|| format!("{self:?}"))
+    }
+}
+
+/// Formats the flag without its settings, which may contain a signature.
+impl std::fmt::Debug for ExtraPolicy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "--bucket {}", self.prefix.trim_end_matches('/'))
+    }
+}
+
+/// Returns the policies of the file and the flags, in matching order.
+pub(super) fn merge_all(
+    from_file: &[KeyPolicy],
+    extras: &[ExtraPolicy],
+    check: impl Fn(&KeyPolicy) -> Result<()>,
+) -> Result<Vec<KeyPolicy>> {
+    let mut policies = from_file.to_vec();
+    for extra in extras {
+        let mut is_merged = false;
+        for policy in policies.iter_mut().filter(|it| extra.applies_to(it)) {
+            *policy = extra.merge(Some(policy), &check)?;
+            is_merged = true;
+        }
+        if !is_merged {
+            policies.push(extra.merge(None, &check)?);
+        }
+    }
+    policies.sort_by_key(|it| Reverse((it.prefix.len(), it.database)));
+    Ok(policies)
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_tiers::policy;
+
+    use super::*;
+
+    fn merged(file: &str, flag: &str) -> String {
+        let extras = ExtraPolicy::parse_all(&[flag.to_owned()]).unwrap();
+        match merge_all(&policy::parse(file).unwrap(), &extras, |_| Ok(())) {
+            Ok(all) => Vec::from_iter(all.iter().map(ToString::to_string)).join("; "),
+            Err(error) => format!("{error:#}"),
+        }
+    }
+
+    #[test]
+    fn flag_overrides_the_line_for_its_prefix() {
+        let file = "b/* origin=s3://x/{key} origin-region=eu ttl=5s";
+        for (file, flag, expected) in [
+            ("* ttl=1s", "b/* ttl=2s", "b/* ttl=2s; * ttl=1s"),
+            (
+                "b/* ttl=1s quota=1GiB",
+                "b/* ttl=2s",
+                "b/* ttl=2s quota=1GiB",
+            ),
+            ("b/* db=0 ttl=1s", "b/* ttl=2s", "b/* db=0 ttl=2s"),
+            (
+                "b/* db=3 ttl=1s",
+                "b/* ttl=2s",
+                "b/* db=3 ttl=1s; b/* ttl=2s",
+            ),
+            (
+                "",
+                "b/* origin=s3://x/{key}",
+                "b/* ttl=60s origin=s3://x/{key}",
+            ),
+            (
+                file,
+                "b/* origin=s3://y/{key}",
+                "b/* ttl=5s origin=s3://y/{key}",
+            ),
+            (
+                file,
+                "b/* origin-region=us",
+                "b/* ttl=5s origin=s3://x/{key} origin-region=us",
+            ),
+            ("", "b/* ttl=0", "--bucket b: ttl must be greater than 0"),
+        ] {
+            assert_eq!(merged(file, flag), expected);
+        }
+    }
+}
