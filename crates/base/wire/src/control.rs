@@ -10,13 +10,16 @@
 //! IC.RESERVE write bytes                          -> integer       extends the reservation, and
 //!                                                                  returns its new size in bytes
 //! IC.REPLACE write index [DIRECT]                 -> Placed        when a chunk's member failed
-//! IC.COMMIT write size [REPLACES version] [option ...]
+//! IC.COMMIT write size [REPLACES version] [ATTRIBUTES bytes] [option ...]
 //!                                                 -> CommitReply   the options of SET, except GET
 //! IC.ABORT write                                  -> OK
 //! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]]
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
+//! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL]
+//!                                                 -> ListPage      see the module `listing`
+//! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways
@@ -50,6 +53,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    attributes::Attributes,
     class::NodeClass,
     id::{InstanceId, MemberId, Version, WriteId},
     pages::Record,
@@ -147,6 +151,9 @@ pub struct Located {
     /// Set if the value is not one object on the nodes, and must be read [by pages](crate::pages).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<Box<Record>>,
+    /// The value's attributes, unless it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes: Option<Attributes>,
     /// The [level](NodeClass::level) of its members' class.
     #[serde(default)]
     pub level: u8,

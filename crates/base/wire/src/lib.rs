@@ -19,6 +19,9 @@
 //! - [`wake`] and [`wake_answer`]: the request that wakes a node, and the response;
 //! - [`bye`]: the reasons that a node ends its session;
 //! - [`WriteOptions`]: the options of `SET`;
+//! - [`attributes`]: the texts that are stored with a value;
+//! - [`listing`]: pages of keys in byte order;
+//! - [`hidden_database`]: the databases that Redis clients cannot see;
 //! - [`control`]: the `IC.*` commands and their replies;
 //! - [`pages`]: the commands that read objects of origins and parked values;
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
@@ -27,6 +30,7 @@
 //! - [`secret`]: proofs of the pool's shared secret.
 #![forbid(unsafe_code)]
 
+pub mod attributes;
 pub mod bye;
 pub mod cache_report;
 pub mod checksum;
@@ -39,9 +43,11 @@ pub mod footprint;
 pub mod frame;
 pub mod front;
 pub mod handshake;
+pub mod hidden_database;
 pub mod id;
 pub mod inventory;
 pub mod labelled_unit;
+pub mod listing;
 pub mod message;
 pub mod outbox;
 pub mod pages;
@@ -55,12 +61,14 @@ pub mod write_options;
 pub mod write_queue;
 pub mod write_reference;
 
+pub use attributes::{Attributes, AttributesError};
 pub use bye::ByeReason;
 pub use checksum::checksum;
 pub use class::NodeClass;
 pub use decode::Decoder;
 pub use footprint::footprint;
 pub use frame::{Frame, FrameError, Header, Kind, MAX_PAYLOAD};
+pub use hidden_database::HiddenDatabase;
 pub use id::{ChunkId, InstanceId, MemberId, RunId, Version, WriteId};
 pub use labelled_unit::LabelledUnit;
 pub use message::{LeaseOffer, Reply, Request};

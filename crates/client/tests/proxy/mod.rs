@@ -360,6 +360,7 @@ fn located(found: &FakeFound) -> Located {
     Located {
         parked: false,
         record: None,
+        attributes: None,
         level: 0,
         write: found.write,
         version: Version {

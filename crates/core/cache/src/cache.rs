@@ -34,6 +34,7 @@
 //! - `reconcile`: brings a member that missed changes in line with the metadata;
 //! - `recovered`, `recovered_internal`: adopt the objects that a new leader finds.
 
+mod attributes;
 mod chunk_holders;
 mod commit;
 mod delete;

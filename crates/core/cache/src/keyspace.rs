@@ -5,6 +5,7 @@
 
 pub(crate) mod connection_resources;
 mod cursor;
+mod listing;
 mod remote_pages;
 pub(crate) mod smart_client;
 mod watch;
@@ -13,7 +14,7 @@ use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, Upload, WriteOptions};
-use infinicache_wire::{Version, pages::Offsets, write_reference::WriteReference};
+use infinicache_wire::{Attributes, Version, pages::Offsets, write_reference::WriteReference};
 use parking_lot::Mutex;
 
 pub use self::watch::KeyWatch;
@@ -91,6 +92,8 @@ pub struct Keyspace {
     front_resources: Option<Arc<Mutex<ConnectionResources>>>,
     /// True if that front can read page by page.
     front_reads_pages: bool,
+    /// The attributes of the values that this handle writes.
+    attributes: Option<Attributes>,
 }
 
 impl Keyspace {
@@ -102,6 +105,7 @@ impl Keyspace {
             keys: Namespace::default(),
             front_resources: None,
             front_reads_pages: false,
+            attributes: None,
         }
     }
 
@@ -289,6 +293,24 @@ impl Keyspace {
         self.tiers.read(&self.cache, found, range).await
     }
 
+    /// Returns a handle that stores values with the attributes of `found`.
+    pub fn with_attributes_of(&self, found: &ObjectRef) -> Self {
+        Self {
+            attributes: found.0.attributes().cloned(),
+            ..self.clone()
+        }
+    }
+
+    /// Gives `upload` the attributes of this handle.
+    async fn attach_attributes(&self, upload: Upload<Cache>) -> Result<Upload<Cache>, Error> {
+        let (write, size, attributes) = (upload.write(), upload.size(), self.attributes.as_ref());
+        self.cache
+            .writes()
+            .set_attributes(write, size, attributes)
+            .await?;
+        Ok(upload)
+    }
+
     /// Stores `value` under `key`, subject to `options`.
     pub async fn put(
         &self,
@@ -296,6 +318,14 @@ impl Keyspace {
         value: Bytes,
         options: WriteOptions,
     ) -> Result<SetOutcome, Error> {
+        if self.attributes.is_some() {
+            // Boxed, or the future for every small value would be several times larger.
+            return Box::pin(async {
+                let upload = self.upload(key, value.len() as u64, false, value).await?;
+                upload.commit(&options).await
+            })
+            .await;
+        }
         let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
         self.cache.put(&key, value, &options).await
@@ -314,13 +344,17 @@ impl Keyspace {
     ) -> Result<Upload<Cache>, Error> {
         let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
-        match source.sent().cloned() {
+        let upload = match source.sent().cloned() {
             Some(sent) => {
                 let key = Bytes::copy_from_slice(&key);
                 self.cache.take_over_write(key, &sent, size).await
             }
             None => self.cache.upload(&key, size, blind, source).await,
+        }?;
+        if self.attributes.is_some() {
+            return Box::pin(self.attach_attributes(upload)).await;
         }
+        Ok(upload)
     }
 
     /// Copies a value to `key` on the nodes that hold it, and returns the upload to commit. Returns
@@ -332,7 +366,10 @@ impl Keyspace {
     ) -> Result<Option<Upload<Cache>>, Error> {
         let key = self.keys.encode(key);
         check_writable(&self.cache, &key)?;
-        Ok(duplicate_value(&self.cache, found, &key).await)
+        let Some(upload) = duplicate_value(&self.cache, found, &key).await else {
+            return Ok(None);
+        };
+        self.attach_attributes(upload).await.map(Some)
     }
 
     /// Writes `bytes` at `offset` of the value of `key` without rewriting it. The caller must have

@@ -242,8 +242,12 @@ impl Policies {
         self.page_bytes.unwrap_or(PAGE_BYTES)
     }
 
-    /// Returns the origin of a stored key, and the key's name at that origin.
+    /// Returns the origin of a stored key, and the key's name at that origin. Keys of hidden
+    /// databases have none.
     pub(crate) fn origin<'a>(&self, key: &'a [u8]) -> Option<(OriginSource, &'a [u8])> {
+        if Database::of(key).is_hidden() {
+            return None;
+        }
         self.look_up(key, |policy, origin| {
             Some((origin?.clone(), &Database::key(key)[policy.prefix.len()..]))
         })

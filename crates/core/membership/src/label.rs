@@ -15,10 +15,17 @@
 //! `0, format, data, parity` and continue as above. A release that knows only format 1 refuses to
 //! start if the first byte is greater than 1, but frees the chunk if it is 0. After a rollback
 //! these objects are therefore misses.
+//!
+//! Format 5 is for an object of any kind that has attributes. It starts like formats 2 to 4, so
+//! all earlier releases free its chunks, and has these fields before the key:
+//!
+//! ```text
+//! format of the kind u8 | attributes length u16 | attributes
+//! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::{Code, Geometry};
-use infinicache_wire::{Version, inventory::Expiry};
+use infinicache_wire::{Attributes, Version, inventory::Expiry};
 
 /// The format of [`Kind::Value`], shown in the module documentation.
 const FORMAT: u8 = 1;
@@ -27,6 +34,9 @@ const FORMAT: u8 = 1;
 const INTERNAL: u8 = 2;
 const HEAD_OF_PARTS: u8 = 3;
 const HEAD_OF_PAGES: u8 = 4;
+
+/// The format of any kind of object with attributes.
+const WITH_ATTRIBUTES: u8 = 5;
 
 /// The kind of an object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,34 +62,49 @@ pub fn length(key: &[u8]) -> usize {
     HEADER_LEN + key.len()
 }
 
-/// Encodes the label of a [`Kind::Value`].
-pub fn encode(key: &[u8], geometry: &Geometry, version: Version, expiry: Expiry) -> Bytes {
-    encode_kind(Kind::Value, key, geometry, version, expiry)
+/// Returns the number of bytes that `attributes` add to a label.
+pub fn attributes_length(attributes: Option<&Attributes>) -> usize {
+    attributes.map_or(0, |it| 3 + it.as_bytes().len())
 }
 
-/// Encodes the label of any kind of object.
+/// Encodes the label of a [`Kind::Value`] without attributes.
+pub fn encode(key: &[u8], geometry: &Geometry, version: Version, expiry: Expiry) -> Bytes {
+    encode_kind(Kind::Value, key, geometry, version, expiry, None)
+}
+
+/// Encodes the label of any kind of object. Even empty `attributes` select format 5.
 pub fn encode_kind(
     kind: Kind,
     key: &[u8],
     geometry: &Geometry,
     version: Version,
     expiry: Expiry,
+    attributes: Option<&Attributes>,
 ) -> Bytes {
-    let mut label = BytesMut::with_capacity(length(key));
+    let mut label = BytesMut::with_capacity(length(key) + attributes_length(attributes));
     let code = geometry.code();
     let (data, parity) = (code.data() as u8, code.parity() as u8);
-    let (first, size) = match kind {
-        Kind::Value => ([FORMAT, data, parity, 0], geometry.size()),
-        Kind::Internal => ([0, INTERNAL, data, parity], geometry.size()),
-        Kind::Head(last_part) => ([0, HEAD_OF_PARTS, data, parity], last_part),
-        Kind::Paged(record) => ([0, HEAD_OF_PAGES, data, parity], record),
+    let (format, size) = match kind {
+        Kind::Value => (FORMAT, geometry.size()),
+        Kind::Internal => (INTERNAL, geometry.size()),
+        Kind::Head(last_part) => (HEAD_OF_PARTS, last_part),
+        Kind::Paged(record) => (HEAD_OF_PAGES, record),
     };
-    label.put_slice(&first);
+    label.put_slice(&match (attributes, kind) {
+        (Some(_), _) => [0, WITH_ATTRIBUTES, data, parity],
+        (None, Kind::Value) => [FORMAT, data, parity, 0],
+        (None, _) => [0, format, data, parity],
+    });
     label.put_u64_le(size);
     label.put_u64_le(version.epoch);
     label.put_u64_le(version.counter);
     label.put_u64_le(expiry.at_ms);
     label.put_u32_le(expiry.sequence);
+    if let Some(attributes) = attributes {
+        label.put_u8(format);
+        label.put_u16_le(attributes.as_bytes().len() as u16);
+        label.put_slice(attributes.as_bytes());
+    }
     label.put_slice(key);
     label.freeze()
 }
@@ -97,6 +122,8 @@ pub struct Label {
     pub version: Version,
     /// The value's expiry.
     pub expiry: Expiry,
+    /// The attributes, if the label has format 5.
+    pub attributes: Option<Attributes>,
 }
 
 /// An error from decoding a label.
@@ -122,11 +149,28 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
         _ => {}
     }
     let (first, size) = (label.get_u32().to_be_bytes(), label.get_u64_le());
-    let (kind, data, parity, size) = match first {
-        [FORMAT, data, parity, _] => (Kind::Value, data, parity, size),
-        [0, INTERNAL, data, parity] => (Kind::Internal, data, parity, size),
-        [0, HEAD_OF_PARTS, data, parity] => (Kind::Head(size), data, parity, 0),
-        [0, HEAD_OF_PAGES, data, parity] => (Kind::Paged(size), data, parity, 0),
+    let version = Version {
+        epoch: label.get_u64_le(),
+        counter: label.get_u64_le(),
+    };
+    let expiry = Expiry {
+        at_ms: label.get_u64_le(),
+        sequence: label.get_u32_le(),
+    };
+    let (format, attributes, data, parity) = match first {
+        [FORMAT, data, parity, _] => (FORMAT, None, data, parity),
+        [0, format @ INTERNAL..=HEAD_OF_PAGES, data, parity] => (format, None, data, parity),
+        [0, WITH_ATTRIBUTES, data, parity] => {
+            let (format, attributes) = take_attributes(&mut label).ok_or(LabelError::Malformed)?;
+            (format, Some(attributes), data, parity)
+        }
+        _ => return Err(LabelError::Malformed),
+    };
+    let (kind, size) = match format {
+        FORMAT => (Kind::Value, size),
+        INTERNAL => (Kind::Internal, size),
+        HEAD_OF_PARTS => (Kind::Head(size), 0),
+        HEAD_OF_PAGES => (Kind::Paged(size), 0),
         _ => return Err(LabelError::Malformed),
     };
     let code = Code::new(usize::from(data), usize::from(parity));
@@ -137,16 +181,20 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
     Ok(Label {
         kind,
         geometry: Geometry::new(size, code),
-        version: Version {
-            epoch: label.get_u64_le(),
-            counter: label.get_u64_le(),
-        },
-        expiry: Expiry {
-            at_ms: label.get_u64_le(),
-            sequence: label.get_u32_le(),
-        },
+        version,
+        expiry,
+        attributes,
         key: label,
     })
+}
+
+/// Consumes the additional fields of format 5.
+fn take_attributes(label: &mut Bytes) -> Option<(u8, Attributes)> {
+    let format = label.try_get_u8().ok()?;
+    let length = usize::from(label.try_get_u16_le().ok()?);
+    let attributes = Attributes::decode(label.get(..length)?).ok()?;
+    label.advance(length);
+    Some((format, attributes))
 }
 
 /// Checks that `bytes` either fail to decode or survive a round trip.
@@ -158,7 +206,8 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
 pub fn reads_back(bytes: Bytes) {
     if let Ok(label) = decode(bytes) {
         let (key, geometry) = (&label.key, &label.geometry);
-        let written = encode_kind(label.kind, key, geometry, label.version, label.expiry);
+        let (version, attributes) = (label.version, label.attributes.as_ref());
+        let written = encode_kind(label.kind, key, geometry, version, label.expiry, attributes);
         assert_eq!(decode(written), Ok(label));
     }
 }
@@ -193,6 +242,7 @@ mod tests {
             geometry,
             version,
             expiry,
+            attributes: None,
         };
         assert_eq!(decode(label), Ok(read));
     }
@@ -202,11 +252,37 @@ mod tests {
         let (code, version) = (Code::new(1, 2).unwrap(), Version::default());
         for (kind, size, format) in [(Kind::Internal, 9, 2), (Kind::Head(u64::MAX), 0, 3)] {
             let geometry = Geometry::new(size, code);
-            let label = encode_kind(kind, b"key", &geometry, version, Expiry::default());
+            let label = encode_kind(kind, b"key", &geometry, version, Expiry::default(), None);
             assert_eq!(label[..4], [0, format, 1, 2]);
             assert_eq!(label.len(), length(b"key"));
             let read = decode(label).unwrap();
             assert_eq!((read.kind, read.geometry), (kind, geometry));
+        }
+    }
+
+    #[test]
+    fn any_kind_with_attributes_has_format_5() {
+        let (code, version) = (Code::new(1, 2).unwrap(), Version::default());
+        let kinds = [Kind::Value, Kind::Internal, Kind::Head(7), Kind::Paged(7)];
+        for (format, kind) in (1..).zip(kinds) {
+            for attributes in [
+                Attributes::default(),
+                Attributes::new([("a", "b")]).unwrap(),
+            ] {
+                let (geometry, some) = (Geometry::new(0, code), Some(&attributes));
+                let label = encode_kind(kind, b"key", &geometry, version, Expiry::default(), some);
+                assert_eq!(
+                    (&label[..4], label[HEADER_LEN]),
+                    (&[0, 5, 1, 2][..], format)
+                );
+                assert_eq!(label.len(), length(b"key") + attributes_length(some));
+                for end in 0..label.len() - b"key".len() {
+                    assert_eq!(decode(label.slice(..end)), Err(LabelError::Malformed));
+                }
+                let read = decode(label).unwrap();
+                assert_eq!((read.kind, &read.key[..]), (kind, &b"key"[..]));
+                assert_eq!(read.attributes, Some(attributes));
+            }
         }
     }
 

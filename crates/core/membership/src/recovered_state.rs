@@ -11,7 +11,7 @@ use bytes::Bytes;
 use infinicache_erasure::Geometry;
 use infinicache_host::{fail_point, hash::HashState};
 use infinicache_wire::{
-    ChunkId, Version, WriteId,
+    Attributes, ChunkId, Version, WriteId,
     inventory::{Expiry, InventoryEntry},
 };
 
@@ -34,6 +34,8 @@ pub struct RecoveredObject<M> {
     pub expires_at: Option<u64>,
     /// The number of times that the expiry was changed.
     pub expiry_sequence: u32,
+    /// The attributes, unless there are none.
+    pub attributes: Option<Attributes>,
     /// The holder of each chunk.
     pub holders: Vec<Option<M>>,
 }
@@ -241,6 +243,7 @@ impl<M: Copy> RecoveredObject<M> {
             geometry: label.geometry,
             expires_at: None,
             expiry_sequence: 0,
+            attributes: label.attributes.clone().and_then(Attributes::non_empty),
             holders: vec![None; label.geometry.code().width()],
         }
     }

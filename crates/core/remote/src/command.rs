@@ -91,6 +91,8 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Locate { .. }
         | ControlCommand::Page { .. }
         | ControlCommand::List { .. }
+        | ControlCommand::Keys(_)
+        | ControlCommand::Select(_)
         | ControlCommand::Link => Harmless,
     }
 }

@@ -165,7 +165,7 @@ impl Connector {
     }
 
     /// Sends a setup command on a new connection. An error reply is returned as an error.
-    async fn setup_command(
+    pub(crate) async fn setup_command(
         &self,
         connection: &mut Connection,
         request: &[Bytes],

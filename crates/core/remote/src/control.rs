@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use infinicache_engine::Error;
 use infinicache_host::clock;
-use infinicache_wire::control::ControlCommand;
+use infinicache_wire::{HiddenDatabase, control::ControlCommand};
 use parking_lot::Mutex;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{sync::Semaphore, time};
@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::{
     connection::{Connection, Owner},
     endpoint::Endpoint,
-    error_reply::{Interruption, duplicate, parse_error_reply},
+    error_reply::{Interruption, duplicate, explain_unknown_command, parse_error_reply},
     releases::Releases,
 };
 
@@ -41,6 +41,8 @@ type Replies = (Vec<BytesFrame>, Owner);
 #[derive(Debug)]
 pub struct Control {
     endpoint: Arc<Endpoint>,
+    /// The hidden database that every connection selects.
+    hidden: Option<HiddenDatabase>,
     /// The idle connections, each with its generation.
     idle: Mutex<Vec<(Connection, u64)>>,
     slots: Semaphore,
@@ -50,9 +52,15 @@ pub struct Control {
 
 impl Control {
     /// Creates a pool of up to `connections` connections. Requests time out after `deadline`.
-    pub(crate) fn new(endpoint: Arc<Endpoint>, connections: usize, deadline: Duration) -> Self {
+    pub(crate) fn new(
+        endpoint: Arc<Endpoint>,
+        hidden: Option<HiddenDatabase>,
+        connections: usize,
+        deadline: Duration,
+    ) -> Self {
         Self {
             endpoint,
+            hidden,
             idle: Mutex::default(),
             slots: Semaphore::new(connections),
             releases: Releases::default(),
@@ -198,7 +206,7 @@ impl Control {
     async fn connect(&self, repeat: Repeat) -> Result<(Connection, u64), Error> {
         let (endpoint, must_reply) = (&self.endpoint, repeat == Repeat::Never);
         let before = endpoint.generation();
-        let opened = endpoint.unless_stuck(before, endpoint.open(must_reply));
+        let opened = endpoint.unless_stuck(before, self.open(must_reply));
         let stuck = |error| endpoint.configured().connection_error(error);
         let connection = opened.await.map_err(stuck)??;
         // The proxy's first reply may itself have started a generation.
@@ -208,6 +216,20 @@ impl Control {
             before
         };
         Ok((connection, generation))
+    }
+
+    async fn open(&self, must_reply: bool) -> Result<Connection, Error> {
+        let mut connection = self.endpoint.open(must_reply).await?;
+        if let Some(database) = self.hidden {
+            let select = ControlCommand::Select(database).encode();
+            let selecting = self
+                .endpoint
+                .configured()
+                .setup_command(&mut connection, &select);
+            let explain = |error| explain_unknown_command(error, "serve hidden databases");
+            selecting.await.map_err(explain)?;
+        }
+        Ok(connection)
     }
 
     /// Sends the queued releases and `requests`, and returns the replies to the latter.

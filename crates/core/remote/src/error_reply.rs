@@ -25,6 +25,22 @@ pub(crate) fn is_syntax_error(error: &Error) -> bool {
     matches!(error, Error::Refused(reason) if reason == "syntax error")
 }
 
+/// Returns the error for a leader that lacks a feature. `action` completes "too old to".
+pub(crate) fn leader_too_old(action: &str) -> Error {
+    Error::Refused(format!(
+        "the leader is too old to {action}; upgrade all proxies"
+    ))
+}
+
+/// Replaces Redis's reply to an unknown command, which has no prefix of its own, by
+/// [`leader_too_old`].
+pub(crate) fn explain_unknown_command(error: Error, action: &str) -> Error {
+    match error {
+        Error::Refused(reason) if reason.starts_with("unknown command ") => leader_too_old(action),
+        error => error,
+    }
+}
+
 /// Returns whether an `ERR` reply rejects `IC.NODES` as unknown. Every release of infinicache has
 /// that command, while an older one may lack other `IC.*` commands.
 fn rejects_our_command(reply: &str) -> bool {

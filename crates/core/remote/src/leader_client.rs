@@ -18,7 +18,7 @@ use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
 use infinicache_host::{clock, hash::HashMap, random, task};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::{
-    Secret, Version, WriteId,
+    Attributes, HiddenDatabase, Secret, Version, WriteId,
     control::{ControlCommand, PoolStatus},
 };
 use parking_lot::Mutex;
@@ -80,12 +80,14 @@ impl Default for ProxyOptions {
 
 /// A client of a cache's leader and its pool. Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct LeaderClient(Arc<Inner>);
+pub struct LeaderClient(Arc<Inner>, Option<HiddenDatabase>);
 
 #[derive(Debug)]
 struct Inner {
     address: String,
-    control: Control,
+    /// The database of the address.
+    selected: DatabaseState,
+    hidden: [DatabaseState; HiddenDatabase::ALL.len()],
     relay: Arc<Relay>,
     direct: Option<Arc<Direct>>,
     view: StatusCache,
@@ -94,9 +96,7 @@ struct Inner {
     latencies: LatencyTracker,
     seed: AtomicU64,
     messages: Arc<Semaphore>,
-    /// The connection that owns each open write, and its routes.
-    writes: Mutex<HashMap<WriteId, (Owner, Option<Registration>)>>,
-    recent: RecentReads,
+    writes: Mutex<HashMap<WriteId, OpenWrite>>,
     /// False once the leader has refused to return a small value itself.
     may_fetch_values: AtomicBool,
     /// The last generation whose leader was too old to describe values by their records.
@@ -104,6 +104,22 @@ struct Inner {
     /// The highest version that the leader has reported.
     latest: Mutex<Version>,
     runtime: Handle,
+}
+
+/// The state that depends on the database of the keys.
+#[derive(Debug)]
+struct DatabaseState {
+    control: Control,
+    recent: RecentReads,
+}
+
+/// A write that this client has opened.
+#[derive(Debug)]
+struct OpenWrite {
+    /// The connection that owns the write.
+    owner: Owner,
+    _routes: Option<Registration>,
+    attributes: Option<Attributes>,
 }
 
 impl LeaderClient {
@@ -135,9 +151,19 @@ impl LeaderClient {
         let connector = connector.with(options.secret.clone(), options.max_backoff);
         let connector = connector.with_setup(at.database(), setup_timeout);
         let endpoint = Endpoint::new(connector, failover_wait.min(options.deadline));
-        Self(Arc::new(Inner {
+        let database = |hidden| DatabaseState {
+            control: Control::new(
+                endpoint.clone(),
+                hidden,
+                options.connections,
+                options.deadline,
+            ),
+            recent: RecentReads::default(),
+        };
+        let inner = Inner {
             address,
-            control: Control::new(endpoint.clone(), options.connections, options.deadline),
+            selected: database(None),
+            hidden: HiddenDatabase::ALL.map(|it| database(Some(it))),
             relay: Arc::new(Relay::new(endpoint, options.links)),
             // Links to nodes are not encrypted.
             direct: (options.is_direct && !at.is_tls()).then(Direct::new),
@@ -148,12 +174,28 @@ impl LeaderClient {
             seed: AtomicU64::new(random::u64().unwrap_or(0)),
             messages: Arc::new(Semaphore::new(MAX_NOTIFICATIONS)),
             writes: Mutex::default(),
-            recent: RecentReads::default(),
             may_fetch_values: AtomicBool::new(true),
             without_pages: AtomicU64::new(u64::MAX),
             latest: Mutex::default(),
             runtime: Handle::current(),
-        }))
+        };
+        Self(Arc::new(inner), None)
+    }
+
+    /// Returns a client whose keys are in `database`. It shares its failover, budget, hot cache and
+    /// links with this one, and its connections with the other clients for that database.
+    ///
+    /// Its requests fail with [`Error::Refused`] if the leader denies access or is too old.
+    #[must_use]
+    pub fn hidden(&self, database: HiddenDatabase) -> Self {
+        Self(self.0.clone(), Some(database))
+    }
+
+    fn database(&self) -> &DatabaseState {
+        match self.1 {
+            Some(hidden) => &self.0.hidden[hidden as usize],
+            None => &self.0.selected,
+        }
     }
 
     /// Returns the configured address as `host:port`.
@@ -163,7 +205,7 @@ impl LeaderClient {
 
     /// Returns the connection pool for sending commands.
     pub fn control(&self) -> &Control {
-        &self.0.control
+        &self.database().control
     }
 
     pub(crate) fn direct(&self) -> Option<&Arc<Direct>> {
@@ -171,7 +213,7 @@ impl LeaderClient {
     }
 
     pub(crate) fn recent(&self) -> &RecentReads {
-        &self.0.recent
+        &self.database().recent
     }
 
     pub(crate) fn may_fetch_values(&self) -> bool {
@@ -204,13 +246,12 @@ impl LeaderClient {
     /// Fetches and caches the pool's status.
     pub async fn fetch_status(&self) -> Result<Arc<PoolStatus>, Error> {
         let fetched = self
-            .0
-            .control
+            .control()
             .query(&ControlCommand::Nodes)
             .await
             .map(Arc::new);
         if let Ok(status) = &fetched {
-            self.0.control.endpoint().learn(status);
+            self.control().endpoint().learn(status);
         }
         self.0
             .view

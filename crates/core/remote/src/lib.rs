@@ -7,6 +7,7 @@
 //!
 //! - `leader_client`: [`LeaderClient`], a remote [`Pool`](infinicache_engine::Pool);
 //! - `lookup` and `recent`: lookups that use what earlier reads found;
+//! - `listing`: pages of keys in byte order;
 //! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
@@ -35,6 +36,7 @@ mod interrupted_write;
 mod key_command;
 mod known_proxies;
 mod leader_client;
+mod listing;
 mod lookup;
 mod page_write;
 mod paged_value;

@@ -12,7 +12,7 @@ use infinicache_engine::{
 };
 use infinicache_wire::{
     MemberId, WriteId,
-    control::{CommitReply, ControlCommand, Opened, Placed},
+    control::{CommitReply, Opened, Placed},
 };
 use parking_lot::Mutex;
 
@@ -67,7 +67,7 @@ impl LeaderClient {
     async fn commit_in_turn(&self, uploads: &[(BatchedWrite, WriteId, u64)], terms: WriteOptions) {
         let mut requests = Vec::with_capacity(uploads.len());
         for &(_, write, size) in uploads {
-            requests.push(ControlCommand::Commit { write, size, terms }.encode());
+            requests.push(self.commit_command(write, size, terms).encode());
         }
         let replies = self.control().pipeline(Repeat::Never, &requests).await;
         for ((batched, ..), reply) in uploads.iter().zip(replies) {
@@ -142,7 +142,7 @@ impl Pool for BatchedWrite {
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
         let committed = self.replies.lock().committed.take();
         match committed {
-            Some(reply) => Ok(self.proxy.on_commit_reply(write, reply?)),
+            Some(reply) => self.proxy.on_commit_reply(write, reply),
             None => self.proxy.commit(write, size, terms).await,
         }
     }

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::Stream;
 use infinicache_host::fail_point;
-use infinicache_wire::{Version, inventory::Expiry};
+use infinicache_wire::{Attributes, Version, inventory::Expiry};
 
 use crate::{
     batch::{IndexEntry, LogRecord},
@@ -30,6 +30,7 @@ const NEVER: u64 = u64::MAX;
 pub struct Backup {
     log: Arc<Log>,
     blob: Blob,
+    attributes: Option<Attributes>,
     /// The log positions of the first put record and of the withdrawal. They change only under the
     /// log's lock.
     put: AtomicU64,
@@ -63,9 +64,17 @@ impl Backup {
         Self {
             log: log.clone(),
             blob,
+            attributes: None,
             put: put.into(),
             withdrawn: NEVER.into(),
         }
+    }
+
+    /// Sets the [attributes](IndexEntry::attributes) that every record of this backup has.
+    #[must_use]
+    pub fn with_attributes(mut self, attributes: Option<Attributes>) -> Self {
+        self.attributes = attributes;
+        self
     }
 
     /// Uploads the blob.
@@ -89,13 +98,14 @@ impl Backup {
             version,
             blob: self.blob,
             expiry,
+            attributes: self.attributes.clone(),
         };
         let record = LogRecord::Put(Bytes::copy_from_slice(key), entry);
         let mut state = self.log.state();
         if self.withdrawn.load(Relaxed) == NEVER {
             let is_change = self.put.load(Relaxed) != NEVER;
             if !is_change {
-                state.checkpoint_bytes += checkpoint_share(key);
+                state.checkpoint_bytes += checkpoint_share(key, self.attributes.as_ref());
             }
             self.put
                 .fetch_min(self.log.record(&mut state, record, is_change), Relaxed);
@@ -112,7 +122,7 @@ impl Backup {
             self.withdrawn.store(position, Relaxed);
             state.checkpoint_bytes = state
                 .checkpoint_bytes
-                .saturating_sub(checkpoint_share(&key));
+                .saturating_sub(checkpoint_share(&key, self.attributes.as_ref()));
             let blob = self.blob;
             state.withdrawals.push_back(Withdrawal {
                 position,

@@ -6,9 +6,21 @@
 //! 1 put       blob: term u64, sequence u64, size u64 | expires u64, 0 never | expiry changes u32
 //! 2 withdraw  no further fields
 //! ```
+//!
+//! Earlier releases refuse to open a log with any other kind of record. So the put of a value with
+//! attributes is written as expired, after an *extension*: a withdrawal of version 0 whose key no
+//! value can have.
+//!
+//! ```text
+//! extension   0x00 0xff | format u8, 1 | expires u64, 0 never | attributes
+//! ```
+//!
+//! A reader that does not know the extension or its format finds an expired value, and withdraws it
+//! like any other. It can therefore neither serve the value without its attributes, nor leave it in
+//! the log to reappear after the key has changed.
 
 use bytes::{Buf, BufMut, Bytes};
-use infinicache_wire::{Version, inventory::Expiry};
+use infinicache_wire::{Attributes, Version, inventory::Expiry};
 use twox_hash::XxHash3_64;
 
 pub use crate::blob::Blob;
@@ -17,11 +29,17 @@ const MAGIC: &[u8] = b"ICL1";
 const PUT: u8 = 1;
 const WITHDRAW: u8 = 2;
 
+/// The start of the key of an extension, including its format.
+const EXTENSION: &[u8] = b"\0\xff\x01";
+
+/// The expiry time in the put that follows an extension.
+const EXPIRED_MS: u64 = 1;
+
 /// The length in bytes of an empty batch, which a writer uses to open the log.
 pub(crate) const OPENING_LEN: u64 = 28;
 
 /// The log's entry for a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
     /// The value's version.
     pub version: Version,
@@ -29,6 +47,8 @@ pub struct IndexEntry {
     pub blob: Blob,
     /// The value's expiry.
     pub expiry: Expiry,
+    /// The value's attributes. Even an empty list hides the value from earlier releases.
+    pub attributes: Option<Attributes>,
 }
 
 /// A change to the log's entry for a key.
@@ -47,30 +67,49 @@ impl LogRecord {
     }
 }
 
+/// Returns the number of bytes that `attributes` add to a put.
+pub(crate) fn extension_len(attributes: Option<&Attributes>) -> u64 {
+    attributes.map_or(0, |it| {
+        (21 + EXTENSION.len() + 8 + it.as_bytes().len()) as u64
+    })
+}
+
 /// Encodes a batch. `writer` distinguishes it from other writers'. `time_ms` is the pool's time.
 pub fn encode(writer: u64, time_ms: u64, records: impl IntoIterator<Item = LogRecord>) -> Bytes {
     let mut bytes = MAGIC.to_vec();
     bytes.put_u64_le(writer);
     bytes.put_u64_le(time_ms);
     for record in records {
-        let (kind, key, version) = match &record {
-            LogRecord::Put(key, entry) => (PUT, key, entry.version),
-            LogRecord::Withdraw(key, version) => (WITHDRAW, key, *version),
-        };
-        bytes.put_u8(kind);
-        bytes.put_u32_le(key.len() as u32);
-        bytes.put_slice(key);
-        bytes.put_u64_le(version.epoch);
-        bytes.put_u64_le(version.counter);
-        if let LogRecord::Put(_, IndexEntry { blob, expiry, .. }) = record {
-            for number in [blob.term, blob.sequence, blob.size, expiry.at_ms] {
-                bytes.put_u64_le(number);
-            }
-            bytes.put_u32_le(expiry.sequence);
+        match record {
+            LogRecord::Put(key, entry) => put_entry(&mut bytes, &key, &entry),
+            LogRecord::Withdraw(key, version) => put_head(&mut bytes, WITHDRAW, &key, version),
         }
     }
     bytes.put_u64_le(XxHash3_64::oneshot(&bytes));
     bytes.into()
+}
+
+fn put_entry(bytes: &mut Vec<u8>, key: &[u8], entry: &IndexEntry) {
+    let (blob, mut at_ms) = (entry.blob, entry.expiry.at_ms);
+    if let Some(attributes) = &entry.attributes {
+        let extension = [EXTENSION, &at_ms.to_le_bytes(), attributes.as_bytes()].concat();
+        put_head(bytes, WITHDRAW, &extension, Version::default());
+        at_ms = EXPIRED_MS;
+    }
+    put_head(bytes, PUT, key, entry.version);
+    for number in [blob.term, blob.sequence, blob.size, at_ms] {
+        bytes.put_u64_le(number);
+    }
+    bytes.put_u32_le(entry.expiry.sequence);
+}
+
+/// Writes the fields that all records have.
+fn put_head(bytes: &mut Vec<u8>, kind: u8, key: &[u8], version: Version) {
+    bytes.put_u8(kind);
+    bytes.put_u32_le(key.len() as u32);
+    bytes.put_slice(key);
+    bytes.put_u64_le(version.epoch);
+    bytes.put_u64_le(version.counter);
 }
 
 /// Calls `apply` for each record of a batch. Returns the batch's time, or `None` if it is invalid.
@@ -83,9 +122,23 @@ pub fn decode(mut bytes: Bytes, mut apply: impl FnMut(LogRecord)) -> Option<u64>
     bytes.advance(MAGIC.len());
     let [_writer, time_ms] = numbers(&mut bytes)?;
     while !bytes.is_empty() {
-        apply(record(&mut bytes)?);
+        apply(extended_record(&mut bytes)?);
     }
     Some(time_ms)
+}
+
+/// Consumes a record, and also the put after it if it is an extension.
+fn extended_record(bytes: &mut Bytes) -> Option<LogRecord> {
+    let mut extension = match record(bytes)? {
+        LogRecord::Withdraw(key, _) if key.starts_with(EXTENSION) => key.slice(EXTENSION.len()..),
+        plain => return Some(plain),
+    };
+    let LogRecord::Put(key, mut entry) = record(bytes)? else {
+        return None;
+    };
+    entry.expiry.at_ms = extension.try_get_u64_le().ok()?;
+    entry.attributes = Some(Attributes::decode(&extension).ok()?);
+    Some(LogRecord::Put(key, entry))
 }
 
 fn record(bytes: &mut Bytes) -> Option<LogRecord> {
@@ -115,6 +168,7 @@ fn record(bytes: &mut Bytes) -> Option<LogRecord> {
                     version,
                     blob,
                     expiry,
+                    attributes: None,
                 },
             ))
         }
@@ -153,6 +207,11 @@ mod tests {
                         at_ms,
                         sequence: changes,
                     },
+                    attributes: match changes % 3 {
+                        0 => None,
+                        1 => Some(Attributes::default()),
+                        _ => Attributes::new([("etag", size.to_string())]).ok(),
+                    },
                 },
             )
         };
@@ -169,6 +228,25 @@ mod tests {
             prop_assert_eq!(bytes.len() as u64 == OPENING_LEN, records.is_empty());
             prop_assert_eq!(decode(bytes, |it| read.push(it)), Some(time));
             prop_assert_eq!(read, records);
+        }
+
+        #[test]
+        fn reader_without_extensions_finds_an_expired_value(records in records()) {
+            for written in records {
+                let LogRecord::Put(key, mut entry) = written.clone() else { continue };
+                let Some(attributes) = entry.attributes.take() else { continue };
+                let batch = encode(7, 1, [written]);
+                let mut bytes = batch.slice(OPENING_LEN as usize - 8..batch.len() - 8);
+                let is_harmless = matches!(
+                    record(&mut bytes),
+                    Some(LogRecord::Withdraw(it, version)) if it[..2] == [0, 0xff] && version == Version::default()
+                );
+                prop_assert!(is_harmless);
+                let extension = (batch.len() - bytes.len()) as u64 - OPENING_LEN;
+                prop_assert_eq!(extension, extension_len(Some(&attributes)));
+                entry.expiry.at_ms = EXPIRED_MS;
+                prop_assert_eq!(record(&mut bytes), Some(LogRecord::Put(key, entry)));
+            }
         }
 
         #[test]

@@ -21,12 +21,12 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{clock, watch};
-use infinicache_wire::Version;
+use infinicache_wire::{Attributes, Version};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 
 use crate::{
-    batch::LogRecord,
+    batch::{LogRecord, extension_len},
     blob::Blob,
     bucket::Bucket,
     metrics::TierMetrics,
@@ -92,8 +92,8 @@ pub(crate) struct Withdrawal {
 
 /// Returns the bytes to reserve for `key`: its record in a checkpoint, and its share of the batches
 /// between two checkpoints.
-pub(crate) fn checkpoint_share(key: &[u8]) -> u64 {
-    80 + key.len() as u64
+pub(crate) fn checkpoint_share(key: &[u8], attributes: Option<&Attributes>) -> u64 {
+    80 + key.len() as u64 + extension_len(attributes)
 }
 
 /// The contents of a backing store, including uploads in progress.

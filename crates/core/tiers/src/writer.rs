@@ -104,7 +104,9 @@ impl LogWriter {
         {
             withdraw_missing(log, &mut index).await?;
         }
-        log.state().checkpoint_bytes = index.entries.keys().map(|it| checkpoint_share(it)).sum();
+        let share =
+            |(key, it): (&Bytes, &IndexEntry)| checkpoint_share(key, it.attributes.as_ref());
+        log.state().checkpoint_bytes = index.entries.iter().map(share).sum();
         let named = index.entries.values().map(|it| it.blob.id()).collect();
         Ok((
             Self {

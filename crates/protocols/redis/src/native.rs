@@ -1,9 +1,10 @@
 //! Serves smart clients, which erasure-code values and transfer the chunks themselves.
 //!
 //! [`command`] parses their `IC.*` commands, [`control`] runs them, and [`relay`] forwards their
-//! frames to the nodes.
+//! frames to the nodes. [`hidden`] guards the databases that only they can use.
 
 pub(crate) mod command;
 pub(crate) mod control;
+pub(crate) mod hidden;
 pub(crate) mod read_version;
 pub(crate) mod relay;

@@ -59,6 +59,8 @@ pub(crate) struct Client {
     pub(crate) account: Arc<Account>,
     /// True if the client has authenticated, or needed no password when it connected.
     pub(crate) is_authenticated: bool,
+    /// True if the client has selected a hidden database.
+    pub(crate) is_hidden: bool,
     /// The context of the running command, for `ACL LOG`.
     pub(crate) context: Context,
 }
@@ -132,6 +134,7 @@ impl<R: Input, W: Output> RedisSession<R, W> {
     ) -> Self {
         let account = state.accounts().default_account().clone();
         let client = Client {
+            is_hidden: false,
             id: state.last_client.fetch_add(1, Ordering::Relaxed) + 1,
             peer,
             local,
@@ -287,8 +290,11 @@ impl<R: Input, W: Output> RedisSession<R, W> {
         about.watched = self.transaction.watched();
     }
 
-    /// Sends an executed command to all monitors.
+    /// Sends an executed command to all monitors, unless it ran in a hidden database.
     pub(crate) fn feed_monitors(&self, args: &[Bytes]) {
+        if self.client.is_hidden {
+            return;
+        }
         self.presence.feed_monitors(&MonitoredCommand {
             database: self.keyspace.database(),
             from: &self.client.peer,

@@ -135,14 +135,18 @@ const fn smart(
     syntax: &'static str,
     summary: &'static str,
 ) -> Spec {
-    let needs_values = !matches!(verb, control::Verb::Nodes | control::Verb::Link);
+    let needs_values = !matches!(
+        verb,
+        control::Verb::Nodes | control::Verb::Select | control::Verb::Link
+    );
     let flags: &[&str] = match verb {
         control::Verb::Nodes
         | control::Verb::Locate
         | control::Verb::Page
         | control::Verb::List
+        | control::Verb::Keys
         | control::Verb::Release => &["readonly", "noscript"],
-        control::Verb::Link => &["readonly", "write", "noscript"],
+        control::Verb::Select | control::Verb::Link => &["readonly", "write", "noscript"],
         _ => &["write", "noscript"],
     };
     row(
@@ -492,6 +496,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         "", "Get a range of one version of a value"),
     smart("ic.fetch", control::Verb::Fetch, ANY_KEY, "", "Lease a missing page, and store it"),
     smart("ic.list", control::Verb::List, ANY_KEY, "", "List the objects of an origin"),
+    smart("ic.keys", control::Verb::Keys, ANY_KEY, "", "Get a page of keys in byte order"),
+    smart("ic.select", control::Verb::Select, ANY_KEY, "", "Use a hidden database"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),

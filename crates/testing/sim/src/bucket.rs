@@ -111,7 +111,7 @@ impl SimulatedBucket {
     /// Returns the ID of a key's stored value, and its expiry in Unix milliseconds.
     pub(crate) fn value(&self, key: u8) -> Option<(u64, Option<u64>)> {
         let state = self.state();
-        let entry = *state.index().get(name(key).as_bytes())?;
+        let entry = state.index().get(name(key).as_bytes())?.clone();
         let id = u64::from_le_bytes(*state.blob(&entry)?.first_chunk()?);
         Some((id, Some(entry.expiry.at_ms).filter(|at| *at > 0)))
     }

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    attributes::{Attributes, AttributesError},
+    hidden_database::HiddenDatabase,
     id::{MemberId, Version, WriteId},
+    listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
     write_options::{WriteOptions, WriteOptionsError},
 };
@@ -51,6 +54,8 @@ pub enum ControlCommand {
         size: u64,
         /// The write options. Returning the previous value is not supported.
         terms: WriteOptions,
+        /// The attributes to store with the value.
+        attributes: Option<Attributes>,
     },
     /// `IC.ABORT`: aborts a write.
     Abort {
@@ -87,6 +92,10 @@ pub enum ControlCommand {
         /// The start of their keys.
         prefix: Bytes,
     },
+    /// `IC.KEYS`: returns a page of keys in byte order.
+    Keys(Box<ListRequest>),
+    /// `IC.SELECT`: makes the connection use a hidden database until it closes.
+    Select(HiddenDatabase),
     /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
     Release {
         /// The lease that `IC.LOCATE` granted.
@@ -115,6 +124,8 @@ pub enum Verb {
     Page,
     Fetch,
     List,
+    Keys,
+    Select,
     Release,
     Link,
 }
@@ -134,6 +145,9 @@ pub enum CommandError {
     /// An option is unknown or misplaced, or the write options of a commit are invalid.
     #[error(transparent)]
     Options(#[from] WriteOptionsError),
+    /// The attributes of a commit are invalid.
+    #[error(transparent)]
+    Attributes(#[from] AttributesError),
 }
 
 impl CommandError {
@@ -143,7 +157,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -154,6 +168,8 @@ impl Verb {
         Self::Page,
         Self::Fetch,
         Self::List,
+        Self::Keys,
+        Self::Select,
         Self::Release,
         Self::Link,
     ];
@@ -171,6 +187,8 @@ impl Verb {
             Self::Page => "IC.PAGE",
             Self::Fetch => "IC.FETCH",
             Self::List => "IC.LIST",
+            Self::Keys => "IC.KEYS",
+            Self::Select => "IC.SELECT",
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
         }
@@ -180,10 +198,10 @@ impl Verb {
     pub const fn arity(self) -> i64 {
         match self {
             Self::Nodes | Self::Link => 1,
-            Self::Abort | Self::List | Self::Release => 2,
+            Self::Abort | Self::List | Self::Select | Self::Release => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
-            Self::Open | Self::Replace | Self::Commit => -3,
+            Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
     }
 
@@ -208,6 +226,8 @@ impl ControlCommand {
             Self::Page { .. } => Verb::Page,
             Self::Fetch { .. } => Verb::Fetch,
             Self::List { .. } => Verb::List,
+            Self::Keys(_) => Verb::Keys,
+            Self::Select(_) => Verb::Select,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
         }
@@ -244,10 +264,18 @@ impl ControlCommand {
                 words.extend([text(write), text(index)]);
                 words.extend(direct.then(|| word(DIRECT)));
             }
-            Self::Commit { write, size, terms } => {
+            Self::Commit {
+                write,
+                size,
+                terms,
+                attributes,
+            } => {
                 words.extend([text(write), text(size)]);
                 if let Some(version) = &terms.replaces {
                     words.extend([word(REPLACES), text(version)]);
+                }
+                if let Some(attributes) = attributes {
+                    words.extend([word(ATTRIBUTES), attributes.as_bytes().to_vec().into()]);
                 }
                 words.extend(terms.options());
             }
@@ -269,6 +297,14 @@ impl ControlCommand {
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::List { prefix } => words.push(prefix.clone()),
+            Self::Keys(request) => {
+                words.extend([request.prefix.clone(), text(request.limit)]);
+                for (name, value) in [(AFTER, &request.after), (DELIMITER, &request.delimiter)] {
+                    words.extend(value.iter().flat_map(|it| [word(name), it.clone()]));
+                }
+                words.extend(request.all_attributes.then(|| word(ALL)));
+            }
+            Self::Select(database) => words.push(word(database.name())),
             Self::Release { lease } => words.push(text(lease)),
         }
         words
@@ -320,6 +356,8 @@ impl ControlCommand {
                 } else {
                     None
                 };
+                let attributes = take_value(&mut options, ATTRIBUTES)?;
+                let attributes = attributes.map(|it| Attributes::decode(&it)).transpose()?;
                 let terms = WriteOptions {
                     replaces,
                     ..WriteOptions::parse(options)?
@@ -328,7 +366,13 @@ impl ControlCommand {
                     return Err(CommandError::SYNTAX);
                 }
                 let (write, size) = (write_id(write)?, number(size)?);
-                (Self::Commit { write, size, terms }, &[][..])
+                let commit = Self::Commit {
+                    write,
+                    size,
+                    terms,
+                    attributes,
+                };
+                (commit, &[][..])
             }
             (Verb::Abort, [write, rest @ ..]) => {
                 let write = write_id(write)?;
@@ -362,6 +406,21 @@ impl ControlCommand {
                 },
                 rest,
             ),
+            (Verb::Keys, [prefix, limit, rest @ ..]) => {
+                let mut rest = rest;
+                let request = ListRequest {
+                    prefix: prefix.clone(),
+                    limit: number(limit)?,
+                    after: take_value(&mut rest, AFTER)?,
+                    delimiter: take_value(&mut rest, DELIMITER)?,
+                    all_attributes: take(&mut rest, ALL),
+                };
+                (Self::Keys(Box::new(request)), rest)
+            }
+            (Verb::Select, [name, rest @ ..]) => {
+                let database = HiddenDatabase::named(name).ok_or(CommandError::SYNTAX)?;
+                (Self::Select(database), rest)
+            }
             (Verb::Link, rest) => (Self::Link, rest),
             _ => return Err(CommandError::Arity),
         };
@@ -380,6 +439,10 @@ const PEEK: &str = "PEEK";
 const RANGE: &str = "RANGE";
 const DB: &str = "DB";
 const REPLACES: &str = "REPLACES";
+const ATTRIBUTES: &str = "ATTRIBUTES";
+const AFTER: &str = "AFTER";
+const DELIMITER: &str = "DELIMITER";
+const ALL: &str = "ALL";
 
 fn word(word: &'static str) -> Bytes {
     Bytes::from_static(word.as_bytes())
@@ -426,6 +489,15 @@ fn take(options: &mut &[Bytes], option: &str) -> bool {
     }
 }
 
+/// Consumes `option` and its argument if it is next, and returns the argument.
+fn take_value(options: &mut &[Bytes], option: &str) -> Result<Option<Bytes>, CommandError> {
+    if !take(options, option) {
+        return Ok(None);
+    }
+    let value = options.split_off_first().ok_or(CommandError::SYNTAX)?;
+    Ok(Some(value.clone()))
+}
+
 fn proposed(members: &[u8]) -> Result<Vec<MemberId>, CommandError> {
     match members {
         b"-" => Ok(Vec::new()),
@@ -457,10 +529,10 @@ fn parsed<T: std::str::FromStr>(arg: &[u8]) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, option, prelude::*};
+    use proptest::{collection::vec, option, prelude::*, sample};
 
     use super::*;
-    use crate::write_options::tests::terms;
+    use crate::{attributes::tests::attributes, write_options::tests::terms};
 
     fn writes() -> impl Strategy<Value = WriteId> {
         any::<(u64, u64)>().prop_map(|(epoch, sequence)| WriteId { epoch, sequence })
@@ -479,6 +551,22 @@ mod tests {
             replaces,
             ..terms
         });
+        let listing = (
+            keys(),
+            option::of(keys()),
+            option::of(keys()),
+            any::<(usize, bool)>(),
+        );
+        let listing =
+            listing.prop_map(
+                |(prefix, after, delimiter, (limit, all_attributes))| ListRequest {
+                    prefix,
+                    after,
+                    delimiter,
+                    limit,
+                    all_attributes,
+                },
+            );
         prop_oneof![
             Just(ControlCommand::Nodes),
             Just(ControlCommand::Link),
@@ -500,8 +588,16 @@ mod tests {
                     direct,
                 }
             }),
-            (writes(), any::<u64>(), terms)
-                .prop_map(|(write, size, terms)| ControlCommand::Commit { write, size, terms }),
+            (writes(), any::<u64>(), terms, option::of(attributes())).prop_map(
+                |(write, size, terms, attributes)| ControlCommand::Commit {
+                    write,
+                    size,
+                    terms,
+                    attributes
+                }
+            ),
+            listing.prop_map(|request| ControlCommand::Keys(Box::new(request))),
+            sample::select(&HiddenDatabase::ALL[..]).prop_map(ControlCommand::Select),
             writes().prop_map(|write| ControlCommand::Abort { write }),
             (keys(), any::<[bool; 2]>()).prop_map(|(key, [direct, peek])| ControlCommand::Locate {
                 wanted: (!peek).then(|| Wanted {
@@ -606,6 +702,13 @@ mod tests {
             ("IC.REPLACE 1-1 256", CommandError::NOT_AN_INTEGER),
             ("IC.REPLACE 1-1 1 BLIND", CommandError::SYNTAX),
             ("IC.LOCATE k DIRECT DIRECT", CommandError::SYNTAX),
+            ("IC.KEYS p 1 AFTER", CommandError::SYNTAX),
+            ("IC.KEYS p -1", CommandError::NOT_AN_INTEGER),
+            ("IC.SELECT 16", CommandError::SYNTAX),
+            (
+                "IC.COMMIT 1-1 1 ATTRIBUTES x",
+                AttributesError::Malformed.into(),
+            ),
             ("IC.COMMIT 1-1 1 GET", CommandError::SYNTAX),
             ("IC.COMMIT 1-1 1 REPLACES", CommandError::SYNTAX),
             ("IC.COMMIT 1-1 1 REPLACES XX", CommandError::SYNTAX),

@@ -101,7 +101,8 @@ impl ChunkHolders {
             object.expiration().entry()
         };
         let kind = label_kind(object.key(), object.content());
-        let label = label::encode_kind(kind, object.key(), &geometry, object.version(), expiry);
+        let (version, attributes) = (object.version(), object.stored_attributes());
+        let label = label::encode_kind(kind, object.key(), &geometry, version, expiry, attributes);
         let finish = Request::Finish {
             chunk,
             units: geometry.chunk_units(index),

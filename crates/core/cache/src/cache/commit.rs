@@ -23,7 +23,9 @@ use infinicache_membership::{
     Epoch, finish_quorum::FinishQuorum, label, quorum_timeout::CALL_TIMEOUT,
 };
 use infinicache_pool::{Member, Members, Membership};
-use infinicache_wire::{ChunkId, MemberId, Reply, Request, Version, WriteId, inventory};
+use infinicache_wire::{
+    Attributes, ChunkId, MemberId, Reply, Request, Version, WriteId, inventory,
+};
 use tokio::time;
 use tracing::{Instrument, Span, debug, debug_span, trace};
 
@@ -41,6 +43,7 @@ use crate::{
         Metadata,
         catalog::{
             ChunkReclaimer, Object, ObjectRef,
+            label_attributes::stored_attributes,
             object::{Content, label_kind},
         },
         key_locks::HeldKeys,
@@ -62,6 +65,7 @@ pub(super) struct CommitRecord {
     rewrites: Option<Arc<Object>>,
     /// The data of the value, if this write is its head.
     content: Option<Content>,
+    attributes: Option<Attributes>,
 }
 
 impl CommitRecord {
@@ -72,6 +76,7 @@ impl CommitRecord {
             geometry: Geometry::new(size, code),
             version: before.version(),
             expiry: before.expiration().entry(),
+            attributes: before.attributes().cloned(),
             rewrites: Some(before),
             content: pages.map(Content::Pages),
         }
@@ -90,7 +95,15 @@ impl CommitRecord {
     /// Returns the label that members store with the chunks.
     pub(super) fn label(&self, key: &[u8]) -> Bytes {
         let kind = label_kind(key, self.content.as_ref());
-        label::encode_kind(kind, key, &self.geometry, self.version, self.expiry)
+        let attributes = stored_attributes(key, self.attributes.as_ref());
+        label::encode_kind(
+            kind,
+            key,
+            &self.geometry,
+            self.version,
+            self.expiry,
+            attributes,
+        )
     }
 }
 
@@ -168,14 +181,20 @@ impl Commits {
             return Ok(CommitOutcome::ConditionFailed { current });
         }
         let parts = write.state().parts.clone();
-        // An older release ignores a head, and would recover the value that it covers.
-        let may_cover =
-            parts.is_none() || current.as_ref().is_some_and(|it| it.0.parts().is_some());
+        let attributes = write.state().attributes.clone();
+        // An older release ignores a head or a value with attributes, and would recover the value
+        // that it covers, unless it ignores that too.
+        let before = current.as_ref().map(|ObjectRef(object)| object);
+        let may_cover = (parts.is_none() || before.is_some_and(|it| it.parts().is_some()))
+            && (attributes.is_none() || before.is_some_and(|it| it.attributes().is_some()));
         let mut commit_record = match current {
             Some(ObjectRef(before)) if keeps_version => {
                 CommitRecord::in_place_of(before, size, write.code)
             }
-            current => self.commit_record(&write.key, size, write.code, options, current.as_ref()),
+            current => CommitRecord {
+                attributes,
+                ..self.commit_record(&write.key, size, write.code, options, current.as_ref())
+            },
         };
         if let Some(parts) = parts {
             commit_record.content = Some(Content::Parts(parts));
@@ -257,6 +276,7 @@ impl Commits {
             },
             rewrites: None,
             content: None,
+            attributes: None,
         }
     }
 
@@ -297,7 +317,8 @@ impl Commits {
             commit_record.expiry.into(),
             self.reclaimer.clone(),
         )
-        .with_content(commit_record.content.clone());
+        .with_content(commit_record.content.clone())
+        .with_attributes(commit_record.attributes.clone());
         self.metadata.heads.insert(&object);
         object.residence.set_class(write.class);
         self.writes.settle_reservation(&write, &object);

@@ -249,7 +249,8 @@ impl Deletes {
             expiration,
             self.reclaimer.clone(),
         )
-        .with_content(content);
+        .with_content(content)
+        .with_attributes(object.attributes().cloned());
         parked.reference_bit().inherit(object.reference_bit());
         let is_parked = self.metadata.catalog.swap(object, &parked);
         if is_parked {

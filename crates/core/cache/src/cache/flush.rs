@@ -72,7 +72,7 @@ impl Cache {
         let metadata = self.metadata();
         let catalog = &metadata.catalog;
         let _flushing = catalog.key_changes().flushing(prefix.clone());
-        let is_worthwhile = catalog.tally(prefix).only(database).keys() > FEW_KEYS
+        let is_worthwhile = catalog.tally(prefix).only(database).keys_with_hidden() > FEW_KEYS
             && catalog.flushes().len() < MAX_FLUSHES
             // A synchronous flush refuses before it changes a key that it cannot log.
             && !metadata.log.as_ref().is_some_and(|log| log.is_stalled());

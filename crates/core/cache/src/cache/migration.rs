@@ -1,7 +1,7 @@
 //! Migration: rewrites a value on another class of nodes or with another code.
 //!
 //! The value is read as usual, and the copy replaces it only if it is still current. The copy keeps
-//! the version, expiry and backup, so clients see no change. A new leader that finds both may use
+//! the version, expiry, attributes and backup, so clients see no change. A new leader that finds both may use
 //! either.
 
 use std::sync::Arc;
@@ -78,6 +78,10 @@ pub(crate) async fn commit_in_place(
 ) -> Result<bool, Error> {
     let write = cache.writes().open().get(upload.write());
     write.ok_or(Error::NoWrite)?.state().keeps_version = true;
+    let writes = cache.writes();
+    writes
+        .set_attributes(upload.write(), upload.size(), object.attributes())
+        .await?;
     stall_point("commit_restored").await;
     let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
     // Lock across all commit attempts. After a delete between two, the first could be recovered.

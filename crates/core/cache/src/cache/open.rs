@@ -152,12 +152,10 @@ impl Writes {
         let mut write = OpenWrite::new(self.open.next_id(), key, code, size, false, members);
         write.migrates = true;
         write.is_optional = is_optional;
-        let from = self
-            .deletes
-            .metadata
-            .catalog
-            .peek(&write.key)
-            .map(|it| it.residence.level());
+        let current = self.deletes.metadata.catalog.peek(&write.key);
+        let attributes = current.as_ref().and_then(|it| it.attributes().cloned());
+        write.set_attributes(&mut write.state(), attributes);
+        let from = current.map(|it| it.residence.level());
         write.promotes = from > Some(class.level())
             && self
                 .placement

@@ -77,6 +77,7 @@ impl RecoveredInternal {
             {
                 let mut state = record.state();
                 (state.expires_at, state.is_confirmed) = (head.expires_at, true);
+                state.attributes.clone_from(&head.attributes);
                 values.insert(record.key.clone(), Content::Pages(record.clone()));
             }
         }

@@ -6,7 +6,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -17,13 +17,13 @@ use infinicache_host::{
     clock,
     hash::{IdDashMap, dash_map},
 };
-use infinicache_membership::{Epoch, label};
+use infinicache_membership::Epoch;
 use infinicache_pool::Member;
-use infinicache_wire::{MemberId, NodeClass, WriteId, footprint};
+use infinicache_wire::{Attributes, MemberId, NodeClass, WriteId, footprint};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::growth::Admission;
-use crate::metadata::{parts::Parts, quotas::Incoming};
+use crate::metadata::{catalog::label_attributes::label_length, parts::Parts, quotas::Incoming};
 
 /// A write that is idle for this long is aborted.
 pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
@@ -60,6 +60,8 @@ pub(crate) struct OpenWrite {
     pub(crate) reserve_mode: ReserveMode,
     /// Bytes reserved on all members together, readable without the state lock.
     reserved_total: AtomicU64,
+    /// The length of its labels in bytes, readable without the state lock.
+    label_length: AtomicUsize,
     state: Mutex<OpenWriteState>,
 }
 
@@ -81,6 +83,8 @@ pub(crate) struct OpenWriteState {
     pub(crate) keeps_version: bool,
     /// The parts of the value, if this writes its head.
     pub(crate) parts: Option<Parts>,
+    /// The attributes of the value. See [`OpenWrite::set_attributes`].
+    pub(crate) attributes: Option<Attributes>,
     /// The time when it first had to wait for the pool to grow.
     pub(crate) waiting_since: Option<Instant>,
     /// Counts it among the large values in flight.
@@ -125,12 +129,14 @@ impl OpenWrite {
             finishing: false,
             keeps_version: false,
             parts: None,
+            attributes: None,
             waiting_since: None,
             admission: None,
             touched: clock::now(),
         };
         Self {
             id,
+            label_length: label_length(&key, None).into(),
             key,
             code,
             class,
@@ -162,6 +168,17 @@ impl OpenWrite {
         state.reserved = share;
         self.reserved_total
             .store(share * state.members.len() as u64, Relaxed);
+    }
+
+    /// Sets the value's attributes, which later reservations include.
+    pub(crate) fn set_attributes(
+        &self,
+        state: &mut OpenWriteState,
+        attributes: Option<Attributes>,
+    ) {
+        let length = label_length(&self.key, attributes.as_ref());
+        self.label_length.store(length, Relaxed);
+        state.attributes = attributes;
     }
 
     /// Resets the idle timer.
@@ -203,7 +220,7 @@ impl OpenWrite {
             Some(size) => Geometry::new(size, self.code),
             None => Geometry::unbounded(self.code),
         };
-        let (unit, label) = (geometry.unit() as u64, label::length(&self.key));
+        let (unit, label) = (geometry.unit() as u64, self.label_length.load(Relaxed));
         if bytes == 0 {
             return footprint(0, 0, label);
         }

@@ -10,11 +10,14 @@
 //! database 3   key       ->  \0 \3 key
 //! ```
 //!
+//! The hidden databases have the numbers after those that clients can select.
+//!
 //! An [internal key](super::internal_key) has the highest bit of the number set.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use infinicache_wire::HiddenDatabase;
 
 /// The first byte of a stored key that includes a database number.
 const MARK: u8 = 0;
@@ -27,13 +30,26 @@ const INTERNAL: u8 = 0x80;
 pub struct Database(u8);
 
 impl Database {
-    /// The number of databases.
+    /// The number of databases that clients can select.
     pub const COUNT: usize = 16;
+
+    /// The number of hidden databases.
+    pub(crate) const HIDDEN: usize = HiddenDatabase::ALL.len();
 
     /// Returns the database with this number, or `None` if it is out of range.
     pub fn new(number: u64) -> Option<Self> {
         let number = u8::try_from(number).ok()?;
         (usize::from(number) < Self::COUNT).then_some(Self(number))
+    }
+
+    /// Returns a hidden database. [`Self::new`] never does.
+    pub fn hidden(database: HiddenDatabase) -> Self {
+        Self(Self::COUNT as u8 + database as u8)
+    }
+
+    /// Returns whether Redis clients cannot see this database.
+    pub fn is_hidden(self) -> bool {
+        usize::from(self.0) >= Self::COUNT
     }
 
     /// Returns the database number.
@@ -70,7 +86,9 @@ impl Database {
     /// Returns the database of a stored key.
     pub fn of(stored: &[u8]) -> Self {
         match stored {
-            [MARK, number, ..] => Self::new(u64::from(number & !INTERNAL)).unwrap_or_default(),
+            [MARK, number, ..] if usize::from(number & !INTERNAL) < Self::COUNT + Self::HIDDEN => {
+                Self(number & !INTERNAL)
+            }
             _ => Self::default(),
         }
     }
@@ -97,7 +115,7 @@ mod tests {
             second: (u8, Vec<u8>),
         ) {
             let stored = [&first, &second].map(|(number, key)| {
-                let database = Database(number % Database::COUNT as u8);
+                let database = Database(number % (Database::COUNT + Database::HIDDEN) as u8);
                 let key = Bytes::copy_from_slice(key);
                 let stored = database.encode_owned(&key);
                 assert_eq!((Database::of(&stored), Database::key(&stored)), (database, &key[..]));

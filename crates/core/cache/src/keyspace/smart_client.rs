@@ -6,7 +6,7 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, WriteOptions};
 use infinicache_host::clock;
 use infinicache_wire::{
-    MemberId, WriteId,
+    Attributes, MemberId, WriteId,
     control::{CommitReply, Located, Opened, Placed, PoolStatus},
     front::ValueReference,
     pages::{Offsets, PagedReference, Wanted},
@@ -105,7 +105,12 @@ impl Keyspace {
         write: WriteId,
         size: u64,
         options: &WriteOptions,
+        attributes: Option<&Attributes>,
     ) -> Result<CommitReply, Error> {
+        self.cache
+            .writes()
+            .set_attributes(write, size, attributes)
+            .await?;
         Ok(self.cache.commit(write, size, options).await?.into())
     }
 
@@ -207,7 +212,8 @@ impl Keyspace {
         let leased = page.as_ref().unwrap_or(found);
         let is_paged = leased.0.origin_record().is_some() || leased.0.residence.is_parked();
         let is_readable = if is_paged {
-            self.front_reads_pages && length > MAX_INLINE_BYTES
+            // The front could not name a hidden database in its requests.
+            self.front_reads_pages && length > MAX_INLINE_BYTES && !self.database().is_hidden()
         } else {
             leased.0.parts().is_none() && leased.0.chunks_left() >= leased.0.code().data()
         };
@@ -220,9 +226,12 @@ impl Keyspace {
         Some(ValueReference {
             offset: range.start,
             length,
-            located: self
-                .location(found, page.as_ref(), Some(lease), true)
-                .located,
+            located: Located {
+                attributes: None,
+                ..self
+                    .location(found, page.as_ref(), Some(lease), true)
+                    .located
+            },
             paged: is_paged.then(|| PagedReference {
                 database: Database::of(object.key()).number(),
                 key: Database::key(object.key()).to_vec(),
@@ -271,6 +280,7 @@ impl Keyspace {
             lease,
             parked: record.is_some(),
             record: record.map(Box::new),
+            attributes: found.0.attributes().cloned(),
             level: holder.level(),
             members,
             routes,

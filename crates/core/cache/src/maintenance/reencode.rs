@@ -7,7 +7,6 @@ use std::{future::ready, sync::Weak, time::Duration};
 use futures_util::{StreamExt, stream};
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{backoff::Backoff, clock, task};
-use infinicache_membership::label;
 use infinicache_wire::{NodeClass, footprint};
 use tokio::time;
 use tracing::debug;
@@ -166,7 +165,7 @@ fn survey(cache: &Cache, percent: u64) -> Survey {
         };
         widest = widest.max(object.code().width());
         has_outdated = has_outdated || codes.is_outdated(&object);
-        let (size, label) = (object.stored_size(), label::length(object.key()));
+        let (size, label) = (object.stored_size(), object.label_length());
         for (width, total) in &mut steps {
             let code = within(full, *width);
             let geometry = Geometry::new(size, code);

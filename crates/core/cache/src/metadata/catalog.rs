@@ -7,6 +7,8 @@
 //! - [`object`]: one object, which outlives its key while it is being read;
 //! - [`expiration`], `reference_bit`, `residence`: an object's expiry time, last use and location;
 //! - `ring`: indexes objects by last use, expiry time and tenant;
+//! - [`label_attributes`]: the attributes that an object is stored with;
+//! - `ordered` and [`listing`]: index and list keys in byte order;
 //! - `tally`: key and byte counts;
 //! - [`flushes`]: hides flushed objects until they are deleted;
 //! - [`victims`]: chooses the objects to evict, and [`shortfall`] tracks the bytes still needed.
@@ -15,7 +17,10 @@ pub(crate) mod expiration;
 #[cfg(test)]
 pub(crate) mod fixture;
 pub(crate) mod flushes;
+pub(crate) mod label_attributes;
+pub(crate) mod listing;
 pub(crate) mod object;
+mod ordered;
 mod reference_bit;
 mod residence;
 mod ring;
@@ -29,11 +34,12 @@ use std::{
 };
 
 use dashmap::Entry;
-use infinicache_host::{fail_point, hash::DashMap};
+use infinicache_host::{fail_point, hash::DashMap, task};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{
     flushes::{Flush, Flushes},
+    listing::Listing,
     object::ByKey,
     ring::Ring,
     victims::{EvictionClass, NotEnough, Wanted},
@@ -95,9 +101,12 @@ impl Catalog {
         let mut ring = self.ring();
         let flush = Arc::new(ring.is_tracked(prefix).then(flush)?);
         self.removals.remove(flush.version);
-        ring.begin_flush(flush.clone());
+        let unlisted = ring.begin_flush(flush.clone());
         let result = then();
         drop(ring);
+        if !unlisted.is_empty() {
+            drop(task::spawn_blocking(move || drop(unlisted)));
+        }
         let is_flushed = |key: &[u8]| self.peek(key).is_some_and(|it| self.is_flushed(&it));
         self.key_changes.change_watched(is_flushed);
         Some((flush, result))
@@ -358,7 +367,7 @@ impl Catalog {
     /// Returns the number of unexpired keys in a namespace.
     pub(crate) fn count_live(&self, keys: &Namespace, now_ms: u64) -> u64 {
         let ring = self.ring();
-        let all = ring.tally(&keys.prefix).databases[usize::from(keys.database.number())].keys;
+        let all = ring.tally(&keys.prefix).keys_in(keys.database);
         all - ring.count_expired(keys, now_ms)
     }
 
@@ -374,6 +383,14 @@ impl Catalog {
         count: usize,
     ) -> (Vec<Arc<Object>>, Option<usize>) {
         self.ring().walk(prefix, from, count)
+    }
+
+    /// Runs one short step of `listing`.
+    pub(crate) fn advance(&self, listing: &mut Listing, now_ms: u64) {
+        let mut ring = self.ring();
+        ring.advance(listing, now_ms);
+        // The caller locks again at once, which could starve changes.
+        MutexGuard::unlock_fair(ring);
     }
 
     /// Returns the number of slots, including free ones.

@@ -16,7 +16,7 @@ use std::sync::{
 use infinicache_host::hash::DashMap;
 use parking_lot::RwLock;
 
-use crate::keys::tenant::Prefix;
+use crate::keys::{database::Database, tenant::Prefix};
 
 tokio::task_local! {
     /// The author of the command that this task runs, if a listener needs it.
@@ -143,9 +143,10 @@ impl KeyChanges {
     }
 
     /// Reports a change to a key. Must be called after the change is visible to readers.
+    /// Changes in hidden databases are not reported.
     pub fn changed(&self, key: &[u8], change: Change) {
         fence(SeqCst);
-        if self.0.interested.load(Relaxed) > 0 {
+        if self.0.interested.load(Relaxed) > 0 && !Database::of(key).is_hidden() {
             self.announce(key, change);
         }
     }

@@ -13,7 +13,10 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_pages::PageError;
-use infinicache_wire::pages::{MAX_OBJECT_BYTES, Record};
+use infinicache_wire::{
+    Attributes,
+    pages::{MAX_OBJECT_BYTES, Record},
+};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::keys::page_key::{self, UNKNOWN_SIZE};
@@ -58,6 +61,8 @@ pub(crate) struct RecordState {
     pub(crate) expires_at: Option<u64>,
     /// True if this leader has had a head for it, so it is known not to have been deleted.
     pub(crate) is_confirmed: bool,
+    /// The attributes that each new head gets. `None` if no head of it was recovered.
+    pub(crate) attributes: Option<Attributes>,
     /// True while the origin fails to revalidate it.
     pub(crate) is_origin_failing: bool,
 }

@@ -179,6 +179,7 @@ async fn back_up(
     // Older versions must be deleted first: once this one is parked, nothing on the nodes would
     // hide them from recovery.
     cache.deletes().until_cleared(key).await?;
+    let backup = backup.with_attributes(object.stored_attributes().cloned());
     metadata.catalog.while_current(&object, || {
         backup.record(key, object.version(), object.expiration().entry());
         object.residence.set_backup(Arc::new(backup));

@@ -34,6 +34,7 @@ pub(super) fn detached(cache: &Cache, record: &Arc<OriginRecord>) -> ObjectRef {
         Expiration::new(cache.metadata().default_expiry(&record.key), 0),
         cache.reclaimer().clone(),
     );
+    let head = head.with_attributes(record.state().attributes.clone());
     ObjectRef(head.with_content(Some(Content::Pages(record.clone()))))
 }
 

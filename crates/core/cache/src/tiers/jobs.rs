@@ -116,7 +116,7 @@ impl Jobs {
             tokio::task::yield_now().await;
         }
         for job @ (prefix, policy) in &jobs {
-            let keys = metadata.catalog.tally(prefix).keys();
+            let keys = metadata.catalog.tally(prefix).keys_with_hidden();
             if policy.has_ended(metadata.now()) {
                 if keys > 0 && self.retry_at <= Some(clock::now()) {
                     self.end(prefix, keys).await;

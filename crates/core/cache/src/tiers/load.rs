@@ -56,8 +56,7 @@ fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
     catalog.reserve(index.entries.len().saturating_sub(catalog.len()));
     let mut pages = Vec::new();
     for (key, entry) in index.entries {
-        let backup = Arc::new(Backup::recovered(log, entry.blob));
-        let size = backup.size();
+        let (size, backup) = (entry.blob.size, Backup::recovered(log, entry.blob));
         merge_entry(cache, &key, entry, backup);
         pages.extend(is_page(&key).then_some((key, size)));
     }
@@ -67,9 +66,15 @@ fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
 
 /// Merges one log entry into the catalog. The newer version wins: if the nodes and the log differ,
 /// a change was in progress that no client has seen acknowledged.
-fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Arc<Backup>) {
+fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
     let catalog = &cache.metadata().catalog;
     let on_nodes = catalog.peek(key).filter(|it| it.version() >= entry.version);
+    // The checkpoint of an earlier release has no attributes.
+    let attributes = match &on_nodes {
+        Some(object) if object.version() == entry.version => object.stored_attributes().cloned(),
+        _ => entry.attributes,
+    };
+    let backup = Arc::new(backup.with_attributes(attributes.clone()));
     if let Some(object) = &on_nodes {
         if object.version() > entry.version {
             return backup.withdraw(key, entry.version);
@@ -95,7 +100,8 @@ fn merge_entry(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Arc<Backup>
         Some(backup),
         expiry.into(),
         reclaimer,
-    );
+    )
+    .with_attributes(attributes);
     parked.reference_bit().rank_by_write(entry.version);
     if let Some(earlier) = catalog.insert(parked) {
         cache.deletes().delete_in_background(&earlier, "replaced");

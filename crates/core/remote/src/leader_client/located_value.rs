@@ -53,7 +53,7 @@ impl LeaderClient {
             wanted: None,
         };
         let commands: Vec<_> = keys.into_iter().map(peek).collect();
-        let replies = self.0.control.query_each(&commands).await?;
+        let replies = self.control().query_each(&commands).await?;
         let found = |located| LocatedValue::new(self.clone(), located, None);
         let replies = replies.into_iter();
         Ok(replies.map(|it| it?.map(found).transpose()).collect())
@@ -72,7 +72,7 @@ impl LeaderClient {
             peek,
             wanted: None,
         };
-        let located = self.0.control.query_with_owner(&locate).await?;
+        let located = self.control().query_with_owner(&locate).await?;
         let found = |(located, owner)| LocatedValue::new(self.clone(), located, Some(owner));
         located.map(found).transpose()
     }

@@ -10,19 +10,19 @@ use infinicache_engine::{
 use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{clock, task};
 use infinicache_wire::{
-    MemberId, WriteId,
+    Attributes, MemberId, WriteId,
     control::{CommitReply, ControlCommand, Opened, Placed, PoolStatus},
     token::Permission,
 };
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use super::{LeaderClient, located_value::LocatedValue};
+use super::{LeaderClient, OpenWrite, located_value::LocatedValue};
 use crate::{
     connection::Owner,
     control::Repeat,
     direct::{Direct, Routed},
-    error_reply::document,
+    error_reply::{document, is_syntax_error, leader_too_old},
     pool_status::propose,
     relay::Relayed,
 };
@@ -31,9 +31,36 @@ use crate::{
 const PRESUMED_DATA: usize = 10;
 
 impl LeaderClient {
+    /// Makes the commit of an open write store `attributes` with the value. The commit fails with
+    /// [`Error::Refused`] if the leader is too old for that.
+    pub fn set_attributes(&self, write: WriteId, attributes: Attributes) {
+        if let Some(open) = self.0.writes.lock().get_mut(&write) {
+            open.attributes = attributes.non_empty();
+        }
+    }
+
+    /// Returns the command that commits `write` with its attributes.
+    pub(crate) fn commit_command(
+        &self,
+        write: WriteId,
+        size: u64,
+        terms: WriteOptions,
+    ) -> ControlCommand {
+        ControlCommand::Commit {
+            write,
+            size,
+            terms,
+            attributes: self.attributes_of(write),
+        }
+    }
+
+    fn attributes_of(&self, write: WriteId) -> Option<Attributes> {
+        self.0.writes.lock().get(&write)?.attributes.clone()
+    }
+
     /// Drops the routes of a write that sends no more units, and returns its connection guard.
     pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
-        self.0.writes.lock().remove(&write).map(|(owner, _)| owner)
+        self.0.writes.lock().remove(&write).map(|it| it.owner)
     }
 
     /// Opens a write for each key and size, in one round trip. This runs to completion even if the
@@ -75,7 +102,7 @@ impl LeaderClient {
         size: Option<u64>,
         blind: bool,
     ) -> ControlCommand {
-        self.0.recent.remove(&key);
+        self.recent().remove(&key);
         let seed = self.0.seed.fetch_add(1, Relaxed);
         let is_slow = |member| self.0.latencies.is_slow(member, clock::now());
         ControlCommand::Open {
@@ -96,7 +123,12 @@ impl LeaderClient {
         let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
         let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
         let routes = self.direct().map(register);
-        self.0.writes.lock().insert(write, (owner, routes));
+        let open = OpenWrite {
+            owner,
+            _routes: routes,
+            attributes: None,
+        };
+        self.0.writes.lock().insert(write, open);
         // Only unknown members imply a stale status. An overwrite may ignore the proposal.
         let is_known = |id: &MemberId| {
             view.iter()
@@ -116,15 +148,21 @@ impl LeaderClient {
     pub(crate) fn on_commit_reply(
         &self,
         write: WriteId,
-        reply: CommitReply,
-    ) -> CommitOutcome<LocatedValue> {
+        reply: Result<CommitReply, Error>,
+    ) -> Result<CommitOutcome<LocatedValue>, Error> {
+        let reply = match reply {
+            Err(error) if is_syntax_error(&error) && self.attributes_of(write).is_some() => {
+                return Err(leader_too_old("store attributes"));
+            }
+            reply => reply?,
+        };
         if let CommitReply::Stored { version } = reply {
             self.observe(version);
         }
         if !matches!(reply, CommitReply::Incomplete { .. }) {
             self.finish_sending(write);
         }
-        reply.into()
+        Ok(reply.into())
     }
 }
 
@@ -175,7 +213,7 @@ impl Pool for LeaderClient {
 
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         let reserve = ControlCommand::Reserve { write, bytes };
-        let reserved = self.0.control.query_number(&reserve).await?;
+        let reserved = self.control().query_number(&reserve).await?;
         Ok(reserved.max(bytes))
     }
 
@@ -186,7 +224,7 @@ impl Pool for LeaderClient {
             index,
             direct: self.0.direct.is_some(),
         };
-        let mut placed: Placed = self.0.control.query(&replace).await?;
+        let mut placed: Placed = self.control().query(&replace).await?;
         if let (Some(direct), Some(route)) = (&self.0.direct, placed.route.take()) {
             direct.add_route(write, Permission::Put, route);
         }
@@ -199,10 +237,8 @@ impl Pool for LeaderClient {
         size: u64,
         terms: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
-        let terms = *terms;
-        let commit = ControlCommand::Commit { write, size, terms };
-        let reply = self.0.control.query(&commit).await?;
-        Ok(self.on_commit_reply(write, reply))
+        let commit = self.commit_command(write, size, *terms);
+        self.on_commit_reply(write, self.control().query(&commit).await)
     }
 
     fn abort(&self, write: WriteId) {

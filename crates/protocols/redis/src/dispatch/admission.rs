@@ -17,6 +17,7 @@ use crate::{
     acl::{accounts::Refusal, demand::AccessRequest, denials::DeniedAction, selector::Denied},
     commands::connection::client::list,
     error_reply::ErrorReply,
+    native::hidden,
     session::{Client, RedisSession, ServerContext},
     table::spec::{Spec, TransactionVerb, Verb, arity_allows},
 };
@@ -52,6 +53,8 @@ pub(crate) enum Rejection {
     Unauthenticated,
     /// The client's front has replaced the command with an error.
     ByFront,
+    /// The command is not allowed in a hidden database.
+    Hidden,
     /// The user's ACL rules forbid the command.
     Denied(Denied),
 }
@@ -84,6 +87,9 @@ pub(crate) fn authorize(client: &Client, spec: &Spec, args: &[Bytes]) -> Result<
     if spec.verb == Verb::Refuse && args.len() > 1 {
         return Err(Rejection::ByFront);
     }
+    if client.is_hidden && !hidden::allows(spec.verb) {
+        return Err(Rejection::Hidden);
+    }
     client.account.check(args).map_err(|refusal| match refusal {
         Refusal::Removed => Rejection::Unauthenticated,
         Refusal::Denied(denied) => Rejection::Denied(denied),
@@ -106,6 +112,7 @@ pub(crate) fn enforce(
         Ok(()) => return Ok(()),
         Err(Rejection::Unauthenticated) => return Err(ErrorReply::NO_AUTH),
         Err(Rejection::ByFront) => return Err(ErrorReply::quoting(&args[1][..])),
+        Err(Rejection::Hidden) => return Err(hidden::NOT_ALLOWED),
         Err(Rejection::Denied(denied)) => denied,
     };
     let (reason, object) = match denied {

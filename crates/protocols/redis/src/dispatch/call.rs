@@ -18,7 +18,7 @@ use crate::{
     },
     error_reply::ErrorReply,
     forwarded,
-    native::command as smart,
+    native::{command as smart, hidden},
     session::{
         Client, RedisSession, ServerContext,
         presence::Presence,
@@ -46,6 +46,11 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
     let is_fetch = || args[0].eq_ignore_ascii_case(control::Verb::Fetch.name().as_bytes());
     if matches!(verb, Verb::Smart(_)) && !is_pool_process && is_fetch() {
         return Err(ErrorReply::text("NOPERM IC.FETCH requires the pool secret"));
+    }
+    if matches!(verb, Verb::Smart(_)) && !is_pool_process && hidden::selects_mirrors(args) {
+        return Err(ErrorReply::text(
+            "NOPERM this database requires the pool secret",
+        ));
     }
     let call = Call {
         state: &session.state,
@@ -127,6 +132,7 @@ impl Call<'_> {
             Verb::SlowLog => slow_log::run(&state.slow_log, args)?.into(),
             Verb::Smart(_) => {
                 let (frame, flow) = smart::run(keyspace, owned, args).await?;
+                client.is_hidden = keyspace.database().is_hidden();
                 return Ok((frame.into(), flow));
             }
             // `UNWATCH` inside a transaction is a no-op, because `EXEC` has already unwatched all

@@ -59,6 +59,10 @@ impl<R, W> RedisSession<R, W> {
 /// Returns the commands that restore a session, or `None` if it cannot be restored.
 pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
     let (client, presence) = (&session.client, &session.presence);
+    // An older leader would not select the hidden database, and run the commands in database 0.
+    if client.is_hidden {
+        return None;
+    }
     let mut description = Description::default();
     let changes = session
         .state

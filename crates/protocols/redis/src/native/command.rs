@@ -2,7 +2,7 @@
 //! their syntax, and [`super::control`] runs them.
 
 use bytes::Bytes;
-use infinicache_cache::{ConnectionResources, Keyspace};
+use infinicache_cache::{ConnectionResources, Database, Keyspace};
 use infinicache_wire::control::{CommandError, ControlCommand};
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -16,7 +16,7 @@ use crate::{
 
 /// Parses and runs an `IC.*` command. `IC.LINK` hands the connection to the relay.
 pub(crate) async fn run(
-    keyspace: &Keyspace,
+    keyspace: &mut Keyspace,
     owned: &mut ConnectionResources,
     args: &[Bytes],
 ) -> Result<(BytesFrame, Flow), ErrorReply> {
@@ -30,6 +30,9 @@ pub(crate) async fn run(
         }
         ControlCommand::Commit { terms, .. } => {
             *terms = with_absolute_expiry(*terms, keyspace.now())?;
+        }
+        ControlCommand::Select(database) => {
+            *keyspace = keyspace.select(Database::hidden(*database))
         }
         ControlCommand::Link => {
             return Ok((ok(), Flow::Takeover));
@@ -47,6 +50,7 @@ impl From<CommandError> for ErrorReply {
         match error {
             CommandError::InvalidWriteId => Self::text("ERR invalid write ID"),
             CommandError::Options(error) => error.into(),
+            CommandError::Attributes(error) => Self::quoting(format!("ERR {error}")),
             // Dispatch has already checked the name and arity against the command table.
             CommandError::Unknown | CommandError::Arity => Self::SYNTAX,
         }

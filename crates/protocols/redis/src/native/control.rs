@@ -46,8 +46,14 @@ pub(crate) async fn run(
             index,
             direct,
         } => document(&keyspace.replace_member(write, index, direct).await?),
-        ControlCommand::Commit { write, size, terms } => {
-            document(&keyspace.commit_write(write, size, &terms).await?)
+        ControlCommand::Commit {
+            write,
+            size,
+            terms,
+            attributes,
+        } => {
+            let committing = keyspace.commit_write(write, size, &terms, attributes.as_ref());
+            document(&committing.await?)
         }
         ControlCommand::Abort { write } => {
             keyspace.abort_write(write);
@@ -69,6 +75,9 @@ pub(crate) async fn run(
             document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
+        ControlCommand::Keys(request) => Ok(BytesFrame::BulkString(
+            keyspace.list_keys(&request).await?.encode(),
+        )),
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);
             ok()
@@ -77,8 +86,8 @@ pub(crate) async fn run(
             owned.release_one_of(write);
             ok()
         }
-        // The relay takes over the connection after this reply.
-        ControlCommand::Link => ok(),
+        // The caller has selected the database, or hands the connection to the relay.
+        ControlCommand::Select(_) | ControlCommand::Link => ok(),
     }
 }
 

@@ -60,7 +60,9 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             peer: &self.client.peer,
             name: &self.client.name,
         };
-        self.state.slow_log.record(args, count, elapsed, sender);
+        if !self.client.is_hidden {
+            self.state.slow_log.record(args, count, elapsed, sender);
+        }
         self.state.latency.record(spec, elapsed);
     }
 

@@ -6,7 +6,7 @@ use std::mem;
 
 use bytes::Bytes;
 use infinicache_connection::{Input, Output};
-use infinicache_wire::{control, front};
+use infinicache_wire::{HiddenDatabase, control, front};
 
 use super::RedisSession;
 use crate::{acl::accounts::Account, table::spec::Topic};
@@ -42,11 +42,13 @@ fn is_revoked<R, W>(session: &mut RedisSession<R, W>) -> bool {
         let address = vec![Bytes::new()];
         !may(&link.account, &[front::COMMAND], address)
     });
+    let select_hidden = [control::Verb::Select.name(), HiddenDatabase::Uploads.name()];
     account.is_removed()
         || has_lost_topic
         || has_lost_front
         || presence.is_monitor && is_denied(&["MONITOR"], Vec::new())
         || presence.tracking.is_some() && is_denied(&["CLIENT", "TRACKING", "ON"], Vec::new())
+        || session.client.is_hidden && is_denied(&select_hidden, Vec::new())
         || has_transfers && is_denied(&[control::Verb::Link.name()], Vec::new())
 }
 

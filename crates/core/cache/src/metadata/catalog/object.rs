@@ -18,11 +18,16 @@ use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
 use infinicache_tiers::Backup;
-use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
+use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
-use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Residence};
+use super::{
+    expiration::Expiration,
+    label_attributes::{label_length, stored_attributes},
+    reference_bit::ReferenceBit,
+    residence::Residence,
+};
 use crate::{
     keys::{database::Database, page_key},
     metadata::{origin_record::OriginRecord, parts::Parts},
@@ -78,6 +83,7 @@ pub(crate) struct Object {
     pub(crate) residence: Residence,
     /// The objects that hold the data, if this is a head.
     content: Option<Box<Content>>,
+    attributes: Option<Attributes>,
     dead: AtomicBool,
     reclaimer: Arc<dyn ChunkReclaimer>,
 }
@@ -102,6 +108,7 @@ impl Object {
             reference_bit: ReferenceBit::new(),
             residence: Residence::default(),
             content: None,
+            attributes: None,
             dead: AtomicBool::new(false),
             slot: AtomicU32::new(u32::MAX),
             reclaimer,
@@ -124,7 +131,7 @@ impl Object {
             reclaimer,
         );
         object.reference_bit.rank_by_write(object.version);
-        object
+        object.with_attributes(recovered.attributes)
     }
 
     /// Creates an object whose data is outside the pool. Without a backup, it is empty.
@@ -185,6 +192,34 @@ impl Object {
         self
     }
 
+    /// Gives a new object its attributes.
+    pub(crate) fn with_attributes(
+        mut self: Arc<Self>,
+        attributes: Option<Attributes>,
+    ) -> Arc<Self> {
+        if let Some(attributes) = attributes.and_then(Attributes::non_empty) {
+            Arc::get_mut(&mut self)
+                .expect("a new object is not shared")
+                .attributes = Some(attributes);
+        }
+        self
+    }
+
+    /// Returns the attributes, unless there are none.
+    pub(crate) fn attributes(&self) -> Option<&Attributes> {
+        self.attributes.as_ref()
+    }
+
+    /// Returns the attributes for its labels and the log.
+    pub(crate) fn stored_attributes(&self) -> Option<&Attributes> {
+        stored_attributes(&self.key, self.attributes())
+    }
+
+    /// Returns the length of its labels in bytes.
+    pub(crate) fn label_length(&self) -> usize {
+        label_length(&self.key, self.attributes())
+    }
+
     /// Returns the data of the value if this is a head.
     pub(crate) fn content(&self) -> Option<&Content> {
         // Checking the size first keeps ordinary reads within the first two cache lines.
@@ -228,7 +263,7 @@ impl Object {
     /// Returns the bytes of node memory that a chunk uses.
     pub(crate) fn footprint(&self, index: usize) -> u64 {
         let (bytes, unit) = (self.geometry.chunk_len(index), self.geometry.unit());
-        infinicache_wire::footprint(bytes, unit as u64, label::length(&self.key))
+        infinicache_wire::footprint(bytes, unit as u64, self.label_length())
     }
 
     /// Returns the layout of the object's chunks.

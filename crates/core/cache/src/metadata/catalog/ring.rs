@@ -17,7 +17,9 @@ pub(crate) use self::recency::Scope;
 use self::recency::{ColdestFirst, Queue, Step};
 use super::{
     flushes::{Flush, Flushes},
+    listing::{Listing, STEP},
     object::Object,
+    ordered::{OrderedKeys, SlotsByKey},
     tally::Tally,
 };
 use crate::keys::{
@@ -37,6 +39,7 @@ pub(super) struct Ring {
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
     tenants: PerTenant<TenantIndex>,
+    ordered: OrderedKeys,
     pub(super) flushes: Arc<Flushes>,
     /// The number of objects that `flushes` cover.
     pub(super) flushed: u64,
@@ -59,6 +62,7 @@ impl Ring {
         });
         self.slots[slot as usize] = Some(object.clone());
         object.slot.store(slot, Relaxed);
+        self.ordered.set(object, slot);
         self.index(object, slot);
     }
 
@@ -66,6 +70,11 @@ impl Ring {
         let Some(slot) = self.slot_of(object) else {
             return;
         };
+        self.ordered.remove(object, slot);
+        self.vacate(object, slot);
+    }
+
+    fn vacate(&mut self, object: &Object, slot: u32) {
         self.slots[slot as usize] = None;
         self.free.push(slot);
         self.unindex(object, slot);
@@ -76,7 +85,8 @@ impl Ring {
         let (Some(from), Some(to)) = (self.slot_of(object), self.slot_of(previous)) else {
             return self.remove(previous);
         };
-        self.remove(previous);
+        self.ordered.set(object, to);
+        self.vacate(previous, to);
         self.unindex(object, from);
         self.free.pop();
         self.slots.swap(from as usize, to as usize);
@@ -91,6 +101,8 @@ impl Ring {
         };
         self.unindex(object, slot);
         object.expiration().set(at_ms);
+        // A listing may have dropped the key as expired.
+        self.ordered.set(object, slot);
         self.index(object, slot);
     }
 
@@ -132,11 +144,11 @@ impl Ring {
     }
 
     /// Starts a flush that covers every object in its scope. Takes time proportional to the number
-    /// of tenants, not of objects.
-    pub(super) fn begin_flush(&mut self, flush: Arc<Flush>) {
+    /// of tenants, not of objects. Returns the ordered keys that are no longer needed.
+    pub(super) fn begin_flush(&mut self, flush: Arc<Flush>) -> Vec<SlotsByKey> {
         let (prefix, database) = (&flush.scope.prefix, flush.scope.database);
         let flushed = self.tally(prefix).only(database);
-        self.flushed += flushed.keys();
+        self.flushed += flushed.keys_with_hidden();
         self.tally.subtract_keys(&flushed);
         for (tenant, TenantIndex { tally, .. }) in self.tenants.iter_mut() {
             if tenant.overlaps(prefix) {
@@ -149,7 +161,21 @@ impl Ring {
                 tally.subtract_keys(&removed);
             }
         }
+        let unlisted = self.ordered.flush(&flush.scope);
         self.flushes.change(|all| all.push(flush));
+        unlisted
+    }
+
+    /// Runs one step of `listing`, or of indexing its prefix.
+    pub(super) fn advance(&mut self, listing: &mut Listing, now_ms: u64) {
+        let live = |slot: u32| {
+            let object = self.slots[slot as usize].as_deref();
+            object.filter(|it| !it.expiration().is_expired(now_ms) && !self.flushes.cover(it))
+        };
+        let (database, prefix) = (listing.database, listing.prefix());
+        if let Some(slots) = self.ordered.prepare(database, prefix, &self.slots, STEP) {
+            listing.step(slots, live);
+        }
     }
 
     fn enqueue(&mut self, object: &Object, slot: u32) {

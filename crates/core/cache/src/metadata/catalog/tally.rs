@@ -8,6 +8,8 @@ use crate::keys::database::Database;
 pub struct Tally {
     /// Key counts, indexed by database number.
     pub databases: [KeyCount; Database::COUNT],
+    /// The key counts of the hidden databases.
+    pub(crate) hidden: [KeyCount; Database::HIDDEN],
     /// The total size of the values on nodes, in bytes.
     pub bytes: u64,
     /// The number of objects on nodes, including internal and flushed ones.
@@ -30,9 +32,26 @@ pub struct KeyCount {
 }
 
 impl Tally {
-    /// Returns the number of keys in all databases.
+    /// Returns the number of keys in all databases that clients can select.
     pub fn keys(&self) -> u64 {
         self.databases.iter().map(|count| count.keys).sum()
+    }
+
+    /// Returns the number of keys, including those of the hidden databases.
+    pub(crate) fn keys_with_hidden(&self) -> u64 {
+        self.keys() + self.hidden.iter().map(|count| count.keys).sum::<u64>()
+    }
+
+    /// Returns the counts of all databases by number.
+    fn counts(&mut self) -> impl Iterator<Item = &mut KeyCount> {
+        self.databases.iter_mut().chain(&mut self.hidden)
+    }
+
+    /// Returns the number of keys in `database`.
+    pub(super) fn keys_in(mut self, database: Database) -> u64 {
+        self.counts()
+            .nth(database.number().into())
+            .map_or(0, |it| it.keys)
     }
 
     /// Counts an object, and its key if clients see it.
@@ -68,7 +87,7 @@ impl Tally {
 
     /// Returns a copy that counts only the keys of `database`, or of all databases for `None`.
     pub(crate) fn only(mut self, database: Option<Database>) -> Self {
-        for (number, count) in (0..).zip(&mut self.databases) {
+        for (number, count) in (0..).zip(self.counts()) {
             if database.is_some_and(|it| it.number() != number) {
                 *count = KeyCount::default();
             }
@@ -78,14 +97,21 @@ impl Tally {
 
     /// Stops counting the keys that `flushed` counts. Their bytes count until they are deleted.
     pub(super) fn subtract_keys(&mut self, flushed: &Self) {
-        for (count, flushed) in self.databases.iter_mut().zip(flushed.databases) {
+        for (count, flushed) in self
+            .counts()
+            .zip(flushed.databases.iter().chain(&flushed.hidden))
+        {
             count.keys -= flushed.keys;
             count.expiring -= flushed.expiring;
         }
     }
 
     fn database_of(&mut self, object: &Object) -> &mut KeyCount {
-        &mut self.databases[usize::from(Database::of(object.key()).number())]
+        let number = usize::from(Database::of(object.key()).number());
+        match number.checked_sub(Database::COUNT) {
+            Some(hidden) => &mut self.hidden[hidden],
+            None => &mut self.databases[number],
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Members store the key with each chunk, so the value is rewritten under the new key, with the
-//! same expiry. They copy the bytes locally. The proxy reads and resends the value only if it is
+//! same expiry and attributes. They copy the bytes locally. The proxy reads and resends the value only if it is
 //! small or the members cannot copy it.
 
 use bytes::Bytes;
@@ -133,7 +133,7 @@ fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorRep
     Ok(options)
 }
 
-/// Stores `value` under `to`, with the expiry of `from`.
+/// Stores `value` under `to`, with its attributes and the expiry of `from`.
 async fn write(
     here: &Keyspace,
     from: &Bytes,
@@ -148,6 +148,7 @@ async fn write(
         expiry: expires_at.map_or(Expiry::Never, Expiry::At),
         ..WriteOptions::default()
     };
+    let there = &there.with_attributes_of(&value);
     if let Some(upload) = there.duplicate(&value, to).await? {
         upload.commit(&options).await?;
         return Ok(());

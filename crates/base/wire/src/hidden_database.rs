@@ -1,0 +1,29 @@
+//! The databases that Redis clients cannot see.
+
+/// A database that only `IC.SELECT` gives access to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum HiddenDatabase {
+    /// The state of the S3 gateway. Requires the pool secret or a user with all keys.
+    Uploads,
+    /// The objects of mirrors. Requires the pool secret.
+    Mirrors,
+}
+
+impl HiddenDatabase {
+    /// All hidden databases. Stored keys depend on the order.
+    pub const ALL: [Self; 2] = [Self::Uploads, Self::Mirrors];
+
+    /// Returns the argument of `IC.SELECT`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Uploads => "UPLOADS",
+            Self::Mirrors => "MIRRORS",
+        }
+    }
+
+    /// Looks up a database by name, ignoring case.
+    pub fn named(name: &[u8]) -> Option<Self> {
+        let is = |it: &Self| name.eq_ignore_ascii_case(it.name().as_bytes());
+        Self::ALL.into_iter().find(is)
+    }
+}

@@ -1,0 +1,30 @@
+//! Lists keys in byte order.
+
+use infinicache_engine::Error;
+use infinicache_wire::listing::{ListPage, ListRequest};
+
+use super::Keyspace;
+use crate::metadata::catalog::listing::Listing;
+
+impl Keyspace {
+    /// Returns a page of keys. It reflects every change that was acknowledged before the call.
+    ///
+    /// # Cancellation
+    ///
+    /// Cancelling this call is safe. A later call continues to index the prefix.
+    pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
+        Ok(self.list_catalog(request).await)
+    }
+
+    async fn list_catalog(&self, request: &ListRequest) -> ListPage {
+        let (metadata, mut listing) = (self.cache.metadata(), Listing::new(&self.keys, request));
+        loop {
+            metadata.catalog.advance(&mut listing, metadata.now_ms());
+            if listing.is_complete() {
+                return listing.finish();
+            }
+            // Other clients and heartbeats share this thread.
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Lists keys in byte order.
+
+use infinicache_engine::Error;
+use infinicache_wire::{
+    control::ControlCommand,
+    listing::{ListPage, ListRequest},
+};
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    control::Repeat,
+    error_reply::{explain_unknown_command, unexpected},
+    leader_client::LeaderClient,
+};
+
+impl LeaderClient {
+    /// Returns a page of keys. It reflects every write and delete that was acknowledged before the
+    /// call, and any leader can continue the listing.
+    ///
+    /// The first listing of a prefix at a leader takes time proportional to the number of all keys.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Refused`] if the user may not read all keys, or the leader is too old.
+    pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
+        let command = ControlCommand::Keys(Box::new(request.clone())).encode();
+        match self.control().request(Repeat::Harmless, command).await {
+            Ok(BytesFrame::BulkString(page)) => ListPage::decode(page)
+                .ok_or_else(|| Error::Protocol("malformed page of keys".into())),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(explain_unknown_command(error, "list keys in order")),
+        }
+    }
+}
