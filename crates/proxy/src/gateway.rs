@@ -17,6 +17,7 @@ use futures_util::{
 use infinicache_cache::Policies;
 use infinicache_daemon::exposition;
 use infinicache_http::{Handler, HttpMetrics, ServerOptions, Store};
+use infinicache_mirror::MirrorOptions;
 use infinicache_remote::LeaderClient;
 use infinicache_s3::S3Options;
 use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
@@ -38,6 +39,10 @@ pub struct GatewayOptions {
     /// The S3 gateway.
     #[command(flatten)]
     pub s3: S3Options,
+
+    /// The mirrors.
+    #[command(flatten)]
+    pub mirror: MirrorOptions,
 }
 
 /// The listeners of the HTTP ports. A list is empty if its port is not enabled.
@@ -76,7 +81,17 @@ impl GatewayMetrics {
 impl GatewayOptions {
     /// Returns whether any HTTP port is opened.
     pub fn is_enabled(&self) -> bool {
-        self.s3.is_enabled()
+        self.s3.is_enabled() || self.mirror.is_enabled()
+    }
+
+    /// Validates the options, for a cache that has a password or users if `requires_login`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an option is invalid, or names a file that cannot be read.
+    pub fn check(&self, requires_login: bool) -> anyhow::Result<()> {
+        self.s3.check(requires_login)?;
+        Ok(self.mirror.check()?)
     }
 
     /// Binds the enabled ports on `ip`. With `tls`, they also serve HTTPS.
@@ -102,6 +117,11 @@ impl GatewayOptions {
         let mut ports = GatewayPorts::default();
         if self.s3.is_enabled() {
             ports.s3.push(bind(self.s3.s3_port, "--s3-port").await?);
+        }
+        if self.mirror.is_enabled() {
+            ports
+                .mirror
+                .push(bind(self.mirror.mirror_port, "--mirror-port").await?);
         }
         Ok(ports)
     }

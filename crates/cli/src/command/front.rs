@@ -4,15 +4,18 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Args;
+use futures_util::future::join;
 use infinicache_cache::{OriginOptions, Policies};
 use infinicache_daemon::{SecretSource, follow, memory, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
-use futures_util::future::join;
-use infinicache_proxy::{config::HotCacheOptions, gateway::{Gateway, GatewayContext, GatewayOptions}};
-use tokio_util::sync::CancellationToken;
+use infinicache_proxy::{
+    config::HotCacheOptions,
+    gateway::{Gateway, GatewayContext, GatewayOptions},
+};
 use infinicache_socket::Keepalive;
 use tokio::runtime::Builder;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::connect::{Servers, positive_duration};
@@ -68,12 +71,15 @@ impl Front {
         runtime.block_on(async {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
-            self.gateway.s3.check(false)?;
+            self.gateway.check(false)?;
             let (hot_cache, failover_wait) = (self.hot_cache.create(), self.failover_wait);
             let (first, probe, reach) = self.servers.pool(secret.clone(), hot_cache.clone())?;
-            let leader =
-                self.servers
-                    .gateway_client(first.clone(), secret.clone(), hot_cache, failover_wait)?;
+            let leader = self.servers.gateway_client(
+                first.clone(),
+                secret.clone(),
+                hot_cache,
+                failover_wait,
+            )?;
             let has_secret = secret.is_some();
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
@@ -84,16 +90,20 @@ impl Front {
                     "--policy-file requires the pool secret, so the proxy fetches for this front"
                 );
             }
-            let policies = self
-                .policy_file
-                .filter(|_| has_secret)
-                .map(|file| Policies::load_origins(file, self.origins));
+            let (file, buckets) = (
+                self.policy_file.filter(|_| has_secret),
+                self.gateway.s3.policies(),
+            );
+            let policies = (file.is_some() || !buckets.is_empty())
+                .then(|| Policies::load_origins_with(file, &buckets, self.origins.clone()));
             let policies = policies.transpose()?;
             if let Some(policies) = policies.clone() {
                 task::spawn(follow("policies", move || policies.refresh(), |_| ()));
             }
             let listener = infinicache_socket::listen(self.listen, Keepalive::INTERNAL).await?;
-            let ports = self.gateway.bind(self.listen.ip(), Keepalive::INTERNAL, None);
+            let ports = self
+                .gateway
+                .bind(self.listen.ip(), Keepalive::INTERNAL, None);
             let context = GatewayContext {
                 leader,
                 failover_wait,
@@ -107,7 +117,7 @@ impl Front {
             let options = FrontOptions {
                 failover_wait: self.failover_wait,
                 has_secret,
-                origins: policies.map(|it| it as _),
+                origins: policies.filter(|_| has_secret).map(|it| it as _),
                 ..FrontOptions::default()
             };
             let listeners = vec![Arc::new(listener).into()];

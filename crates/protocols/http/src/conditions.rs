@@ -115,7 +115,8 @@ mod tests {
             (&[("if-modified-since", same)], NotModified),
             (&[("if-modified-since", before)], Met),
         ] {
-            let parse = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+            let parse =
+                |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
             let headers: HeaderMap = pairs.iter().map(parse).collect();
             let result = Conditions::of(&headers, "").evaluate("\"a\"", 100);
             assert_eq!(result, expected, "{pairs:?}");

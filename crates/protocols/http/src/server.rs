@@ -147,7 +147,11 @@ impl Server {
         }
     }
 
-    async fn connection(self: &Arc<Self>, stream: Stream, tls: Option<&TlsServer>) -> io::Result<()> {
+    async fn connection(
+        self: &Arc<Self>,
+        stream: Stream,
+        tls: Option<&TlsServer>,
+    ) -> io::Result<()> {
         let stop = self.stop.child_token();
         let opening = Transport::new(stream, tls, self.options.stall_timeout);
         let Some(mut transport) = stop.run_until_cancelled(opening).await.transpose()? else {

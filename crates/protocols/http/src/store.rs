@@ -18,7 +18,7 @@ use infinicache_engine::{
 use infinicache_host::{backoff::Backoff, clock, random};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
-use infinicache_wire::Version;
+use infinicache_wire::{Attributes, Version};
 use tokio::time;
 
 use crate::{
@@ -178,8 +178,13 @@ impl Uncommitted {
     /// # Errors
     ///
     /// Unless the error is [`Error::NoWrite`], the value may or may not have been stored.
-    pub async fn commit(self, terms: &WriteOptions) -> Result<Option<Version>, Error> {
+    pub async fn commit(
+        self,
+        attributes: Attributes,
+        terms: &WriteOptions,
+    ) -> Result<Option<Version>, Error> {
         let (leader, write) = (&self.leader, self.upload.write());
+        leader.set_attributes(write, attributes);
         let checkpoint = leader.checkpoint();
         let error = match self.upload.commit(terms).await {
             Ok(CommitOutcome::Stored { version, .. }) => return Ok(Some(version)),

@@ -97,10 +97,13 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<KeysById> {
         let grants = words.take_while(|it| !it.starts_with('#')).map(parse_grant);
         let grants = grants.collect::<Option<Vec<_>>>();
         let Some(grants) = grants.filter(|it| !it.is_empty()) else {
-            bail!("line {number}: expected ID, SECRET, and BUCKET:read or BUCKET:write for each bucket");
+            bail!(
+                "line {number}: expected ID, SECRET, and BUCKET:read or BUCKET:write for each bucket"
+            );
         };
         ensure!(
-            id.bytes().all(|it| it.is_ascii_graphic() && !b"/,:".contains(&it)),
+            id.bytes()
+                .all(|it| it.is_ascii_graphic() && !b"/,:".contains(&it)),
             "line {number}: an ID must be ASCII, without slashes, commas or colons"
         );
         let previous = keys.insert(id.to_owned(), Arc::new(AccessKey { secret, grants }));
@@ -148,9 +151,19 @@ mod tests {
 
     #[test]
     fn errors_name_the_line_and_no_secret() {
-        for line in ["id hunter2", "id x hunter2", "id hunter2 a:rw", "a hunter2 b:read"] {
-            let error = parse(&format!("a b c:read\n{line}")).unwrap_err().to_string();
-            assert!(error.starts_with("line 2: ") && !error.contains("hunter2"), "{error}");
+        for line in [
+            "id hunter2",
+            "id x hunter2",
+            "id hunter2 a:rw",
+            "a hunter2 b:read",
+        ] {
+            let error = parse(&format!("a b c:read\n{line}"))
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.starts_with("line 2: ") && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 

@@ -8,9 +8,6 @@ use infinicache_host::text::excerpt;
 
 use crate::{keys::KeyFile, names::is_valid_name};
 
-/// How long an origin bucket serves an object before it revalidates it, unless `ttl` is set.
-const DEFAULT_TTL: &str = "60s";
-
 /// The options of the S3 gateway.
 #[derive(Args, Clone, Debug)]
 pub struct S3Options {
@@ -153,9 +150,6 @@ impl BucketSpec {
         let mut settings = self.settings.clone();
         if let Some(origin) = &self.origin {
             settings.insert(0, format!("origin={origin}"));
-            if !settings.iter().any(|it| it.starts_with("ttl=")) {
-                settings.push(format!("ttl={DEFAULT_TTL}"));
-            }
         }
         (!settings.is_empty()).then(|| format!("{}/* {}", self.name, settings.join(" ")))
     }
@@ -209,7 +203,9 @@ impl FromStr for BucketSpec {
             is_public: false,
             settings: Vec::new(),
         };
-        fields.try_for_each(|it| spec.set(&it)).map_err(InvalidBucket)?;
+        fields
+            .try_for_each(|it| spec.set(&it))
+            .map_err(InvalidBucket)?;
         Ok(spec)
     }
 }
@@ -242,7 +238,10 @@ impl fmt::Debug for BucketSpec {
 fn fields(text: &str) -> Vec<String> {
     let is_setting = |part: &str| {
         let name = part.split_once('=').map_or("", |(name, _)| name);
-        !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphabetic() || it == b'-')
+        !name.is_empty()
+            && name
+                .bytes()
+                .all(|it| it.is_ascii_alphabetic() || it == b'-')
     };
     let mut fields = Vec::<String>::new();
     for word in text.split_whitespace() {
@@ -280,13 +279,13 @@ mod tests {
         for (spec, policy) in [
             ("scratch,public=TRUE", None),
             ("scratch, TTL=1h", Some("scratch/* ttl=1h")),
-            ("m=s3://b", Some("m/* origin=s3://b/{key} ttl=60s")),
+            ("m=s3://b", Some("m/* origin=s3://b/{key}")),
             (
                 "m=s3://b/a,b/,write=through,ttl=5",
                 Some("m/* origin=s3://b/a,b/{key} ttl=5"),
             ),
-            ("m=http://h/d?t=1", Some("m/* origin=http://h/d/{key}?t=1 ttl=60s")),
-            ("m=http://h/{key}.gz", Some("m/* origin=http://h/{key}.gz ttl=60s")),
+            ("m=http://h/d?t=1", Some("m/* origin=http://h/d/{key}?t=1")),
+            ("m=http://h/{key}.gz", Some("m/* origin=http://h/{key}.gz")),
         ] {
             let spec: BucketSpec = spec.parse().unwrap();
             assert_eq!(spec.policy().as_deref(), policy);
@@ -295,7 +294,17 @@ mod tests {
 
     #[test]
     fn invalid_buckets_are_refused() {
-        for spec in ["", "Models", "a/b", "a*", "s3://b", "a=b", "a,b", "a,write=back", "a,db=1"] {
+        for spec in [
+            "",
+            "Models",
+            "a/b",
+            "a*",
+            "s3://b",
+            "a=b",
+            "a,b",
+            "a,write=back",
+            "a,db=1",
+        ] {
             assert!(spec.parse::<BucketSpec>().is_err(), "{spec}");
         }
     }

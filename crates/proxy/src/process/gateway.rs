@@ -8,8 +8,8 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use infinicache_cache::{Cache, Policies};
-use infinicache_host::task;
 use infinicache_engine::{Budget, HotCache, Pool};
+use infinicache_host::task;
 use infinicache_http::ServerOptions;
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_wire::Secret;

@@ -90,7 +90,9 @@ impl Ports {
                 ..listener
             });
         }
-        let gateway = config.gateway.bind(config.listen.ip(), keepalive, tls.as_ref());
+        let gateway = config
+            .gateway
+            .bind(config.listen.ip(), keepalive, tls.as_ref());
         let gateway = gateway.await?;
         let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
         Ok(Self {
