@@ -215,7 +215,8 @@ impl Policies {
         Ok(true)
     }
 
-    pub(crate) fn all(&self) -> Vec<KeyPolicy> {
+    /// Returns the policies in matching order.
+    pub fn all(&self) -> Vec<KeyPolicy> {
         self.table()
             .iter()
             .map(|(policy, _)| policy.clone())

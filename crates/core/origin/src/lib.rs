@@ -73,7 +73,7 @@ pub use crate::{
     options::OriginOptions,
     origin::{Download, Origin},
     origins::{KeyOrigins, Origins},
-    template::redact_url,
+    template::{check_template, redact_url},
     write::WriteError,
 };
 #[cfg(fuzzing)]

@@ -150,6 +150,15 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
     Ok((location, naming))
 }
 
+/// Checks the syntax of an origin's template, without opening the origin.
+///
+/// # Errors
+///
+/// Fails if it is invalid.
+pub fn check_template(template: &str) -> Result<(), OriginError> {
+    parse(template).map(drop)
+}
+
 /// Parses a URL that has a host and no credentials.
 pub(crate) fn parse_url(text: &str) -> Result<Url, OriginError> {
     let url = Url::parse(text)
