@@ -179,6 +179,33 @@ pub fn is_probe(command: &str) -> bool {
     PROBES.contains(&command)
 }
 
+/// The paths of health checks on the S3 and mirror ports.
+const PROBE_PATHS: [&str; 2] = ["/healthz", "/readyz"];
+
+/// The prefixes of the `User-Agent` of health checkers.
+const PROBE_AGENTS: [&str; 7] = [
+    "kube-probe/",
+    "ELB-HealthChecker/",
+    "GoogleHC/",
+    "Envoy/HC",
+    "Blackbox Exporter/",
+    "Blackbox-Exporter/",
+    "Consul Health Check",
+];
+
+/// Returns whether an HTTP request without credentials is a health check, which does not need the
+/// cache to be awake. `target` is the path with its query.
+pub fn is_http_probe(method: &str, target: &str, user_agent: &str) -> bool {
+    // A health checker that asks for an object wants to know that it can be read.
+    let is_root = matches!(target, "/" | "*" | "/v2/");
+    match method {
+        "OPTIONS" => is_root,
+        "GET" | "HEAD" if is_root => PROBE_AGENTS.iter().any(|it| user_agent.starts_with(it)),
+        "GET" | "HEAD" => PROBE_PATHS.contains(&target),
+        _ => false,
+    }
+}
+
 /// The reason that a proxy is not serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -11,6 +11,7 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
+    http_request::HttpApi,
     login::Login,
     metrics::DoormanMetrics,
     sleeper::{Sleeper, Waking},
@@ -88,6 +89,8 @@ pub struct Door {
     lobby: Lobby,
     own: ConnectionLimit,
     host: Arc<Host>,
+    /// The API of an HTTP port, or `None` for a Redis port.
+    api: Option<HttpApi>,
 }
 
 impl fmt::Debug for Door {
@@ -97,7 +100,7 @@ impl fmt::Debug for Door {
 }
 
 impl Door {
-    /// Creates a door for the cache that `sleeper` wakes.
+    /// Creates a Redis door for the cache that `sleeper` wakes.
     pub fn new(sleeper: Arc<dyn Sleeper>, login: Login, lobby: &Lobby) -> Self {
         let host = Host {
             login: watch::Sender::new(login),
@@ -109,6 +112,15 @@ impl Door {
             lobby: lobby.clone(),
             own: ConnectionLimit::new(lobby.each),
             host: Arc::new(host),
+            api: None,
+        }
+    }
+
+    /// Creates a door for HTTP and HTTPS clients of the cache that `sleeper` wakes.
+    pub fn http(sleeper: Arc<dyn Sleeper>, api: HttpApi, lobby: &Lobby) -> Self {
+        Self {
+            api: Some(api),
+            ..Self::new(sleeper, Login::Elsewhere, lobby)
         }
     }
 
@@ -128,19 +140,26 @@ impl Door {
     fn admit(&self, mut stream: Stream) {
         let (own, all) = (self.own.clone(), self.lobby.all.clone());
         let permits = own.try_acquire().zip(all.try_acquire());
-        let host = self.host.clone();
+        let (host, api) = (self.host.clone(), self.api);
         task::spawn(async move {
             let Some(_permits) = permits else {
                 host.metrics.refused.inc();
-                if host.login.borrow() != Login::Tls {
-                    // The error fits in the socket buffer, and a failed write does not matter.
-                    let _ = stream.write_all(FULL).await;
-                }
+                let error = match api {
+                    Some(api) => api.unavailable("too many connections", true),
+                    None if host.login.borrow() == Login::Tls => return,
+                    None => FULL.to_vec(),
+                };
+                // The error fits in the socket buffer, and a failed write does not matter.
+                let _ = stream.write_all(&error).await;
                 return;
             };
             host.metrics.connections.inc();
             let is_crowded = || own.is_crowded() || all.is_crowded();
-            if let Err(error) = host.serve(stream, is_crowded).await {
+            let served = match api {
+                Some(api) => host.serve_http(stream, api, is_crowded).await,
+                None => host.serve(stream, is_crowded).await,
+            };
+            if let Err(error) = served {
                 debug!(%error, "connection failed");
             }
             host.metrics.connections.dec();
@@ -268,5 +287,83 @@ mod tests {
         let (mut upstream, _) = accept(&proxy).await;
         upstream.read_exact(&mut received).await.unwrap();
         assert_eq!(&received, b"\x16\x03\x01");
+    }
+
+    /// A cache that never wakes, and reports each attempt.
+    struct Stuck(Semaphore);
+
+    impl Sleeper for Stuck {
+        fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>> {
+            self.0.add_permits(1);
+            Box::pin(pending())
+        }
+    }
+
+    async fn open_http(sleeper: Arc<dyn Sleeper>, api: HttpApi, limit: u32) -> SocketAddr {
+        let (listener, address) = bind().await;
+        let door = Door::http(sleeper, api, &Lobby::new(limit, limit));
+        task::spawn(async move { door.open(&listener).await });
+        address
+    }
+
+    #[tokio::test]
+    async fn only_http_requests_wake_the_cache() {
+        let cache = Arc::new(Stuck(Semaphore::new(0)));
+        let door = open_http(cache.clone(), HttpApi::S3, 10).await;
+        for (input, expected) in [
+            ("", None),
+            ("GET /a/b HTTP/1.1\r\nHost", None),
+            ("GET /healthz HTTP/1.1\r\n\r\n", Some("200")),
+            ("*1\r\n$4\r\nPING\r\n", Some("400")),
+        ] {
+            let mut client = send(door, input.as_bytes()).await;
+            client.shutdown().await.unwrap();
+            assert_eq!(rest(&mut client).await.split(' ').nth(1), expected);
+        }
+        assert_eq!(cache.0.available_permits(), 0);
+    }
+
+    #[tokio::test]
+    async fn http_clients_get_503_at_the_limit_and_timeout() {
+        let hub = "HEAD /a HTTP/1.1\r\nUser-Agent: unknown/None; hf_hub/2.8.0";
+        for (api, head, start, end) in [
+            (HttpApi::S3, "GET /a/b HTTP/1.1", "503", "</Error>"),
+            (HttpApi::S3, "HEAD /a/b HTTP/1.1", "503", "\r\n\r\n"),
+            (HttpApi::Mirror, "GET /v2/ HTTP/1.1", "503", "}]}"),
+            (HttpApi::Mirror, hub, "100", "close\r\n\r\n"),
+        ] {
+            let cache = Arc::new(Stuck(Semaphore::new(0)));
+            let door = open_http(cache.clone(), api, 1).await;
+            let mut held = send(door, format!("{head}\r\n\r\n").as_bytes()).await;
+            cache.0.acquire().await.unwrap().forget();
+            let refusal = rest(&mut send(door, b"").await).await;
+            assert!(refusal.starts_with("HTTP/1.1 503"), "{refusal}");
+            skip(Duration::from_secs(26)).await;
+            let response = rest(&mut held).await;
+            assert_eq!(response.split(' ').nth(1), Some(start), "{response}");
+            assert!(response.contains("HTTP/1.1 503") && response.ends_with(end));
+        }
+    }
+
+    #[tokio::test]
+    async fn http_door_forwards_requests_and_handshakes() {
+        let (proxy, address) = bind().await;
+        let door = open_http(Arc::new(Fixed(Some(address))), HttpApi::S3, 10).await;
+        for (sent, expected) in [
+            ("\x16\x03\x01", "\x16\x03\x01"),
+            (
+                "PUT /a/b HTTP/1.1\r\n\r\nbody",
+                "PUT /a/b HTTP/1.1\r\nconnection: close\r\n\r\nbody",
+            ),
+        ] {
+            let mut client = send(door, sent.as_bytes()).await;
+            let (mut upstream, _) = accept(&proxy).await;
+            let mut received = vec![0; expected.len()];
+            upstream.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, expected.as_bytes());
+            upstream.write_all(b"reply").await.unwrap();
+            drop(upstream);
+            assert_eq!(rest(&mut client).await, "reply");
+        }
     }
 }

@@ -77,10 +77,6 @@ impl<'a> Greeting<'a> {
         }
     }
 
-    pub(crate) fn login(&self) -> &Login {
-        self.login
-    }
-
     /// Returns the commands to send to a proxy before the client's own.
     pub(crate) fn replay(&self) -> impl Iterator<Item = &[u8]> {
         self.replay.values().map(Vec::as_slice)

@@ -1,5 +1,5 @@
-//! The doorman accepts Redis connections for a hibernated cache, and starts its proxies on the
-//! first command that needs them.
+//! The doorman accepts connections for a hibernated cache, and starts its proxies on the first
+//! command or request that needs them.
 //!
 //! ```text
 //! client ── HELLO, AUTH, PING ──▶ doorman                      replies without waking the cache
@@ -12,13 +12,16 @@
 //! setup commands wake the cache. Before it forwards the first real command, the doorman replays
 //! the setup commands to the proxy.
 //!
-//! On a TLS port it cannot see commands, so the handshake wakes the cache and is forwarded as is.
+//! On the S3 and mirror ports, every HTTP request except a health check wakes the cache.
+//!
+//! With TLS it cannot see commands, so the handshake wakes the cache and is forwarded as is.
 //!
 //! - `command`: parses the first command, without I/O;
 //! - `greeting`: handles setup commands, without I/O;
+//! - `http_request`: parses the head of an HTTP request, without I/O;
 //! - [`login`]: checks passwords, without I/O;
 //! - [`sleeper`]: wakes a cache once for all waiting clients;
-//! - `visit`: serves one connection; `splice`: forwards it once a proxy is ready;
+//! - `visit`, `http_visit`: serve one connection; `splice`: forwards it once a proxy is ready;
 //! - [`door`]: accepts connections and limits their number;
 //! - [`metrics`]: the connection metrics.
 //!
@@ -29,6 +32,8 @@
 mod command;
 pub mod door;
 mod greeting;
+mod http_request;
+mod http_visit;
 pub mod login;
 pub mod metrics;
 pub mod sleeper;
@@ -37,6 +42,7 @@ mod visit;
 
 pub use self::{
     door::{Door, Lobby},
+    http_request::HttpApi,
     login::Login,
     sleeper::Sleeper,
 };

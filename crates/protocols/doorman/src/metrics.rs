@@ -32,7 +32,7 @@ impl Default for DoormanMetrics {
         let help = "Open client connections, including those forwarded to a proxy";
         own.register("connections", help, connections.clone());
         let held = Histogram::new(exponential_buckets(0.1, 2.0, 10));
-        let help = "Time from the first command of a connection until it is forwarded to a proxy";
+        let help = "Time from the first command or request of a connection until it is forwarded to a proxy";
         own.register_with_unit("held", help, Unit::Seconds, held.clone());
         let refused = Counter::default();
         let help = "Connections rejected because a connection limit was reached";

@@ -38,7 +38,7 @@ pub(crate) const CONCURRENT_JOINS: usize = 32;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// The first byte that a TLS client sends: the content type of a handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
+pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
 
 const LATE: &[u8] = b"-LOADING the cache is waking from hibernation, try again\r\n";
 
@@ -79,7 +79,8 @@ impl Host {
             return Ok(());
         };
         let began = clock::now();
-        let (mut proxy, turn) = match self.reach(&greeting, began + HOLD_TIMEOUT).await {
+        let replayed = (login != Login::Tls).then_some(&greeting);
+        let (mut proxy, turn) = match self.reach(replayed, began + HOLD_TIMEOUT).await {
             Some((Reached::Joined(proxy), turn)) => (proxy, turn),
             Some((Reached::Refused(why), turn)) => {
                 drop(turn);
@@ -99,11 +100,11 @@ impl Host {
         splice(client, proxy, turn, is_crowded).await
     }
 
-    /// Wakes the cache and replays the greeting to a proxy. Returns `None` if the cache is not
-    /// awake by `deadline`, or its proxy does not respond in time.
-    async fn reach(
+    /// Wakes the cache and replays the greeting, if any, to a proxy. Returns `None` if the cache is
+    /// not awake by `deadline`, or its proxy does not respond in time.
+    pub(crate) async fn reach(
         &self,
-        greeting: &Greeting<'_>,
+        greeting: Option<&Greeting<'_>>,
         deadline: Instant,
     ) -> Option<(Reached, SemaphorePermit<'_>)> {
         let mut failures = 0;
@@ -113,9 +114,9 @@ impl Host {
                 let joining = async {
                     let turn = self.joining.acquire().await.map_err(io::Error::other)?;
                     let proxy = connect_to(address, Keepalive::INTERNAL, &|_| Ok(())).await?;
-                    let reached = match greeting.login() {
-                        Login::Tls => Reached::Joined(proxy),
-                        _ => replay_greeting(proxy, greeting).await?,
+                    let reached = match greeting {
+                        None => Reached::Joined(proxy),
+                        Some(greeting) => replay_greeting(proxy, greeting).await?,
                     };
                     io::Result::Ok((reached, turn))
                 };
@@ -131,8 +132,8 @@ impl Host {
     }
 }
 
-/// Sends an error and closes the connection.
-async fn refuse(mut client: Stream, error: &[u8]) -> io::Result<()> {
+/// Sends a last reply and closes the connection.
+pub(crate) async fn refuse(mut client: Stream, error: &[u8]) -> io::Result<()> {
     client.write_all(error).await?;
     client.shutdown().await?;
     // Closing with unread requests would reset the connection, and the error could be lost.
@@ -190,7 +191,7 @@ async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<O
 }
 
 /// The result of connecting to a proxy.
-enum Reached {
+pub(crate) enum Reached {
     Joined(Stream),
     /// The proxy returned this error for the replayed setup commands or for the connection.
     Refused(Vec<u8>),

@@ -3,10 +3,12 @@
 use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, join_all};
+use http::header::{AUTHORIZATION, USER_AGENT};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use infinicache_host::task;
 use infinicache_socket::{Stream, client_listener::ClientListener, tls::TlsServer};
+use infinicache_wire::cache_report::is_http_probe;
 use tokio::{sync::Semaphore, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
@@ -193,6 +195,10 @@ impl Server {
         is_tls: bool,
     ) -> Result<Response, Infallible> {
         use http::uri::Scheme;
+        // Not counted, so that health checks do not keep a cache from hibernating.
+        if is_probe(&request) {
+            return Ok(Response::new(Body::default()));
+        }
         let (active, method) = (self.metrics.begin(), request.method().clone());
         let (timeout, received) = (self.options.stall_timeout, self.metrics.received.clone());
         let mut request = request.map(|it| body::of_request(it, timeout, received));
@@ -203,6 +209,15 @@ impl Server {
         response.body_mut().count_as(active);
         Ok(response)
     }
+}
+
+/// Returns whether a request is a health check, as the doorman decides it.
+fn is_probe(request: &http::Request<Incoming>) -> bool {
+    let headers = request.headers();
+    let agent = headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
+    let target = request.uri().path_and_query().map_or("/", |it| it.as_str());
+    !headers.contains_key(AUTHORIZATION)
+        && is_http_probe(request.method().as_str(), target, agent.unwrap_or_default())
 }
 
 /// Tells a client that there are too many connections.
