@@ -9,7 +9,7 @@
 //!
 //! With `--hibernate-after`, the proxies stop while the cache is idle (`hibernation`,
 //! `held_ports`). A proxy can restart despite an invalid file (`last_good`), but not after another
-//! cache has started on the same store (`store_claim`).
+//! cache has started on the same store (`store_claim`). It must not be its own origin (`loops`).
 
 mod access;
 mod class;
@@ -17,6 +17,7 @@ mod greeting;
 mod held_ports;
 mod hibernation;
 mod last_good;
+mod loops;
 mod plan;
 mod proxy;
 mod replicas;
@@ -26,11 +27,12 @@ mod test_options;
 
 pub use access::AccessFiles;
 pub use class::ClassPlan;
-pub use plan::{Plan, random_secret};
+pub use plan::{Plan, http_ports, random_secret};
 pub use test_options::TestOptions;
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -42,6 +44,7 @@ use tracing::warn;
 use infinicache_daemon::signals::StopSignals;
 
 use crate::{activator, exit::ExitReason};
+use held_ports::{Doorman, HeldPorts};
 use hibernation::Hibernation;
 use last_good::LastGoodFiles;
 use proxy::ProxyProcess;
@@ -59,25 +62,31 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// running in either case.
 pub async fn run(plan: Plan) -> Result<()> {
     let mut signals = StopSignals::catch()?;
-    if !plan.tls.tls_only || plan.proxies > 1 {
+    if !plan.tls.tls_only || plan.proxies > 1 || plan.gateway.is_enabled() {
         ensure_free(plan.redis, "--port").await?;
     }
     ensure_free(plan.admin, "--admin-port").await?;
     if let Some(address) = plan.tls_address() {
         ensure_free(address, "--tls-port").await?;
     }
+    let http = plan.http_addresses();
+    for (address, flag) in http.into_iter().zip(["--s3-port", "--mirror-port"]) {
+        if let Some(address) = address {
+            ensure_free(address, flag).await?;
+        }
+    }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
         .context("cannot listen for wakes")?;
     let address = listener.local_addr()?;
 
+    let tls = plan.tls_address();
+    let replicas = Replicas::plan(plan.proxies, plan.redis, tls, plan.admin, http).await?;
+    loops::check(&plan, &replicas.all).await?;
     let claim = StoreClaim::new(plan.tiers.store.as_deref())?;
     let last_good = LastGoodFiles::start(&plan)?;
-    let replicas = Replicas::plan(plan.proxies, plan.redis, plan.tls_address(), plan.admin).await?;
-    let hibernation = plan.hibernate_after.map(|after| {
-        let requires_password = last_good.as_ref().map(LastGoodFiles::requires_password);
-        Hibernation::new(after, &replicas.all, address, requires_password)
-    });
+    let doorman = Doorman::new(last_good.as_ref().map(LastGoodFiles::requires_password));
+    let common_ports = Arc::new(doorman.bind(&plan.common_ports())?);
     let mut proxies = Vec::new();
     for replica in &replicas.all {
         let mut launcher = plan.proxy(address, replica)?;
@@ -87,10 +96,12 @@ pub async fn run(plan: Plan) -> Result<()> {
         if let Some(last_good) = &last_good {
             launcher = launcher.env("INFINICACHE_LAST_GOOD_DIR", last_good.directory().display());
         }
-        let hold = |it: &Hibernation| it.hold_ports(replica, plan.tls.tls_only);
-        let ports = hibernation.as_ref().map(hold).transpose()?;
+        let own_ports = doorman.bind(&plan.own_ports(replica))?;
+        let ports = HeldPorts::new(own_ports, common_ports.clone());
         proxies.push(ProxyProcess::new(launcher, replica.clone(), ports));
     }
+    let hibernation = |after| Hibernation::new(after, &replicas.all, address, doorman);
+    let hibernation = plan.hibernate_after.map(hibernation);
     let (stop_activator, stopped) = oneshot::channel::<()>();
     let activator = tokio::spawn(activator::serve(
         listener,

@@ -4,7 +4,7 @@
 //! connections on them. Both use one Unix socket:
 //!
 //! ```text
-//! parent ── one byte with the listeners (SCM_RIGHTS) ──▶ child    not accepting yet
+//! parent ── the listeners (SCM_RIGHTS), their roles ───▶ child    not accepting yet
 //!        ── one byte: sequence number, accept or not ──▶
 //!        ◀─ the same byte, once it has taken effect ────
 //! ```
@@ -32,8 +32,32 @@ use tokio::{
 
 use crate::{Keepalive, adopt, client_listener::ClientListener};
 
-/// Buffer size for the descriptors of a plain port and a TLS port.
-const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(2));
+/// The maximum number of shared listeners.
+const MAX_LISTENERS: usize = 8;
+
+/// Buffer size for their descriptors.
+const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(MAX_LISTENERS));
+
+/// The clients that a shared listener is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortRole {
+    /// Redis clients without TLS.
+    Redis,
+    /// Redis clients with TLS.
+    RedisTls,
+    /// S3 clients.
+    S3,
+    /// Clients of the mirrors.
+    Mirror,
+}
+
+impl PortRole {
+    fn from_byte(byte: u8) -> io::Result<Self> {
+        let mut all = [Self::Redis, Self::RedisTls, Self::S3, Self::Mirror].into_iter();
+        let found = all.find(|it| *it as u8 == byte);
+        found.ok_or_else(|| io::Error::other("a shared listener has an unknown role"))
+    }
+}
 
 /// The parent's control over whether a child accepts connections.
 #[derive(Debug)]
@@ -42,16 +66,18 @@ pub struct AcceptControl {
     sequence: u8,
 }
 
-/// Shares up to two `listeners`. Returns the descriptor that the child passes to [`receive`].
+/// Shares one to eight `listeners`. Returns the descriptor that the child passes to [`receive`].
 ///
 /// # Errors
 ///
 /// If there are more listeners, or the system has no descriptors left.
 pub fn share<'a>(
-    listeners: impl IntoIterator<Item = &'a TcpListener>,
+    listeners: impl IntoIterator<Item = (PortRole, &'a TcpListener)>,
 ) -> io::Result<(AcceptControl, OwnedFd)> {
     let (parent, child) = net::UnixStream::pair()?;
-    let descriptors: Vec<_> = listeners.into_iter().map(AsFd::as_fd).collect();
+    let listeners = listeners.into_iter();
+    let (roles, descriptors): (Vec<_>, Vec<_>) =
+        listeners.map(|(role, it)| (role as u8, it.as_fd())).unzip();
     let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !control.push(SendAncillaryMessage::ScmRights(&descriptors)) {
@@ -59,7 +85,7 @@ pub fn share<'a>(
     }
     sendmsg(
         &parent,
-        &[IoSlice::new(&[0])],
+        &[IoSlice::new(&roles)],
         &mut control,
         SendFlags::empty(),
     )?;
@@ -97,15 +123,20 @@ impl AcceptControl {
 /// # Errors
 ///
 /// If `channel` is not a descriptor from [`share`].
-pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<ClientListener>> {
+pub fn receive(
+    channel: OwnedFd,
+    keepalive: Keepalive,
+) -> io::Result<Vec<(PortRole, ClientListener)>> {
     let channel = net::UnixStream::from(channel);
     // The parent sent the listeners before starting this process, so the read cannot block.
     channel.set_nonblocking(true)?;
     let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
     let mut control = RecvAncillaryBuffer::new(&mut space);
+    // The read ends with the message that has the descriptors, so it takes no later request.
+    let mut roles = [0; MAX_LISTENERS];
     recvmsg(
         &channel,
-        &mut [IoSliceMut::new(&mut [0])],
+        &mut [IoSliceMut::new(&mut roles)],
         &mut control,
         RecvFlags::empty(),
     )?;
@@ -113,11 +144,12 @@ pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<ClientL
     let mut listeners = Vec::new();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-            for descriptor in descriptors {
-                listeners.push(ClientListener {
+            for (descriptor, role) in descriptors.zip(roles) {
+                let listener = ClientListener {
                     is_accepting: Some(is_accepting.clone()),
                     ..Arc::new(adopt(descriptor.into(), keepalive)?).into()
-                });
+                };
+                listeners.push((PortRole::from_byte(role)?, listener));
             }
         }
     }
@@ -145,10 +177,11 @@ mod tests {
     #[tokio::test]
     async fn child_accepts_only_while_parent_allows() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let (mut control, channel) = share(&listeners).unwrap();
+        let roles = [PortRole::Mirror, PortRole::Redis];
+        let (mut control, channel) = share(roles.into_iter().zip(&listeners)).unwrap();
         let received = receive(channel, Keepalive::INTERNAL).unwrap();
-        assert_eq!(received.len(), 2);
-        for (listener, shared) in listeners.iter().zip(&received) {
+        assert!(received.iter().map(|it| it.0).eq(roles));
+        for (listener, (_, shared)) in listeners.iter().zip(&received) {
             let client = TcpStream::connect(listener.local_addr().unwrap()).await;
             let client = client.unwrap();
             control.set_accepting(false).await.unwrap();

@@ -34,6 +34,11 @@ pub struct AccessFiles {
 }
 
 impl AccessFiles {
+    /// Returns whether the cache has a password or users.
+    pub fn is_set(&self) -> bool {
+        self.password_file.is_some() || self.acl_file.is_some()
+    }
+
     /// Validates the file as a proxy does: as at startup on the first call, then as for a reload.
     ///
     /// # Errors

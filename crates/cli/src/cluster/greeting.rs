@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
+use infinicache_mirror::MirrorKind;
 
 use super::{
     plan::{Plan, reachable},
@@ -40,6 +41,7 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
     let (host, port) = (redis.ip(), redis.port());
     let others = line("replicas  ", proxies[1..].iter().map(usual));
     let tls = line("TLS       ", proxies.iter().filter_map(|it| it.tls));
+    let (http_usage, http_lines) = http_text(plan);
     let classes = plan
         .classes
         .iter()
@@ -63,14 +65,49 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
          \x20   infinicache put backup ./backup.tar{server}{login}\n\
          \x20   infinicache get backup -o ./copy.tar{server}{login}\n\
          \n\
+         {http_usage}\
          {others}\
          {tls}\
+         {http_lines}\
          status    http://{admin}/\n\
          metrics   http://{admin}/metrics\n\
          nodes     http://{activator}/\n\
          \n\
          Press Ctrl-C to stop.\n"
     )
+}
+
+/// Returns the commands that point S3 and hub clients to the cache, and the lines with the URLs.
+fn http_text(plan: &Plan) -> (String, String) {
+    let scheme = if plan.tls.tls_only { "https" } else { "http" };
+    let url = |address| format!("{scheme}://{}", reachable(address));
+    let [s3, mirror] = plan.http_addresses().map(|address| address.map(url));
+    let (mut usage, mut lines) = (String::new(), String::new());
+    if let Some(url) = s3 {
+        usage += &format!("    export AWS_ENDPOINT_URL={url} AWS_REGION=us-east-1\n");
+        usage += &match &plan.gateway.s3.s3_keys_file {
+            Some(file) => format!(
+                "    export AWS_ACCESS_KEY_ID=ID AWS_SECRET_ACCESS_KEY=SECRET    # from {}\n",
+                file.display()
+            ),
+            // Public buckets can be read only without a signature.
+            None if plan.access.is_set() => String::new(),
+            None => "    export AWS_ACCESS_KEY_ID=any AWS_SECRET_ACCESS_KEY=any\n".into(),
+        };
+        let buckets = plan.gateway.s3.buckets().map(|it| format!(" {}", it.name));
+        lines += &format!("S3        {url}{}\n", String::from_iter(buckets));
+    }
+    if let Some(url) = mirror {
+        let mut mirrors = plan.gateway.mirror.mirrors.iter();
+        if mirrors.any(|it| it.kind() == MirrorKind::HuggingFace) {
+            usage += &format!("    export HF_ENDPOINT={url}\n");
+        }
+        lines += &format!("mirror    {url}\n");
+    }
+    if !usage.is_empty() {
+        usage.push('\n');
+    }
+    (usage, lines)
 }
 
 /// Returns a line with `label` and `addresses`, or nothing if there are none.
@@ -102,7 +139,7 @@ fn login_flags(plan: &Plan) -> (&'static str, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::plan::tests::{plan, replica};
+    use crate::cluster::plan::tests::{plan, plan_with, replica};
 
     #[test]
     fn announced_code_fits_the_node_count() {
@@ -115,6 +152,24 @@ mod tests {
             };
             let text = text(&plan, &[replica(&plan)], plan.admin);
             assert!(text.contains(code), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_served_http_ports_are_announced() {
+        let s3 = "export AWS_ENDPOINT_URL=http://127.0.0.1:9000 ";
+        let hub = "export HF_ENDPOINT=http://127.0.0.1:9001\n";
+        let mirror = "mirror    http://127.0.0.1:9001\n";
+        for (flags, expected) in [
+            ("", [false; 3]),
+            ("--bucket a", [true, false, false]),
+            ("--mirror huggingface", [false, true, true]),
+            ("--mirror oci=http://r", [false, false, true]),
+        ] {
+            let plan = plan_with(flags);
+            let text = text(&plan, &[replica(&plan)], plan.admin);
+            let found = [s3, hub, mirror].map(|it| text.contains(it));
+            assert_eq!(found, expected, "{text}");
         }
     }
 }

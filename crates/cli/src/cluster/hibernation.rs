@@ -14,19 +14,14 @@ use std::{net::SocketAddr, time::Duration};
 use anyhow::Result;
 use futures_util::future::{join_all, try_join_all};
 use hyper::StatusCode;
-use infinicache_daemon::files;
-use infinicache_doorman::Lobby;
 use infinicache_wire::cache_report::CacheReport;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::{sync::watch, time};
+use tokio::time;
 use tracing::info;
 
 use super::{
-    held_ports::{Doorman, HeldPorts},
-    plan::reachable,
-    proxy::ProxyProcess,
-    replicas::Replica,
+    held_ports::Doorman, plan::reachable, proxy::ProxyProcess, replicas::Replica,
     store_claim::StoreClaim,
 };
 use crate::http;
@@ -44,12 +39,6 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// the doorman holds clients.
 const STOP_GRACE: Duration = Duration::from_secs(20);
 
-/// The doorman's connection limit across all ports, which equals a proxy's default limit.
-const MAX_CONNECTIONS: u32 = 10_000;
-
-/// Open files that are reserved for the activator, or half of the limit if that is less.
-const RESERVED_FILES: u64 = 1024;
-
 /// Decides when a cache sleeps and wakes.
 pub(super) struct Hibernation {
     after: Duration,
@@ -64,29 +53,14 @@ impl Hibernation {
         after: Duration,
         replicas: &[Replica],
         activator: SocketAddr,
-        requires_password: Option<watch::Receiver<bool>>,
+        doorman: Doorman,
     ) -> Self {
-        let limit = connection_limit(files::limit());
         Self {
             after,
             admin: replicas.iter().map(|it| reachable(it.admin)).collect(),
             activator,
-            doorman: Doorman {
-                lobby: Lobby::new(limit, limit),
-                waiting: watch::Sender::new(0),
-                requires_password,
-            },
+            doorman,
         }
-    }
-
-    /// Binds the client ports of a proxy.
-    ///
-    /// # Errors
-    ///
-    /// If one is in use.
-    pub(super) fn hold_ports(&self, replica: &Replica, is_tls_only: bool) -> Result<HeldPorts> {
-        let plain = (!is_tls_only).then_some(replica.redis);
-        HeldPorts::bind(plain, replica.tls, &self.doorman)
     }
 
     /// Keeps the proxies running while the cache is used.
@@ -125,7 +99,7 @@ impl Hibernation {
         };
         tokio::select! {
             biased;
-            () = self.until_needed() => return,
+            () = self.doorman.until_needed() => return,
             is_still_idle = is_still_idle => if !is_still_idle {
                 return;
             },
@@ -143,19 +117,12 @@ impl Hibernation {
             proxies
                 .iter_mut()
                 .for_each(ProxyProcess::skip_next_recovery);
-            self.until_needed().await;
+            self.doorman.until_needed().await;
         }
         info!(
             event = "waking",
             "the cache is needed; starting its proxies"
         );
-    }
-
-    /// Waits until the doorman holds a client.
-    async fn until_needed(&self) {
-        let mut waiting = self.doorman.waiting.subscribe();
-        // `self` owns the sender, so this cannot fail.
-        let _ = waiting.wait_for(|ports| *ports > 0).await;
     }
 
     /// Waits until the cache may sleep. Returns the index of the leader.
@@ -195,25 +162,8 @@ fn followers_then_leader(
     [followers, leader].into_iter().filter(|it| !it.is_empty())
 }
 
-/// Returns the doorman's connection limit. A forwarded connection needs two file descriptors.
-fn connection_limit(open_files: u64) -> u32 {
-    let available = open_files - RESERVED_FILES.min(open_files / 2);
-    u32::try_from(available / 2).map_or(MAX_CONNECTIONS, |it| it.min(MAX_CONNECTIONS))
-}
-
 async fn page<T: DeserializeOwned>(address: SocketAddr, path: &str) -> Option<T> {
     let page = http::get(address, path, PROBE_TIMEOUT).await;
     let (_, text) = page.ok().filter(|(status, _)| *status == StatusCode::OK)?;
     serde_json::from_slice(&text).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connection_limit_reserves_descriptors() {
-        let limits = [1024, 4096, 524_288, u64::MAX].map(connection_limit);
-        assert_eq!(limits, [256, 1536, 10_000, 10_000]);
-    }
 }

@@ -8,7 +8,8 @@ use std::{
 
 use anyhow::{Context, Result};
 use infinicache_daemon::ByteSize;
-use infinicache_proxy::config::{TierOptions, TlsOptions};
+use infinicache_proxy::config::{GatewayOptions, TierOptions, TlsOptions};
+use infinicache_socket::shared::PortRole;
 
 use super::{access::AccessFiles, class::ClassPlan, replicas::Replica, test_options::TestOptions};
 use crate::{
@@ -61,6 +62,8 @@ pub struct Plan {
     pub tls: TlsOptions,
     /// The options for the backing store and the policies.
     pub tiers: TierOptions,
+    /// The buckets, the mirrors and their ports.
+    pub gateway: GatewayOptions,
     /// The secret of the pool.
     pub secret: String,
     /// The log filter for all processes.
@@ -96,6 +99,35 @@ impl Plan {
     /// Returns the TLS address of the first proxy, if TLS is on.
     pub(super) fn tls_address(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.redis.ip(), self.tls.tls_port?))
+    }
+
+    /// Returns the addresses of S3 and of the mirrors, each if it is served.
+    pub(super) fn http_addresses(&self) -> [Option<SocketAddr>; 2] {
+        http_ports(&self.gateway).map(|port| Some(SocketAddr::new(self.redis.ip(), port?)))
+    }
+
+    /// Returns the ports on which all proxies accept connections.
+    pub(super) fn common_ports(&self) -> Vec<(PortRole, SocketAddr)> {
+        let roles = [PortRole::S3, PortRole::Mirror].into_iter();
+        let ports = roles.zip(self.http_addresses());
+        ports.filter_map(|(role, it)| Some((role, it?))).collect()
+    }
+
+    /// Returns the ports that `up` holds for `replica` alone.
+    pub(super) fn own_ports(&self, replica: &Replica) -> Vec<(PortRole, SocketAddr)> {
+        let mut ports = Vec::new();
+        if self.hibernate_after.is_some() {
+            let plain = (!self.tls.tls_only).then_some(replica.redis);
+            ports.extend([(PortRole::Redis, plain), (PortRole::RedisTls, replica.tls)]);
+        }
+        if self.proxies > 1 {
+            ports.extend([
+                (PortRole::S3, replica.s3),
+                (PortRole::Mirror, replica.mirror),
+            ]);
+        }
+        let ports = ports.into_iter();
+        ports.filter_map(|(role, it)| Some((role, it?))).collect()
     }
 
     /// Returns the configuration of the activator and its nodes.
@@ -152,9 +184,17 @@ impl Plan {
             )
             .env("INFINICACHE_SECRET", &self.secret)
             .env("INFINICACHE_LOG", &self.log);
-        for (name, value) in self.tiers.environment() {
+        for (name, value) in self
+            .tiers
+            .environment()
+            .chain(self.gateway.mirror.environment())
+        {
             launcher = launcher.env(name, value);
         }
+        let s3 = self.gateway.s3.environment();
+        launcher
+            .env
+            .extend(s3.map(|(name, value)| (name.into(), value)));
         if let Some(address) = replica.tls {
             launcher = launcher.env("INFINICACHE_TLS_PORT", address.port());
             let variables = self.tls.environment();
@@ -192,6 +232,14 @@ impl Plan {
     }
 }
 
+/// Returns the ports of S3 and of the mirrors, each if it is served.
+pub fn http_ports(GatewayOptions { s3, mirror }: &GatewayOptions) -> [Option<u16>; 2] {
+    [
+        s3.is_enabled().then_some(s3.s3_port),
+        mirror.is_enabled().then_some(mirror.mirror_port),
+    ]
+}
+
 /// Returns the address for connecting to a local listener, replacing a wildcard with loopback.
 pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
@@ -223,8 +271,13 @@ pub(super) mod tests {
     use super::*;
 
     pub(in crate::cluster) fn plan() -> Plan {
+        plan_with("")
+    }
+
+    pub(in crate::cluster) fn plan_with(flags: &str) -> Plan {
         let command = TlsOptions::augment_args(TierOptions::augment_args(Command::new("up")));
-        let flags = command.get_matches_from(["up"]);
+        let command = GatewayOptions::augment_args(command);
+        let flags = command.get_matches_from(["up"].into_iter().chain(flags.split_whitespace()));
         Plan {
             classes: Vec::new(),
             nodes: 3,
@@ -243,6 +296,7 @@ pub(super) mod tests {
             access: AccessFiles::default(),
             tls: TlsOptions::from_arg_matches(&flags).unwrap(),
             tiers: TierOptions::from_arg_matches(&flags).unwrap(),
+            gateway: GatewayOptions::from_arg_matches(&flags).unwrap(),
             secret: random_secret().unwrap(),
             log: "info".into(),
             test_options: TestOptions::default(),
@@ -253,6 +307,8 @@ pub(super) mod tests {
         Replica {
             redis: plan.redis,
             tls: None,
+            s3: None,
+            mirror: None,
             admin: plan.admin,
             peer: plan.admin,
             nodes: plan.admin,

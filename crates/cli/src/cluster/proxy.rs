@@ -44,7 +44,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct ProxyProcess {
     launcher: Launcher,
     replica: Replica,
-    /// Its client ports, if the cache can hibernate. Otherwise the proxy binds them itself.
+    /// The ports that `up` holds for it, if any. It binds the others itself.
     ports: Option<HeldPorts>,
     child: Option<Child>,
     /// True if an earlier process may have left data on the nodes.
@@ -90,6 +90,8 @@ impl ProxyState {
             "restarts": self.restarts.load(Relaxed),
             "redis": replica.redis,
             "tls": replica.tls,
+            "s3": replica.s3,
+            "mirror": replica.mirror,
             "admin": replica.admin,
         })
     }
@@ -279,6 +281,8 @@ mod tests {
         let replica = Replica {
             redis,
             tls: None,
+            s3: None,
+            mirror: None,
             admin,
             peer,
             nodes,

@@ -22,6 +22,10 @@ pub(super) struct Replica {
     pub(super) redis: SocketAddr,
     /// The address for TLS clients, if TLS is enabled.
     pub(super) tls: Option<SocketAddr>,
+    /// The address at which S3 clients reach only this proxy, if there are buckets.
+    pub(super) s3: Option<SocketAddr>,
+    /// The same for the mirrors.
+    pub(super) mirror: Option<SocketAddr>,
     /// The address for health checks and metrics.
     pub(super) admin: SocketAddr,
     /// The address for the other replicas.
@@ -40,6 +44,7 @@ pub(super) struct Replicas {
 
 impl Replicas {
     /// Chooses the ports of `count` proxies, of which the first is at `redis`, `tls` and `admin`.
+    /// All proxies have the `http` addresses of S3 and the mirrors in common.
     ///
     /// # Errors
     ///
@@ -49,10 +54,12 @@ impl Replicas {
         redis: SocketAddr,
         tls: Option<SocketAddr>,
         admin: SocketAddr,
+        http: [Option<SocketAddr>; 2],
     ) -> Result<Self> {
         let mut ports = PortChoice {
             first: [Some(redis), tls, Some(admin)]
                 .into_iter()
+                .chain(http)
                 .flatten()
                 .collect(),
             held: Vec::new(),
@@ -62,11 +69,21 @@ impl Replicas {
         let tls = tls.map(|first| ports.series(first, count)).transpose()?;
         let admin = ports.series(admin, count)?;
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let [s3, mirror] = http.map(|common| {
+            let mut own = ports.series(common?, count);
+            if count > 1 {
+                own = own.and_then(|own| Ok([&[ports.take(any)?], &own[1..]].concat()));
+            }
+            Some(own)
+        });
+        let (s3, mirror) = (s3.transpose()?, mirror.transpose()?);
         let mut all = Vec::new();
         for number in 0..count {
             all.push(Replica {
                 redis: redis[number],
                 tls: tls.as_ref().map(|tls| tls[number]),
+                s3: s3.as_ref().map(|s3| s3[number]),
+                mirror: mirror.as_ref().map(|mirror| mirror[number]),
                 admin: admin[number],
                 peer: ports.take(any)?,
                 nodes: ports.take(any)?,
@@ -178,10 +195,14 @@ mod tests {
     #[tokio::test]
     async fn peers_are_set_only_with_several_proxies() {
         let [redis, admin] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| it.parse().unwrap());
-        let one = Replicas::plan(1, redis, None, admin).await.unwrap();
+        let one = Replicas::plan(1, redis, None, admin, [None; 2])
+            .await
+            .unwrap();
         assert_eq!(one.variables(&one.all[0]), []);
 
-        let three = Replicas::plan(3, redis, None, admin).await.unwrap();
+        let three = Replicas::plan(3, redis, None, admin, [None; 2])
+            .await
+            .unwrap();
         let of_second = three.variables(&three.all[1]);
         let peers = &of_second[2].1;
         assert!(
@@ -200,10 +221,16 @@ mod tests {
     #[tokio::test]
     async fn overlapping_series_get_distinct_ports() {
         let [redis, tls, admin] = [26378, 26390, 26380].map(|it| (Ipv4Addr::LOCALHOST, it).into());
-        let three = Replicas::plan(3, redis, Some(tls), admin).await.unwrap();
-        let ports = |it: &Replica| [it.redis, it.tls.unwrap(), it.admin, it.peer, it.nodes];
-        let ports: std::collections::BTreeSet<_> = three.all.iter().flat_map(ports).collect();
-        assert_eq!(ports.len(), 15);
+        let http = [26388, 26398].map(|it| Some((Ipv4Addr::LOCALHOST, it).into()));
+        let three = Replicas::plan(3, redis, Some(tls), admin, http)
+            .await
+            .unwrap();
+        let mut ports = std::collections::BTreeSet::from(http);
+        for it in &three.all {
+            ports.extend([it.redis, it.admin, it.peer, it.nodes].map(Some));
+            ports.extend([it.tls, it.s3, it.mirror]);
+        }
+        assert_eq!(ports.len(), 23);
         assert_eq!(three.all[0].tls, Some(tls));
     }
 }

@@ -2,11 +2,11 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, builder::TypedValueParser};
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
-use infinicache_proxy::config::{TierOptions, TlsOptions};
+use infinicache_proxy::config::{GatewayOptions, TierOptions, TlsOptions};
 use infinicache_wire::Secret;
 use tokio::runtime::Builder;
 
@@ -26,6 +26,8 @@ Examples:
   infinicache up
   infinicache up --nodes 6 --data 4 --parity 2 --memory 1GiB
   infinicache up --password-file ./password
+  infinicache up --bucket scratch --bucket models=s3://my-models
+  infinicache up --mirror huggingface
 
 Exit status:
   0  stopped by a signal
@@ -101,7 +103,7 @@ pub struct Up {
     admin_port: u16,
 
     /// Number of proxies: one leader, and followers that can take over. Each proxy's ports are 10
-    /// higher than the previous one's
+    /// higher than the previous one's. All of them also serve --s3-port and --mirror-port
     #[arg(
         long,
         env = "INFINICACHE_PROXY_COUNT",
@@ -165,6 +167,9 @@ pub struct Up {
     tiers: TierOptions,
 
     #[command(flatten)]
+    gateway: GatewayOptions,
+
+    #[command(flatten)]
     test_options: TestOptions,
 }
 
@@ -187,7 +192,31 @@ impl Up {
     }
 
     fn has_no_plain_port(&self) -> bool {
-        self.tls.tls_only && self.proxies == 1
+        self.tls.tls_only && self.proxies == 1 && !self.gateway.is_enabled()
+    }
+
+    /// Checks that the ports which are opened differ.
+    fn check_ports(&self) -> Result<()> {
+        let plain = (self.tls.tls_port != Some(self.port) || !self.has_no_plain_port())
+            .then_some(self.port);
+        let [s3, mirror] = cluster::http_ports(&self.gateway);
+        let ports = [
+            ("--s3-port", s3),
+            ("--mirror-port", mirror),
+            ("--tls-port", self.tls.tls_port),
+            ("--port", plain),
+            ("--admin-port", Some(self.admin_port)),
+        ];
+        for (at, (flag, port)) in ports.iter().enumerate() {
+            let Some(port) = *port else { continue };
+            if let Some((other, _)) = ports[at + 1..].iter().find(|it| it.1 == Some(port)) {
+                bail!("{flag} and {other} must differ, but are both {port}");
+            }
+        }
+        for (flag, port) in &ports[..2] {
+            ensure!(*port != Some(0), "{flag} 0: must be from 1 to 65535");
+        }
+        Ok(())
     }
 
     fn check_classes(&self) -> Result<()> {
@@ -209,7 +238,7 @@ impl Up {
         Ok(())
     }
 
-    fn plan(self, log: String) -> Result<Plan> {
+    fn plan(mut self, log: String) -> Result<Plan> {
         let Self {
             nodes,
             data,
@@ -242,20 +271,12 @@ impl Up {
                 .is_none_or(|it| it >= Duration::from_secs(1)),
             "--hibernate-after must be at least 1s"
         );
-        ensure!(
-            self.port != self.admin_port,
-            "--port and --admin-port must differ, but are both {}",
-            self.port
-        );
-        for (flag, port) in [("--port", self.port), ("--admin-port", self.admin_port)] {
-            ensure!(
-                self.tls.tls_port != Some(port) || (flag == "--port" && self.has_no_plain_port()),
-                "--tls-port and {flag} must differ, but are both {port}"
-            );
-        }
+        self.check_ports()?;
         self.tls.check()?;
         self.check_classes()?;
         self.access.check()?;
+        self.gateway.check(self.access.is_set())?;
+        self.tiers.extra_policies = self.gateway.s3.policies();
         let secret = match self.secret {
             Some(secret) => secret,
             None => cluster::random_secret()?,
@@ -281,6 +302,7 @@ impl Up {
             access: self.access,
             tls: self.tls,
             tiers: self.tiers,
+            gateway: self.gateway,
             secret,
             log,
             test_options: self.test_options,

@@ -3,7 +3,11 @@
 use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use anyhow::Context;
-use infinicache_socket::{Keepalive, Listener, client_listener::ClientListener, shared};
+use infinicache_socket::{
+    Keepalive, Listener,
+    client_listener::ClientListener,
+    shared::{self, PortRole},
+};
 
 use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 
@@ -50,19 +54,21 @@ impl Ports {
     pub async fn bind(config: &Config, has_peers: bool) -> anyhow::Result<Self> {
         let tls = config.last_good.tls(&config.tls)?;
         let keepalive = Keepalive::after(config.tcp_keepalive);
-        // The plain port comes first. With --tls-only it is not shared.
-        let mut shared = Vec::new().into_iter();
+        let mut shared = Vec::new();
         if config.listen_shared {
             let stdin = io::stdin().as_fd().try_clone_to_owned()?;
             let received = shared::receive(stdin, keepalive);
-            shared = received
-                .context("--listen-shared: cannot receive listeners on standard input")?
-                .into_iter();
+            shared =
+                received.context("--listen-shared: cannot receive listeners on standard input")?;
         }
+        let shared = |role: PortRole| {
+            let listeners = shared.iter().filter(move |it| it.0 == role);
+            listeners.map(|(_, listener)| listener.clone())
+        };
         let mut redis = Vec::new();
         let is_for_peers = config.tls.tls_only;
         if has_peers || config.gateway.is_enabled() || !is_for_peers {
-            let listener = if !is_for_peers && let Some(listener) = shared.next() {
+            let listener = if let Some(listener) = shared(PortRole::Redis).next() {
                 listener
             } else if config.listen_inherited {
                 let inherited = infinicache_socket::inherit(keepalive);
@@ -81,7 +87,7 @@ impl Ports {
         }
         if let Some(port) = config.tls.tls_port {
             let address = SocketAddr::new(config.listen.ip(), port);
-            let listener = match shared.next() {
+            let listener = match shared(PortRole::RedisTls).next() {
                 Some(listener) => listener,
                 None => Arc::new(bind(address, keepalive).await?).into(),
             };
@@ -90,10 +96,19 @@ impl Ports {
                 ..listener
             });
         }
-        let gateway = config
-            .gateway
-            .bind(config.listen.ip(), keepalive, tls.as_ref());
-        let gateway = gateway.await?;
+        let with_tls = |listener| ClientListener {
+            tls: tls.clone(),
+            ..listener
+        };
+        let mut gateway = GatewayPorts {
+            s3: shared(PortRole::S3).map(with_tls).collect(),
+            mirror: shared(PortRole::Mirror).map(with_tls).collect(),
+        };
+        // A parent shares either all HTTP ports or none.
+        if gateway.s3.is_empty() && gateway.mirror.is_empty() {
+            let ip = config.listen.ip();
+            gateway = config.gateway.bind(ip, keepalive, tls.as_ref()).await?;
+        }
         let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
         Ok(Self {
             redis,
