@@ -18,8 +18,8 @@ use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
 use infinicache_host::{clock, hash::HashMap, random, task};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::{
-    Secret, Version, WriteId,
-    control::{ControlCommand, PoolStatus},
+    Attributes, HiddenDatabase, Secret, Version, WriteId,
+    control::{AnonymousAccess, ControlCommand, PoolStatus},
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -80,12 +80,14 @@ impl Default for ProxyOptions {
 
 /// A client of a cache's leader and its pool. Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct LeaderClient(Arc<Inner>);
+pub struct LeaderClient(Arc<Inner>, Option<HiddenDatabase>);
 
 #[derive(Debug)]
 struct Inner {
     address: String,
-    control: Control,
+    /// The database of the address.
+    selected: DatabaseState,
+    hidden: [DatabaseState; HiddenDatabase::ALL.len()],
     relay: Arc<Relay>,
     direct: Option<Arc<Direct>>,
     view: StatusCache,
@@ -94,9 +96,7 @@ struct Inner {
     latencies: LatencyTracker,
     seed: AtomicU64,
     messages: Arc<Semaphore>,
-    /// The connection that owns each open write, and its routes.
-    writes: Mutex<HashMap<WriteId, (Owner, Option<Registration>)>>,
-    recent: RecentReads,
+    writes: Mutex<HashMap<WriteId, OpenWrite>>,
     /// False once the leader has refused to return a small value itself.
     may_fetch_values: AtomicBool,
     /// The last generation whose leader was too old to describe values by their records.
@@ -104,6 +104,22 @@ struct Inner {
     /// The highest version that the leader has reported.
     latest: Mutex<Version>,
     runtime: Handle,
+}
+
+/// The state that depends on the database of the keys.
+#[derive(Debug)]
+struct DatabaseState {
+    control: Control,
+    recent: RecentReads,
+}
+
+/// A write that this client has opened.
+#[derive(Debug)]
+struct OpenWrite {
+    /// The connection that owns the write.
+    owner: Owner,
+    _routes: Option<Registration>,
+    attributes: Option<Attributes>,
 }
 
 impl LeaderClient {
@@ -115,6 +131,18 @@ impl LeaderClient {
         budget: Budget,
     ) -> Self {
         Self::with_waits(at, options, tls, budget, DIAL_DEADLINE, Duration::ZERO)
+    }
+
+    /// Like [`Self::new`], but `at` may be any proxy of the cache, and requests wait up to
+    /// `failover_wait` for the next leader.
+    pub fn with_failover(
+        at: Address,
+        options: &ProxyOptions,
+        tls: Option<&TlsClient>,
+        budget: Budget,
+        failover_wait: Duration,
+    ) -> Self {
+        Self::with_waits(at, options, tls, budget, options.deadline, failover_wait)
     }
 
     /// Like [`Self::new`], but waits up to `setup_timeout` for the replies to `AUTH` and `SELECT`,
@@ -135,9 +163,19 @@ impl LeaderClient {
         let connector = connector.with(options.secret.clone(), options.max_backoff);
         let connector = connector.with_setup(at.database(), setup_timeout);
         let endpoint = Endpoint::new(connector, failover_wait.min(options.deadline));
-        Self(Arc::new(Inner {
+        let database = |hidden| DatabaseState {
+            control: Control::new(
+                endpoint.clone(),
+                hidden,
+                options.connections,
+                options.deadline,
+            ),
+            recent: RecentReads::default(),
+        };
+        let inner = Inner {
             address,
-            control: Control::new(endpoint.clone(), options.connections, options.deadline),
+            selected: database(None),
+            hidden: HiddenDatabase::ALL.map(|it| database(Some(it))),
             relay: Arc::new(Relay::new(endpoint, options.links)),
             // Links to nodes are not encrypted.
             direct: (options.is_direct && !at.is_tls()).then(Direct::new),
@@ -148,12 +186,28 @@ impl LeaderClient {
             seed: AtomicU64::new(random::u64().unwrap_or(0)),
             messages: Arc::new(Semaphore::new(MAX_NOTIFICATIONS)),
             writes: Mutex::default(),
-            recent: RecentReads::default(),
             may_fetch_values: AtomicBool::new(true),
             without_pages: AtomicU64::new(u64::MAX),
             latest: Mutex::default(),
             runtime: Handle::current(),
-        }))
+        };
+        Self(Arc::new(inner), None)
+    }
+
+    /// Returns a client whose keys are in `database`. It shares its failover, budget, hot cache and
+    /// links with this one, and its connections with the other clients for that database.
+    ///
+    /// Its requests fail with [`Error::Refused`] if the leader denies access or is too old.
+    #[must_use]
+    pub fn hidden(&self, database: HiddenDatabase) -> Self {
+        Self(self.0.clone(), Some(database))
+    }
+
+    fn database(&self) -> &DatabaseState {
+        match self.1 {
+            Some(hidden) => &self.0.hidden[hidden as usize],
+            None => &self.0.selected,
+        }
     }
 
     /// Returns the configured address as `host:port`.
@@ -163,7 +217,7 @@ impl LeaderClient {
 
     /// Returns the connection pool for sending commands.
     pub fn control(&self) -> &Control {
-        &self.0.control
+        &self.database().control
     }
 
     pub(crate) fn direct(&self) -> Option<&Arc<Direct>> {
@@ -171,7 +225,7 @@ impl LeaderClient {
     }
 
     pub(crate) fn recent(&self) -> &RecentReads {
-        &self.0.recent
+        &self.database().recent
     }
 
     pub(crate) fn may_fetch_values(&self) -> bool {
@@ -204,18 +258,27 @@ impl LeaderClient {
     /// Fetches and caches the pool's status.
     pub async fn fetch_status(&self) -> Result<Arc<PoolStatus>, Error> {
         let fetched = self
-            .0
-            .control
+            .control()
             .query(&ControlCommand::Nodes)
             .await
             .map(Arc::new);
         if let Ok(status) = &fetched {
-            self.0.control.endpoint().learn(status);
+            self.control().endpoint().learn(status);
         }
         self.0
             .view
             .fetched(fetched.as_ref().ok().cloned(), clock::now());
         fetched
+    }
+
+    /// Returns whether the cache lets clients do everything without a password.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn allows_anonymous(&self) -> Result<bool, Error> {
+        let reply: AnonymousAccess = self.control().query(&ControlCommand::Nodes).await?;
+        Ok(reply.allows_anonymous)
     }
 
     /// Returns the cached pool status, and refreshes it in the background if it is old.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace, Location};
-use infinicache_wire::control::{ControlCommand, Located};
+use infinicache_wire::control::{AnonymousAccess, ControlCommand, Located, PoolStatus};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
 
@@ -17,6 +17,19 @@ struct LocatedWithExpiry {
     /// The expire time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
+}
+
+/// Returns the reply to `IC.NODES`.
+pub(super) fn status(keyspace: &Keyspace, access: AnonymousAccess) -> BytesFrame {
+    #[derive(Serialize)]
+    struct Status {
+        #[serde(flatten)]
+        pool: PoolStatus,
+        #[serde(flatten)]
+        access: AnonymousAccess,
+    }
+    let pool = keyspace.pool_status();
+    BytesFrame::BulkString(json(&Status { pool, access }))
 }
 
 /// Runs `command` for a connection that owns the writes and leases in `owned`.
@@ -46,8 +59,14 @@ pub(crate) async fn run(
             index,
             direct,
         } => document(&keyspace.replace_member(write, index, direct).await?),
-        ControlCommand::Commit { write, size, terms } => {
-            document(&keyspace.commit_write(write, size, &terms).await?)
+        ControlCommand::Commit {
+            write,
+            size,
+            terms,
+            attributes,
+        } => {
+            let committing = keyspace.commit_write(write, size, &terms, attributes.as_ref());
+            document(&committing.await?)
         }
         ControlCommand::Abort { write } => {
             keyspace.abort_write(write);
@@ -69,6 +88,9 @@ pub(crate) async fn run(
             document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
+        ControlCommand::Keys(request) => Ok(BytesFrame::BulkString(
+            keyspace.list_keys(&request).await?.encode(),
+        )),
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);
             ok()
@@ -77,8 +99,8 @@ pub(crate) async fn run(
             owned.release_one_of(write);
             ok()
         }
-        // The relay takes over the connection after this reply.
-        ControlCommand::Link => ok(),
+        // The caller has selected the database, or hands the connection to the relay.
+        ControlCommand::Select(_) | ControlCommand::Link => ok(),
     }
 }
 
