@@ -14,7 +14,6 @@
 //! - `client`, `limiter`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
-//! - [`http`], `secrets`: connections, HTTP proxies and credential files.
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
 //! - `forward`, `directory_write`: the writes of each kind;
 //! - `signer`, `s3`, `secrets`: signatures and credential files;
@@ -76,12 +75,10 @@ pub use crate::{
     object::{Access, ObjectInfo, Priority, ReadRequest, Revalidation},
     options::OriginOptions,
     origin::{Download, Origin},
-    origins::Origins,
-    template::redact_url,
-    web_client::{WebClient, WebResponse},
-    web_request::WebRequest,
     origins::{KeyOrigins, Origins},
     template::{check_template, redact_url},
+    web_client::{WebClient, WebResponse},
+    web_request::WebRequest,
     write::WriteError,
 };
 #[cfg(fuzzing)]

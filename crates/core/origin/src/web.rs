@@ -56,7 +56,12 @@ pub(crate) struct Target {
 
 impl Target {
     /// Returns the target of a redirect, if it is on the server of `own` or on one of `hosts`.
-    pub(crate) fn follow(&self, location: &[u8], own: &Url, hosts: &[HostPattern]) -> Result<Self, OriginError> {
+    pub(crate) fn follow(
+        &self,
+        location: &[u8],
+        own: &Url,
+        hosts: &[HostPattern],
+    ) -> Result<Self, OriginError> {
         let refused =
             |to: &str| OriginError::InvalidResponse(format!("the origin redirects to {to}"));
         let url = str::from_utf8(location).ok();

@@ -52,7 +52,13 @@ impl WebClient {
         let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
         let timeout = settings.timeout.unwrap_or(options.origin_timeout);
         let source = sender.clone();
-        let client = Client::new(Kind::Web, source, concurrency.get().into(), timeout, metrics);
+        let client = Client::new(
+            Kind::Web,
+            source,
+            concurrency.get().into(),
+            timeout,
+            metrics,
+        );
         Self { client, sender }
     }
 
@@ -66,7 +72,9 @@ impl WebClient {
             url: base.clone(),
             gets_credentials: true,
         };
-        Ok(from.follow(location.as_bytes(), base, &self.sender.hosts)?.url)
+        Ok(from
+            .follow(location.as_bytes(), base, &self.sender.hosts)?
+            .url)
     }
 
     /// Returns whether the last response was a 429.
@@ -111,7 +119,11 @@ struct Sender {
 }
 
 impl Sender {
-    async fn send_to(&self, target: &Target, request: &WebRequest) -> Result<Response, OriginError> {
+    async fn send_to(
+        &self,
+        target: &Target,
+        request: &WebRequest,
+    ) -> Result<Response, OriginError> {
         let body = Full::new(request.body.clone()).map_err(|never| match never {});
         let mut outgoing = hyper::Request::new(body.boxed_unsync());
         let invalid = |_| OriginError::InvalidResponse("the URL is invalid or too long".into());
@@ -149,7 +161,10 @@ impl Source for Sender {
         for _ in 0..=MAX_REDIRECTS {
             let mut response = self.send_to(&target, request).await?;
             let headers = response.headers();
-            let is_final = request.final_header.iter().any(|it| headers.contains_key(it));
+            let is_final = request
+                .final_header
+                .iter()
+                .any(|it| headers.contains_key(it));
             let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
             let Some(location) = headers.get(LOCATION).filter(|_| is_redirect && !is_final) else {
                 response.headers_mut().extend(extensions);

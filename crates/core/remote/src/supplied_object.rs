@@ -60,7 +60,12 @@ impl LeaderClient {
     /// # Errors
     ///
     /// [`Error::Refused`] without the pool secret, or if the leader is an older release.
-    pub async fn declare(&self, key: Bytes, origin: u64, size: u64) -> Result<SuppliedObject, Error> {
+    pub async fn declare(
+        &self,
+        key: Bytes,
+        origin: u64,
+        size: u64,
+    ) -> Result<SuppliedObject, Error> {
         let command = fetch_command(&key, FetchRequest::Declare { origin, size });
         match self.control().query(&command).await? {
             PageReply::Declared(state) if state.record.is_valid() && state.record.size == size => {
@@ -100,7 +105,12 @@ impl SuppliedObject {
         self.leader.control().execute(&command).await
     }
 
-    fn read_from(&self, pages: &Pages, range: Range<u64>, supplier: Option<Arc<dyn Supplier>>) -> Chunks {
+    fn read_from(
+        &self,
+        pages: &Pages,
+        range: Range<u64>,
+        supplier: Option<Arc<dyn Supplier>>,
+    ) -> Chunks {
         let directory = SuppliedPages {
             object: self.clone(),
             length: range.end.saturating_sub(range.start),
@@ -178,7 +188,10 @@ impl Directory for SuppliedPages {
             database: None,
             record: state.record,
             // A record with an origin needs no read lease.
-            write: WriteId { epoch: 0, sequence: 0 },
+            write: WriteId {
+                epoch: 0,
+                sequence: 0,
+            },
             range,
             length: self.length,
             bypass: false,

@@ -146,6 +146,11 @@ impl MirrorSpec {
         self.url.as_str().trim_end_matches('/')
     }
 
+    /// Returns whether the upstream is Docker Hub, whose official images are under `library/`.
+    pub(crate) fn is_docker_hub(&self) -> bool {
+        self.url.authority() == DOCKER_HUB
+    }
+
     fn set(&mut self, name: &str, value: &str) -> Result<(), SpecError> {
         let duration = || {
             let expected = |_| invalid(format!("{name}: expected a duration such as 30s"));

@@ -20,7 +20,12 @@ use crate::{
 const KEEP_EMPTY_MS: u64 = 60_000;
 
 /// Returns the state of the object with the stored key `key`, after creating it if necessary.
-pub(crate) fn declare(cache: &Cache, key: &[u8], origin: u64, size: u64) -> Result<Declared, Error> {
+pub(crate) fn declare(
+    cache: &Cache,
+    key: &[u8],
+    origin: u64,
+    size: u64,
+) -> Result<Declared, Error> {
     let metadata = cache.metadata();
     if size > MAX_OBJECT_BYTES || metadata.policies.origin(key).is_some() {
         return Err(Error::Refused("this object cannot be declared".into()));
@@ -44,7 +49,10 @@ pub(crate) fn declare(cache: &Cache, key: &[u8], origin: u64, size: u64) -> Resu
         let mut state = found.state();
         state.expires_at = Some(metadata.now_ms() + KEEP_EMPTY_MS);
         is_leased(&mut state, 0);
-        (Vec::from_iter(state.leases.keys().copied()), state.pages.clone())
+        (
+            Vec::from_iter(state.leases.keys().copied()),
+            state.pages.clone(),
+        )
     };
     let mut newest = None;
     known.retain(|index| {

@@ -1,0 +1,123 @@
+//! What an upstream has said about a file, a revision or a tag, in the form that is cached.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::StatusCode;
+use infinicache_host::clock;
+use infinicache_origin::WebResponse;
+use quick_cache::{Weighter, sync::Cache};
+use serde::{Deserialize, Serialize};
+
+/// The maximum size of an answer's body in bytes.
+pub(crate) const MAX_BODY_BYTES: usize = 32 << 20;
+
+/// Longer headers are not passed on.
+const MAX_HEADER_LEN: usize = 1024;
+
+/// The first byte of a stored answer.
+const FORMAT: u8 = b'1';
+
+/// A response without anything that is secret or would lead a client away from the mirror.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    /// The headers to pass on, by lower-case name.
+    pub(crate) headers: BTreeMap<String, String>,
+    /// The commit or digest that it describes.
+    pub(crate) version: Option<String>,
+    /// The size of the file that it describes, if the file's bytes are not its body.
+    pub(crate) size: Option<u64>,
+    /// The path and query of the next page of a list.
+    pub(crate) next: Option<String>,
+    /// True if the upstream gave it to an anonymous client.
+    pub(crate) is_public: bool,
+    /// When the upstream was asked, in Unix milliseconds.
+    pub(crate) at_ms: u64,
+    #[serde(skip)]
+    pub(crate) body: Bytes,
+}
+
+impl Answer {
+    /// Creates an answer with the status of `response`, and its headers that are among `names`.
+    pub(crate) fn of(response: &WebResponse, names: &[&str]) -> Self {
+        let header = |name: &&str| {
+            let value = response
+                .header(name)
+                .filter(|it| it.len() <= MAX_HEADER_LEN)?;
+            Some(((*name).to_owned(), value.to_owned()))
+        };
+        Self {
+            status: response.status().as_u16(),
+            headers: names.iter().filter_map(header).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Creates an entry that only records the current time and `body`.
+    pub(crate) fn note(body: Bytes) -> Self {
+        Self {
+            at_ms: clock::unix_ms(),
+            body,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY)
+    }
+
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).map(String::as_str)
+    }
+
+    /// Returns whether it tells of a repository's content. That includes the absence of a file.
+    pub(crate) fn is_granted(&self) -> bool {
+        let is_absent = self.status == 404 && self.header("x-error-code") == Some("EntryNotFound");
+        self.status == 200 || is_absent
+    }
+
+    /// Returns whether the client may not read the repository.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self.status, 401 | 403 | 451)
+            || self.header("x-error-code") == Some("RepoNotFound")
+    }
+
+    /// Returns whether it is younger than `limit`. It may come from a host whose clock is ahead.
+    pub(crate) fn is_within(&self, limit: Duration) -> bool {
+        Duration::from_millis(clock::unix_ms().abs_diff(self.at_ms)) < limit
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let head = serde_json::to_vec(self).expect("plain data serializes to JSON");
+        [&[FORMAT][..], &head, b"\n", &self.body].concat().into()
+    }
+
+    pub(crate) fn decode(stored: &Bytes) -> Option<Self> {
+        let end = stored.iter().position(|it| *it == b'\n')?;
+        let head = stored[..end].strip_prefix(&[FORMAT])?;
+        Some(Self {
+            body: stored.slice(end + 1..),
+            ..serde_json::from_slice(head).ok()?
+        })
+    }
+}
+
+/// A bounded map of answers in this process's memory.
+pub(crate) type AnswerMap<K> = Cache<K, Arc<Answer>, Weight>;
+
+/// Creates an empty map that holds about 32 MiB.
+pub(crate) fn answer_map<K: Eq + std::hash::Hash>() -> AnswerMap<K> {
+    Cache::with_weighter(1024, 32 << 20, Weight)
+}
+
+/// Estimates the memory of an answer.
+#[derive(Clone)]
+pub(crate) struct Weight;
+
+impl<K> Weighter<K, Arc<Answer>> for Weight {
+    fn weight(&self, _: &K, answer: &Arc<Answer>) -> u64 {
+        let texts = answer.headers.values().chain(&answer.next).map(String::len);
+        (1024 + texts.sum::<usize>() + answer.body.len()) as u64
+    }
+}

@@ -1,0 +1,132 @@
+//! Content addresses, and the hashes that check them.
+
+use std::fmt::Write;
+
+use sha1::Sha1;
+use sha2::{Digest as _, Sha256, Sha512};
+
+/// The expected hash of a file, in lower-case hexadecimal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Digest {
+    Sha256(String),
+    Sha512(String),
+    /// The ID of a blob in git.
+    Git(String),
+}
+
+pub(crate) fn is_hex(text: &str, length: usize) -> bool {
+    text.len() == length
+        && text
+            .bytes()
+            .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// Returns a short name for a list of texts. Different lists have different names.
+pub(crate) fn name_of<T: AsRef<[u8]>>(parts: impl IntoIterator<Item = T>) -> String {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.as_ref().len() as u64).to_le_bytes());
+        hash.update(part);
+    }
+    hex(&hash.finalize())
+}
+
+impl Digest {
+    /// Parses `ALGORITHM:HEX`, as a registry writes it.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("sha256", hex) if is_hex(hex, 64) => Some(Self::Sha256(hex.into())),
+            ("sha512", hex) if is_hex(hex, 128) => Some(Self::Sha512(hex.into())),
+            _ => None,
+        }
+    }
+
+    /// Returns the hash in the ETag of a hub's file, which has no quotes.
+    pub(crate) fn of_etag(etag: &str) -> Option<Self> {
+        let large = is_hex(etag, 64).then(|| Self::Sha256(etag.into()));
+        large.or_else(|| is_hex(etag, 40).then(|| Self::Git(etag.into())))
+    }
+
+    pub(crate) fn sha256_of(bytes: &[u8]) -> Self {
+        Self::Sha256(hex(&Sha256::digest(bytes)))
+    }
+
+    /// Returns `ALGORITHM:HEX`.
+    pub(crate) fn to_text(&self) -> String {
+        match self {
+            Self::Sha256(hex) => format!("sha256:{hex}"),
+            Self::Sha512(hex) => format!("sha512:{hex}"),
+            Self::Git(hex) => format!("git:{hex}"),
+        }
+    }
+
+    /// Starts hashing a file of `size` bytes.
+    pub(crate) fn hasher(&self, size: u64) -> Hasher {
+        match self {
+            Self::Sha256(_) => Hasher::default(),
+            Self::Sha512(_) => Hasher::Sha512(Sha512::new()),
+            Self::Git(_) => Hasher::Git(Sha1::new_with_prefix(format!("blob {size}\0"))),
+        }
+    }
+}
+
+/// A hash in progress.
+#[derive(Clone)]
+pub(crate) enum Hasher {
+    Sha256(Sha256),
+    Sha512(Sha512),
+    Git(Sha1),
+}
+
+impl Default for Hasher {
+    fn default() -> Self {
+        Self::Sha256(Sha256::new())
+    }
+}
+
+impl Hasher {
+    pub(crate) fn update(&mut self, pieces: &[impl AsRef<[u8]>]) {
+        for piece in pieces {
+            match self {
+                Self::Sha256(hash) => hash.update(piece),
+                Self::Sha512(hash) => hash.update(piece),
+                Self::Git(hash) => hash.update(piece),
+            }
+        }
+    }
+
+    pub(crate) fn finish(self) -> Digest {
+        match self {
+            Self::Sha256(hash) => Digest::Sha256(hex(&hash.finalize())),
+            Self::Sha512(hash) => Digest::Sha512(hex(&hash.finalize())),
+            Self::Git(hash) => Digest::Git(hex(&hash.finalize())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digests_match_those_of_git_and_sha256sum() {
+        for etag in [
+            "ce013625030ba8dba906f756967f9e9ca394464a",
+            "5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03",
+        ] {
+            let digest = Digest::of_etag(etag).unwrap();
+            let mut hasher = digest.hasher(6);
+            hasher.update(&["hel", "lo\n"]);
+            assert_eq!(hasher.finish(), digest);
+            assert_eq!(Digest::of_etag(&etag.to_uppercase()), None);
+        }
+        assert_ne!(name_of(["ab", "c"]), name_of(["a", "bc"]));
+    }
+}

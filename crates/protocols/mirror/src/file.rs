@@ -1,0 +1,209 @@
+//! A file, manifest or blob that a client may read, and what the cache knows about it.
+//!
+//! Its pages belong to one repository, so no other can store bytes in them. Once they are all
+//! stored and match the digest, a *seal* names them. Reads under a seal hash nothing, and never
+//! store anything, so the public repositories of an upstream share their seals.
+
+use std::{sync::Arc, time::Duration};
+
+use infinicache_engine::Error;
+use infinicache_host::clock;
+use infinicache_remote::SuppliedObject;
+use infinicache_wire::Version;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tracing::warn;
+
+use crate::{
+    answer::Answer,
+    digest::Digest,
+    error::MirrorError,
+    fetcher::{Fetcher, Location, PausedResponses},
+    metrics::MirrorMetrics,
+    shared_work::SharedWork,
+    storage::{Need, Storage},
+    upstream::Upstream,
+};
+
+/// How long a file that did not match its digest cannot be resumed.
+const REJECTED_FOR: Duration = Duration::from_secs(30);
+
+/// How long a failed read waits until the wrong pages are deleted.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The number of large files that are verified in the background at a time.
+const MAX_VERIFYING: usize = 8;
+
+/// What the reads of one upstream's files share.
+pub(crate) struct Files {
+    pub(crate) upstream: Arc<Upstream>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) metrics: MirrorMetrics,
+    paused: Arc<PausedResponses>,
+    pub(crate) verifying: SharedWork<String, ()>,
+    pub(crate) sealing: SharedWork<String, bool>,
+    pub(crate) turns: Semaphore,
+}
+
+impl Files {
+    pub(crate) fn new(
+        upstream: Arc<Upstream>,
+        storage: Arc<Storage>,
+        metrics: MirrorMetrics,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            upstream,
+            storage,
+            metrics,
+            paused: Arc::default(),
+            verifying: SharedWork::default(),
+            sealing: SharedWork::default(),
+            turns: Semaphore::new(MAX_VERIFYING),
+        })
+    }
+
+    /// Returns the file at `location`, which the upstream has just allowed its caller to read.
+    /// Without a digest, the path must name bytes that never change.
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        location: Location,
+        digest: Option<Digest>,
+        is_public: bool,
+    ) -> Arc<File> {
+        let (upstream, repository) = (&self.upstream, &*location.caller.repository);
+        let content = digest
+            .as_ref()
+            .map_or_else(|| location.path.clone(), Digest::to_text);
+        let size = location.size.to_string();
+        let key = upstream.key("file", &[repository, &content, &size]);
+        let scope = if is_public { "" } else { repository };
+        Arc::new(File {
+            files: self.clone(),
+            seal_key: upstream.key("seal", &[scope, &content, &size]),
+            rejection_key: upstream.key("rejection", &[&key]),
+            size: location.size,
+            digest,
+            opened_ms: clock::unix_ms(),
+            fetcher: Fetcher::new(upstream.clone(), self.paused.clone(), key.clone(), location),
+            key,
+        })
+    }
+}
+
+/// One client's view of a file.
+pub(crate) struct File {
+    pub(crate) files: Arc<Files>,
+    pub(crate) key: String,
+    pub(crate) seal_key: String,
+    rejection_key: String,
+    pub(crate) size: u64,
+    pub(crate) digest: Option<Digest>,
+    pub(crate) fetcher: Arc<Fetcher>,
+    opened_ms: u64,
+}
+
+/// The pages of a file.
+pub(crate) struct Cached {
+    pub(crate) object: SuppliedObject,
+    pub(crate) is_sealed: bool,
+}
+
+/// The pages that were found to match a digest.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct Seal {
+    key: String,
+    record: Version,
+    newest: Version,
+}
+
+impl Seal {
+    /// Returns the seal that the object `key` would have, if all of its pages are stored.
+    fn of(key: &str, object: &SuppliedObject) -> Option<Self> {
+        Some(Self {
+            key: key.to_owned(),
+            record: object.state().record.id,
+            newest: object.state().newest?,
+        })
+    }
+
+    fn decode(entry: &Answer) -> Option<Self> {
+        serde_json::from_slice(&entry.body).ok()
+    }
+}
+
+impl File {
+    /// Returns the repository's own pages of the file.
+    pub(crate) async fn declare(&self, need: Need) -> Result<SuppliedObject, Error> {
+        let files = &self.files;
+        files
+            .storage
+            .declare(&self.key, files.upstream.id(), self.size, need)
+            .await
+    }
+
+    /// Returns sealed pages of the file if there are any, and otherwise the repository's own.
+    pub(crate) async fn find(&self, need: Need) -> Result<Cached, Error> {
+        let (storage, object) = (&self.files.storage, self.declare(need).await?);
+        let own = Seal::of(&self.key, &object);
+        let is_own = |entry: &Answer| own.is_some() && Seal::decode(entry) == own;
+        let entry = storage.get_unless(&self.seal_key, is_own).await;
+        let seal = entry.and_then(|it| Seal::decode(&it));
+        if let Some(seal) = seal.as_ref().filter(|it| it.key != self.key) {
+            let other = storage
+                .declare(&seal.key, self.files.upstream.id(), self.size, need)
+                .await?;
+            if Seal::of(&seal.key, &other).as_ref() == Some(seal) {
+                let is_sealed = true;
+                return Ok(Cached {
+                    object: other,
+                    is_sealed,
+                });
+            }
+        }
+        let is_sealed = own.is_some() && seal == own;
+        Ok(Cached { object, is_sealed })
+    }
+
+    /// Records that the stored pages of the repository's own `object` match the digest.
+    pub(crate) fn seal(&self, object: &SuppliedObject) {
+        let seal = Seal::of(&self.key, object).and_then(|it| serde_json::to_vec(&it).ok());
+        if let Some(seal) = seal {
+            let entry = Arc::new(Answer::note(seal.into()));
+            self.files.storage.put(self.seal_key.clone(), entry);
+        }
+    }
+
+    /// Deletes the pages of `object`, from which bytes with another digest were read.
+    pub(crate) async fn reject(&self, object: Option<&SuppliedObject>) -> MirrorError {
+        let (files, digest) = (&self.files, self.digest.as_ref().map(Digest::to_text));
+        let upstream = files.upstream.spec.upstream();
+        warn!(
+            event = "mirror_digest_mismatch",
+            upstream, digest, "content does not match its digest; deleting it"
+        );
+        files.metrics.mismatches.inc();
+        let entry = Arc::new(Answer::note(bytes::Bytes::new()));
+        files.storage.put(self.rejection_key.clone(), entry);
+        if let Some(object) = object {
+            // If this fails, the pages still have no seal, and their next reader deletes them.
+            clock::within(DISCARD_TIMEOUT, object.discard()).await;
+        }
+        MirrorError::Mismatch
+    }
+
+    /// Fails if this read may have sent wrong bytes. With `continues`, also fails if the client may
+    /// have received some from an earlier one.
+    pub(crate) async fn check_not_rejected(&self, continues: bool) -> Result<(), MirrorError> {
+        let applies =
+            |it: &Answer| it.at_ms >= self.opened_ms || continues && it.is_within(REJECTED_FOR);
+        match self
+            .files
+            .storage
+            .get_unless(&self.rejection_key, applies)
+            .await
+        {
+            Some(rejection) if applies(&rejection) => Err(MirrorError::Mismatch),
+            _ => Ok(()),
+        }
+    }
+}

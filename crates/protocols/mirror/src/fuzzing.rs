@@ -1,0 +1,64 @@
+//! Checks of the parsers on arbitrary text, for the fuzzer and for property tests.
+
+use url::Url;
+
+use crate::{
+    answer::Answer,
+    headers::{Challenge, next_link},
+    hub::route::Route,
+    options::MirrorSpec,
+    registry::route,
+    warm::Artifact,
+};
+
+/// Parses `text` as everything that a client, an upstream or an operator can send.
+///
+/// # Panics
+///
+/// If a path that is accepted would name something else upstream, or a value does not round-trip.
+#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+pub fn check_parsers(text: &str) {
+    let stays = |path: &str| {
+        let url = Url::parse(&format!("http://upstream/base{path}")).unwrap();
+        assert_eq!(url.path().strip_prefix("/base"), Some(path));
+    };
+    if let Some(route) = Route::parse(text) {
+        let path = route.path();
+        stays(&path);
+        // Encoding may make a path too long.
+        assert!(Route::parse(&path).map_or(path.len() > text.len(), |it| it == route));
+    }
+    if let Some((name, resource)) = route::parse(text).filter(|it| route::is_name(&it.0)) {
+        stays(&resource.path(&name));
+        assert_eq!(route::parse(&resource.path(&name)), Some((name, resource)));
+    }
+    if let Ok(spec) = text.parse::<MirrorSpec>() {
+        assert_eq!(spec.to_string().parse(), Ok(spec));
+    }
+    if let Some(answer) = Answer::decode(&text.to_owned().into()) {
+        assert_eq!(Answer::decode(&answer.encode()), Some(answer));
+    }
+    assert!(next_link(text).is_none_or(|it| text.contains(&format!("<{it}>"))));
+    let _ = (Challenge::parse(text), text.parse::<Artifact>());
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 2000, ..ProptestConfig::default() })]
+
+        #[test]
+        fn accepted_paths_stay_in_their_repository(
+            start in "(/api/models|/datasets|/v2|hf:/|oci:/|oci=http:/|)",
+            name in "(/(a|b|\\.|%2e|%2F|tree|resolve){1,2}){1,2}",
+            operation in "/(resolve|tree|revision|manifests|refs)",
+            rest in "(/(a|é|\\.|%2e|%2F|%25|%5c|%3F|@|:|,ttl=1s| ){1,3}){0,3}",
+        ) {
+            check_parsers(&[start, name, operation, rest].concat());
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Asks a hub about a repository or a file, and hides Xet and the download hosts from its answer.
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{HeaderName, HeaderValue, Method, header::CONTENT_TYPE};
+use serde_json::Value;
+
+use super::route::{Operation, Route};
+use crate::{
+    answer::{Answer, MAX_BODY_BYTES},
+    answers::Question,
+    credentials::Caller,
+    digest::{is_hex, name_of},
+    error::MirrorError,
+    upstream::{self, Upstream},
+};
+
+/// The headers that clients get.
+const HEADERS: [&str; 5] = [
+    "content-type",
+    "x-repo-commit",
+    "x-error-code",
+    "x-error-message",
+    "x-total-count",
+];
+
+/// The maximum length of an ETag, which clients use as a file name.
+const MAX_ETAG_LEN: usize = 200;
+
+/// A request for a hub's API, or for the metadata of a file.
+#[derive(Clone)]
+pub(super) struct HubQuestion {
+    pub(super) route: Route,
+    pub(super) query: Option<String>,
+    /// The media type and the body of a `POST`.
+    pub(super) form: Option<(HeaderValue, Bytes)>,
+}
+
+fn is_commit(revision: &str) -> bool {
+    is_hex(revision, 40)
+}
+
+impl HubQuestion {
+    fn target(&self) -> String {
+        let query = self.query.as_ref().map(|it| format!("?{it}"));
+        self.route.path() + &query.unwrap_or_default()
+    }
+
+    async fn describe_file(
+        &self,
+        upstream: &Upstream,
+        caller: &Caller,
+    ) -> Result<Answer, MirrorError> {
+        let mut request = upstream.request(Method::HEAD, &self.route.path());
+        request.final_header = Some(HeaderName::from_static("x-linked-size"));
+        let mut response = upstream.ask(caller, request.clone()).await?;
+        let linked_size = response
+            .header("x-linked-size")
+            .and_then(|it| it.parse().ok());
+        let is_final = linked_size.is_some() && response.status().is_redirection();
+        if !is_final {
+            upstream::check(&response)?;
+        }
+        let mut answer = Answer::of(&response, &HEADERS);
+        answer.version = answer
+            .header("x-repo-commit")
+            .filter(|it| is_commit(it))
+            .map(Into::into);
+        if response.status().is_client_error() {
+            return Ok(answer);
+        }
+        // The ETag of a download host is another hash than the one that clients expect.
+        let own_etag = response
+            .header("etag")
+            .filter(|_| response.link().is_none());
+        let etag = response
+            .header("x-linked-etag")
+            .or(own_etag)
+            .unwrap_or_default();
+        let etag = format!("\"{}\"", etag.trim_start_matches("W/").trim_matches('"'));
+        answer.size = linked_size.or(response.size());
+        if answer.size.is_none() {
+            drop(response);
+            request.method = Method::GET;
+            response = upstream.ask(caller, request).await?;
+            answer.size = match (response.status().as_u16(), response.size()) {
+                (200, None) => Some(response.bytes(MAX_BODY_BYTES).await?.len() as u64),
+                (status, size) => size.filter(|_| status == 200),
+            };
+        }
+        let size = answer
+            .size
+            .filter(|_| answer.version.is_some() && (3..MAX_ETAG_LEN).contains(&etag.len()));
+        let size = size.ok_or_else(|| {
+            MirrorError::invalid("the hub does not state the file's commit, ETag and size")
+        })?;
+        answer.status = 200;
+        let content_type = answer.header("content-type").filter(|_| !is_final);
+        let content_type = content_type
+            .unwrap_or("application/octet-stream")
+            .to_owned();
+        let headers = [
+            ("content-type", content_type),
+            ("etag", etag.clone()),
+            ("x-linked-etag", etag),
+            ("x-linked-size", size.to_string()),
+        ];
+        answer
+            .headers
+            .extend(headers.map(|(name, value)| (name.to_owned(), value)));
+        Ok(answer)
+    }
+
+    async fn call_api(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
+        let target = self.target();
+        let mut request = upstream.request(Method::GET, &target);
+        if let Some((content_type, body)) = self.form.clone() {
+            (request.method, request.body) = (Method::POST, body);
+            request.headers.insert(CONTENT_TYPE, content_type);
+        }
+        let response = upstream.ask(caller, request).await?;
+        upstream::check(&response)?;
+        let mut answer = Answer::of(&response, &HEADERS);
+        answer.next = upstream.next_page(&response, &target);
+        answer.body = response.bytes(MAX_BODY_BYTES).await?;
+        if answer.status != 200 || self.route.operation == Operation::AuthCheck {
+            return Ok(answer);
+        }
+        let document = serde_json::from_slice(&answer.body);
+        let mut document: Value =
+            document.map_err(|_| MirrorError::invalid("the hub's answer is not JSON"))?;
+        if self.route.operation == Operation::Info {
+            answer.version = document["sha"]
+                .as_str()
+                .filter(|it| is_commit(it))
+                .map(Into::into);
+        }
+        if remove_xet(&mut document) {
+            answer.body = document.to_string().into();
+        }
+        Ok(answer)
+    }
+}
+
+/// Removes the hashes with which a client would download from Xet. Returns whether there were any.
+fn remove_xet(document: &mut Value) -> bool {
+    let (found, children): (_, Vec<_>) = match document {
+        Value::Array(items) => (false, items.iter_mut().collect()),
+        Value::Object(fields) => (
+            fields.remove("xetHash").is_some(),
+            fields.values_mut().collect(),
+        ),
+        _ => return false,
+    };
+    children
+        .into_iter()
+        .fold(found, |found, it| remove_xet(it) | found)
+}
+
+impl Question for HubQuestion {
+    fn name(&self) -> String {
+        let form = self
+            .form
+            .as_ref()
+            .map(|(kind, body)| name_of([kind.as_bytes(), body]));
+        format!("{} {}", self.target(), form.unwrap_or_default())
+    }
+
+    fn is_immutable(&self) -> bool {
+        self.route.revision.as_deref().is_some_and(is_commit)
+    }
+
+    /// The hub hides the hashes of a gated repository's files from those who may not read them.
+    fn is_personal(&self) -> bool {
+        self.route.operation != Operation::File
+    }
+
+    fn branch(&self) -> Option<&str> {
+        let default = (self.route.operation == Operation::Info).then_some("main");
+        self.route
+            .revision
+            .as_deref()
+            .or(default)
+            .filter(|it| !is_commit(it))
+    }
+
+    fn pinned(&self, version: &str) -> Option<Self> {
+        Some(Self {
+            route: self.route.at(version),
+            ..self.clone()
+        })
+    }
+
+    fn ask<'a>(
+        &'a self,
+        upstream: &'a Upstream,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Answer, MirrorError>> {
+        match self.route.operation {
+            Operation::File => self.describe_file(upstream, caller).boxed(),
+            _ => self.call_api(upstream, caller).boxed(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn xet_hashes_are_removed_at_any_depth() {
+        let mut document =
+            json!([{"path": "xetHash", "xetHash": "a"}, {"files": [{"xetHash": "b"}]}]);
+        assert!(remove_xet(&mut document));
+        assert_eq!(document, json!([{"path": "xetHash"}, {"files": [{}]}]));
+        assert!(!remove_xet(&mut document));
+    }
+}

@@ -1,0 +1,166 @@
+//! Reads a range of a file from the cache, or from the upstream while the cache fails.
+
+use std::{
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
+use infinicache_host::clock;
+use infinicache_origin::{OriginError, Priority};
+use infinicache_pages::{Chunks, PageError};
+use infinicache_remote::SuppliedObject;
+use tokio::time;
+use tracing::debug;
+
+use crate::{error::MirrorError, fetcher::SHORT_BYTES, file::File, storage::Need};
+
+/// How many bytes are streamed from the upstream before the cache is tried again.
+const BYPASS_BYTES: u64 = 64 << 20;
+
+/// After this long without a first byte, a few are fetched separately, which then keep the client
+/// waiting. Another process may need much longer for the page.
+const FIRST_BYTE_WAIT: Duration = Duration::from_secs(4);
+
+/// How long a read alternates between a failing cache and a failing upstream.
+const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Where bytes came from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Supply {
+    /// Pages that are known to match the digest.
+    Sealed,
+    /// Pages that are stored or being stored.
+    Pages,
+    /// The upstream, without passing the cache.
+    Upstream,
+}
+
+enum Stage {
+    /// The cache is next. With `false`, its seals are not used.
+    Find(Need, bool),
+    Cache(Supply, Chunks),
+    Upstream(BoxStream<'static, Result<Bytes, OriginError>>),
+}
+
+/// The bytes of a range, whether they match the file's digest or not.
+pub(crate) struct Source {
+    file: Arc<File>,
+    /// The bytes that are left.
+    pub(crate) range: Range<u64>,
+    stage: Stage,
+    /// The repository's own pages, once they have been read without a seal.
+    pub(crate) object: Option<SuppliedObject>,
+    /// Whether all of the file was cached when the read began.
+    pub(crate) is_hit: Option<bool>,
+    needs_first_byte: bool,
+    failing_since: Option<Instant>,
+}
+
+impl Source {
+    pub(crate) fn new(file: Arc<File>, range: Range<u64>) -> Self {
+        Self {
+            file,
+            range,
+            stage: Stage::Find(Need::Optional, true),
+            object: None,
+            is_hit: None,
+            needs_first_byte: true,
+            failing_since: None,
+        }
+    }
+
+    /// Returns the next bytes, or `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<(Supply, Vec<Bytes>)>, MirrorError> {
+        while !self.range.is_empty() {
+            if let Some((supply, pieces)) = self.advance().await? {
+                self.range.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
+                (self.needs_first_byte, self.failing_since) = (false, None);
+                return Ok(Some((supply, pieces)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` after moving to another stage.
+    async fn advance(&mut self) -> Result<Option<(Supply, Vec<Bytes>)>, MirrorError> {
+        self.stage = match &mut self.stage {
+            &mut Stage::Find(need, uses_seals) => Box::pin(self.find(need, uses_seals)).await,
+            Stage::Cache(supply, chunks) => {
+                let read = if self.needs_first_byte && *supply == Supply::Pages {
+                    clock::within(FIRST_BYTE_WAIT, chunks.next()).await
+                } else {
+                    Some(chunks.next().await)
+                };
+                match read {
+                    Some(Some(Ok(pieces))) => return Ok(Some((*supply, pieces))),
+                    Some(Some(Err(PageError::Refused(reason)))) => {
+                        let error = self.file.fetcher.last_error();
+                        return Err(error.unwrap_or(OriginError::Unavailable(reason)).into());
+                    }
+                    // A sealed page has been evicted.
+                    Some(Some(Err(PageError::Changed))) if *supply == Supply::Sealed => {
+                        Stage::Find(Need::Optional, false)
+                    }
+                    Some(end) => {
+                        debug!(error = ?end.and_then(Result::err), "cannot read a mirrored file from the cache");
+                        self.bypass(BYPASS_BYTES)
+                    }
+                    None => {
+                        self.needs_first_byte = false;
+                        self.bypass(SHORT_BYTES)
+                    }
+                }
+            }
+            Stage::Upstream(pieces) => match pieces.try_next().await {
+                Ok(Some(piece)) => {
+                    self.file.files.metrics.bypassed.inc_by(piece.len() as u64);
+                    return Ok(Some((Supply::Upstream, vec![piece])));
+                }
+                Ok(None) => Stage::Find(Need::Optional, true),
+                Err(error) => {
+                    let since = *self.failing_since.get_or_insert_with(clock::now);
+                    let has_cache = self.file.files.storage.pages().is_some();
+                    if !has_cache || !error.is_transient() || clock::now() - since >= PATIENCE {
+                        return Err(error.into());
+                    }
+                    time::sleep(RETRY_DELAY).await;
+                    Stage::Find(Need::Required, true)
+                }
+            },
+        };
+        Ok(None)
+    }
+
+    async fn find(&mut self, need: Need, uses_seals: bool) -> Stage {
+        let (file, range) = (self.file.clone(), self.range.clone());
+        let Some(pages) = file.files.storage.pages() else {
+            return self.bypass(u64::MAX);
+        };
+        let found = if uses_seals && file.digest.is_some() {
+            file.find(need).await.map(|it| (it.object, it.is_sealed))
+        } else {
+            file.declare(need).await.map(|it| (it, false))
+        };
+        let is_complete = found.as_ref().is_ok_and(|it| it.0.state().newest.is_some());
+        self.is_hit.get_or_insert(is_complete);
+        match found {
+            Ok((object, true)) => Stage::Cache(Supply::Sealed, object.read_stored(range)),
+            Ok((object, false)) => {
+                let chunks = object.read(pages, range, file.fetcher.clone());
+                self.object = Some(object);
+                Stage::Cache(Supply::Pages, chunks)
+            }
+            Err(_) => self.bypass(BYPASS_BYTES),
+        }
+    }
+
+    fn bypass(&self, limit: u64) -> Stage {
+        let Range { start, end } = self.range;
+        let range = start..end.min(start.saturating_add(limit));
+        Stage::Upstream(self.file.fetcher.clone().download(range, Priority::Demand))
+    }
+}

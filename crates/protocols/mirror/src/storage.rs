@@ -1,0 +1,224 @@
+//! The mirrors' access to the cache. A cache that fails is skipped until it responds again.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future, stream};
+use infinicache_engine::{Error, WriteOptions};
+use infinicache_host::{clock, task};
+use infinicache_http::Store;
+use infinicache_pages::Pages;
+use infinicache_remote::SuppliedObject;
+use infinicache_wire::HiddenDatabase;
+use tokio::{sync::Semaphore, time};
+use tracing::{debug, info, warn};
+
+use crate::answer::{Answer, AnswerMap, answer_map};
+
+/// How long a request waits for a cached answer before it asks the upstream instead.
+const GET_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the leader may take before the cache counts as failing.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a background write, or a read without an alternative, may take.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The minimum time between checks of a failing cache.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The maximum number of background writes. Further answers are not stored.
+const MAX_WRITES: usize = 512;
+
+/// What a caller does if the cache is failing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// It turns to the upstream.
+    Optional,
+    /// It waits, because the upstream is failing too.
+    Required,
+}
+
+/// The hidden database of the mirrors, and this process's copies of its answers.
+pub(crate) struct Storage {
+    store: Option<Store>,
+    copies: AnswerMap<String>,
+    writes: Arc<Semaphore>,
+    is_failing: AtomicBool,
+    is_probing: AtomicBool,
+}
+
+impl Storage {
+    pub(crate) fn new(store: Option<&Store>) -> Arc<Self> {
+        Arc::new(Self {
+            store: store.map(|it| it.with_leader(it.leader().hidden(HiddenDatabase::Mirrors))),
+            copies: answer_map(),
+            writes: Arc::new(Semaphore::new(MAX_WRITES)),
+            is_failing: AtomicBool::new(false),
+            is_probing: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the page fetches of this process, or `None` if there is no cache.
+    pub(crate) fn pages(&self) -> Option<&Pages> {
+        self.store.as_ref().map(Store::pages)
+    }
+
+    /// Returns this process's copy of an answer.
+    pub(crate) fn copy(&self, key: &str) -> Option<Arc<Answer>> {
+        self.copies.get(key)
+    }
+
+    /// Returns the newer of this process's copy of an answer and the cache's.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cache does, in which case it may have a newer one.
+    pub(crate) async fn get(
+        self: &Arc<Self>,
+        key: &str,
+        need: Need,
+    ) -> Result<Option<Arc<Answer>>, Error> {
+        if self.store.is_none() {
+            return Ok(self.copy(key));
+        }
+        let store = self.usable(need)?;
+        let timeout = match need {
+            Need::Optional => GET_TIMEOUT,
+            Need::Required => LONG_TIMEOUT,
+        };
+        let read = clock::within(timeout, read(store, key).boxed()).await;
+        let stored = read
+            .unwrap_or_else(|| Err(failing()))
+            .inspect_err(|_| self.probe())?;
+        let copy = self.copy(key);
+        let Some(stored) =
+            stored.filter(|it| copy.as_ref().is_none_or(|copy| copy.at_ms < it.at_ms))
+        else {
+            return Ok(copy);
+        };
+        let stored = Arc::new(stored);
+        self.copies.insert(key.to_owned(), stored.clone());
+        Ok(Some(stored))
+    }
+
+    /// Like [`Self::get`], but returns this process's copy if `is_enough` accepts it or the cache
+    /// fails.
+    pub(crate) async fn get_unless(
+        self: &Arc<Self>,
+        key: &str,
+        is_enough: impl Fn(&Answer) -> bool,
+    ) -> Option<Arc<Answer>> {
+        match self.copy(key) {
+            Some(copy) if is_enough(&copy) => Some(copy),
+            copy => self.get(key, Need::Optional).await.unwrap_or(copy),
+        }
+    }
+
+    /// Keeps a copy of an answer, and writes it to the cache in the background.
+    pub(crate) fn put(&self, key: String, answer: Arc<Answer>) {
+        self.copies.insert(key.clone(), answer.clone());
+        let (Some(store), Ok(permit)) =
+            (self.store.clone(), self.writes.clone().try_acquire_owned())
+        else {
+            return;
+        };
+        task::spawn(async move {
+            let written =
+                clock::within(LONG_TIMEOUT, write(store, key, answer.encode()).boxed()).await;
+            if let Err(error) = written.unwrap_or_else(|| Err(failing())) {
+                debug!(%error, "cannot store an answer of a mirror");
+            }
+            drop(permit);
+        });
+    }
+
+    /// See [`infinicache_remote::LeaderClient::declare`].
+    pub(crate) async fn declare(
+        self: &Arc<Self>,
+        key: &str,
+        origin: u64,
+        size: u64,
+        need: Need,
+    ) -> Result<SuppliedObject, Error> {
+        let (store, key) = (self.usable(need)?, Bytes::from(key.to_owned()));
+        let declaring = async { store.connect().await?.declare(key, origin, size).await };
+        let declared = clock::within(LEADER_TIMEOUT, declaring.boxed()).await;
+        let declared = declared.unwrap_or_else(|| Err(failing()));
+        self.record(declared.as_ref().err());
+        declared
+    }
+
+    fn usable(self: &Arc<Self>, need: Need) -> Result<&Store, Error> {
+        if need == Need::Optional && self.is_failing.load(Relaxed) {
+            self.probe();
+            return Err(failing());
+        }
+        self.store.as_ref().ok_or_else(failing)
+    }
+
+    /// Finds out in the background whether the leader responds.
+    fn probe(self: &Arc<Self>) {
+        let Some(store) = self
+            .store
+            .clone()
+            .filter(|_| !self.is_probing.swap(true, Relaxed))
+        else {
+            return;
+        };
+        let storage = self.clone();
+        task::spawn(async move {
+            let asking = async { store.connect().await?.peek(b"probe").await };
+            let asked = clock::within(LEADER_TIMEOUT, asking.boxed()).await;
+            storage.record(asked.unwrap_or_else(|| Err(failing())).as_ref().err());
+            time::sleep(PROBE_INTERVAL).await;
+            storage.is_probing.store(false, Relaxed);
+        });
+    }
+
+    fn record(&self, error: Option<&Error>) {
+        match (self.is_failing.swap(error.is_some(), Relaxed), error) {
+            (false, Some(error)) => {
+                warn!(event = "mirror_bypasses_cache", %error, "the cache is failing; the mirror streams from upstream");
+            }
+            (true, None) => info!(
+                event = "mirror_uses_cache",
+                "the mirror uses the cache again"
+            ),
+            _ => {}
+        }
+    }
+}
+
+fn failing() -> Error {
+    Error::Unreachable("the cache is not responding".into())
+}
+
+async fn read(store: &Store, key: &str) -> Result<Option<Answer>, Error> {
+    let key = Bytes::from(key.to_owned());
+    let Some(object) = store.find(&key, 0..u64::MAX).await? else {
+        return Ok(None);
+    };
+    let pieces = object
+        .read(0..u64::MAX)
+        .await
+        .map_err(std::io::Error::from)?;
+    let pieces: Vec<Bytes> = pieces.try_collect().await?;
+    Ok(Answer::decode(&pieces.concat().into()))
+}
+
+async fn write(store: Store, key: String, value: Bytes) -> Result<(), Error> {
+    let (key, size) = (Bytes::from(key), value.len() as u64);
+    let body = stream::once(future::ok(value)).boxed();
+    let upload = store.upload(&key, size, body).await?;
+    upload
+        .commit(Default::default(), &WriteOptions::default())
+        .await
+        .map(drop)
+}

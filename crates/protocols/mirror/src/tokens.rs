@@ -1,0 +1,129 @@
+//! Answers a registry's challenges with a client's password, or with a token obtained for it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE};
+use infinicache_host::clock;
+use infinicache_origin::{OriginError, WebClient, WebRequest, WebResponse};
+use quick_cache::sync::Cache;
+use serde::Deserialize;
+use tokio::sync::Mutex;
+use url::Url;
+
+use crate::{
+    credentials::{Caller, Identity},
+    headers::Challenge,
+};
+
+/// The number of tokens that are kept.
+const CAPACITY: usize = 1024;
+
+/// The maximum size of a token service's response in bytes.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// The lifetime of a token that states none, and the longest that is used, in seconds.
+const DEFAULT_SECONDS: u64 = 60;
+const MAX_SECONDS: u64 = 3600;
+
+/// An `Authorization` header and its expiry. It is locked while it is renewed.
+type Slot = Arc<Mutex<Option<(HeaderValue, Instant)>>>;
+
+/// The tokens for one registry, by client and repository. They stay in this process's memory.
+pub(crate) struct Tokens(Cache<(Identity, String), Slot>);
+
+#[derive(Deserialize)]
+struct Issued {
+    token: Option<String>,
+    access_token: Option<String>,
+    expires_in: Option<u64>,
+}
+
+impl Tokens {
+    pub(crate) fn new() -> Self {
+        Self(Cache::new(CAPACITY))
+    }
+
+    /// Sends `request` to the registry at `base`, and again if that asks for other credentials.
+    pub(crate) async fn send(
+        &self,
+        client: &WebClient,
+        base: &Url,
+        caller: &Caller,
+        mut request: WebRequest,
+    ) -> Result<WebResponse, OriginError> {
+        let key = (caller.identity(), caller.repository.clone());
+        let slot = self
+            .0
+            .get_or_insert_with(&key, || Ok::<_, OriginError>(Slot::default()))?;
+        let sent = slot.lock().await.clone();
+        let usable = sent.clone().filter(|it| clock::now() < it.1);
+        request.authorization = usable.map(|it| it.0);
+        let response = client.send(request.clone()).await?;
+        let Some(challenge) = challenge_of(&response) else {
+            return Ok(response);
+        };
+        // It counts toward the client's limit, which the next request needs.
+        drop(response);
+        {
+            let mut token = slot.lock().await;
+            if *token == sent {
+                *token = Some(obtain(client, base, caller, challenge, request.max_retries).await?);
+            }
+            request.authorization = token.clone().map(|it| it.0);
+        }
+        client.send(request).await
+    }
+}
+
+fn challenge_of(response: &WebResponse) -> Option<Challenge> {
+    if response.status() != StatusCode::UNAUTHORIZED || response.link().is_some() {
+        return None;
+    }
+    let headers = response.headers().get_all(WWW_AUTHENTICATE).into_iter();
+    Challenge::parse(&Vec::from_iter(headers.filter_map(|it| it.to_str().ok())).join(","))
+}
+
+async fn obtain(
+    client: &WebClient,
+    base: &Url,
+    caller: &Caller,
+    challenge: Challenge,
+    max_retries: Option<u32>,
+) -> Result<(HeaderValue, Instant), OriginError> {
+    let denied = OriginError::Denied(StatusCode::UNAUTHORIZED);
+    let password = caller.credentials.as_ref().map(|it| it.header());
+    let until = |seconds: u64| clock::now() + Duration::from_secs(seconds.min(MAX_SECONDS));
+    let Challenge::Bearer { realm, service } = challenge else {
+        return Ok((password.ok_or(denied)?, until(DEFAULT_SECONDS)));
+    };
+    let mut url = client.resolve(base, &realm)?;
+    // The scope is not the challenge's, so that a token never allows more than this pull.
+    let scope = format!("repository:{}:pull", caller.repository);
+    url.query_pairs_mut()
+        .extend_pairs(service.map(|it| ("service", it)))
+        .append_pair("scope", &scope);
+    let request = WebRequest {
+        authorization: password,
+        max_retries,
+        ..WebRequest::new(Method::GET, url)
+    };
+    let response = client.send(request).await?;
+    if response.status().is_client_error() {
+        return Err(denied);
+    }
+    let invalid =
+        || OriginError::InvalidResponse("the registry's token service sent no token".into());
+    let body = response.bytes(MAX_RESPONSE_BYTES).await?;
+    let issued: Issued = serde_json::from_slice(&body).map_err(|_| invalid())?;
+    let token = [issued.token, issued.access_token]
+        .into_iter()
+        .flatten()
+        .find(|it| !it.is_empty());
+    let header = token.and_then(|it| HeaderValue::try_from(format!("Bearer {it}")).ok());
+    let mut header = header.ok_or_else(invalid)?;
+    header.set_sensitive(true);
+    Ok((header, until(issued.expires_in.unwrap_or(DEFAULT_SECONDS))))
+}

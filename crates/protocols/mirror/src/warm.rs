@@ -1,0 +1,229 @@
+//! Downloads a model, a data set or an image through a mirror, so that it is cached.
+//!
+//! It makes the same requests as the usual clients, which therefore work afterwards even while the
+//! upstream is down.
+
+mod artifact;
+mod client;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use http::{
+    HeaderMap, HeaderValue,
+    header::{AUTHORIZATION, RANGE},
+};
+use infinicache_host::backoff::Backoff;
+use serde_json::Value;
+use tokio::time;
+
+use self::{
+    artifact::Kind,
+    client::{Client, next_bytes},
+};
+pub use self::{
+    artifact::{Artifact, InvalidArtifact},
+    client::WarmError,
+};
+use crate::{
+    digest::Digest,
+    hub::route::{Operation, Route},
+    path,
+    registry::{
+        question::{MANIFEST_TYPES, accepting},
+        route::Resource,
+    },
+};
+
+/// The maximum number of pages of a listing, and of manifests of an image.
+const MAX_DOCUMENTS: usize = 1000;
+
+/// How often a download is checked for having been stored. The delays add up to about 20 s.
+const CHECKS: u32 = 26;
+const CHECK_DELAY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+
+/// The `Authorization` headers for a hub and for a registry.
+#[derive(Debug, Default)]
+pub struct Logins {
+    /// The header for models and data sets.
+    pub hub: Option<HeaderValue>,
+    /// The header for images.
+    pub registry: Option<HeaderValue>,
+}
+
+/// A client of a mirror port.
+#[derive(Debug)]
+pub struct Warmer {
+    client: Client,
+    logins: Logins,
+}
+
+/// A file or a blob to download.
+#[derive(Debug)]
+pub struct Item {
+    /// The file's path or the blob's digest.
+    pub name: String,
+    /// The size in bytes.
+    pub size: u64,
+    target: String,
+    headers: HeaderMap,
+}
+
+fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> HeaderMap {
+    headers.extend(login.cloned().map(|it| (AUTHORIZATION, it)));
+    headers
+}
+
+fn array(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+impl Warmer {
+    /// Creates a client of the mirror at `url`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid.
+    pub fn new(url: &str, mut logins: Logins) -> Result<Self, WarmError> {
+        for login in logins.hub.iter_mut().chain(&mut logins.registry) {
+            login.set_sensitive(true);
+        }
+        let client = Client::new(url)?;
+        Ok(Self { client, logins })
+    }
+
+    /// Caches the metadata of `artifact`, and returns its files. Of an image for several platforms,
+    /// those of `platform` are returned, which is `OS/ARCHITECTURE[/VARIANT]` or `all`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the mirror does, or if nothing matches.
+    pub async fn list(&self, artifact: &Artifact, platform: &str) -> Result<Vec<Item>, WarmError> {
+        match &artifact.kind {
+            Kind::Repository { info, path } => self.list_files(info, path).await,
+            Kind::Image {
+                registry,
+                name,
+                manifest,
+            } => {
+                let query = registry
+                    .as_ref()
+                    .map(|it| format!("?ns={}", path::encode(it)));
+                let target = |it: &Resource| it.path(name) + query.as_deref().unwrap_or_default();
+                self.list_blobs(target, manifest.clone(), platform).await
+            }
+        }
+    }
+
+    async fn list_files(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
+        let headers = with_login(HeaderMap::new(), self.logins.hub.as_ref());
+        let (description, _) = self.client.get_json(&info.path(), &headers).await?;
+        let commit = description["sha"].as_str();
+        let at = info.at(commit.ok_or(WarmError::Invalid("the hub names no commit"))?);
+        let tree = at.with(Operation::Tree, "").path();
+        let (mut next, mut items) = (
+            Some(format!("{tree}?recursive=true&expand=false")),
+            Vec::new(),
+        );
+        for _ in 0..MAX_DOCUMENTS {
+            let Some(target) = next else {
+                if items.is_empty() {
+                    return Err(WarmError::NoMatch("no file matches".into()));
+                }
+                return Ok(items);
+            };
+            let page;
+            (page, next) = self.client.get_json(&target, &headers).await?;
+            for entry in array(&page).iter().filter(|it| it["type"] == "file") {
+                let name = entry["path"].as_str().unwrap_or_default();
+                let rest = name.strip_prefix(wanted);
+                if rest.is_some_and(|it| wanted.is_empty() || it.is_empty() || it.starts_with('/'))
+                {
+                    items.push(Item {
+                        name: name.into(),
+                        size: entry["size"].as_u64().unwrap_or(0),
+                        target: at.with(Operation::File, name).path(),
+                        headers: headers.clone(),
+                    });
+                }
+            }
+        }
+        Err(WarmError::Invalid("the repository has too many files"))
+    }
+
+    async fn list_blobs(
+        &self,
+        target: impl Fn(&Resource) -> String,
+        first: Resource,
+        platform: &str,
+    ) -> Result<Vec<Item>, WarmError> {
+        let headers = with_login(
+            accepting(&MANIFEST_TYPES.join(", ")),
+            self.logins.registry.as_ref(),
+        );
+        let (mut manifests, mut seen, mut items) = (vec![first], BTreeSet::new(), Vec::new());
+        let mut new_digest = |entry: &Value| {
+            let text = entry["digest"].as_str()?;
+            Digest::parse(text).filter(|_| seen.insert(text.to_owned()))
+        };
+        for _ in 0..MAX_DOCUMENTS {
+            let Some(manifest) = manifests.pop() else {
+                if items.is_empty() {
+                    let text = format!("the image has nothing for {platform}: use --platform");
+                    return Err(WarmError::NoMatch(text));
+                }
+                return Ok(items);
+            };
+            let (document, _) = self.client.get_json(&target(&manifest), &headers).await?;
+            let children = array(&document["manifests"])
+                .iter()
+                .filter(|it| is_for(&it["platform"], platform));
+            manifests.extend(children.filter_map(&mut new_digest).map(Resource::Manifest));
+            // Layers with URLs are not in the registry.
+            let blobs = array(&document["layers"])
+                .iter()
+                .chain([&document["config"]]);
+            for entry in blobs.filter(|it| array(&it["urls"]).is_empty()) {
+                items.extend(new_digest(entry).map(|digest| Item {
+                    name: digest.to_text(),
+                    size: entry["size"].as_u64().unwrap_or(0),
+                    target: target(&Resource::Blob(digest)),
+                    headers: headers.clone(),
+                }));
+            }
+        }
+        Err(WarmError::Invalid("the image has too many manifests"))
+    }
+
+    /// Downloads `item`, and waits until it is stored. `on_bytes` gets the length of each piece.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the mirror does, or if the cache does not keep the item.
+    pub async fn fetch(&self, item: &Item, on_bytes: impl Fn(usize)) -> Result<(), WarmError> {
+        let mut headers = item.headers.clone();
+        for check in 0..=CHECKS {
+            let mut response = self.client.get(&item.target, &headers).await?;
+            while let Some(piece) = next_bytes(&mut response).await? {
+                if check == 0 {
+                    on_bytes(piece.len());
+                }
+            }
+            if response
+                .headers()
+                .get("x-cache")
+                .is_some_and(|it| it == "HIT")
+            {
+                return Ok(());
+            }
+            headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+            time::sleep(CHECK_DELAY.wait(check)).await;
+        }
+        Err(WarmError::NotKept)
+    }
+}
+
+/// Returns whether an entry of an index with the platform `stated` is one that is `wanted`.
+fn is_for(stated: &Value, wanted: &str) -> bool {
+    let mut fields = wanted.split('/').zip(["os", "architecture", "variant"]);
+    wanted == "all" || stated.is_null() || fields.all(|(value, name)| stated[name] == value)
+}

@@ -1,0 +1,159 @@
+//! The names of models, data sets and images on the command line.
+
+use std::{fmt, str::FromStr};
+
+use crate::{
+    digest::Digest,
+    hub::route::Route,
+    path,
+    registry::route::{self, Resource},
+};
+
+/// A model, a data set or an image:
+///
+/// - `hf://[datasets/]OWNER/NAME[@REVISION][/PATH]`
+/// - `oci://[REGISTRY/]NAME[:TAG|@DIGEST]`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Artifact {
+    text: String,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Repository {
+        /// The request for the revision's description.
+        info: Route,
+        /// The file or directory to fetch, or an empty text for all.
+        path: String,
+    },
+    Image {
+        registry: Option<String>,
+        name: String,
+        manifest: Resource,
+    },
+}
+
+/// The error for an invalid [`Artifact`].
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "expected hf://[datasets/]OWNER/NAME[@REVISION][/PATH] or oci://[REGISTRY/]NAME[:TAG|@DIGEST]"
+)]
+pub struct InvalidArtifact;
+
+impl Artifact {
+    /// Returns whether `text` is meant to be an artifact, valid or not.
+    pub fn has_scheme(text: &str) -> bool {
+        text.starts_with("hf://") || text.starts_with("oci://")
+    }
+}
+
+fn parse_repository(text: &str) -> Option<Kind> {
+    let (kind, text) = match text.split_once('/') {
+        Some((kind @ ("models" | "datasets" | "spaces"), rest)) => (kind, rest),
+        _ => ("models", text),
+    };
+    let parts = Vec::from_iter(text.trim_end_matches('/').split('/'));
+    let length = if parts[0].contains('@') {
+        1
+    } else {
+        parts.len().min(2)
+    };
+    let (name, mut rest) = (parts[..length].join("/"), &parts[length..]);
+    let (name, revision) = name.split_once('@').unwrap_or((&name, "main"));
+    let mut revision = revision.to_owned();
+    if let ("refs", [kind @ ("pr" | "convert"), number, after @ ..]) = (&*revision, rest) {
+        (revision, rest) = (format!("refs%2F{kind}%2F{number}"), after);
+    }
+    let name = path::join(&Vec::from_iter(name.split('/')));
+    Some(Kind::Repository {
+        info: Route::parse(&format!("/api/{kind}/{name}/revision/{revision}"))?,
+        path: rest.join("/"),
+    })
+}
+
+fn parse_image(text: &str) -> Option<Kind> {
+    let (registry, text) = match text.split_once('/') {
+        Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => {
+            (Some(first), rest)
+        }
+        _ => (None, text),
+    };
+    let (text, digest) = text
+        .split_once('@')
+        .map_or((text, None), |it| (it.0, Some(it.1)));
+    let (name, tag) = text.split_once(':').unwrap_or((text, "latest"));
+    let manifest = match digest {
+        Some(digest) => Resource::Manifest(Digest::parse(digest)?),
+        None => Resource::Tag(tag.into()),
+    };
+    (route::is_name(name) && route::is_tag(tag)).then(|| Kind::Image {
+        registry: registry.map(Into::into),
+        name: name.into(),
+        manifest,
+    })
+}
+
+impl FromStr for Artifact {
+    type Err = InvalidArtifact;
+
+    fn from_str(text: &str) -> Result<Self, InvalidArtifact> {
+        let kind = match text.split_once("://") {
+            Some(("hf", rest)) => parse_repository(rest),
+            Some(("oci", rest)) => parse_image(rest),
+            _ => None,
+        };
+        Ok(Self {
+            text: text.into(),
+            kind: kind.ok_or(InvalidArtifact)?,
+        })
+    }
+}
+
+impl fmt::Display for Artifact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.text.escape_debug().fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn artifacts_name_a_revision_or_a_manifest() {
+        let describe = |text: &str| {
+            Some(match text.parse::<Artifact>().ok()?.kind {
+                Kind::Repository { info, path } => format!("{} {path}", info.path()),
+                Kind::Image {
+                    registry,
+                    name,
+                    manifest,
+                } => {
+                    format!("{} {}", manifest.path(&name), registry.unwrap_or_default())
+                }
+            })
+        };
+        for (text, expected) in [
+            ("hf://gpt2", Some("/api/models/gpt2/revision/main ")),
+            ("hf://gpt2@v1/a/b", Some("/api/models/gpt2/revision/v1 a/b")),
+            ("hf://o/n/a@b/", Some("/api/models/o/n/revision/main a@b")),
+            (
+                "hf://datasets/o/n@refs/pr/1/a",
+                Some("/api/datasets/o/n/revision/refs%2Fpr%2F1 a"),
+            ),
+            ("oci://a/b", Some("/v2/a/b/manifests/latest ")),
+            (
+                "oci://127.0.0.1:5000/a:v1",
+                Some("/v2/a/manifests/v1 127.0.0.1:5000"),
+            ),
+            ("hf://", None),
+            ("hf://o/n@", None),
+            ("hf://../n", None),
+            ("oci://r.example/A", None),
+            ("oci://a@sha256:00", None),
+        ] {
+            assert_eq!(describe(text).as_deref(), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Sends requests to a mirror port.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, StatusCode, Uri, header::LINK};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use infinicache_host::clock;
+use infinicache_origin::http::{HttpPool, RequestBody};
+use serde_json::Value;
+
+use crate::{answer::MAX_BODY_BYTES, headers::next_link};
+
+/// How long the mirror may be silent.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The reason why something was not warmed.
+#[derive(Debug, thiserror::Error)]
+pub enum WarmError {
+    /// The mirror cannot be reached, or a transfer broke. Retrying may help.
+    #[error("the connection to the mirror failed")]
+    Connection(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The mirror answered with this status and message.
+    #[error("{0}{1}")]
+    Status(StatusCode, String),
+    /// The artifact has no such file or platform.
+    #[error("{0}")]
+    NoMatch(String),
+    /// The URL or an answer cannot be used.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// The file was downloaded, but is not in the cache.
+    #[error(
+        "the cache did not keep it: it may be too large, or the mirror may lack the pool secret"
+    )]
+    NotKept,
+}
+
+fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> WarmError {
+    WarmError::Connection(error.into())
+}
+
+fn silence() -> WarmError {
+    broken(format!("no response within {TIMEOUT:?}"))
+}
+
+/// The connections to one mirror.
+#[derive(Debug)]
+pub(super) struct Client {
+    pool: HttpPool,
+    url: String,
+}
+
+impl Client {
+    pub(super) fn new(url: &str) -> Result<Self, WarmError> {
+        let is_valid = |it: Uri| {
+            matches!(it.scheme_str(), Some("http" | "https"))
+                && it.path() == "/"
+                && !url.contains(['@', '?'])
+        };
+        if !url.parse().is_ok_and(is_valid) {
+            return Err(WarmError::Invalid(
+                "expected a URL such as http://127.0.0.1:9001",
+            ));
+        }
+        Ok(Self {
+            pool: HttpPool::new(None),
+            url: url.trim_end_matches('/').into(),
+        })
+    }
+
+    /// Returns the successful response to a `GET` of a path and query.
+    pub(super) async fn get(
+        &self,
+        target: &str,
+        headers: &HeaderMap,
+    ) -> Result<Response<Incoming>, WarmError> {
+        let mut request = Request::new(RequestBody::default());
+        let uri = format!("{}{target}", self.url).parse();
+        *request.uri_mut() =
+            uri.map_err(|_| WarmError::Invalid("the name is not valid in a URL"))?;
+        request.headers_mut().clone_from(headers);
+        let response = clock::within(TIMEOUT, self.pool.send(request)).await;
+        let mut response = response.ok_or_else(silence)?.map_err(broken)?;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        let document = read_json(&mut response).await.unwrap_or_default();
+        let header = response
+            .headers()
+            .get("x-error-message")
+            .and_then(|it| it.to_str().ok());
+        let message = header.or(document["errors"][0]["message"].as_str());
+        let message = message.map(|it| format!(": {}", it.escape_debug()));
+        Err(WarmError::Status(
+            response.status(),
+            message.unwrap_or_default(),
+        ))
+    }
+
+    /// Returns a JSON document, and the path and query of its next page.
+    pub(super) async fn get_json(
+        &self,
+        target: &str,
+        headers: &HeaderMap,
+    ) -> Result<(Value, Option<String>), WarmError> {
+        let mut response = self.get(target, headers).await?;
+        let link = response
+            .headers()
+            .get(LINK)
+            .and_then(|it| next_link(it.to_str().ok()?));
+        let next = link.and_then(|it| Some(it.parse::<Uri>().ok()?.path_and_query()?.to_string()));
+        Ok((read_json(&mut response).await?, next))
+    }
+}
+
+/// Returns the next bytes of a response, or `None` at its end.
+pub(super) async fn next_bytes(
+    response: &mut Response<Incoming>,
+) -> Result<Option<Bytes>, WarmError> {
+    let frame = clock::within(TIMEOUT, response.body_mut().frame()).await;
+    let frame = frame.ok_or_else(silence)?.transpose().map_err(broken)?;
+    Ok(frame.map(|it| it.into_data().unwrap_or_default()))
+}
+
+async fn read_json(response: &mut Response<Incoming>) -> Result<Value, WarmError> {
+    let mut body = Vec::new();
+    while body.len() <= MAX_BODY_BYTES
+        && let Some(piece) = next_bytes(response).await?
+    {
+        body.extend_from_slice(&piece);
+    }
+    serde_json::from_slice(&body)
+        .map_err(|_| WarmError::Invalid("the answer is not JSON: is this a mirror port?"))
+}
