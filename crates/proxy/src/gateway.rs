@@ -17,14 +17,15 @@ use futures_util::{
 use infinicache_cache::Policies;
 use infinicache_daemon::exposition;
 use infinicache_http::{Handler, HttpMetrics, ServerOptions, Store};
-use infinicache_mirror::MirrorOptions;
+use infinicache_mirror::{Mirror, MirrorMetrics, MirrorOptions};
+use infinicache_origin::OriginOptions;
 use infinicache_remote::LeaderClient;
 use infinicache_s3::S3Options;
 use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
 use prometheus_client::registry::Registry;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 /// The maximum number of concurrent requests to the leader. A lookup that waits for a slow origin
 /// occupies one, so this is well above the limit for each bucket.
@@ -63,6 +64,10 @@ pub struct GatewayContext {
     pub failover_wait: Duration,
     /// The origins that this process may contact.
     pub policies: Option<Arc<Policies>>,
+    /// The options for requests to the upstreams of mirrors.
+    pub origins: OriginOptions,
+    /// True if `leader` has the pool secret, without which a mirror caches nothing.
+    pub has_secret: bool,
     /// The limits of each port.
     pub server: ServerOptions,
 }
@@ -174,6 +179,21 @@ impl Gateway {
             let s3 = infinicache_s3::Gateway::new(&options.s3, store.clone())?;
             tasks.push(s3.clone().follow_keys().boxed());
             add("s3", &mut registry, ports.s3, s3);
+        }
+        if options.mirror.is_enabled() {
+            if !context.has_secret {
+                warn!(
+                    event = "mirror_without_secret",
+                    "the mirror caches nothing without the pool secret"
+                );
+            }
+            let (store, metrics) = (
+                context.has_secret.then_some(&store),
+                MirrorMetrics::default(),
+            );
+            metrics.register(registry.sub_registry_with_prefix("mirror"));
+            let mirror = Mirror::new(&options.mirror, &context.origins, store, &metrics);
+            add("mirror", &mut registry, ports.mirror, mirror);
         }
         Ok(Self {
             store,

@@ -108,6 +108,8 @@ impl Front {
                 leader,
                 failover_wait,
                 policies: policies.clone(),
+                origins: self.origins.clone(),
+                has_secret,
                 server: Default::default(),
             };
             let gateway = Gateway::new(&self.gateway, ports.await?, context)?;

@@ -81,6 +81,8 @@ impl<'a> ProxyGateway<'a> {
             leader: LeaderClient::with_failover(own, &options, None, budget, failover_wait),
             failover_wait,
             policies: Some(self.policies),
+            origins: config.tiers.origins.clone(),
+            has_secret: true,
             server: ServerOptions {
                 max_connections: server.max_connections.min(config.max_connections),
                 stall_timeout: config.stall_timeout,
