@@ -296,6 +296,19 @@ fn run<T>(
     outcome
 }
 
+/// Runs `operation`, which needs no connection to a proxy, until it ends or a signal arrives.
+///
+/// # Errors
+///
+/// The error of `operation`, or the signal.
+pub fn run_unconnected(operation: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
+    run(
+        async { Ok(()) },
+        async |()| operation().await,
+        async |()| (),
+    )
+}
+
 /// Installs handlers for SIGINT and SIGTERM, and returns a future that waits for either.
 fn stop() -> io::Result<impl Future<Output = ExitReason>> {
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -1,14 +1,19 @@
-//! `infinicache warm`: reads the objects under a prefix, so that the cache fetches them.
+//! `infinicache warm`: reads the objects under a prefix, a model or an image, so that the cache
+//! fetches them.
+
+mod mirrored;
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use infinicache_client::Client;
+use infinicache_mirror::warm::Artifact;
 use infinicache_remote::ProxySet;
 
+use self::mirrored::Mirrored;
 use crate::{
-    connect::Servers,
+    connect::{self, Servers},
     directory::batch::{Batch, Concurrency, with_retries},
     exit::{self, ExitReason},
     human,
@@ -18,7 +23,8 @@ use crate::{
 
 const EXAMPLES: &str = "  \
   infinicache warm models/llama/
-  infinicache warm web/config.json web/model.safetensors";
+  infinicache warm web/config.json web/model.safetensors
+  infinicache warm hf://openai-community/gpt2 oci://docker.io/library/redis:8";
 
 #[derive(Args)]
 #[command(
@@ -26,7 +32,7 @@ const EXAMPLES: &str = "  \
     mut_arg("jobs", |jobs| jobs.help("Number of objects to fetch in parallel")),
 )]
 pub struct Warm {
-    /// The start of the keys to fetch; for a web server, a complete key
+    /// The start of the keys to fetch; for a web server, a complete key. Or hf://[datasets/]OWNER/NAME[@REVISION][/PATH], or oci://REGISTRY/NAME[:TAG|@DIGEST]
     #[arg(required = true, value_name = "PREFIX")]
     prefixes: Vec<Key>,
 
@@ -38,6 +44,9 @@ pub struct Warm {
     quiet: bool,
 
     #[command(flatten)]
+    mirrored: Mirrored,
+
+    #[command(flatten)]
     servers: Servers,
 }
 
@@ -45,7 +54,36 @@ pub struct Warm {
 type Objects = BTreeMap<Vec<u8>, Option<u64>>;
 
 impl Warm {
-    pub fn run(self) -> Result<()> {
+    pub fn run(mut self) -> Result<()> {
+        let named = self
+            .prefixes
+            .extract_if(.., |it| Artifact::has_scheme(&it.to_text()));
+        let parse = |name: Key| {
+            let invalid = |error| ExitReason::Invalid(format!("{name}: {error}"));
+            name.to_text().parse::<Artifact>().map_err(invalid)
+        };
+        let artifacts = named.map(parse).collect::<Result<Vec<_>, _>>()?;
+        let mut count = 0;
+        if !artifacts.is_empty() {
+            connect::run_unconnected(async || {
+                count = self
+                    .mirrored
+                    .warm(&artifacts, self.concurrency, self.quiet)
+                    .await?;
+                Ok(())
+            })?;
+        }
+        if !self.prefixes.is_empty() {
+            count += self.warm_prefixes()?;
+        }
+        if self.quiet {
+            return Ok(());
+        }
+        exit::print(&format!("warmed {}\n", human::count(count, "object")))
+    }
+
+    /// Returns the number of objects.
+    fn warm_prefixes(&self) -> Result<usize> {
         let mut objects = Objects::new();
         self.servers.inspect(async |proxies| {
             for prefix in &self.prefixes {
@@ -55,7 +93,8 @@ impl Warm {
             Ok(())
         })?;
         let fetch = async |client: &Client| self.fetch(client, &objects).await;
-        self.servers.run_parallel(self.concurrency.jobs, fetch)
+        self.servers.run_parallel(self.concurrency.jobs, fetch)?;
+        Ok(objects.len())
     }
 
     async fn fetch(&self, client: &Client, objects: &Objects) -> Result<()> {
@@ -77,13 +116,7 @@ impl Warm {
             .run(self.concurrency, reads)
             .await?;
         progress.finish();
-        if self.quiet {
-            return Ok(());
-        }
-        exit::print(&format!(
-            "warmed {}\n",
-            human::count(objects.len(), "object")
-        ))
+        Ok(())
     }
 }
 

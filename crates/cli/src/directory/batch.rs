@@ -128,7 +128,11 @@ pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
             Err(error) => error,
         };
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR);
-        let is_retryable = error.downcast_ref().is_some_and(ClientError::is_retryable);
+        let is_retryable = error.downcast_ref().is_some_and(ClientError::is_retryable)
+            || matches!(
+                error.downcast_ref(),
+                Some(infinicache_engine::Error::Unreachable(_))
+            );
         if !is_retryable || Instant::now() >= deadline {
             return Err(error);
         }
