@@ -1,4 +1,5 @@
-//! Fuzzes the text forms of IDs, codes and sizes: every parsed value must round-trip.
+//! Fuzzes the text forms of IDs, codes and sizes, and the paths and headers of the mirrors: every
+//! parsed value must round-trip.
 //!
 //! IDs and codes must reject signs and spaces, even where the standard library accepts them.
 #![no_main]
@@ -29,6 +30,7 @@ fuzz_target!(|text: &str| {
         let _ = Instant::now() + duration;
         assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
     }
+    infinicache_mirror::check_parsers(text);
     if let Ok(date) = parse_date(text) {
         assert_eq!(parse_date(&format_date(date)), Ok(date));
     }
