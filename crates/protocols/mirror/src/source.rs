@@ -88,7 +88,15 @@ impl Source {
     /// Returns `None` after moving to another stage.
     async fn advance(&mut self) -> Result<Option<(Supply, Vec<Bytes>)>, MirrorError> {
         self.stage = match &mut self.stage {
-            &mut Stage::Find(need, uses_seals) => Box::pin(self.find(need, uses_seals)).await,
+            &mut Stage::Find(need, uses_seals) => {
+                let stage = Box::pin(self.find(need, uses_seals)).await;
+                // Before anything is fetched, or wrong pages would be stored with nobody to check them.
+                let is_sealed = matches!(stage, Stage::Cache(Supply::Sealed, _));
+                if self.needs_first_byte && self.range.start > 0 && !is_sealed {
+                    Box::pin(self.file.check_not_rejected(true)).await?;
+                }
+                stage
+            }
             Stage::Cache(supply, chunks) => {
                 let read = if self.needs_first_byte && *supply == Supply::Pages {
                     clock::within(FIRST_BYTE_WAIT, chunks.next()).await

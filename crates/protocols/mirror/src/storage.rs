@@ -15,7 +15,7 @@ use infinicache_host::{clock, task};
 use infinicache_http::Store;
 use infinicache_pages::Pages;
 use infinicache_remote::SuppliedObject;
-use infinicache_wire::HiddenDatabase;
+use infinicache_wire::{Attributes, HiddenDatabase};
 use tokio::{sync::Semaphore, time};
 use tracing::{debug, info, warn};
 
@@ -218,7 +218,7 @@ async fn write(store: Store, key: String, value: Bytes) -> Result<(), Error> {
     let body = stream::once(future::ok(value)).boxed();
     let upload = store.upload(&key, size, body).await?;
     upload
-        .commit(Default::default(), &WriteOptions::default())
+        .commit(Attributes::default(), &WriteOptions::default())
         .await
         .map(drop)
 }

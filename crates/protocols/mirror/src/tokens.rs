@@ -32,7 +32,11 @@ const MAX_SECONDS: u64 = 3600;
 type Slot = Arc<Mutex<Option<(HeaderValue, Instant)>>>;
 
 /// The tokens for one registry, by client and repository. They stay in this process's memory.
-pub(crate) struct Tokens(Cache<(Identity, String), Slot>);
+pub(crate) struct Tokens {
+    slots: Cache<(Identity, String), Slot>,
+    /// How long a token may stand for a password, which may have been revoked since.
+    auth_ttl: Duration,
+}
 
 #[derive(Deserialize)]
 struct Issued {
@@ -42,8 +46,9 @@ struct Issued {
 }
 
 impl Tokens {
-    pub(crate) fn new() -> Self {
-        Self(Cache::new(CAPACITY))
+    pub(crate) fn new(auth_ttl: Duration) -> Self {
+        let slots = Cache::new(CAPACITY);
+        Self { slots, auth_ttl }
     }
 
     /// Sends `request` to the registry at `base`, and again if that asks for other credentials.
@@ -56,7 +61,7 @@ impl Tokens {
     ) -> Result<WebResponse, OriginError> {
         let key = (caller.identity(), caller.repository.clone());
         let slot = self
-            .0
+            .slots
             .get_or_insert_with(&key, || Ok::<_, OriginError>(Slot::default()))?;
         let sent = slot.lock().await.clone();
         let usable = sent.clone().filter(|it| clock::now() < it.1);
@@ -70,7 +75,12 @@ impl Tokens {
         {
             let mut token = slot.lock().await;
             if *token == sent {
-                *token = Some(obtain(client, base, caller, challenge, request.max_retries).await?);
+                let obtaining = obtain(client, base, caller, challenge, request.max_retries);
+                let (header, mut lifetime) = obtaining.await?;
+                if caller.credentials.is_some() {
+                    lifetime = lifetime.min(self.auth_ttl);
+                }
+                *token = Some((header, clock::now() + lifetime));
             }
             request.authorization = token.clone().map(|it| it.0);
         }
@@ -86,18 +96,19 @@ fn challenge_of(response: &WebResponse) -> Option<Challenge> {
     Challenge::parse(&Vec::from_iter(headers.filter_map(|it| it.to_str().ok())).join(","))
 }
 
+/// Returns the `Authorization` header that answers `challenge`, and its lifetime.
 async fn obtain(
     client: &WebClient,
     base: &Url,
     caller: &Caller,
     challenge: Challenge,
     max_retries: Option<u32>,
-) -> Result<(HeaderValue, Instant), OriginError> {
+) -> Result<(HeaderValue, Duration), OriginError> {
     let denied = OriginError::Denied(StatusCode::UNAUTHORIZED);
     let password = caller.credentials.as_ref().map(|it| it.header());
-    let until = |seconds: u64| clock::now() + Duration::from_secs(seconds.min(MAX_SECONDS));
+    let lifetime = |seconds: u64| Duration::from_secs(seconds.min(MAX_SECONDS));
     let Challenge::Bearer { realm, service } = challenge else {
-        return Ok((password.ok_or(denied)?, until(DEFAULT_SECONDS)));
+        return Ok((password.ok_or(denied)?, lifetime(DEFAULT_SECONDS)));
     };
     let mut url = client.resolve(base, &realm)?;
     // The scope is not the challenge's, so that a token never allows more than this pull.
@@ -125,5 +136,8 @@ async fn obtain(
     let header = token.and_then(|it| HeaderValue::try_from(format!("Bearer {it}")).ok());
     let mut header = header.ok_or_else(invalid)?;
     header.set_sensitive(true);
-    Ok((header, until(issued.expires_in.unwrap_or(DEFAULT_SECONDS))))
+    Ok((
+        header,
+        lifetime(issued.expires_in.unwrap_or(DEFAULT_SECONDS)),
+    ))
 }

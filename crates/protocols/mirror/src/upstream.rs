@@ -45,7 +45,7 @@ impl Upstream {
             downloads: client(),
             anonymous: client(),
             personal: client(),
-            tokens: Tokens::new(),
+            tokens: Tokens::new(spec.auth_ttl),
             has_ranges: AtomicBool::new(false),
             warned: AtomicU64::new(0),
         }

@@ -79,7 +79,6 @@ impl CheckedRead {
             self.check = if (at..self.range.end) == (0..file.size) {
                 Check::Inline(Box::new(digest.hasher(file.size)))
             } else {
-                Box::pin(file.check_not_rejected(self.range.start > 0)).await?;
                 Check::Deferred {
                     verdict: self.completes.then(|| verify(file)),
                     bypassed: None,

@@ -10,7 +10,6 @@ use infinicache_engine::upload;
 use infinicache_host::task;
 use tracing::debug;
 
-use super::supplied;
 use crate::{
     cache::{Cache, migration::commit_in_place},
     metadata::{
@@ -116,7 +115,9 @@ pub(super) fn retire_abandoned(cache: &Cache) {
             return false;
         }
         if record.record.is_supplied() {
-            return supplied::is_abandoned(metadata, record);
+            // It has no head, and each declaration postpones its expiry.
+            let expires_at = record.state().expires_at.unwrap_or(0);
+            return expires_at <= metadata.now_ms() && !metadata.has_pages(record);
         }
         let Some((source, _)) = metadata.policies.origin(&record.key) else {
             return true;

@@ -11,10 +11,7 @@ use infinicache_wire::{
 };
 
 use super::page_lease::is_leased;
-use crate::{
-    cache::Cache,
-    metadata::{Metadata, origin_record::OriginRecord},
-};
+use crate::{cache::Cache, metadata::origin_record::OriginRecord};
 
 /// How long a record without pages is kept after it was last declared, in milliseconds.
 const KEEP_EMPTY_MS: u64 = 60_000;
@@ -75,12 +72,6 @@ pub(crate) fn discard(cache: &Cache, key: &[u8], id: Version) {
     records.retire_if(key, |it| it.record.is_supplied() && it.record.id == id);
 }
 
-/// Returns whether `record` has no pages, and has not been declared recently.
-pub(super) fn is_abandoned(metadata: &Metadata, record: &OriginRecord) -> bool {
-    let expires_at = record.state().expires_at;
-    expires_at.is_none_or(|at| at <= metadata.now_ms()) && !metadata.has_pages(record)
-}
-
 #[cfg(test)]
 mod tests {
     use infinicache_pages::Lease;
@@ -88,7 +79,10 @@ mod tests {
     use super::*;
     use crate::{
         cache::fixture::OneNode,
-        tiers::page_lease::{Claim, PageLease},
+        tiers::{
+            heads,
+            page_lease::{Claim, PageLease},
+        },
     };
 
     #[tokio::test]
@@ -110,11 +104,8 @@ mod tests {
             assert!(lease.store(vec!["bytes".into()]).await);
             drop(lease);
             versions.push(state().newest.unwrap());
-            record.state().expires_at = None;
-            assert!(!is_abandoned(metadata, &record));
             let page = metadata.catalog.peek(&record.page_key(0)).unwrap();
             assert!(cache.deletes().discard(&page, "evicted"));
-            assert!(is_abandoned(metadata, &record));
             assert_eq!(state(), first);
         }
         assert!(versions[0] < versions[1]);
@@ -123,5 +114,27 @@ mod tests {
         assert_eq!(state(), first);
         discard(cache, b"key", first.record.id);
         assert_ne!(state().record.id, first.record.id);
+    }
+
+    #[tokio::test]
+    async fn record_lives_while_it_is_declared_or_has_pages() {
+        let one = OneNode::new().await;
+        let (cache, records) = (&one.cache, &one.cache.metadata().origin_records);
+        for key in [b"empty", b"fresh", b"paged"] {
+            declare(cache, key, 1, 5).unwrap();
+        }
+        let paged = records.current(b"paged").unwrap();
+        let Claim::Granted(lease) = PageLease::claim(cache, &paged, 0, 5) else {
+            panic!("no lease");
+        };
+        assert!(lease.store(vec!["bytes".into()]).await);
+        drop((lease, paged));
+        for key in [b"empty", b"paged"] {
+            records.current(key).unwrap().state().expires_at = Some(0);
+        }
+        heads::retire_abandoned(cache);
+        let mut kept = records.keys(|_| true);
+        kept.sort();
+        assert_eq!(kept, ["fresh", "paged"]);
     }
 }
