@@ -1,0 +1,40 @@
+//! Runs huggingface_hub, skopeo and containerd through the mirrors, against local upstreams.
+//!
+//! The tests and their servers are in `tests/clients/mirrors`. `scripts/install-tools` installs the
+//! programs and the model that they need.
+
+use std::{path::Path, process::Command};
+
+use crate::outside::{self, output_text};
+
+/// Runs the tests in a Python module.
+fn run(module: &str) {
+    let output = outside::run(
+        Command::new("timeout")
+            .args(["290", "python3", "-B", "-m", "unittest"])
+            .args(["--verbose", "--buffer", &format!("mirrors.{module}")])
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients"))
+            .env("INFINICACHE_TEST_BINARY", outside::infinicache()),
+    );
+    assert!(output.status.success(), "{}", output_text(&output));
+}
+
+#[test]
+fn hub() {
+    run("test_hub");
+}
+
+#[test]
+fn registry() {
+    run("test_registry");
+}
+
+#[test]
+fn permissions() {
+    run("test_permissions");
+}
+
+#[test]
+fn failures() {
+    run("test_failures");
+}
