@@ -25,7 +25,7 @@
 //! - Redis commands: `redis_*`, `pieces` (`APPEND` and `SETRANGE`), `flush`, `overwrites`,
 //!   `scripts`, `script_limits`.
 //! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`,
-//!   `other_clients` and `rust_clients` (third-party clients and frameworks).
+//!   `other_clients` and `rust_clients` (third-party clients and frameworks), `mirrors`.
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
 //! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`.
@@ -85,6 +85,7 @@ mod leader_change;
 mod library_failover;
 mod manifest_addresses;
 mod measured;
+mod mirrors;
 mod mixing;
 mod model;
 mod monitoring;
