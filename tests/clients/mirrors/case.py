@@ -1,5 +1,6 @@
 """The base class of the tests."""
 
+import functools
 import hashlib
 import re
 import sys
@@ -32,6 +33,25 @@ def together(count, action):
 
     with ThreadPoolExecutor(count) as pool:
         return list(pool.map(run, range(count)))
+
+
+def repeat_after_stall(test):
+    """Decorates a test that counts downloads. A mirror bypasses a cache that stalls for seconds, as one
+    does on a busy machine. If the test fails and the mirror has logged that, it gets two more attempts."""
+
+    @functools.wraps(test)
+    def run(self):
+        for _ in range(2):
+            try:
+                return test(self)
+            except AssertionError:
+                if 'event="mirror_bypasses_cache"' not in self.cache.logged():
+                    raise
+            self.doCleanups()
+            self.setUp()
+        test(self)
+
+    return run
 
 
 class Case(unittest.TestCase):

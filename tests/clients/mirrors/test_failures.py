@@ -2,7 +2,7 @@
 
 from .cache import mirror_of
 from .case import Case
-from .clients import Containerd, Skopeo, fetch, fetch_from_registry, hf_download, midway_progress, take_files
+from .clients import Containerd, Skopeo, fetch_from_registry, hf_download, midway_progress, take_files
 from .hub import Hub, random_model, real_model
 from .images import Image
 from .registry import Registry
@@ -43,9 +43,6 @@ class Failures(Case):
         def kill():
             cache.kill_two_nodes_and(leader)
             killed.append(leader)
-            if is_through_leader:
-                # The client gives up after five refused connections. In a cluster, it would reach another proxy.
-                until(lambda: leader not in cache.proxies() and fetch(url, "/healthz"), "the proxy is restarted")
 
         content = self.download("acme/model", WEIGHTS, endpoint=url, tqdm_class=midway_progress(kill))
         self.assertEqual(killed, [leader])

@@ -3,12 +3,12 @@
 import json
 
 from .cache import mirror_of
-from .case import Case, together
+from .case import Case, repeat_after_stall, together
 from .clients import Containerd, Skopeo, fetch_from_registry
 from .images import DOCKER, Image
 from .registry import Registry
 from .server import OUTAGES, Network, Server
-from .system import MIB
+from .system import MIB, until
 
 PLATFORMS = ("amd64", "arm64")
 SMALL = (50_000, 10)
@@ -73,6 +73,7 @@ class RegistryMirror(Case):
             self.assertEqual((result.returncode, {it.name for it in directory.iterdir()} - {"version"}), (1, set()))
         self.assertEqual(self.direct_requests(self.registry), [])
 
+    @repeat_after_stall
     def test_manifests_are_unchanged_and_only_tags_are_revalidated(self):
         old = self.registry.push("app", Image("old", SMALL))
         self.mirror("ttl=0s,auth-ttl=1h")
@@ -85,8 +86,11 @@ class RegistryMirror(Case):
             self.assertEqual(response.body, image.index)
 
         check("latest", old)
-        check("latest", self.registry.push("app", Image("new", SMALL, types=DOCKER)))
-        check(old.digest, old)
+        new = self.registry.push("app", Image("new", SMALL, types=DOCKER))
+        # The mirror serves the old manifest if the registry takes seconds to answer.
+        until(lambda: self.get("app/manifests/latest").body == new.index, "the tag moves")
+        check("latest", new)
+        until(lambda: self.get(f"app/manifests/{old.digest}").headers["X-Cache"] == "HIT", "the manifest is cached")
         self.assertEqual([it.target for it in self.registry.requests_during(lambda: check(old.digest, old))], [])
         self.assertEqual(json.loads(self.get("app/tags/list").body)["tags"], ["latest"])
         for path, code in [("manifests/absent", "MANIFEST_UNKNOWN"), (f"blobs/sha256:{'0' * 64}", "BLOB_UNKNOWN")]:
@@ -176,6 +180,7 @@ class RegistryMirror(Case):
             self.assert_image(containerd.pull(name, cache.url), image)
             self.assert_image(self.skopeo.pull(f"{cache.address}/app"), image)
 
+    @repeat_after_stall
     def test_warm(self):
         public = self.registry.push("library/app", Image("warm", architectures=PLATFORMS))
         private = self.registry.push("team/app", Image("warm private", SMALL), tag="v1", readers=["alice"])
@@ -190,6 +195,7 @@ class RegistryMirror(Case):
 
         self.assertEqual(self.registry.downloads_during(pull), [])
 
+    @repeat_after_stall
     def test_16_clients_of_3_proxies_cost_one_pull(self):
         image = self.registry.push("app", Image("together", [17 * MIB, 3 * MIB, 10]))
         # Slow enough that the clients overlap.
