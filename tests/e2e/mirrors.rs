@@ -38,3 +38,8 @@ fn permissions() {
 fn failures() {
     run("test_failures");
 }
+
+#[test]
+fn features() {
+    run("test_features");
+}

@@ -53,13 +53,14 @@ class Sandbox(contextlib.ExitStack):
         self.root = Path(tempfile.mkdtemp(prefix="mirrors-", dir=parent))
         self.callback(shutil.rmtree, self.root, ignore_errors=True)
         self.spare_ports = []
+        self.variables = {"PATH": os.environ["PATH"], "HOME": str(self.root), "TMPDIR": str(self.root)}
 
     def directory(self):
         return Path(tempfile.mkdtemp(prefix="", dir=self.root))
 
     def environment(self, **more):
         """Returns an environment without the user's proxies, tokens or client settings."""
-        return {"PATH": os.environ["PATH"], "HOME": str(self.root), "TMPDIR": str(self.root), **more}
+        return self.variables | more
 
     def ports(self):
         """Reserves 31 consecutive ports, and returns the first.
