@@ -119,7 +119,7 @@ impl Store {
         Object::find(&self.readers, key, expected).await
     }
 
-    /// Sends `size` bytes to the nodes, and checks that `body` ends there. Nothing is visible, and
+    /// Sends `body` to the nodes, and checks that it has `size` if that is known. Nothing is visible, and
     /// the previous value is intact, until the result is committed.
     ///
     /// # Errors
@@ -128,12 +128,12 @@ impl Store {
     pub async fn upload(
         &self,
         key: &Bytes,
-        size: u64,
+        size: impl Into<Option<u64>>,
         body: ByteStream,
     ) -> Result<Uncommitted, Error> {
         let leader = self.connect().await?;
         let mut source = StreamSource(body, Pieces::default());
-        let upload = Box::pin(upload(leader, key, Some(size), &mut source)).await?;
+        let upload = Box::pin(upload(leader, key, size.into(), &mut source)).await?;
         if !source.read(1).await?.is_empty() {
             let text = "the body is longer than its declared size";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());

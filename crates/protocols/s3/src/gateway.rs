@@ -1,31 +1,150 @@
-//! Answers S3 requests.
+//! The steps of a request: parse its URL, authenticate, choose the operation, authorize, and run it.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-use futures_util::future::BoxFuture;
-use infinicache_http::{Handler, Request, Response, Store};
+use futures_util::{FutureExt, future::BoxFuture};
+use http::header;
+use infinicache_daemon::follow;
+use infinicache_engine::Pool;
+use infinicache_host::random;
+use infinicache_http::{ByteStream, Handler, Request, Response, Store, content_range};
+use infinicache_origin::KeyOrigins;
+use infinicache_wire::HiddenDatabase;
+use tracing::debug;
 
-use crate::options::S3Options;
+use crate::{
+    auth::Authenticator,
+    buckets::Buckets,
+    call::{Call, Services},
+    error::{Result, S3Error},
+    keys::KeyFile,
+    multipart::{complete, listing, parts},
+    operations::{bucket, copy, delete, get, list, put},
+    options::S3Options,
+    response,
+    route::Operation,
+    target::Target,
+};
 
 /// The S3 API of a cache.
-pub struct Gateway;
+#[derive(Debug)]
+pub struct Gateway {
+    authenticator: Authenticator,
+    /// The domains whose subdomains are buckets, in lower case.
+    domains: Vec<String>,
+    services: Arc<Services>,
+    next_request_id: AtomicU64,
+}
 
 impl Gateway {
-    /// Creates the gateway.
-    pub fn new(_: &S3Options, _: Store) -> anyhow::Result<Arc<Self>> {
-        Ok(Arc::new(Self))
+    /// Creates the gateway. It writes to `origins` for buckets with `write=through`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key file is invalid, or such a bucket has no origin that can be written to.
+    pub fn new(
+        options: &S3Options,
+        store: Store,
+        origins: Option<Arc<dyn KeyOrigins>>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let authenticator = match options.s3_keys_file.clone() {
+            Some(file) => Authenticator::Keys(Arc::new(KeyFile::load(file)?)),
+            None => Authenticator::LikeCache(Default::default()),
+        };
+        let hidden = store.with_leader(store.leader().hidden(HiddenDatabase::Uploads));
+        let buckets = Buckets::new(options, origins, hidden.clone())?;
+        let budget = store.leader().budget().capacity();
+        let domains = options.s3_domains.iter().map(String::as_str).chain(["localhost"]);
+        let domains = domains.filter_map(|it| it.trim().trim_matches(['*', '.']).split(':').next());
+        Ok(Arc::new(Self {
+            authenticator,
+            domains: domains.map(str::to_ascii_lowercase).collect(),
+            services: Arc::new(Services::new(store, hidden, buckets, budget)),
+            next_request_id: AtomicU64::new(random::u64().unwrap_or(0)),
+        }))
     }
 
-    /// Reloads the key file when it changes. Never returns.
+    /// Reloads the key file when it changes. Returns only if there is none.
     pub async fn follow_keys(self: Arc<Self>) {
-        std::future::pending().await
+        if let Authenticator::Keys(keys) = &self.authenticator {
+            let keys = keys.clone();
+            follow("the S3 access keys", move || keys.refresh(), |_| ()).await;
+        }
+    }
+
+    async fn answer(&self, request: Request) -> Result<Response> {
+        let ((mut request, body), services) = (request.into_parts(), &self.services);
+        let target = Target::of(&request, &self.domains)?;
+        let identifying = self.authenticator.identify(&services.objects, &mut request, &target);
+        let identity = identifying.await?;
+        let operation = Operation::of(&request.method, &target, &request.headers)?;
+        let name = &target.bucket;
+        let bucket = match operation {
+            Operation::ListBuckets => return bucket::list(services, &identity, &target.query).boxed().await,
+            Operation::CreateBucket => return bucket::create(services, &identity, name).boxed().await,
+            _ => services.bucket(&identity, operation.access(), name).await?,
+        };
+        let call = Call {
+            services: services.clone(),
+            identity,
+            bucket,
+            target,
+            request,
+        };
+        run(operation, call, body).await
     }
 }
 
+/// Starts an operation on a bucket that exists.
+fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static, Result<Response>> {
+    use Operation::*;
+    match operation {
+        ListBuckets | CreateBucket => unreachable!("these need no bucket"),
+        DeleteBucket => bucket::delete(call).boxed(),
+        HeadBucket | GetBucketLocation | GetBucketVersioning => {
+            async move { Ok(bucket::describe(operation)) }.boxed()
+        }
+        ListObjects | ListObjectsV2 | ListObjectVersions => list::objects(call, operation).boxed(),
+        GetObject | HeadObject => get::object(call).boxed(),
+        GetObjectTagging => get::tagging(call).boxed(),
+        PutObject => put::object(call, body).boxed(),
+        CopyObject => copy::object(call).boxed(),
+        DeleteObject => delete::object(call).boxed(),
+        DeleteObjects => delete::objects(call, body).boxed(),
+        CreateMultipartUpload => parts::create(call).boxed(),
+        UploadPart => parts::upload(call, body).boxed(),
+        UploadPartCopy => parts::copy(call).boxed(),
+        AbortMultipartUpload => parts::abort(call).boxed(),
+        CompleteMultipartUpload => complete::complete(call, body).boxed(),
+        ListParts => listing::parts(call).boxed(),
+        ListMultipartUploads => listing::uploads(call).boxed(),
+    }
+}
+
+fn error_response(error: &S3Error, request_id: &str) -> Response {
+    debug!(request_id, code = %error.code, "S3 request failed");
+    let mut xml = error.to_xml();
+    xml.text("RequestId", request_id);
+    let mut response = response::document(xml);
+    *response.status_mut() = error.status();
+    if let Some((get::ACTUAL_SIZE, size)) = &error.detail {
+        let range = content_range(&(0..0), size.parse().unwrap_or(0));
+        response.headers_mut().insert(header::CONTENT_RANGE, range);
+    }
+    response
+}
+
 impl Handler for Gateway {
-    fn handle(self: Arc<Self>, _: Request) -> BoxFuture<'static, Response> {
-        let mut response = Response::default();
-        *response.status_mut() = http::StatusCode::NOT_IMPLEMENTED;
-        Box::pin(async { response })
+    fn handle(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
+        Box::pin(async move {
+            let id = format!("{:016X}", self.next_request_id.fetch_add(1, Relaxed));
+            let answer = self.answer(request).await;
+            let mut response = answer.unwrap_or_else(|error| error_response(&error, &id));
+            response::set(&mut response, "x-amz-request-id", &id);
+            response
+        })
     }
 }

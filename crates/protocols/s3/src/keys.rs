@@ -69,6 +69,12 @@ impl KeyFile {
         Ok(file)
     }
 
+    #[cfg(any(test, fuzzing))]
+    pub(crate) fn of_text(text: &str) -> Self {
+        let (path, keys) = (PathBuf::new(), parse(text).unwrap().into());
+        Self { path, keys }
+    }
+
     /// Reads the file again, and returns whether the keys changed. An empty file revokes all keys,
     /// and an invalid one changes nothing.
     pub(crate) fn refresh(&self) -> anyhow::Result<bool> {

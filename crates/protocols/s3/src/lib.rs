@@ -1,11 +1,46 @@
-//! The S3 gateway.
+//! The S3 gateway, which serves the keys under a prefix as a bucket.
+//!
+//! It keeps no state besides its configuration, so any number of processes can run it. It reaches
+//! the cache through [`infinicache_http::Store`], and knows nothing about nodes or codes.
+//!
+//! In reading order:
+//!
+//! - `options`, `names` and `keys`: the buckets and access keys that an operator configures;
+//! - `gateway`: the steps of a request; `call`: what an operation works with;
+//! - `target` and `route`: the bucket, key and operation that a request names;
+//! - `auth`: signatures, and who may do what;
+//! - `payload`: decodes and verifies a request's body;
+//! - `buckets`: the buckets that exist; `metadata`: the headers that are stored with an object;
+//! - `operations` and `multipart`: the operations;
+//! - `write`: stores an object; `through`: passes a write to an origin;
+//! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
-#![allow(dead_code)]
 
+mod auth;
+mod buckets;
+mod call;
+mod document;
+mod error;
+#[cfg(any(test, fuzzing))]
+mod fuzzing;
 mod gateway;
 mod keys;
+mod metadata;
+mod multipart;
 mod names;
+mod operations;
 mod options;
+mod payload;
+mod response;
+mod route;
+mod target;
+mod through;
+mod write;
+mod xml;
 
-pub use crate::gateway::Gateway;
-pub use crate::options::{BucketSpec, InvalidBucket, S3Options};
+#[cfg(fuzzing)]
+pub use crate::fuzzing::check_request;
+pub use crate::{
+    gateway::Gateway,
+    options::{BucketSpec, InvalidBucket, S3Options},
+};

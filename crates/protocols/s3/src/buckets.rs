@@ -1,0 +1,155 @@
+//! The buckets that exist: those that are configured, and those that clients have created.
+//!
+//! A created bucket is an empty value in a hidden database, so all gateways know it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::ensure;
+use bytes::Bytes;
+use infinicache_host::clock;
+use infinicache_http::Store;
+use infinicache_origin::{KeyOrigins, Origin};
+use infinicache_wire::listing::ListRequest;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::{
+    error::{Result, S3Error},
+    metadata,
+    names::is_valid_name,
+    options::S3Options,
+};
+
+/// The prefix of the keys of created buckets. No bucket's name starts with a dot.
+const CREATED: &str = ".buckets/";
+
+/// The maximum number of one bucket's lookups at the leader. One that waits for a slow origin
+/// occupies a connection, and must leave enough for the other buckets.
+const MAX_LOOKUPS: usize = 48;
+
+/// How long a request waits for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A bucket that exists.
+#[derive(Debug)]
+pub(crate) struct Bucket {
+    pub(crate) name: String,
+    pub(crate) writes_through: bool,
+    is_public: bool,
+    lookups: Semaphore,
+}
+
+impl Bucket {
+    fn new(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            writes_through: false,
+            is_public: false,
+            lookups: Semaphore::new(MAX_LOOKUPS),
+        }
+    }
+
+    /// Returns the cache's key for an object's key, or for a prefix of keys.
+    pub(crate) fn stored_key(&self, key: &str) -> Bytes {
+        [&self.name, "/", key].concat().into()
+    }
+
+    /// Waits for a turn to make a request that the leader may pass to the bucket's origin.
+    pub(crate) async fn turn(&self) -> Result<SemaphorePermit<'_>> {
+        let permit = clock::within(QUEUE_TIMEOUT, self.lookups.acquire()).await;
+        permit.and_then(Result::ok).ok_or(S3Error::SLOW_DOWN)
+    }
+}
+
+/// All buckets.
+#[derive(Debug)]
+pub(crate) struct Buckets {
+    configured: BTreeMap<String, Arc<Bucket>>,
+    /// True if clients may create buckets.
+    pub(crate) are_creatable: bool,
+    origins: Option<Arc<dyn KeyOrigins>>,
+    /// The hidden database.
+    hidden: Store,
+    /// The creation time that configured buckets report, in Unix seconds.
+    started_at: u64,
+}
+
+impl Buckets {
+    pub(crate) fn new(
+        options: &S3Options,
+        origins: Option<Arc<dyn KeyOrigins>>,
+        hidden: Store,
+    ) -> anyhow::Result<Self> {
+        let mut buckets = Self {
+            configured: BTreeMap::new(),
+            are_creatable: options.s3_create_buckets,
+            origins,
+            hidden,
+            started_at: clock::unix_seconds(),
+        };
+        for spec in options.buckets() {
+            let bucket = Bucket {
+                writes_through: spec.writes_through,
+                is_public: spec.is_public,
+                ..Bucket::new(&spec.name)
+            };
+            let origin = buckets.origin(&bucket.stored_key(""));
+            ensure!(
+                !spec.writes_through || origin.is_some_and(|it| it.0.supports_writes()),
+                "--bucket {}: write=through requires an s3:// or file:// origin",
+                spec.name
+            );
+            buckets.configured.insert(spec.name.clone(), bucket.into());
+        }
+        Ok(buckets)
+    }
+
+    pub(crate) fn is_configured(&self, name: &str) -> bool {
+        self.configured.contains_key(name)
+    }
+
+    pub(crate) fn is_public(&self, name: &str) -> bool {
+        self.configured.get(name).is_some_and(|it| it.is_public)
+    }
+
+    /// Returns the origin of a stored key or prefix, and the key there.
+    pub(crate) fn origin(&self, key: &Bytes) -> Option<(Arc<Origin>, Bytes)> {
+        let (origin, name) = self.origins.as_ref()?.origin_of(key)?;
+        Some((origin, Bytes::copy_from_slice(name)))
+    }
+
+    /// Returns the bucket called `name`, if there is one.
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<Bucket>>> {
+        if let Some(bucket) = self.configured.get(name) {
+            return Ok(Some(bucket.clone()));
+        } else if !self.are_creatable || !is_valid_name(name) {
+            return Ok(None);
+        }
+        // This counts as a use of the marker, so it is not evicted before the bucket's objects.
+        let marker = self.hidden.find(&marker(name), 0..0).await?;
+        Ok(marker.map(|_| Arc::new(Bucket::new(name))))
+    }
+
+    /// Returns the names of all buckets, and when each was created.
+    pub(crate) async fn list(&self) -> Result<BTreeMap<String, u64>> {
+        let configured = self.configured.keys();
+        let mut all: BTreeMap<_, _> = configured.map(|it| (it.clone(), self.started_at)).collect();
+        let mut request = self.are_creatable.then(|| ListRequest {
+            prefix: CREATED.into(),
+            ..ListRequest::default()
+        });
+        while let Some(current) = request {
+            let page = self.hidden.connect().await?.list_keys(&current).await?;
+            for entry in page.entries {
+                let name = String::from_utf8_lossy(&entry.key[CREATED.len()..]);
+                all.insert(name.into_owned(), metadata::modified(None, entry.version));
+            }
+            request = page.next.map(|after| ListRequest { after: Some(after), ..current });
+        }
+        Ok(all)
+    }
+}
+
+/// Returns the hidden key that says that a client has created the bucket `name`.
+pub(crate) fn marker(name: &str) -> Bytes {
+    [CREATED, name].concat().into()
+}

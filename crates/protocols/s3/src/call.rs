@@ -1,0 +1,145 @@
+//! An authorized request, and the parts of the gateway that its operation uses.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use http::request::Parts;
+use infinicache_host::clock;
+use infinicache_http::{ByteStream, Object, Store};
+use infinicache_wire::listing::{ListPage, ListRequest};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::{
+    auth::identity::Identity,
+    buckets::{Bucket, Buckets},
+    error::{Result, S3Error},
+    keys::Access,
+    payload::Payload,
+    target::Target,
+};
+
+/// The maximum size of an XML document in a request.
+const MAX_DOCUMENT_BYTES: u32 = 4 << 20;
+
+/// The size up to which a document does not count toward [`Services::documents`].
+const SMALL_DOCUMENT_BYTES: u32 = 64 << 10;
+
+/// The part of the buffer budget that allows one copy.
+const BUDGET_PER_COPY: usize = 32 << 20;
+
+/// What all requests share.
+#[derive(Debug)]
+pub(crate) struct Services {
+    pub(crate) objects: Store,
+    /// The hidden database, which has multipart uploads and created buckets.
+    pub(crate) hidden: Store,
+    pub(crate) buckets: Buckets,
+    /// The memory for documents, in bytes.
+    documents: Semaphore,
+    /// Limits concurrent copies. Each needs buffers to read and to write, so with too many of them
+    /// the readers would hold all memory while the writers wait for it.
+    copies: Semaphore,
+}
+
+impl Services {
+    pub(crate) fn new(objects: Store, hidden: Store, buckets: Buckets, budget: usize) -> Self {
+        Self {
+            objects,
+            hidden,
+            buckets,
+            documents: Semaphore::new(8 * MAX_DOCUMENT_BYTES as usize),
+            copies: Semaphore::new((budget / BUDGET_PER_COPY).max(1)),
+        }
+    }
+
+    /// Checks that `identity` has `access` to the bucket `name`, whether or not that exists.
+    pub(crate) fn authorize(&self, identity: &Identity, access: Access, name: &str) -> Result<()> {
+        let message = match identity {
+            _ if identity.may(access, name, self.buckets.is_public(name)) => return Ok(()),
+            Identity::Anonymous => "Access denied: the request must be signed with a key from --s3-keys-file",
+            _ if access == Access::Read => "Access denied: the key may not read this bucket",
+            _ => "Access denied: the key may not write to this bucket",
+        };
+        Err(S3Error::ACCESS_DENIED.because(message))
+    }
+
+    /// Returns the bucket `name`, if `identity` has `access` to it.
+    pub(crate) async fn bucket(&self, identity: &Identity, access: Access, name: &str) -> Result<Arc<Bucket>> {
+        self.authorize(identity, access, name)?;
+        let missing = || S3Error::NO_SUCH_BUCKET.with_detail("BucketName", name);
+        self.buckets.find(name).await?.ok_or_else(missing)
+    }
+
+    /// Returns an object of `bucket`, of which the caller expects to read `expected`.
+    pub(crate) async fn find(&self, bucket: &Bucket, key: &str, expected: Range<u64>) -> Result<Option<Object>> {
+        let _turn = bucket.turn().await?;
+        Ok(self.objects.find(&bucket.stored_key(key), expected).await?)
+    }
+
+    /// Returns a page of the stored keys of `bucket`.
+    pub(crate) async fn list(&self, bucket: &Bucket, request: &ListRequest) -> Result<ListPage> {
+        let _turn = bucket.turn().await?;
+        Ok(self.objects.connect().await?.list_keys(request).await?)
+    }
+
+    /// Waits for a turn to copy an object.
+    pub(crate) async fn copy_turn(&self) -> Result<SemaphorePermit<'_>> {
+        acquire(&self.copies, 1, Duration::from_secs(600)).await
+    }
+}
+
+/// A request about a bucket that exists, from a sender who may make it.
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) services: Arc<Services>,
+    pub(crate) identity: Identity,
+    pub(crate) bucket: Arc<Bucket>,
+    pub(crate) target: Target,
+    pub(crate) request: Parts,
+}
+
+impl Call {
+    /// Returns a header. One that is not ASCII is empty.
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        let value = self.request.headers.get(name);
+        value.map(|it| it.to_str().unwrap_or_default())
+    }
+
+    /// Returns the cache's key for the request's object.
+    pub(crate) fn stored_key(&self) -> Bytes {
+        self.bucket.stored_key(&self.target.key)
+    }
+
+    /// Returns the request's object, if it exists.
+    pub(crate) async fn find(&self, expected: Range<u64>) -> Result<Option<Object>> {
+        self.services.find(&self.bucket, &self.target.key, expected).await
+    }
+
+    pub(crate) fn payload(&self, body: ByteStream) -> Result<Payload> {
+        Payload::new(&self.request.headers, &self.identity, body)
+    }
+
+    /// Reads a document, and passes it to `parse` while its memory is reserved.
+    pub(crate) async fn document<T>(&self, payload: Payload, parse: impl FnOnce(Bytes) -> Result<T>) -> Result<T> {
+        let limit = payload.length.unwrap_or(MAX_DOCUMENT_BYTES.into());
+        let Ok(limit @ ..=MAX_DOCUMENT_BYTES) = u32::try_from(limit) else {
+            return Err(S3Error::MESSAGE_TOO_LONG);
+        };
+        let permits = if limit > SMALL_DOCUMENT_BYTES { limit } else { 0 };
+        let _memory = acquire(&self.services.documents, permits, Duration::from_secs(30)).await?;
+        let (mut stream, mut bytes) = (payload.verified(0).stream, Vec::new());
+        while let Some(piece) = stream.try_next().await? {
+            if bytes.len() + piece.len() > limit as usize {
+                return Err(S3Error::MESSAGE_TOO_LONG);
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        parse(bytes.into())
+    }
+}
+
+async fn acquire(semaphore: &Semaphore, permits: u32, timeout: Duration) -> Result<SemaphorePermit<'_>> {
+    let permit = clock::within(timeout, semaphore.acquire_many(permits)).await;
+    permit.and_then(Result::ok).ok_or(S3Error::SLOW_DOWN)
+}

@@ -1,0 +1,213 @@
+//! Completes an upload, by streaming its parts into one value.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use infinicache_http::{ByteStream, Response, Store, etag_matches};
+use infinicache_wire::listing::ListEntry;
+use md5::{Digest, Md5};
+use tracing::debug;
+
+use super::{
+    layout::{self, Layout},
+    upload::{MAX_PARTS, Upload},
+};
+use crate::{
+    auth::identity::hex,
+    call::Call,
+    document::{Document, Record},
+    error::{Result, S3Error},
+    metadata::{self, Metadata},
+    payload::{
+        checksum::{self, Algorithm, COMPOSITE, Checksum},
+        digest::{Content, Digests, Expected},
+    },
+    response,
+    through::Through,
+    write::{self, Destination},
+    xml::Xml,
+};
+
+/// The minimum size of each part except the last.
+const MIN_PART_BYTES: u64 = 5 << 20;
+
+/// The attribute with the ID of the upload that an object came from, by which a retry is recognized.
+const UPLOAD_ID: &str = "upload-id";
+
+/// The size above which an upload is compared with the size of the pool.
+const LARGE_BYTES: u64 = 16 << 20;
+
+/// Answers CompleteMultipartUpload.
+pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
+    let (destination, mut payload) = (Destination::of(&call)?, call.payload(body)?);
+    // A checksum in the headers is the object's, not the document's.
+    let declared = Checksum::of(&call.request.headers)?;
+    payload.expected.checksum.take_if(|_| declared.is_some());
+    let parse = |bytes: &[u8]| Document::parse(bytes, "CompleteMultipartUpload", "Part", MAX_PARTS.into());
+    if let Destination::Bucket(origin) = destination {
+        let document = call.document(payload, |it| parse(&it).map(|_| it)).await?;
+        return response::eventually(Through::new(&call, origin).document(document)).await;
+    }
+    let listed = call.document(payload, |it| parse(&it)).await?.records;
+    let completing = async move {
+        let digests = match assemble(&call, destination, &listed, declared).await {
+            Ok(digests) => digests,
+            Err(error) => completed(&call).await?.ok_or(error)?,
+        };
+        let (bucket, key) = (&call.bucket.name, &call.target.key);
+        let mut xml = Xml::new("CompleteMultipartUploadResult");
+        xml.text("Location", format_args!("/{bucket}/{key}")).text("Bucket", bucket).text("Key", key);
+        xml.text("ETag", &digests.etag);
+        if let Some(checksum) = &digests.checksum {
+            xml.text(&checksum.algorithm.element(), &checksum.value).text("ChecksumType", checksum.kind());
+        }
+        Ok(xml.finish())
+    };
+    response::eventually(completing.boxed()).await
+}
+
+/// Returns the digests of the request's object if it came from this upload, because a client whose
+/// response was lost sends the request again.
+async fn completed(call: &Call) -> Result<Option<Digests>> {
+    let Some(object) = call.find(0..0).await? else {
+        return Ok(None);
+    };
+    let attributes = object.located().attributes.as_ref();
+    let id = attributes.and_then(|it| it.get(UPLOAD_ID));
+    Ok((id == call.target.query.get("uploadId")).then(|| Digests {
+        etag: metadata::etag(attributes, object.located().version),
+        checksum: Checksum::stored(attributes),
+    }))
+}
+
+async fn assemble(
+    call: &Call,
+    destination: Destination,
+    listed: &[Record],
+    declared: Option<Checksum>,
+) -> Result<Digests> {
+    let (upload, hidden) = (Upload::find(call).await?, &call.services.hidden);
+    let (stored, _) = upload.parts(hidden, 0, MAX_PARTS.into()).await?;
+    let parts = select(listed, stored.into_iter().collect())?;
+    let size: u64 = parts.iter().map(|it| it.size).sum();
+    if call.header("x-amz-mp-object-size").is_some_and(|it| it.parse() != Ok(size)) {
+        let message = format!("x-amz-mp-object-size differs from the parts, which have {size} bytes");
+        return Err(S3Error::INVALID_REQUEST.because(message));
+    }
+    let (expected, composite) = checksums(&upload, &parts, declared)?;
+    let etag = multipart_etag(&parts);
+    let mut metadata = Metadata::stored(upload.attributes.as_ref());
+    metadata.add(UPLOAD_ID, &upload.id);
+    if let Some(sizes) = Layout::of(parts.iter().map(|it| it.size)).encode() {
+        metadata.add(layout::ATTRIBUTE, sizes);
+    }
+
+    let _turn = call.services.copy_turn().await?;
+    let frees_parts = matches!(destination, Destination::Cache) && is_tight(hidden, size).await;
+    let content = Content::new(concatenate(hidden.clone(), parts, frees_parts), Some(size), expected, 0);
+    let finish = |digests: Digests| {
+        let checksum = composite.or(digests.checksum);
+        Ok(Digests { etag, checksum })
+    };
+    let stored = write::object(call, destination, content, metadata, finish).await?;
+    if let Err(error) = upload.delete(hidden).await {
+        debug!(%error, "cannot delete the parts of a completed upload; they will expire");
+    }
+    Ok(stored.digests)
+}
+
+/// Returns the stored parts that the client has listed.
+fn select(listed: &[Record], mut stored: BTreeMap<u16, ListEntry>) -> Result<Vec<ListEntry>> {
+    let number = |it: &Record| it.get("PartNumber")?.trim().parse::<u64>().ok();
+    let numbers = listed.iter().map(number).collect::<Option<Vec<_>>>();
+    let numbers = numbers.ok_or(S3Error::MALFORMED_XML)?;
+    if !numbers.is_sorted_by(|a, b| a < b) {
+        return Err(S3Error::INVALID_PART_ORDER);
+    }
+    let mut parts = Vec::with_capacity(listed.len());
+    for (number, record) in numbers.into_iter().zip(listed) {
+        let is_same = |part: &ListEntry| {
+            let (attributes, etag) = (part.attributes.as_ref(), record.get("ETag").unwrap_or_default());
+            let has_checksum = |Checksum { algorithm, value }| {
+                record.get(&algorithm.element()).is_none_or(|it| it.trim() == value)
+            };
+            etag != "*"
+                && etag_matches(etag, &metadata::etag(attributes, part.version))
+                && Checksum::stored(attributes).is_none_or(has_checksum)
+        };
+        let part = u16::try_from(number).ok().and_then(|it| stored.remove(&it));
+        let invalid = || S3Error::INVALID_PART.with_detail("PartNumber", number);
+        parts.push(part.filter(is_same).ok_or_else(invalid)?);
+    }
+    if parts.iter().rev().skip(1).any(|it| it.size < MIN_PART_BYTES) {
+        return Err(S3Error::ENTITY_TOO_SMALL);
+    }
+    Ok(parts)
+}
+
+/// Returns the checksum to compute from the object's bytes, or else its composite checksum.
+fn checksums(upload: &Upload, parts: &[ListEntry], declared: Option<Checksum>) -> Result<(Expected, Option<Checksum>)> {
+    let mut expected = Expected {
+        checksum: declared.clone().map(|it| (it.algorithm, Arc::new(it.value.into()))),
+        ..Expected::default()
+    };
+    expected.require(upload.algorithm())?;
+    let is_composite = |_: &Algorithm| upload.get(checksum::TYPE) == Some(COMPOSITE);
+    let Some(algorithm) = upload.algorithm().filter(is_composite) else {
+        return Ok((expected, None));
+    };
+    let name = algorithm.header();
+    let values = parts.iter().filter_map(|it| it.attributes.as_ref()?.get(&name));
+    let composite = Checksum::composite(algorithm, values);
+    let without_count = composite.value.split('-').next().unwrap_or_default();
+    if declared.is_some_and(|it| it.value != composite.value && it.value != without_count) {
+        return Err(S3Error::BAD_DIGEST.because("The parts do not match the object's checksum"));
+    }
+    Ok((Expected::default(), Some(composite)))
+}
+
+/// Returns the MD5 of the parts' ETags, followed by their number. This is S3's ETag if theirs are.
+fn multipart_etag(parts: &[ListEntry]) -> String {
+    let mut md5 = Md5::new();
+    for part in parts {
+        let etag = metadata::etag(part.attributes.as_ref(), part.version);
+        let digits = u128::from_str_radix(etag.get(1..33).unwrap_or_default(), 16);
+        md5.update(digits.unwrap_or_default().to_be_bytes());
+    }
+    format!("\"{}-{}\"", hex(&md5.finalize()), parts.len())
+}
+
+/// Returns whether the pool may not hold both the parts and an object of `size` bytes. Parts are then
+/// freed as they are copied, at the price that a completion which fails cannot be retried.
+async fn is_tight(store: &Store, size: u64) -> bool {
+    if size <= LARGE_BYTES {
+        return false;
+    }
+    let status = store.leader().fetch_status().await;
+    status.is_ok_and(|it| size > it.nodes.iter().map(|node| node.capacity).sum::<u64>() / 3)
+}
+
+fn concatenate(store: Store, parts: Vec<ListEntry>, frees_parts: bool) -> ByteStream {
+    let open = move |part: ListEntry| open_part(store.clone(), part, frees_parts);
+    stream::iter(parts).then(open).try_flatten().boxed()
+}
+
+async fn open_part(store: Store, part: ListEntry, is_freed: bool) -> io::Result<ByteStream> {
+    let object = store.find(&part.key, 0..u64::MAX).await.map_err(S3Error::from)?;
+    let object = object.filter(|it| it.located().version == part.version);
+    let bytes = object.ok_or(S3Error::INVALID_PART)?.read(0..part.size).await;
+    let bytes = bytes.map_err(|failure| match S3Error::from(failure) {
+        error if error.status() == 404 => S3Error::INVALID_PART,
+        error => error,
+    })?;
+    if !is_freed {
+        return Ok(bytes);
+    }
+    let free = async move {
+        // A part that remains is deleted with the upload.
+        let _ = store.delete(&[part.key]).await;
+        Ok(Bytes::new())
+    };
+    Ok(bytes.chain(stream::once(free)).boxed())
+}

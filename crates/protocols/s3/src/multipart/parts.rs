@@ -1,0 +1,143 @@
+//! Starts and aborts an upload, and adds parts to it.
+
+use futures_util::{FutureExt, StreamExt, stream};
+use http::StatusCode;
+use infinicache_http::{ByteStream, Response};
+
+use super::upload::{self, Upload, part_number};
+use crate::{
+    call::Call,
+    error::{Result, S3Error},
+    metadata::Metadata,
+    operations::{
+        copy::{self, Source},
+        put,
+    },
+    payload::{
+        checksum::{self, Algorithm, COMPOSITE, FULL_OBJECT},
+        digest::{Content, MAX_UPLOAD_BYTES, MD5_PART_BYTES},
+    },
+    response,
+    through::Through,
+    write::{self, Destination, Stored},
+    xml::Xml,
+};
+
+/// Answers CreateMultipartUpload.
+pub(crate) async fn create(call: Call) -> Result<Response> {
+    if let Destination::Bucket(origin) = Destination::of(&call)? {
+        return Through::new(&call, origin).send().await;
+    }
+    let (mut metadata, checksum) = (write::metadata(&call)?, checksum_headers(&call)?);
+    for (name, value) in &checksum {
+        metadata.add(name, *value);
+    }
+    let (id, hidden) = (Upload::new_id()?, &call.services.hidden);
+    let key = upload::stored_key(&call.bucket, &call.target.key, &id);
+    let value = hidden.upload(&key, 0, stream::empty().boxed()).await?;
+    value.commit(metadata.to_attributes()?, &upload::terms()).await?;
+
+    let mut xml = Xml::new("InitiateMultipartUploadResult");
+    xml.text("Bucket", &call.bucket.name).text("Key", &call.target.key).text("UploadId", id);
+    let mut response = response::document(xml);
+    for (name, value) in checksum {
+        response::set(&mut response, name, value);
+    }
+    Ok(response)
+}
+
+/// Returns the algorithm and the type of the object's checksum, if the client asks for one.
+fn checksum_headers(call: &Call) -> Result<Vec<(&'static str, &'static str)>> {
+    let Some(algorithm) = call.header(checksum::ALGORITHM).map(Algorithm::parse).transpose()? else {
+        return Ok(Vec::new());
+    };
+    let kind = match call.header(checksum::TYPE).map(str::to_ascii_uppercase).as_deref() {
+        Some(FULL_OBJECT) => FULL_OBJECT,
+        None if algorithm == Algorithm::Crc64Nvme => FULL_OBJECT,
+        None | Some(COMPOSITE) => COMPOSITE,
+        Some(_) => {
+            let message = "x-amz-checksum-type must be COMPOSITE or FULL_OBJECT";
+            return Err(S3Error::INVALID_REQUEST.because(message));
+        }
+    };
+    Ok(vec![(checksum::ALGORITHM, algorithm.name()), (checksum::TYPE, kind)])
+}
+
+/// Answers UploadPart.
+pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
+    let (number, mut payload) = (required_part_number(&call)?, put::upload(&call, body)?);
+    if let Destination::Bucket(origin) = Destination::of(&call)? {
+        return Through::new(&call, origin).put(payload.verified(0)).await;
+    }
+    let upload = Upload::find(&call).await?;
+    payload.expected.require(upload.algorithm())?;
+    let stored = store(&call, &upload, number, payload.verified(MD5_PART_BYTES)).await?;
+    Ok(put::acknowledge(&stored.digests))
+}
+
+/// Answers UploadPartCopy.
+pub(crate) async fn copy(call: Call) -> Result<Response> {
+    let (number, destination) = (required_part_number(&call)?, Destination::of(&call)?);
+    let source = Source::of(&call).await?;
+    let upload = match destination {
+        Destination::Bucket(origin) => match origin.key_of(&call, &source.stored_key) {
+            Some(key) => return response::eventually(Through::new(&call, origin).copy(key)).await,
+            None => Keeper::Origin(Box::new(Through::new(&call, origin))),
+        },
+        _ => Keeper::Cache(Upload::find(&call).await?),
+    };
+    let object = source.find(&call).await?;
+    let range = copy::source_range(&call, object.located().size)?;
+    if range.end - range.start > MAX_UPLOAD_BYTES {
+        return Err(S3Error::ENTITY_TOO_LARGE);
+    }
+    let copying = async move {
+        let _turn = call.services.copy_turn().await?;
+        let stored = match upload {
+            Keeper::Cache(upload) => {
+                let content = copy::read(object, range, upload.algorithm(), MD5_PART_BYTES).await?;
+                store(&call, &upload, number, content).await?
+            }
+            Keeper::Origin(origin) => {
+                let content = copy::read(object, range, None, 0).await?;
+                Stored::at_origin(origin.put_as(content, &Metadata::default()).await?)
+            }
+        };
+        Ok(stored.to_xml("CopyPartResult").finish())
+    };
+    response::eventually(copying.boxed()).await
+}
+
+/// Where the parts of an upload are kept.
+enum Keeper {
+    Cache(Upload),
+    Origin(Box<Through>),
+}
+
+/// Answers AbortMultipartUpload.
+pub(crate) async fn abort(call: Call) -> Result<Response> {
+    if let Destination::Bucket(origin) = Destination::of(&call)? {
+        return Through::new(&call, origin).send().await;
+    }
+    Upload::find(&call).await?.delete(&call.services.hidden).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// Returns the part number of a request that must also name an upload. An origin would take a
+/// request that lacks either for a write of the object.
+fn required_part_number(call: &Call) -> Result<u16> {
+    let query = &call.target.query;
+    let number = part_number(query)?.filter(|_| query.has("uploadId"));
+    number.ok_or(S3Error::INVALID_ARGUMENT.because("A part requires partNumber and uploadId"))
+}
+
+async fn store(call: &Call, upload: &Upload, number: u16, content: Content) -> Result<Stored> {
+    let (hidden, key, terms) = (&call.services.hidden, upload.part_key(number.into()), upload::terms());
+    let stored = write::value(hidden, &key, content, Metadata::default(), Ok, &terms).await?;
+    // The upload may have ended while the part was sent. If that cannot be checked, the part expires.
+    if Upload::find(call).await.is_err_and(|it| it == S3Error::NO_SUCH_UPLOAD) {
+        hidden.delete(&[key]).await?;
+        return Err(S3Error::NO_SUCH_UPLOAD);
+    }
+    stored.ok_or(S3Error::INTERNAL)
+}

@@ -1,0 +1,165 @@
+//! The hidden values of an unfinished upload.
+//!
+//! ```text
+//! BUCKET/u/KEY \0 ID     an empty value with the object's metadata
+//! BUCKET/p/ID/NUMBER     a part
+//! ```
+//!
+//! Both start with the bucket's prefix, so its quota applies. IDs sort by their time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use infinicache_engine::{Expiry, WriteOptions};
+use infinicache_host::{clock, random};
+use infinicache_http::Store;
+use infinicache_wire::{
+    Attributes,
+    listing::{ListEntry, ListRequest, MAX_LIMIT},
+};
+
+use crate::{
+    auth::identity::hex,
+    buckets::Bucket,
+    call::Call,
+    error::{Result, S3Error},
+    payload::checksum::{self, Algorithm},
+    target::Query,
+};
+
+/// The highest part number.
+pub(crate) const MAX_PARTS: u16 = 10_000;
+
+/// How long an unfinished upload and each of its parts are kept.
+const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The bit that is set in each byte of an ID in a key. No delimiter can match such bytes, because
+/// UTF-8 never starts with one.
+const NOT_TEXT: u8 = 0x80;
+
+/// An upload that exists.
+pub(crate) struct Upload {
+    pub(crate) id: String,
+    /// The headers of the request that started it.
+    pub(crate) attributes: Option<Attributes>,
+    key: Bytes,
+    /// The start of the keys of its parts.
+    parts: Bytes,
+}
+
+impl Upload {
+    /// Returns a new ID.
+    pub(crate) fn new_id() -> Result<String> {
+        let mut id = [0; 10];
+        random::fill(&mut id).map_err(|_| S3Error::INTERNAL)?;
+        Ok(format!("{:012x}{}", clock::unix_ms(), hex(&id)))
+    }
+
+    /// Returns the upload that the request names.
+    pub(crate) async fn find(call: &Call) -> Result<Self> {
+        let id = call.target.query.get("uploadId").unwrap_or_default();
+        if id.len() != 32 || !id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')) {
+            return Err(S3Error::NO_SUCH_UPLOAD);
+        }
+        let key = stored_key(&call.bucket, &call.target.key, id);
+        let value = call.services.hidden.find(&key, 0..0).await?;
+        Ok(Self {
+            id: id.to_owned(),
+            attributes: value.ok_or(S3Error::NO_SUCH_UPLOAD)?.located().attributes.clone(),
+            key,
+            parts: call.bucket.stored_key(&format!("p/{id}/")),
+        })
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.attributes.as_ref()?.get(name)
+    }
+
+    /// Returns the algorithm of its parts' checksums, if the client has chosen one.
+    pub(crate) fn algorithm(&self) -> Option<Algorithm> {
+        Algorithm::parse(self.get(checksum::ALGORITHM)?).ok()
+    }
+
+    pub(crate) fn part_key(&self, number: u32) -> Bytes {
+        [&self.parts, format!("{number:05}").as_bytes()].concat().into()
+    }
+
+    /// Returns up to `limit` parts after the number `after`, and whether there are more.
+    pub(crate) async fn parts(&self, store: &Store, after: u32, limit: usize) -> Result<(Vec<(u16, ListEntry)>, bool)> {
+        let (mut parts, mut next) = (Vec::new(), Some(self.part_key(after.min(MAX_PARTS.into()))));
+        while next.is_some() && parts.len() < limit {
+            let request = ListRequest {
+                prefix: self.parts.clone(),
+                after: next,
+                delimiter: None,
+                limit: (limit - parts.len()).min(MAX_LIMIT),
+                all_attributes: true,
+            };
+            let page = store.leader().list_keys(&request).await?;
+            parts.extend(page.entries.into_iter().filter_map(|entry| {
+                let number = str::from_utf8(entry.key.get(self.parts.len()..)?).ok()?;
+                Some((number.parse().ok()?, entry))
+            }));
+            next = page.next;
+        }
+        Ok((parts, next.is_some()))
+    }
+
+    /// Deletes the upload and its parts.
+    pub(crate) async fn delete(&self, store: &Store) -> Result<()> {
+        store.delete(std::slice::from_ref(&self.key)).await?;
+        delete_all(store, self.parts.clone()).await
+    }
+}
+
+/// Returns the terms with which an upload's values are stored.
+pub(crate) fn terms() -> WriteOptions {
+    WriteOptions {
+        expiry: Expiry::After(LIFETIME.as_millis() as u64),
+        ..WriteOptions::default()
+    }
+}
+
+/// Returns the start of the stored keys of a bucket's uploads.
+pub(crate) fn base(bucket: &Bucket) -> Bytes {
+    bucket.stored_key("u/")
+}
+
+/// Returns the part of an upload's stored key that follows [`base`].
+pub(crate) fn name(key: &str, id: &str) -> Vec<u8> {
+    let digit = |it: char| NOT_TEXT | it.to_digit(16).unwrap_or(16) as u8;
+    key.bytes().chain([0]).chain(id.chars().map(digit)).collect()
+}
+
+/// Returns the key and the ID in a [`name`]. The ID of a common prefix is empty.
+pub(crate) fn parse_name(name: &[u8]) -> (String, String) {
+    let (key, id) = name.split_at(name.iter().position(|it| *it == 0).unwrap_or(name.len()));
+    let digits = id.iter().filter_map(|it| char::from_digit((it ^ NOT_TEXT).into(), 16));
+    (String::from_utf8_lossy(key).into_owned(), digits.collect())
+}
+
+pub(crate) fn stored_key(bucket: &Bucket, key: &str, id: &str) -> Bytes {
+    [&base(bucket)[..], &name(key, id)].concat().into()
+}
+
+/// Returns a request's part number, if it has one.
+pub(crate) fn part_number(query: &Query) -> Result<Option<u16>> {
+    match query.number("partNumber") {
+        Ok(number @ (None | Some(1..=MAX_PARTS))) => Ok(number),
+        _ => Err(S3Error::INVALID_ARGUMENT.because("partNumber must be between 1 and 10000")),
+    }
+}
+
+/// Deletes the keys that start with `prefix`.
+pub(crate) async fn delete_all(store: &Store, prefix: Bytes) -> Result<()> {
+    let mut request = ListRequest { prefix, ..ListRequest::default() };
+    loop {
+        let page = store.leader().list_keys(&request).await?;
+        let keys: Vec<_> = page.entries.into_iter().map(|it| it.key).collect();
+        store.delete(&keys).await?;
+        request.after = page.next;
+        if request.after.is_none() {
+            return Ok(());
+        }
+    }
+}

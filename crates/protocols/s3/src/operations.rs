@@ -1,0 +1,8 @@
+//! The operations on buckets and whole objects.
+
+pub(crate) mod bucket;
+pub(crate) mod copy;
+pub(crate) mod delete;
+pub(crate) mod get;
+pub(crate) mod list;
+pub(crate) mod put;

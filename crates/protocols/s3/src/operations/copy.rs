@@ -1,0 +1,118 @@
+//! Copies an object, by streaming it through the gateway.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use infinicache_http::{ByteRange, Conditions, Object, Precondition, Response};
+
+use super::get;
+use crate::{
+    call::Call,
+    error::{Result, S3Error},
+    keys::Access,
+    metadata::{self, Metadata},
+    payload::{
+        checksum::{self, Algorithm, Checksum},
+        digest::{Content, Expected, MD5_OBJECT_BYTES},
+    },
+    response,
+    route::COPY_SOURCE,
+    target::Target,
+    through::Through,
+    write::{self, Destination},
+};
+
+/// The object that a request copies, before it is looked up.
+pub(crate) struct Source {
+    target: Target,
+    pub(crate) stored_key: Bytes,
+}
+
+impl Source {
+    /// Returns the source of a copy, if the sender may read it.
+    pub(crate) async fn of(call: &Call) -> Result<Self> {
+        let header = call.request.headers.get(COPY_SOURCE);
+        let target = Target::of_copy_source(header.map_or(&[], |it| it.as_bytes()))?;
+        let bucket = call.services.bucket(&call.identity, Access::Read, &target.bucket).await?;
+        let stored_key = bucket.stored_key(&target.key);
+        Ok(Self { target, stored_key })
+    }
+
+    /// Returns the object, if it meets the request's conditions.
+    pub(crate) async fn find(&self, call: &Call) -> Result<Object> {
+        let (services, Target { bucket, key, .. }) = (&call.services, &self.target);
+        let bucket = services.bucket(&call.identity, Access::Read, bucket).await?;
+        let conditions = Conditions::of(&call.request.headers, "x-amz-copy-source-");
+        let object = get::find(services, &bucket, key, 0..0, &conditions).await?;
+        let (attributes, version) = (object.located().attributes.as_ref(), object.located().version);
+        let etag = metadata::etag(attributes, version);
+        match conditions.evaluate(&etag, metadata::modified(attributes, version)) {
+            Precondition::Met => Ok(object),
+            _ => Err(S3Error::PRECONDITION_FAILED),
+        }
+    }
+}
+
+/// Returns the bytes that UploadPartCopy takes from an object of `size` bytes.
+pub(crate) fn source_range(call: &Call, size: u64) -> Result<Range<u64>> {
+    match call.header("x-amz-copy-source-range").map(ByteRange::parse) {
+        None => Ok(0..size),
+        Some(Some(ByteRange::Span(first, last))) if last < size => Ok(first..last + 1),
+        Some(Some(ByteRange::Span(_, ..u64::MAX))) => Err(S3Error::INVALID_RANGE),
+        Some(_) => {
+            let message = "x-amz-copy-source-range must be bytes=FIRST-LAST";
+            Err(S3Error::INVALID_ARGUMENT.because(message))
+        }
+    }
+}
+
+/// Starts reading `range` of `object`, and computing its digests.
+pub(crate) async fn read(
+    object: Object,
+    range: Range<u64>,
+    algorithm: Option<Algorithm>,
+    md5_up_to: u64,
+) -> Result<Content> {
+    let (length, mut expected) = (range.end - range.start, Expected::default());
+    expected.require(algorithm)?;
+    Ok(Content::new(object.read(range).await?, Some(length), expected, md5_up_to))
+}
+
+/// Answers CopyObject.
+pub(crate) async fn object(call: Call) -> Result<Response> {
+    let (destination, source) = (Destination::of(&call)?, Source::of(&call).await?);
+    if let Destination::Bucket(origin) = &destination
+        && let Some(key) = origin.key_of(&call, &source.stored_key)
+    {
+        return response::eventually(Through::new(&call, origin.clone()).copy(key)).await;
+    }
+    let object = source.find(&call).await?;
+    let attributes = object.located().attributes.as_ref();
+    let algorithm = call.header(checksum::ALGORITHM).map(Algorithm::parse).transpose()?;
+    let is_change = algorithm.is_some() || call.header("x-amz-storage-class").is_some();
+    let metadata = match call.header("x-amz-metadata-directive").map(str::to_ascii_uppercase).as_deref() {
+        Some("REPLACE") => write::metadata(&call)?,
+        None | Some("COPY") if source.stored_key == call.stored_key() && !is_change => {
+            let message = "Copying an object to itself requires x-amz-metadata-directive: REPLACE";
+            return Err(S3Error::INVALID_REQUEST.because(message));
+        }
+        None | Some("COPY") => {
+            write::refuse_tags(&call)?;
+            Metadata::stored(attributes)
+        }
+        Some(_) => {
+            let message = "x-amz-metadata-directive must be COPY or REPLACE";
+            return Err(S3Error::INVALID_ARGUMENT.because(message));
+        }
+    };
+    let algorithm = algorithm.or(Checksum::stored(attributes).map(|it| it.algorithm));
+    let copying = async move {
+        let _turn = call.services.copy_turn().await?;
+        let whole = 0..object.located().size;
+        let content = read(object, whole, algorithm, MD5_OBJECT_BYTES).await?;
+        let stored = write::object(&call, destination, content, metadata, Ok).await?;
+        Ok(stored.to_xml("CopyObjectResult").finish())
+    };
+    response::eventually(copying.boxed()).await
+}

@@ -1,0 +1,171 @@
+//! Reads an object or its metadata.
+
+use std::ops::Range;
+
+use http::{HeaderValue, Method, StatusCode, header};
+use infinicache_http::{
+    Body, ByteRange, Conditions, Object, Precondition, ReadFailure, Response, content_range,
+    etag_matches, http_date,
+};
+
+use crate::{
+    auth::identity::Identity,
+    buckets::Bucket,
+    call::{Call, Services},
+    error::{Result, S3Error},
+    metadata::{self, CONTENT_HEADERS},
+    multipart::{layout::Layout, upload::part_number},
+    payload::checksum::{self, Checksum},
+    response,
+    xml::Xml,
+};
+
+/// The element of an `InvalidRange` error that has the object's size.
+pub(crate) const ACTUAL_SIZE: &str = "ActualObjectSize";
+
+/// How often a read starts again if its object is replaced before the first byte is sent.
+const MAX_RESTARTS: u32 = 16;
+
+/// Answers GetObject or HeadObject.
+pub(crate) async fn object(call: Call) -> Result<Response> {
+    let conditions = Conditions::of(&call.request.headers, "");
+    let (range, is_head) = (ByteRange::of(&call.request.headers), call.request.method == Method::HEAD);
+    let expected = match range {
+        _ if is_head || call.target.query.has("partNumber") => 0..0,
+        Some(range) => range.expected(),
+        None => 0..u64::MAX,
+    };
+    let mut restarts = 0;
+    loop {
+        let (bucket, key) = (&call.bucket, &call.target.key);
+        let object = find(&call.services, bucket, key, expected.clone(), &conditions).await?;
+        let (mut response, range) = head(&call, &object, &conditions, range)?;
+        if is_head || range.is_empty() {
+            return Ok(response);
+        }
+        match object.read(range.clone()).await {
+            Ok(bytes) => {
+                *response.body_mut() = Body::stream(bytes, Some(range.end - range.start));
+                return Ok(response);
+            }
+            Err(ReadFailure::Replaced) if restarts < MAX_RESTARTS => restarts += 1,
+            Err(failure) => return Err(failure.into()),
+        }
+    }
+}
+
+/// Returns an object that must exist. If the client names another version than the cache has of an
+/// origin's object, the client may know better, so the origin is asked.
+pub(crate) async fn find(
+    services: &Services,
+    bucket: &Bucket,
+    key: &str,
+    expected: Range<u64>,
+    conditions: &Conditions<'_>,
+) -> Result<Object> {
+    let mut object = services.find(bucket, key, expected.clone()).await?;
+    if let (Some(located), Some(wanted)) = (object.as_ref().map(Object::located), conditions.if_match)
+        && located.record.as_ref().is_some_and(|it| it.origin.is_some())
+        && !etag_matches(wanted, &metadata::etag(located.attributes.as_ref(), located.version))
+    {
+        let turn = bucket.turn().await?;
+        services.objects.leader().revalidate(&bucket.stored_key(key)).await?;
+        drop(turn);
+        object = services.find(bucket, key, expected).await?;
+    }
+    object.ok_or_else(|| S3Error::NO_SUCH_KEY.with_detail("Key", key))
+}
+
+/// Returns the response without its body, and the bytes that the body has.
+fn head(
+    call: &Call,
+    object: &Object,
+    conditions: &Conditions<'_>,
+    range: Option<ByteRange>,
+) -> Result<(Response, Range<u64>)> {
+    let located = object.located();
+    let (attributes, size) = (located.attributes.as_ref(), located.size);
+    let etag = metadata::etag(attributes, located.version);
+    let modified = metadata::modified(attributes, located.version);
+    let mut response = response::empty(StatusCode::OK);
+    response::set(&mut response, header::ETAG, &etag);
+    response.headers_mut().insert(header::LAST_MODIFIED, http_date(modified));
+    match conditions.evaluate(&etag, modified) {
+        Precondition::Met => {}
+        Precondition::NotModified => {
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            return Ok((response, 0..0));
+        }
+        Precondition::Failed if conditions.if_match.is_some() => return Err(S3Error::condition("If-Match")),
+        Precondition::Failed => return Err(S3Error::condition("If-Unmodified-Since")),
+    }
+    let range = range.filter(|_| conditions.allows_range(&etag, modified));
+    let part = match (part_number(&call.target.query)?, range) {
+        (Some(_), Some(_)) => {
+            let message = "A request cannot have both Range and partNumber";
+            return Err(S3Error::INVALID_REQUEST.because(message));
+        }
+        (Some(number), None) => {
+            let layout = Layout::stored(attributes);
+            if let Some(layout) = &layout {
+                response.headers_mut().insert("x-amz-mp-parts-count", layout.count().into());
+            }
+            let part = layout.map_or((number == 1).then_some(0..size), |it| it.part(number));
+            let missing = S3Error::INVALID_PART.because("The object has no such part");
+            Some(part.filter(|it| it.end <= size).ok_or(missing)?)
+        }
+        (None, None | Some(ByteRange::Suffix(1..))) if size == 0 => None,
+        (None, None) => None,
+        (None, Some(range)) => {
+            let unsatisfiable = || S3Error::INVALID_RANGE.with_detail(ACTUAL_SIZE, size);
+            Some(range.within(size).ok_or_else(unsatisfiable)?)
+        }
+    };
+    if let Some(part) = part.as_ref().filter(|it| !it.is_empty()) {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        response.headers_mut().insert(header::CONTENT_RANGE, content_range(part, size));
+    }
+    let range = part.unwrap_or(0..size);
+    response.headers_mut().insert(header::CONTENT_LENGTH, (range.end - range.start).into());
+    response::set(&mut response, header::ACCEPT_RANGES, "bytes");
+    response::set(&mut response, header::CONTENT_TYPE, "binary/octet-stream");
+    for (name, value) in metadata::stored_headers(attributes) {
+        response::set(&mut response, name, value);
+    }
+    // Clients compare the checksum with the bytes that they get.
+    if range == (0..size)
+        && call.header("x-amz-checksum-mode").is_some_and(|it| it.eq_ignore_ascii_case("enabled"))
+        && let Some(checksum) = Checksum::stored(attributes)
+    {
+        response::set(&mut response, checksum.algorithm.header(), &checksum.value);
+        response::set(&mut response, checksum::TYPE, checksum.kind());
+    }
+    override_headers(call, &mut response)?;
+    Ok((response, range))
+}
+
+/// Applies parameters such as `response-content-type`.
+fn override_headers(call: &Call, response: &mut Response) -> Result<()> {
+    for (name, value) in call.target.query.iter() {
+        let name = name.strip_prefix("response-");
+        let Some(name) = CONTENT_HEADERS.into_iter().find(|it| Some(*it) == name) else {
+            continue;
+        };
+        if matches!(call.identity, Identity::Anonymous) {
+            let message = "Only signed requests can override response headers";
+            return Err(S3Error::INVALID_REQUEST.because(message));
+        }
+        let invalid = |_| S3Error::INVALID_ARGUMENT.because(format!("response-{name} is not a valid header"));
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(invalid)?;
+        response.headers_mut().insert(name, value);
+    }
+    Ok(())
+}
+
+/// Answers GetObjectTagging. Objects have no tags, but tools ask for them before they copy one.
+pub(crate) async fn tagging(call: Call) -> Result<Response> {
+    call.find(0..0).await?.ok_or(S3Error::NO_SUCH_KEY)?;
+    let mut xml = Xml::new("Tagging");
+    xml.text("TagSet", "");
+    Ok(response::document(xml))
+}

@@ -1,0 +1,52 @@
+//! Stores the body of a request as an object.
+
+use http::{StatusCode, header};
+use infinicache_http::{ByteStream, Response};
+
+use crate::{
+    call::Call,
+    error::{Result, S3Error},
+    metadata::Metadata,
+    payload::{
+        Payload,
+        digest::{Digests, MAX_UPLOAD_BYTES, MD5_OBJECT_BYTES},
+    },
+    response,
+    through::Through,
+    write::{self, Destination},
+};
+
+/// Answers PutObject.
+pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
+    let (destination, payload) = (Destination::of(&call)?, upload(&call, body)?);
+    if let Destination::Bucket(origin) = destination {
+        return Through::new(&call, origin).put(payload.verified(0)).await;
+    }
+    let metadata = write::metadata(&call)?;
+    let content = payload.verified(MD5_OBJECT_BYTES);
+    let stored = write::object(&call, destination, content, metadata, Ok).await?;
+    Ok(acknowledge(&stored.digests))
+}
+
+/// Returns the body of PutObject or UploadPart.
+pub(crate) fn upload(call: &Call, body: ByteStream) -> Result<Payload> {
+    let mut framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING].into_iter();
+    if !framing.any(|it| call.request.headers.contains_key(it)) {
+        return Err(S3Error::MISSING_LENGTH);
+    }
+    let payload = call.payload(body)?;
+    if payload.length > Some(MAX_UPLOAD_BYTES) {
+        return Err(S3Error::ENTITY_TOO_LARGE);
+    }
+    Ok(payload)
+}
+
+/// Returns the response to PutObject or UploadPart.
+pub(crate) fn acknowledge(digests: &Digests) -> Response {
+    let (mut response, mut headers) = (response::empty(StatusCode::OK), Metadata::default());
+    headers.add_digests(digests);
+    for (name, value) in headers.iter() {
+        response::set(&mut response, name, value);
+    }
+    response
+}

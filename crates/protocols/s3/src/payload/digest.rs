@@ -1,0 +1,173 @@
+//! Computes the ETag and checksum of a stream, and compares it with what a client has declared.
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_http::ByteStream;
+use md5::Md5;
+use sha2::{Digest, Sha256};
+use twox_hash::XxHash3_128;
+
+use super::checksum::{Algorithm, Checksum, Hasher};
+use crate::{
+    auth::identity::hex,
+    error::{Result, S3Error},
+};
+
+/// The size up to which an object's ETag is its MD5. MD5 costs more than storing the bytes does.
+/// This is the size above which Amazon's tools upload in parts, whose ETag is no MD5 in S3 either.
+pub(crate) const MD5_OBJECT_BYTES: u64 = 8 << 20;
+
+/// The size up to which a part's ETag is its MD5.
+pub(crate) const MD5_PART_BYTES: u64 = 1 << 20;
+
+/// The maximum size of an object or part in one request.
+pub(crate) const MAX_UPLOAD_BYTES: u64 = 5 << 30;
+
+/// The hashes that a stream must have.
+#[derive(Debug, Default)]
+pub(crate) struct Expected {
+    pub(crate) md5: Option<[u8; 16]>,
+    /// In lower-case hexadecimal.
+    pub(crate) sha256: Option<String>,
+    /// The checksum to compute, and its value if that is known by the end of the stream.
+    pub(crate) checksum: Option<(Algorithm, Arc<OnceLock<String>>)>,
+}
+
+impl Expected {
+    /// Computes the checksum of `algorithm`, which a declared checksum must have too.
+    pub(crate) fn require(&mut self, algorithm: Option<Algorithm>) -> Result<()> {
+        let Some(algorithm) = algorithm else {
+            return Ok(());
+        };
+        let (declared, _) = self.checksum.get_or_insert((algorithm, Arc::default()));
+        if *declared == algorithm {
+            return Ok(());
+        }
+        let message = format!("The checksum's algorithm must be {}", algorithm.name());
+        Err(S3Error::INVALID_REQUEST.because(message))
+    }
+}
+
+/// The hashes of a complete stream.
+#[derive(Clone, Debug)]
+pub(crate) struct Digests {
+    /// With its quotes.
+    pub(crate) etag: String,
+    pub(crate) checksum: Option<Checksum>,
+}
+
+/// Bytes to store.
+pub(crate) struct Content {
+    pub(crate) length: Option<u64>,
+    /// Fails at its end, or earlier, unless it has the length and the expected hashes.
+    pub(crate) stream: ByteStream,
+    pub(crate) digests: PendingDigests,
+}
+
+/// The digests of a [`Content`], which are known once its stream has ended.
+#[derive(Clone, Default)]
+pub(crate) struct PendingDigests(Arc<OnceLock<Digests>>);
+
+impl PendingDigests {
+    pub(crate) fn get(&self) -> Result<Digests> {
+        self.0.get().cloned().ok_or(S3Error::INCOMPLETE_BODY)
+    }
+}
+
+impl Content {
+    /// Verifies `stream`. Its ETag is its MD5 if that is declared, or it has at most `md5_up_to` bytes.
+    pub(crate) fn new(stream: ByteStream, length: Option<u64>, expected: Expected, md5_up_to: u64) -> Self {
+        let digests = PendingDigests::default();
+        let has_md5 = expected.md5.is_some() || length.is_none_or(|it| it <= md5_up_to);
+        let digester = Box::new(Digester {
+            received: 0,
+            length,
+            tag: if has_md5 {
+                Tag::Md5(Md5::new())
+            } else {
+                Tag::Fast(Box::default())
+            },
+            sha256: expected.sha256.as_ref().map(|_| Sha256::new()),
+            checksum: expected.checksum.as_ref().map(|it| it.0.hasher()),
+            expected,
+            result: digests.clone(),
+        });
+        let next = async |(mut stream, mut digester): (ByteStream, Box<Digester>)| {
+            let Some(piece) = stream.try_next().await? else {
+                digester.finish()?;
+                return Ok(None);
+            };
+            digester.update(&piece)?;
+            Ok(Some((piece, (stream, digester))))
+        };
+        Self {
+            length,
+            stream: stream::try_unfold((stream, digester), next).fuse().boxed(),
+            digests,
+        }
+    }
+}
+
+enum Tag {
+    Md5(Md5),
+    Fast(Box<XxHash3_128>),
+}
+
+struct Digester {
+    received: u64,
+    length: Option<u64>,
+    tag: Tag,
+    sha256: Option<Sha256>,
+    checksum: Option<Hasher>,
+    expected: Expected,
+    result: PendingDigests,
+}
+
+impl Digester {
+    fn update(&mut self, bytes: &[u8]) -> Result<()> {
+        self.received += bytes.len() as u64;
+        match self.length {
+            Some(length) if self.received > length => return Err(S3Error::INCOMPLETE_BODY),
+            None if self.received > MAX_UPLOAD_BYTES => return Err(S3Error::ENTITY_TOO_LARGE),
+            _ => {}
+        }
+        match &mut self.tag {
+            Tag::Md5(hash) => hash.update(bytes),
+            Tag::Fast(hash) => hash.write(bytes),
+        }
+        self.sha256.iter_mut().for_each(|it| it.update(bytes));
+        self.checksum.iter_mut().for_each(|it| it.update(bytes));
+        Ok(())
+    }
+
+    fn finish(self) -> Result<()> {
+        let expected = self.expected;
+        if self.length.is_some_and(|it| it != self.received) {
+            return Err(S3Error::INCOMPLETE_BODY);
+        } else if self.sha256.map(|it| hex(&it.finalize())) != expected.sha256 {
+            return Err(S3Error::SHA256_MISMATCH);
+        }
+        let etag = match self.tag {
+            Tag::Md5(hash) => {
+                let md5: [u8; 16] = hash.finalize().into();
+                if expected.md5.is_some_and(|it| it != md5) {
+                    return Err(S3Error::BAD_DIGEST.because("The body does not match Content-MD5"));
+                }
+                format!("\"{}\"", hex(&md5))
+            }
+            // The suffix tells clients that this is not an MD5.
+            Tag::Fast(hash) => format!("\"{:032x}-1\"", hash.finish_128()),
+        };
+        let mut checksum = None;
+        if let Some((hasher, (algorithm, declared))) = self.checksum.zip(expected.checksum) {
+            let value = hasher.finish();
+            if declared.get().is_some_and(|it| *it != value) {
+                return Err(S3Error::BAD_DIGEST);
+            }
+            checksum = Some(Checksum { algorithm, value });
+        }
+        self.result.0.get_or_init(|| Digests { etag, checksum });
+        Ok(())
+    }
+}

@@ -1,0 +1,229 @@
+//! Decides which operation a request is.
+//!
+//! S3 selects operations by parameters and headers, so ignoring an unknown one could turn
+//! `PUT /key?tagging` into an overwrite. Each operation therefore lists what it accepts.
+
+use http::{HeaderMap, Method};
+
+use crate::{
+    error::{Result, S3Error},
+    keys::Access,
+    target::{Target, check_version},
+};
+
+pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
+
+/// The starts of the headers that ask for something which would silently not happen.
+const UNSUPPORTED_HEADERS: [&str; 8] = [
+    "x-amz-copy-source-server-side-encryption",
+    "x-amz-grant-",
+    "x-amz-if-match-",
+    "x-amz-object-lock-",
+    "x-amz-rename-source",
+    "x-amz-server-side-encryption",
+    "x-amz-website-redirect-location",
+    "x-amz-write-offset-bytes",
+];
+
+/// Parameters that select a read which is not supported, whatever their value. Others do so only
+/// without a value.
+const OTHER_READS: [&str; 12] = [
+    "acl",
+    "attributes",
+    "cors",
+    "encryption",
+    "id",
+    "lifecycle",
+    "policy",
+    "retention",
+    "tagging",
+    "torrent",
+    "uploadId",
+    "website",
+];
+
+/// The parameters of a presigned URL of signature version 2.
+const SIGNATURE_V2: [&str; 5] = [
+    "AWSAccessKeyId",
+    "Expires",
+    "Signature",
+    "content-md5",
+    "content-type",
+];
+
+/// An operation, named as in S3's API reference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    ListBuckets,
+    CreateBucket,
+    DeleteBucket,
+    HeadBucket,
+    GetBucketLocation,
+    GetBucketVersioning,
+    ListObjects,
+    ListObjectsV2,
+    ListObjectVersions,
+    ListMultipartUploads,
+    DeleteObjects,
+    GetObject,
+    HeadObject,
+    GetObjectTagging,
+    PutObject,
+    CopyObject,
+    DeleteObject,
+    CreateMultipartUpload,
+    UploadPart,
+    UploadPartCopy,
+    CompleteMultipartUpload,
+    AbortMultipartUpload,
+    ListParts,
+}
+
+impl Operation {
+    /// Returns the operation of a request.
+    pub(crate) fn of(method: &Method, target: &Target, headers: &HeaderMap) -> Result<Self> {
+        let operation = Self::select(method, target, headers.contains_key(COPY_SOURCE))?;
+        let is_read = matches!(*method, Method::GET | Method::HEAD);
+        for (name, value) in target.query.iter() {
+            let is_known = operation.parameters().contains(&name)
+                || SIGNATURE_V2.contains(&name)
+                || name.starts_with(['x', 'X']) && name[1..].starts_with('-');
+            if !is_known && (!is_read || value.is_empty() || OTHER_READS.contains(&name)) {
+                let message = format!("{method} with the parameter {name} is not supported");
+                return Err(S3Error::NOT_IMPLEMENTED.because(message));
+            }
+        }
+        for (name, value) in headers {
+            let name = name.as_str();
+            if UNSUPPORTED_HEADERS.iter().any(|it| name.starts_with(it))
+                || name == "x-amz-bucket-object-lock-enabled" && value != "false"
+            {
+                let message = format!("The header {name} is not supported");
+                return Err(S3Error::NOT_IMPLEMENTED.because(message));
+            }
+        }
+        check_version(target.query.get("versionId"))?;
+        // An origin could take such a request for one about the object.
+        if target.query.get("uploadId") == Some("") {
+            return Err(S3Error::NO_SUCH_UPLOAD);
+        }
+        Ok(operation)
+    }
+
+    fn select(method: &Method, target: &Target, is_copy: bool) -> Result<Self> {
+        let has = |name| target.query.has(name);
+        let (has_bucket, has_key) = (!target.bucket.is_empty(), !target.key.is_empty());
+        let is_part = has("uploadId") || has("partNumber");
+        Ok(match (method.as_str(), has_bucket, has_key) {
+            ("GET" | "HEAD", false, _) => Self::ListBuckets,
+            (_, false, _) => return Err(S3Error::METHOD_NOT_ALLOWED),
+            ("GET", _, false) if has("location") => Self::GetBucketLocation,
+            ("GET", _, false) if has("versioning") => Self::GetBucketVersioning,
+            ("GET", _, false) if has("versions") => Self::ListObjectVersions,
+            ("GET", _, false) if has("uploads") => Self::ListMultipartUploads,
+            ("GET", _, false) if target.query.get("list-type") == Some("2") => Self::ListObjectsV2,
+            ("GET", _, false) => Self::ListObjects,
+            ("HEAD", _, false) => Self::HeadBucket,
+            ("PUT", _, false) if !is_copy => Self::CreateBucket,
+            ("DELETE", _, false) => Self::DeleteBucket,
+            ("POST", _, false) if has("delete") => Self::DeleteObjects,
+            ("GET", _, true) if has("uploadId") => Self::ListParts,
+            ("GET", _, true) if has("tagging") => Self::GetObjectTagging,
+            ("GET", _, true) => Self::GetObject,
+            ("HEAD", _, true) => Self::HeadObject,
+            ("PUT", _, true) if is_part && is_copy => Self::UploadPartCopy,
+            ("PUT", _, true) if is_part => Self::UploadPart,
+            ("PUT", _, true) if is_copy => Self::CopyObject,
+            ("PUT", _, true) => Self::PutObject,
+            ("POST", _, true) if has("uploads") => Self::CreateMultipartUpload,
+            ("POST", _, true) if has("uploadId") => Self::CompleteMultipartUpload,
+            ("DELETE", _, true) if has("uploadId") => Self::AbortMultipartUpload,
+            ("DELETE", _, true) => Self::DeleteObject,
+            ("POST" | "PUT", ..) => return Err(S3Error::NOT_IMPLEMENTED),
+            _ => return Err(S3Error::METHOD_NOT_ALLOWED),
+        })
+    }
+
+    #[rustfmt::skip]
+    fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Self::ListBuckets => &["bucket-region", "continuation-token", "max-buckets", "prefix"],
+            Self::GetBucketLocation => &["location"],
+            Self::GetBucketVersioning => &["versioning"],
+            Self::ListObjects | Self::ListObjectsV2 | Self::ListObjectVersions | Self::ListMultipartUploads => &[
+                "continuation-token", "delimiter", "encoding-type", "fetch-owner", "key-marker",
+                "list-type", "marker", "max-keys", "max-uploads", "prefix", "start-after",
+                "upload-id-marker", "uploads", "version-id-marker", "versions",
+            ],
+            Self::DeleteObjects => &["delete"],
+            Self::GetObject | Self::HeadObject => &["partNumber", "versionId"],
+            Self::GetObjectTagging => &["tagging", "versionId"],
+            Self::DeleteObject => &["versionId"],
+            Self::CreateMultipartUpload => &["uploads"],
+            Self::UploadPart | Self::UploadPartCopy => &["partNumber", "uploadId"],
+            Self::CompleteMultipartUpload | Self::AbortMultipartUpload => &["uploadId"],
+            Self::ListParts => &["encoding-type", "max-parts", "part-number-marker", "uploadId"],
+            Self::CreateBucket | Self::DeleteBucket | Self::HeadBucket | Self::PutObject | Self::CopyObject => &[],
+        }
+    }
+
+    /// Returns the access to the bucket that the operation needs.
+    pub(crate) fn access(self) -> Access {
+        match self {
+            Self::ListBuckets
+            | Self::HeadBucket
+            | Self::GetBucketLocation
+            | Self::GetBucketVersioning
+            | Self::ListObjects
+            | Self::ListObjectsV2
+            | Self::ListObjectVersions
+            | Self::GetObject
+            | Self::HeadObject
+            | Self::GetObjectTagging => Access::Read,
+            _ => Access::Write,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Operation::*, *};
+
+    fn route(line: &str, header: Option<&str>) -> Result<Operation, u16> {
+        let (method, uri) = line.split_once(' ').unwrap();
+        let mut request = http::Request::builder().method(method).uri(uri);
+        if let Some(name) = header {
+            request = request.header(name, "1");
+        }
+        let (request, ()) = request.body(()).unwrap().into_parts();
+        let target = Target::of(&request, &[]).unwrap();
+        Operation::of(&request.method, &target, &request.headers).map_err(|it| it.status().as_u16())
+    }
+
+    #[test]
+    fn unknown_parameters_and_headers_never_select_a_plain_operation() {
+        for (line, header, expected) in [
+            ("PUT /b/k?x-id=PutObject", None, Ok(PutObject)),
+            ("PUT /b/k", Some(COPY_SOURCE), Ok(CopyObject)),
+            ("PUT /b/k?partNumber=1", None, Ok(UploadPart)),
+            ("GET /b/k?cache-buster=1", None, Ok(GetObject)),
+            ("GET /b?prefix=&list-type=2", None, Ok(ListObjectsV2)),
+            ("PUT /b/k?tagging", None, Err(501)),
+            ("PUT /b/k?future=1", None, Err(501)),
+            ("PUT /b/k?versionId=null", None, Err(501)),
+            ("PUT /b?versioning", None, Err(501)),
+            ("PUT /b/k", Some("x-amz-write-offset-bytes"), Err(501)),
+            ("PUT /b/k", Some("x-amz-server-side-encryption"), Err(501)),
+            ("DELETE /b/k?tagging", None, Err(501)),
+            ("DELETE /b?policy", None, Err(501)),
+            ("DELETE /b/k?versionId=1", None, Err(400)),
+            ("GET /b/k?acl=1", None, Err(501)),
+            ("GET /b/k?future", None, Err(501)),
+            ("POST /b/k?select", None, Err(501)),
+            ("POST /b", None, Err(501)),
+            ("PATCH /b/k", None, Err(405)),
+        ] {
+            assert_eq!(route(line, header), expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Stores an object in the cache or at its bucket's origin, if the request's conditions hold.
+
+use bytes::Bytes;
+use infinicache_engine::{Condition, Error, WriteOptions};
+use infinicache_host::clock;
+use infinicache_http::{Conditions, Store, etag_matches};
+
+use crate::{
+    call::Call,
+    error::{Result, S3Error},
+    metadata::{self, Metadata},
+    payload::digest::{Content, Digests},
+    through::{OriginKey, Through},
+    xml::Xml,
+};
+
+/// Where the writes to a key go.
+pub(crate) enum Destination {
+    Cache,
+    /// An S3 origin, which gets the client's requests.
+    Bucket(OriginKey),
+    /// A directory, which gets complete files.
+    Directory(OriginKey),
+}
+
+impl Destination {
+    /// Returns the destination of the request's object.
+    pub(crate) fn of(call: &Call) -> Result<Self> {
+        Self::of_key(call, &call.target.key)
+    }
+
+    pub(crate) fn of_key(call: &Call, key: &str) -> Result<Self> {
+        match (OriginKey::of(call, call.bucket.stored_key(key)), call.bucket.writes_through) {
+            (None, false) => Ok(Self::Cache),
+            (Some(key), true) if key.origin.supports_forwarding() => Ok(Self::Bucket(key)),
+            (Some(key), true) => Ok(Self::Directory(key)),
+            (None, true) => Err(S3Error::ACCESS_DENIED.because("The key has no origin to write to")),
+            (Some(_), false) => Err(S3Error::ACCESS_DENIED.because(
+                "The bucket is a read-only view of an origin: add write=through to its --bucket",
+            )),
+        }
+    }
+}
+
+/// An object or part that has been stored.
+pub(crate) struct Stored {
+    pub(crate) digests: Digests,
+    /// In Unix seconds.
+    modified: u64,
+}
+
+impl Stored {
+    /// Returns the result of a copy.
+    pub(crate) fn to_xml(&self, root: &'static str) -> Xml {
+        let mut xml = Xml::new(root);
+        xml.time("LastModified", self.modified).text("ETag", &self.digests.etag);
+        if let Some(checksum) = &self.digests.checksum {
+            xml.text(&checksum.algorithm.element(), &checksum.value);
+        }
+        xml
+    }
+
+    /// Returns the result of a write to an origin.
+    pub(crate) fn at_origin(etag: String) -> Self {
+        let (checksum, modified) = (None, clock::unix_seconds());
+        let digests = Digests { etag, checksum };
+        Self { digests, modified }
+    }
+}
+
+/// Returns the headers of the request that are stored with its object.
+pub(crate) fn metadata(call: &Call) -> Result<Metadata> {
+    refuse_tags(call)?;
+    Metadata::of(&call.request.headers)
+}
+
+pub(crate) fn refuse_tags(call: &Call) -> Result<()> {
+    match call.header("x-amz-tagging") {
+        None | Some("") => Ok(()),
+        Some(_) => Err(S3Error::NOT_IMPLEMENTED.because("Tags are not supported")),
+    }
+}
+
+/// Stores the request's object. `finish` can replace the digests of its bytes.
+pub(crate) async fn object(
+    call: &Call,
+    destination: Destination,
+    content: Content,
+    metadata: Metadata,
+    finish: impl FnOnce(Digests) -> Result<Digests>,
+) -> Result<Stored> {
+    let etag = match destination {
+        Destination::Cache => {
+            let (store, terms) = (&call.services.objects, terms(call).await?);
+            let stored = value(store, &call.stored_key(), content, metadata, finish, &terms);
+            return stored.await?.ok_or_else(|| condition_failed(call));
+        }
+        Destination::Bucket(key) => Through::new(call, key).put_as(content, &metadata).await?,
+        Destination::Directory(key) => {
+            let written = Through::new(call, key).put_file(content).await;
+            written.map_err(|error| match error {
+                error if error == S3Error::PRECONDITION_FAILED => condition_failed(call),
+                error => error,
+            })?
+        }
+    };
+    Ok(Stored::at_origin(etag))
+}
+
+/// Stores a value with its digests as attributes. Returns `None` if `terms` are not met.
+pub(crate) async fn value(
+    store: &Store,
+    key: &Bytes,
+    content: Content,
+    mut metadata: Metadata,
+    finish: impl FnOnce(Digests) -> Result<Digests>,
+    terms: &WriteOptions,
+) -> Result<Option<Stored>> {
+    let uncommitted = match store.upload(key, content.length, content.stream).await {
+        Ok(uncommitted) => uncommitted,
+        Err(error) => return Err(explain(store, content.length, error).await),
+    };
+    let digests = finish(content.digests.get()?)?;
+    metadata.add_digests(&digests);
+    match uncommitted.commit(metadata.to_attributes()?, terms).await {
+        Ok(version) => Ok(version.map(|version| Stored {
+            digests,
+            modified: metadata::modified(None, version),
+        })),
+        Err(error) => Err(explain(store, content.length, error).await),
+    }
+}
+
+/// Converts the error of a write of `length` bytes.
+async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
+    if matches!(error, Error::Refused(_) | Error::OutOfMemory(_))
+        && let Ok(status) = store.leader().fetch_status().await
+        && length > Some(status.max_object_bytes)
+    {
+        let limit = status.max_object_bytes;
+        let message = format!("An object can have at most {limit} bytes (--max-object-bytes)");
+        return S3Error::ENTITY_TOO_LARGE.because(message);
+    }
+    match error {
+        Error::OutOfMemory(_) => S3Error::INSUFFICIENT_STORAGE,
+        Error::Miss | Error::Lost { .. } => S3Error::UNAVAILABLE,
+        error => error.into(),
+    }
+}
+
+/// Evaluates the request's conditions, and returns terms that make the commit fail if the result
+/// has changed by then.
+async fn terms(call: &Call) -> Result<WriteOptions> {
+    let mut terms = WriteOptions::default();
+    let Conditions { if_match, if_none_match, .. } = Conditions::of(&call.request.headers, "");
+    if if_match.or(if_none_match).is_none() {
+        return Ok(terms);
+    }
+    let Some(object) = call.find(0..0).await? else {
+        terms.condition = Some(Condition::Absent);
+        return if_match.map_or(Ok(terms), |_| Err(S3Error::NO_SUCH_KEY));
+    };
+    let located = object.located();
+    let etag = metadata::etag(located.attributes.as_ref(), located.version);
+    let matches = |list| etag_matches(list, &etag);
+    if !if_match.is_none_or(matches) || if_none_match.is_some_and(matches) {
+        return Err(condition_failed(call));
+    }
+    match (if_match, if_none_match) {
+        (Some("*"), None) => terms.condition = Some(Condition::Present),
+        _ => terms.replaces = Some(located.version),
+    }
+    Ok(terms)
+}
+
+fn condition_failed(call: &Call) -> S3Error {
+    S3Error::condition(call.header("if-match").map_or("If-None-Match", |_| "If-Match"))
+}
