@@ -17,6 +17,7 @@
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
+//! IC.REVALIDATE key                               -> OK            checks a cached key at its origin
 //! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL]
 //!                                                 -> ListPage      see the module `listing`
 //! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good

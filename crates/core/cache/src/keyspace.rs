@@ -6,6 +6,7 @@
 pub(crate) mod connection_resources;
 mod cursor;
 mod listing;
+mod origin_listing;
 mod remote_pages;
 pub(crate) mod smart_client;
 mod watch;
@@ -13,7 +14,9 @@ mod watch;
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, Upload, WriteOptions};
+use infinicache_pages::PageError;
 use infinicache_wire::{Attributes, Version, pages::Offsets, write_reference::WriteReference};
 use parking_lot::Mutex;
 
@@ -31,7 +34,7 @@ use crate::{
         tenant::PerTenant,
     },
     metadata::{catalog::ObjectRef, key_changes::KeyChanges},
-    tiers::{self, TieredReader, Tiers, check_writable},
+    tiers::{self, TieredReader, Tiers, check_writable, revalidation},
 };
 
 /// The result of a write. The cache replies only once the commit is decided.
@@ -397,6 +400,14 @@ impl Keyspace {
         let key = self.keys.encode(key);
         self.tiers.fills.revoke(&key);
         self.cache.delete(&key).await
+    }
+
+    /// Asks the origin of `key` whether the cached version is current, and expires it if not. Also
+    /// forgets a remembered miss.
+    pub async fn revalidate(&self, key: &Bytes) -> Result<(), PageError> {
+        let key = self.keys.encode_owned(key);
+        self.tiers.fills.forget_miss(&key);
+        revalidation::revalidate(&self.cache, &key).boxed().await
     }
 
     /// Sets when `key` expires, in Unix milliseconds, or makes it persistent. A time in the past

@@ -28,6 +28,7 @@ mod keyspace;
 mod maintenance;
 mod metadata;
 mod metrics;
+mod origin_attributes;
 mod origin_source;
 mod per_thread_counter;
 mod policies;

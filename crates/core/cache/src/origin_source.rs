@@ -13,15 +13,19 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream::BoxStream};
 use infinicache_host::clock;
 use infinicache_origin::{
-    Access, Download, ObjectInfo, Origin, OriginError, Priority, ReadRequest, Revalidation,
+    Access, Download, ListQuery, ObjectInfo, ObjectPage, Origin, OriginError, Priority,
+    ReadRequest, Revalidation,
 };
 use infinicache_pages::PageError;
-use infinicache_wire::pages::{Intent, Record};
+use infinicache_wire::{
+    Attributes,
+    pages::{Intent, Record},
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 use twox_hash::XxHash3_64;
 
-use crate::keys::page_key::MAX_VALIDATOR_LEN;
+use crate::{keys::page_key::MAX_VALIDATOR_LEN, origin_attributes};
 
 /// The maximum number of keys that are looked up at one origin or wait for their turn.
 const MAX_PENDING: usize = 20_000;
@@ -49,12 +53,14 @@ pub(crate) enum FetchError {
 /// The result of a lookup.
 pub(crate) enum Answer {
     NotFound,
-    Unchanged,
+    /// The known version is current. It has this metadata, if that was requested.
+    Unchanged(Option<ObjectInfo>),
     Found(Found),
 }
 
 /// The current version of an object.
 pub(crate) struct Found {
+    pub(crate) info: ObjectInfo,
     /// `None` if it is known only at the end of `body`.
     pub(crate) size: Option<u64>,
     pub(crate) validator: Option<String>,
@@ -102,6 +108,11 @@ fn info(record: &Record) -> Option<ObjectInfo> {
         ..ObjectInfo::default()
     };
     Some(info)
+}
+
+/// Returns the attributes that the validator of `record` implies, for a head of an older leader.
+pub(crate) fn implied_attributes(record: &Record) -> Attributes {
+    origin_attributes::of_object(&info(record).unwrap_or_default(), record)
 }
 
 impl OriginSource {
@@ -152,29 +163,82 @@ impl OriginSource {
 
     /// Checks whether `known` is still the current version of the object `name`, or describes that
     /// version. Downloads `first_bytes` of a new one, or all of it if nothing else gives its size.
+    /// `known` also says whether the caller has the version's metadata.
     pub(crate) async fn look_up(
         &self,
         name: &[u8],
-        known: Option<&Record>,
+        known: Option<(&Record, bool)>,
         first_bytes: Option<u64>,
     ) -> Result<Answer, PageError> {
-        match self.ask(name, known.and_then(info), first_bytes).await {
+        let known = known.and_then(|(record, has_metadata)| Some((info(record)?, has_metadata)));
+        match self.ask(name, known, first_bytes).await {
             Err(OriginError::NotFound) => Ok(Answer::NotFound),
             answer => answer.map_err(|error| self.failed(error)),
         }
     }
 
+    /// Returns whether the origin confirms that `record` is current and has these `attributes`.
+    pub(crate) async fn confirms(
+        &self,
+        name: &[u8],
+        record: &Record,
+        attributes: &Attributes,
+    ) -> Result<bool, PageError> {
+        let Some(known) = info(record) else {
+            return Ok(false);
+        };
+        let has_attributes = |it| origin_attributes::of_object(&it, record) == *attributes;
+        match self.compare(name, known, true).await {
+            Ok((is_current, info)) => Ok(is_current && info.is_none_or(has_attributes)),
+            Err(OriginError::NotFound) => Ok(false),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
+    /// Returns whether `known` is the current version, and the metadata of that version unless the
+    /// caller has it.
+    async fn compare(
+        &self,
+        name: &[u8],
+        known: ObjectInfo,
+        has_metadata: bool,
+    ) -> Result<(bool, Option<ObjectInfo>), OriginError> {
+        // A 304 has no metadata, and a store's object can get other metadata under the same ETag.
+        let (is_store, mut described) = (self.origin.is_store(), None);
+        if is_store || !has_metadata {
+            let info = self.origin.stat(name).await?;
+            let is_current = info.is_version(&known);
+            if is_current || is_store {
+                return Ok((is_current, Some(info)));
+            }
+            // A web server may answer `HEAD` with other validators than `GET`.
+            described = Some(info);
+        }
+        Ok(match self.origin.revalidate(name, &known).await? {
+            Revalidation::Unchanged => {
+                let content_type = |it: ObjectInfo| ObjectInfo {
+                    content_type: it.content_type,
+                    ..known
+                };
+                (true, described.map(content_type))
+            }
+            Revalidation::Changed(info) => (false, Some(info)),
+        })
+    }
+
     async fn ask(
         &self,
         name: &[u8],
-        known: Option<ObjectInfo>,
+        known: Option<(ObjectInfo, bool)>,
         first_bytes: Option<u64>,
     ) -> Result<Answer, OriginError> {
         let described = match (known, first_bytes) {
-            (Some(known), _) => match self.origin.revalidate(name, &known).await? {
-                Revalidation::Unchanged => return Ok(Answer::Unchanged),
-                Revalidation::Changed(info) => Some(info),
-            },
+            (Some((known, has_metadata)), _) => {
+                match self.compare(name, known, has_metadata).await? {
+                    (true, info) => return Ok(Answer::Unchanged(info)),
+                    (false, info) => info,
+                }
+            }
             (None, None) => Some(self.origin.stat(name).await?),
             (None, Some(_)) => None,
         };
@@ -198,6 +262,7 @@ impl OriginSource {
             validator: validator(&info),
             body: body.map(|it| it.map_err(failed).boxed()),
             is_whole: info.access == Access::Sequential,
+            info,
         }))
     }
 
@@ -246,6 +311,15 @@ impl OriginSource {
             .list(prefix)
             .await
             .map_err(|error| self.failed(error))
+    }
+
+    /// See [`Origin::list_page`].
+    pub(crate) async fn list_page(
+        &self,
+        query: &ListQuery,
+    ) -> Result<Option<ObjectPage>, PageError> {
+        let page = self.origin.list_page(query).await;
+        page.map_err(|error| self.failed(error))
     }
 
     /// Converts an error, and logs at most one per second.

@@ -11,6 +11,7 @@
 //! - `read`: streams a value from whichever tier has it;
 //! - [`parked`] and `restore`: read a parked value, and copy it back to the nodes;
 //! - `fill` and `lookup`: ask an origin about a missing key;
+//! - [`revalidation`]: asks it about a cached key;
 //! - `heads`: the lifetime of the key of an origin's object;
 //! - [`origin_pages`]: finds its pages for readers;
 //! - [`page_lease`] and `admission`: decide who fetches a page, and whether it is stored;
@@ -34,6 +35,7 @@ pub(crate) mod policy_file;
 pub(crate) mod promotion;
 mod read;
 mod restore;
+pub(crate) mod revalidation;
 mod round;
 pub(crate) mod store_limits;
 

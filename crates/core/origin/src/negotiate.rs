@@ -47,20 +47,6 @@ pub(crate) async fn stat(client: &Client, name: &str) -> Result<ObjectInfo, Orig
     info.ok_or_else(|| OriginError::from_status(StatusCode::NOT_MODIFIED))
 }
 
-/// Returns the metadata of the current version as a download would report it.
-pub(crate) async fn describe(client: &Client, name: &str) -> Result<ObjectInfo, OriginError> {
-    // Web servers may answer `HEAD` with other validators.
-    if client.kind != Kind::Web {
-        return stat(client, name).await;
-    }
-    let request = Request {
-        name: name.to_owned(),
-        ..Request::default()
-    };
-    let info = probe(client, request, &mut Attempts::new(Priority::Demand)).await?;
-    info.ok_or_else(|| OriginError::from_status(StatusCode::NOT_MODIFIED))
-}
-
 /// Checks whether `known` is the current version.
 pub(crate) async fn revalidate(
     client: &Client,

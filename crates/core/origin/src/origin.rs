@@ -132,16 +132,6 @@ impl Origin {
         self.record(negotiate::revalidate(&self.client, &self.name(key)?, known).await)
     }
 
-    /// Returns the metadata of the current version, with the validators that a download has. Unlike
-    /// [`revalidate`](Self::revalidate), it also finds metadata that has changed without the ETag.
-    ///
-    /// # Errors
-    ///
-    /// Any error except [`OriginError::Changed`].
-    pub async fn describe(&self, key: &[u8]) -> Result<ObjectInfo, OriginError> {
-        self.record(negotiate::describe(&self.client, &self.name(key)?).await)
-    }
-
     /// Returns whether the origin is an object store, whose objects can get another time or other
     /// metadata and keep their ETag.
     pub fn is_store(&self) -> bool {

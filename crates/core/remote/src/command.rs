@@ -90,6 +90,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Replace { .. }
         | ControlCommand::Locate { .. }
         | ControlCommand::Page { .. }
+        | ControlCommand::Revalidate { .. }
         | ControlCommand::List { .. }
         | ControlCommand::Keys(_)
         | ControlCommand::Select(_)

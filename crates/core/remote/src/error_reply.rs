@@ -4,6 +4,7 @@ use std::{io, net::SocketAddr};
 
 use infinicache_engine::Error;
 use infinicache_wire::front;
+use infinicache_wire::pages::UPSTREAM;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use serde::de::DeserializeOwned;
 
@@ -32,13 +33,17 @@ pub(crate) fn leader_too_old(action: &str) -> Error {
     ))
 }
 
-/// Replaces Redis's reply to an unknown command, which has no prefix of its own, by
-/// [`leader_too_old`].
+/// Returns whether `error` is Redis's reply to an unknown command, which has no prefix of its own.
+pub(crate) fn is_unknown_command(error: &Error) -> bool {
+    matches!(error, Error::Refused(reason) if reason.starts_with("unknown command "))
+}
+
+/// Replaces the reply to an unknown command by [`leader_too_old`].
 pub(crate) fn explain_unknown_command(error: Error, action: &str) -> Error {
-    match error {
-        Error::Refused(reason) if reason.starts_with("unknown command ") => leader_too_old(action),
-        error => error,
+    if is_unknown_command(&error) {
+        return leader_too_old(action);
     }
+    error
 }
 
 /// Returns whether an `ERR` reply rejects `IC.NODES` as unknown. Every release of infinicache has
@@ -65,6 +70,7 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
             Some(what) => Error::TimedOut(what.to_owned().into()),
             None => Error::Unreachable(rest.into()),
         },
+        UPSTREAM => Error::Unreachable(rest.into()),
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
         "NOWRITE" => Error::NoWrite,
         "ERR" if rejects_our_command(rest) => plain_redis(),

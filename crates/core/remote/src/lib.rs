@@ -8,6 +8,7 @@
 //! - `leader_client`: [`LeaderClient`], a remote [`Pool`](infinicache_engine::Pool);
 //! - `lookup` and `recent`: lookups that use what earlier reads found;
 //! - `listing`: pages of keys in byte order;
+//! - `invalidation`: changes of an origin's objects;
 //! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
@@ -33,6 +34,7 @@ mod error_reply;
 mod front;
 mod hash_ring;
 mod interrupted_write;
+mod invalidation;
 mod key_command;
 mod known_proxies;
 mod leader_client;

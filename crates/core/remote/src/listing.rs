@@ -21,7 +21,8 @@ impl LeaderClient {
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`] if the user may not read all keys, or the leader is too old.
+    /// [`Error::Refused`] if the user may not read all keys, or the leader is too old. If the
+    /// keys are an origin's, also if that denies access, and [`Error::Unreachable`] if it is down.
     pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
         let command = ControlCommand::Keys(Box::new(request.clone())).encode();
         match self.control().request(Repeat::Harmless, command).await {

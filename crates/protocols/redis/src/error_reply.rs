@@ -5,7 +5,11 @@ use std::borrow::Cow;
 
 use infinicache_cache::Closed;
 use infinicache_engine::Error;
-use infinicache_wire::write_options::WriteOptionsError;
+use infinicache_pages::PageError;
+use infinicache_wire::{
+    pages::{CHANGED, UPSTREAM},
+    write_options::WriteOptionsError,
+};
 use redis_protocol::resp2::types::BytesFrame;
 
 /// The reply to a command: a frame or an error.
@@ -66,6 +70,18 @@ impl ErrorReply {
     /// Returns the text of the reply, which is not necessarily UTF-8.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+}
+
+impl From<PageError> for ErrorReply {
+    fn from(error: PageError) -> Self {
+        let prefix = match error {
+            PageError::Changed => CHANGED,
+            PageError::Refused(_) => "ERR",
+            PageError::Unavailable(_) => UPSTREAM,
+            PageError::Interrupted(_) => "TRYAGAIN",
+        };
+        Self::quoting(format!("{prefix} {error}"))
     }
 }
 

@@ -143,6 +143,7 @@ const fn smart(
         control::Verb::Nodes
         | control::Verb::Locate
         | control::Verb::Page
+        | control::Verb::Revalidate
         | control::Verb::List
         | control::Verb::Keys
         | control::Verb::Release => &["readonly", "noscript"],
@@ -495,6 +496,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("ic.read", 3, &["readonly", "noscript"], keys(ONE, READ), 0, "infinicache", "", Values(ReadVersion),
         "", "Get a range of one version of a value"),
     smart("ic.fetch", control::Verb::Fetch, ANY_KEY, "", "Lease a missing page, and store it"),
+    smart("ic.revalidate", control::Verb::Revalidate, keys(ONE, INSPECT.requiring(Access::READ)), "", "Check a cached object at its origin"),
     smart("ic.list", control::Verb::List, ANY_KEY, "", "List the objects of an origin"),
     smart("ic.keys", control::Verb::Keys, ANY_KEY, "", "Get a page of keys in byte order"),
     smart("ic.select", control::Verb::Select, ANY_KEY, "", "Use a hidden database"),

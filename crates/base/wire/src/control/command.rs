@@ -87,6 +87,11 @@ pub enum ControlCommand {
         /// The operation.
         request: Box<FetchRequest>,
     },
+    /// `IC.REVALIDATE`: expires the cached version of a key unless its origin confirms it.
+    Revalidate {
+        /// The key.
+        key: Bytes,
+    },
     /// `IC.LIST`: lists the objects of an origin.
     List {
         /// The start of their keys.
@@ -123,6 +128,7 @@ pub enum Verb {
     Locate,
     Page,
     Fetch,
+    Revalidate,
     List,
     Keys,
     Select,
@@ -157,7 +163,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -167,6 +173,7 @@ impl Verb {
         Self::Locate,
         Self::Page,
         Self::Fetch,
+        Self::Revalidate,
         Self::List,
         Self::Keys,
         Self::Select,
@@ -186,6 +193,7 @@ impl Verb {
             Self::Locate => "IC.LOCATE",
             Self::Page => "IC.PAGE",
             Self::Fetch => "IC.FETCH",
+            Self::Revalidate => "IC.REVALIDATE",
             Self::List => "IC.LIST",
             Self::Keys => "IC.KEYS",
             Self::Select => "IC.SELECT",
@@ -198,7 +206,7 @@ impl Verb {
     pub const fn arity(self) -> i64 {
         match self {
             Self::Nodes | Self::Link => 1,
-            Self::Abort | Self::List | Self::Select | Self::Release => 2,
+            Self::Abort | Self::Revalidate | Self::List | Self::Select | Self::Release => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
@@ -225,6 +233,7 @@ impl ControlCommand {
             Self::Locate { .. } => Verb::Locate,
             Self::Page { .. } => Verb::Page,
             Self::Fetch { .. } => Verb::Fetch,
+            Self::Revalidate { .. } => Verb::Revalidate,
             Self::List { .. } => Verb::List,
             Self::Keys(_) => Verb::Keys,
             Self::Select(_) => Verb::Select,
@@ -296,6 +305,7 @@ impl ControlCommand {
             }
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
+            Self::Revalidate { key } => words.push(key.clone()),
             Self::List { prefix } => words.push(prefix.clone()),
             Self::Keys(request) => {
                 words.extend([request.prefix.clone(), text(request.limit)]);
@@ -400,6 +410,7 @@ impl ControlCommand {
                 Ok(write) => (Self::ReleaseWrite { write }, rest),
                 Err(_) => (Self::Release { lease: number(id)? }, rest),
             },
+            (Verb::Revalidate, [key, rest @ ..]) => (Self::Revalidate { key: key.clone() }, rest),
             (Verb::List, [prefix, rest @ ..]) => (
                 Self::List {
                     prefix: prefix.clone(),
@@ -570,6 +581,7 @@ mod tests {
         prop_oneof![
             Just(ControlCommand::Nodes),
             Just(ControlCommand::Link),
+            keys().prop_map(|key| ControlCommand::Revalidate { key }),
             open.prop_map(
                 |(key, size, proposal, [direct, blind])| ControlCommand::Open {
                     key,

@@ -1,6 +1,7 @@
 //! Lists keys in byte order.
 
-use infinicache_engine::Error;
+use futures_util::FutureExt;
+use infinicache_pages::PageError;
 use infinicache_wire::listing::{ListPage, ListRequest};
 
 use super::Keyspace;
@@ -8,15 +9,23 @@ use crate::metadata::catalog::listing::Listing;
 
 impl Keyspace {
     /// Returns a page of keys. It reflects every change that was acknowledged before the call.
+    /// If the prefix has an origin that can be listed, the keys are the origin's.
+    ///
+    /// # Errors
+    ///
+    /// Fails if that origin does.
     ///
     /// # Cancellation
     ///
     /// Cancelling this call is safe. A later call continues to index the prefix.
-    pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
-        Ok(self.list_catalog(request).await)
+    pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, PageError> {
+        match self.list_origin_page(request).boxed().await? {
+            Some(page) => Ok(page),
+            None => Ok(self.list_catalog(request).await),
+        }
     }
 
-    async fn list_catalog(&self, request: &ListRequest) -> ListPage {
+    pub(super) async fn list_catalog(&self, request: &ListRequest) -> ListPage {
         let (metadata, mut listing) = (self.cache.metadata(), Listing::new(&self.keys, request));
         loop {
             metadata.catalog.advance(&mut listing, metadata.now_ms());

@@ -158,22 +158,6 @@ impl Keyspace {
         }
     }
 
-    /// Lists the objects whose keys start with `prefix` at its origin. Returns the rest of each key
-    /// and its size, or `None` if the origin has no listing.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the prefix has no origin, or if the origin does.
-    pub async fn list_origin(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, Error> {
-        let stored = self.keys.encode(prefix);
-        let origin = self.cache.metadata().policies.origin(&stored);
-        let no_origin = || Error::Refused("no policy gives this prefix an origin".into());
-        let (source, name) = origin.ok_or_else(no_origin)?;
-        let rest = |(key, size): (String, u64)| Some((key.get(name.len()..)?.to_owned(), size));
-        let objects = source.list(name).await?;
-        Ok(objects.map(|it| it.into_iter().filter_map(rest).collect()))
-    }
-
     /// Returns the leader's record for a reader's. If it has none, the reader began under another
     /// leader or outlived a delete, and its read continues without being cached.
     fn origin_record(&self, key: &[u8], record: &Record) -> Result<Arc<OriginRecord>, Error> {

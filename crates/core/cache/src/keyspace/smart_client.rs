@@ -18,6 +18,7 @@ use crate::{
     capacity::open_writes::ReserveMode,
     keys::database::Database,
     metadata::catalog::ObjectRef,
+    origin_source,
     tiers::{self, check_writable, parked},
 };
 
@@ -269,6 +270,11 @@ impl Keyspace {
             Vec::new()
         };
         let expires_at = found.0.expiration().at_ms();
+        let implied = || {
+            let policies = &cache.metadata().policies;
+            let record = origin.filter(|_| policies.origin(found.0.key()).is_some());
+            record.map(origin_source::implied_attributes)
+        };
         let located = Located {
             write: holder.write(),
             // A revalidation gives the key a new head, but does not change its value.
@@ -280,7 +286,7 @@ impl Keyspace {
             lease,
             parked: record.is_some(),
             record: record.map(Box::new),
-            attributes: found.0.attributes().cloned(),
+            attributes: (found.0.attributes().cloned()).or_else(implied),
             level: holder.level(),
             members,
             routes,

@@ -68,6 +68,10 @@ pub(super) fn is_usable(cache: &Cache, found: &ObjectRef) -> bool {
     })
 }
 
+fn usable(cache: &Cache, key: &[u8]) -> Option<ObjectRef> {
+    cache.metadata().find(key).filter(|it| is_usable(cache, it))
+}
+
 impl Fills {
     pub(super) fn new(pages: Pages) -> Self {
         Self {
@@ -112,7 +116,11 @@ impl Fills {
             }
             token.ended.cancelled().await;
             match token.result.get() {
-                None | Some(Err(PageError::Changed)) => {}
+                None | Some(Err(PageError::Changed)) => {
+                    if let Some(found) = usable(cache, key) {
+                        return Ok(Some(found));
+                    }
+                }
                 Some(result) => return Ok(result.clone()?),
             }
         }
@@ -125,6 +133,15 @@ impl Fills {
     /// fill has either committed or never will.
     pub(crate) fn revoke(&self, key: &[u8]) {
         if let Some(token) = self.tokens().get(key) {
+            token.revoked.cancel();
+        }
+    }
+
+    /// Forgets that the origin did not have a key. A fill in progress continues.
+    pub(crate) fn forget_miss(&self, key: &[u8]) {
+        if let Some(token) = self.tokens().get(key)
+            && matches!(token.result.get(), Some(Ok(None)))
+        {
             token.revoked.cancel();
         }
     }
@@ -209,7 +226,7 @@ impl Fills {
         token.ended.cancel();
     }
 
-    /// Returns `None` if the token is revoked before the fill has committed.
+    /// Returns `None` if the token is revoked before the fill has committed, or is not needed.
     async fn fill(
         &self,
         cache: Cache,
@@ -218,12 +235,10 @@ impl Fills {
         wants_start: bool,
     ) -> Option<Result<Option<ObjectRef>, PageError>> {
         // A previous fill may have finished between the miss and the creation of this token.
-        if let Some(found) = cache
-            .metadata()
-            .find(key)
-            .filter(|it| is_usable(&cache, it))
-        {
-            return Some(Ok(Some(found)));
+        // Its head is not the result: a delete may have begun in between, and end before a reader
+        // joins this token.
+        if usable(&cache, key).is_some() {
+            return None;
         }
         let lookup = Lookup {
             cache: &cache,

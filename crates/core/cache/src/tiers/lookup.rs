@@ -5,6 +5,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use infinicache_origin::ObjectInfo;
 use infinicache_pages::{PageError, Pages};
 use infinicache_wire::pages::{MAX_OBJECT_BYTES, Record};
 
@@ -12,6 +13,7 @@ use super::download::{self, Pass};
 use crate::{
     cache::Cache,
     metadata::origin_record::OriginRecord,
+    origin_attributes,
     origin_source::{self, Answer, Found, OriginSource},
 };
 
@@ -41,7 +43,7 @@ impl Lookup<'_> {
             };
             (download::is_repeatable(it) || is_complete()) && metadata.has_pages(it)
         });
-        let known = renewable.map(|it| &it.record);
+        let known = renewable.map(|it| (&it.record, it.state().attributes.is_some()));
         let first_bytes = self.wants_start.then(|| metadata.policies.page_bytes());
         let answer = source.look_up(name, known, first_bytes).await;
         if let Some(cached) = &cached {
@@ -52,13 +54,20 @@ impl Lookup<'_> {
                 metadata.origin_records.retire(self.key);
                 Ok(None)
             }
-            Answer::Unchanged => {
+            Answer::Unchanged(info) => {
                 metrics.revalidations.inc();
-                renewable.cloned().map(Some).ok_or(PageError::Changed)
+                let record = renewable.ok_or(PageError::Changed)?;
+                if let Some(info) = info {
+                    set_attributes(record, &info);
+                }
+                Ok(Some(record.clone()))
             }
             Answer::Found(found) => {
                 self.cache.metrics().requests().record_write();
-                self.record(&source, found).await.map(Some)
+                let info = found.info.clone();
+                let record = self.record(&source, found).await?;
+                set_attributes(&record, &info);
+                Ok(Some(record))
             }
         }
     }
@@ -123,4 +132,8 @@ impl Lookup<'_> {
         Pass::new(cache, self.pages, &record).start(body, count);
         Ok(record)
     }
+}
+
+fn set_attributes(record: &OriginRecord, info: &ObjectInfo) {
+    record.state().attributes = Some(origin_attributes::of_object(info, &record.record));
 }

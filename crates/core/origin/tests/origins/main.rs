@@ -1,6 +1,8 @@
 //! Reads from local servers and directories that misbehave.
 
 mod connections;
+mod listing;
+mod writes;
 
 use std::{
     fs,

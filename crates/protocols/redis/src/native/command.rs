@@ -24,6 +24,7 @@ pub(crate) async fn run(
     match &mut command {
         ControlCommand::Open { key: name, .. }
         | ControlCommand::Locate { key: name, .. }
+        | ControlCommand::Revalidate { key: name }
         | ControlCommand::Page { key: name, .. }
         | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;

@@ -74,6 +74,10 @@ pub(crate) async fn run(
         ControlCommand::Fetch { key, request } => {
             document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
+        ControlCommand::Revalidate { key } => {
+            keyspace.revalidate(&key).await?;
+            ok()
+        }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
         ControlCommand::Keys(request) => Ok(BytesFrame::BulkString(
             keyspace.list_keys(&request).await?.encode(),

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
-use infinicache_pages::PageError;
-use infinicache_wire::pages::{CHANGED, ReadRequest, UPSTREAM};
+use infinicache_wire::pages::ReadRequest;
 
 use crate::{
     arguments::key,
@@ -25,14 +24,6 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, 
             moved: 0,
             hit: None,
         }),
-        Err(error) => {
-            let prefix = match error {
-                PageError::Changed => CHANGED,
-                PageError::Refused(_) => "ERR",
-                PageError::Unavailable(_) => UPSTREAM,
-                PageError::Interrupted(_) => "TRYAGAIN",
-            };
-            Err(ErrorReply::quoting(format!("{prefix} {error}")))
-        }
+        Err(error) => Err(error.into()),
     }
 }

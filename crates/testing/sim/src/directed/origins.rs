@@ -38,6 +38,10 @@ pub(super) async fn changing(world: &Arc<World>) {
                 oldest[number] = version;
             }
         }
+        let check = send(
+            &any_proxy(),
+            &[b"IC.REVALIDATE", KEYS[range(0, 2) as usize].as_bytes()],
+        );
         let reads = [(); 3].map(|()| match one_of(&[0, 0, 20_000, 150_000]) {
             0 => send(&any_proxy(), &[b"GET", key]),
             start => send(
@@ -55,6 +59,7 @@ pub(super) async fn changing(world: &Arc<World>) {
             5 if let Some(node) = instances(world).first() => kill_node(world, node),
             _ => {}
         }
+        drop(check.await);
         for read in reads {
             let Ok(Some(BytesFrame::BulkString(value))) = read.await else {
                 continue;

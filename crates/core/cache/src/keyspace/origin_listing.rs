@@ -1,0 +1,151 @@
+//! Answers listings from an origin, and expires the cached objects that contradict them.
+//!
+//! A listing may be older than a cached version, so it only forces a revalidation. The pages stay if
+//! the origin confirms them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use infinicache_engine::Error;
+use infinicache_origin::ListQuery;
+use infinicache_pages::PageError;
+use infinicache_wire::{
+    Attributes, Version,
+    listing::{ListEntry, ListPage, ListRequest},
+};
+
+use super::Keyspace;
+use crate::{origin_attributes, tiers::revalidation};
+
+impl Keyspace {
+    /// Lists the objects whose keys start with `prefix` at its origin. Returns the rest of each key
+    /// and its size, or `None` if the origin has no listing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the prefix has no origin, or if the origin does.
+    pub async fn list_origin(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, Error> {
+        let stored = self.keys.encode(prefix);
+        let origin = self.cache.metadata().policies.origin(&stored);
+        let no_origin = || Error::Refused("no policy gives this prefix an origin".into());
+        let (source, name) = origin.ok_or_else(no_origin)?;
+        let rest = |(key, size): (String, u64)| Some((key.get(name.len()..)?.to_owned(), size));
+        let objects = source.list(name).await?;
+        Ok(objects.map(|it| it.into_iter().filter_map(rest).collect()))
+    }
+
+    /// Returns a page from the origin of the prefix, or `None` if it has none that can be listed.
+    pub(super) async fn list_origin_page(
+        &self,
+        request: &ListRequest,
+    ) -> Result<Option<ListPage>, PageError> {
+        let (stored, prefix) = (self.keys.encode(&request.prefix), &request.prefix);
+        let origin = self.cache.metadata().policies.origin(&stored);
+        let Some((source, name)) = origin.filter(|it| it.0.origin().has_listing()) else {
+            return Ok(None);
+        };
+        let Some(query) = query(request, name) else {
+            return Ok(Some(ListPage::default()));
+        };
+        let Some(found) = source.list_page(&query).await? else {
+            return Ok(None);
+        };
+        let key = |it: &str| Bytes::from([prefix, &it.as_bytes()[name.len()..]].concat());
+        let mut page = ListPage {
+            entries: Vec::new(),
+            prefixes: found.prefixes.iter().map(|it| key(it)).collect(),
+            next: found.next.as_deref().map(key),
+        };
+        for object in &found.objects {
+            let mut entry = ListEntry {
+                key: key(&object.key),
+                size: object.size,
+                version: Version::default(),
+                attributes: origin_attributes::of_listed(object).non_empty(),
+            };
+            if self.has_origin(&entry.key) {
+                self.compare_record(&mut entry).await;
+                page.entries.push(entry);
+            }
+        }
+        self.expire_unlisted(request, &page).await;
+        Ok(Some(page))
+    }
+
+    /// Returns `false` if the policy of a longer prefix makes `key` an ordinary value.
+    fn has_origin(&self, key: &[u8]) -> bool {
+        let policies = &self.cache.metadata().policies;
+        policies.origin(&self.keys.encode(key)).is_some()
+    }
+
+    /// Gives `entry` the version of its cached record, or expires that if it differs.
+    async fn compare_record(&self, entry: &mut ListEntry) {
+        let key = self.keys.encode_owned(&entry.key);
+        self.tiers.fills.forget_miss(&key);
+        let Some(record) = self.cache.metadata().origin_records.current(&key) else {
+            return;
+        };
+        let attributes = record.state().attributes.clone();
+        if agrees(entry, record.record.size, attributes.as_ref()) {
+            entry.version = record.record.id;
+        } else {
+            revalidation::expire(&self.cache, &key, record.record.id).await;
+        }
+    }
+
+    /// Expires the cached keys in the range of `page` that it does not have.
+    async fn expire_unlisted(&self, request: &ListRequest, page: &ListPage) {
+        let entries = BTreeMap::from_iter(page.entries.iter().map(|it| (&it.key, it)));
+        let prefixes = BTreeSet::from_iter(&page.prefixes);
+        let is_in_range = |key: &Bytes| page.next.as_ref().is_none_or(|last| key <= last);
+        let mut pending = vec![ListRequest {
+            limit: usize::MAX,
+            ..request.clone()
+        }];
+        while let Some(request) = pending.pop() {
+            let cached = self.list_catalog(&request).await;
+            for entry in cached.entries.iter().filter(|it| is_in_range(&it.key)) {
+                let is_listed = entries.get(&entry.key);
+                if !is_listed.is_some_and(|it| agrees(it, entry.size, entry.attributes.as_ref()))
+                    && self.has_origin(&entry.key)
+                {
+                    let key = self.keys.encode_owned(&entry.key);
+                    revalidation::expire(&self.cache, &key, entry.version).await;
+                }
+            }
+            let is_gone = |it: &Bytes| is_in_range(it) && !prefixes.contains(it);
+            let gone = cached.prefixes.into_iter().filter(is_gone);
+            pending.extend(gone.map(|prefix| ListRequest {
+                prefix,
+                ..ListRequest::default()
+            }));
+            if let Some(after) = cached.next.filter(is_in_range) {
+                let after = Some(after);
+                pending.push(ListRequest { after, ..request });
+            }
+        }
+    }
+}
+
+/// Converts a request whose prefix is `name` at the origin. Returns `None` if no key can match.
+fn query(request: &ListRequest, name: &[u8]) -> Option<ListQuery> {
+    let after = match request.after.as_ref().filter(|it| **it >= request.prefix) {
+        Some(after) => [name, after.strip_prefix(&request.prefix[..])?].concat(),
+        None => Vec::new(),
+    };
+    // An origin's keys are text.
+    let delimiter = str::from_utf8(request.delimiter.as_deref().unwrap_or_default());
+    (request.limit > 0).then_some(ListQuery {
+        prefix: str::from_utf8(name).ok()?.to_owned(),
+        delimiter: delimiter.unwrap_or_default().to_owned(),
+        after,
+        limit: request.limit,
+    })
+}
+
+/// Returns whether a cached version has the size and attributes that the origin lists.
+fn agrees(listed: &ListEntry, size: u64, cached: Option<&Attributes>) -> bool {
+    let mut pairs = listed.attributes.iter().flat_map(Attributes::iter);
+    listed.size == size
+        && pairs.all(|(name, value)| cached.and_then(|it| it.get(name)) == Some(value))
+}

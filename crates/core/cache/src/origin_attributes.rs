@@ -1,0 +1,109 @@
+//! The attributes of an origin's object. A listing and a lookup give one version the same ETag and
+//! time.
+
+use std::borrow::Cow;
+
+use infinicache_origin::{ListedObject, ObjectInfo};
+use infinicache_wire::{
+    Attributes,
+    attributes::{ETAG, LAST_MODIFIED},
+    pages::Record,
+};
+
+/// Returns the attributes of the version that `info` describes. Those that exceed the limit are
+/// dropped from the end.
+pub(crate) fn of_object(info: &ObjectInfo, record: &Record) -> Attributes {
+    let Record { id, size, .. } = record;
+    // Clients take 32 hex digits for an MD5 digest, and a dash for a multipart upload.
+    let etag = match (&info.etag, info.last_modified) {
+        (Some(etag), _) => quoted(etag),
+        (None, Some(seconds)) => format!("\"t{seconds:x}.{size:x}\"").into(),
+        (None, None) => format!("\"v{:x}.{:x}\"", id.epoch, id.counter).into(),
+    };
+    let time = info.last_modified.map(|it| it.to_string());
+    let standard = [
+        (ETAG, Some(&*etag)),
+        (LAST_MODIFIED, time.as_deref()),
+        ("content-type", info.content_type.as_deref()),
+        ("content-encoding", info.content_encoding.as_deref()),
+    ];
+    let stored = info.headers.iter().map(|it| (&*it.0, Some(&*it.1)));
+    fitting(standard.into_iter().chain(stored))
+}
+
+/// Returns the [summary](Attributes::summary) of a listed object's attributes.
+pub(crate) fn of_listed(object: &ListedObject) -> Attributes {
+    let time = object.last_modified.map(|it| it.to_string());
+    let pairs = [
+        (ETAG, object.etag.as_deref()),
+        (LAST_MODIFIED, time.as_deref()),
+    ];
+    fitting(pairs.into_iter())
+}
+
+fn quoted(etag: &str) -> Cow<'_, str> {
+    if etag.ends_with('"') {
+        etag.into()
+    } else {
+        format!("\"{etag}\"").into()
+    }
+}
+
+fn fitting<'a>(pairs: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> Attributes {
+    let mut room = Attributes::MAX_BYTES;
+    let pairs = pairs.filter_map(|(name, value)| Some((name, value?)));
+    let fitting = pairs.map_while(|pair| {
+        // Fails for a name that is too long, which is skipped.
+        let length = Attributes::new([(pair.0, "")]).map(|it| it.as_bytes().len() + pair.1.len());
+        room = room.checked_sub(length.unwrap_or(0))?;
+        Some(length.is_ok().then_some(pair))
+    });
+    Attributes::new(fitting.flatten()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_wire::Version;
+
+    use super::*;
+
+    fn record(counter: u64) -> Record {
+        Record {
+            id: Version { epoch: 1, counter },
+            size: 5,
+            page_bytes: 1 << 10,
+            origin: Some(1),
+            validator: None,
+        }
+    }
+
+    #[test]
+    fn metadata_beyond_the_limit_is_dropped_from_the_end() {
+        let names = ["n".repeat(300), "a".into(), "b".into(), "c".into()];
+        let header = |name| (format!("x-amz-meta-{name}"), "v".repeat(2_000));
+        let info = ObjectInfo {
+            etag: Some("bare".into()),
+            headers: names.map(header).to_vec(),
+            ..ObjectInfo::default()
+        };
+        let attributes = of_object(&info, &record(1));
+        let names = Vec::from_iter(attributes.iter().map(|it| it.0));
+        assert_eq!(names, [ETAG, "x-amz-meta-a", "x-amz-meta-b"]);
+        assert_eq!(attributes.get(ETAG), Some("\"bare\""));
+    }
+
+    #[test]
+    fn derived_etag_follows_the_date_or_else_the_record() {
+        let etag = |last_modified, counter| {
+            let info = ObjectInfo {
+                last_modified,
+                ..ObjectInfo::default()
+            };
+            let attributes = of_object(&info, &record(counter));
+            attributes.get(ETAG).unwrap().to_owned()
+        };
+        assert_eq!(etag(Some(7), 1), etag(Some(7), 2));
+        assert_ne!(etag(Some(7), 1), etag(Some(8), 1));
+        assert_ne!(etag(None, 1), etag(None, 2));
+    }
+}

@@ -1,0 +1,40 @@
+//! Tells the leader that an origin's object has changed, or may have.
+
+use bytes::Bytes;
+use infinicache_engine::Error;
+use infinicache_wire::control::ControlCommand;
+
+use crate::{control::Repeat, error_reply::is_unknown_command, leader_client::LeaderClient};
+
+impl LeaderClient {
+    /// Drops the cached version of a key that has an origin, or its remembered miss. Once this has
+    /// succeeded, no lookup returns what the origin had before the call, even after a failover.
+    ///
+    /// It is a `DEL` that is repeated on the next leader, so a key without an origin loses its value.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does. The old version may then be served until it expires.
+    pub async fn invalidate(&self, key: &Bytes) -> Result<(), Error> {
+        let request = vec!["DEL".into(), key.clone()];
+        self.control().request(Repeat::Harmless, request).await?;
+        Ok(())
+    }
+
+    /// Makes the leader ask the origin whether the cached version of `key` is current. If it is
+    /// not, the next lookup gets the origin's version. Also forgets a remembered miss.
+    ///
+    /// An older leader is not asked, and serves its version until that expires.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unreachable`] if the origin is unavailable, [`Error::Refused`] if it denies access.
+    /// The cached version stays.
+    pub async fn revalidate(&self, key: &Bytes) -> Result<(), Error> {
+        let command = ControlCommand::Revalidate { key: key.clone() };
+        match self.control().execute(&command).await {
+            Err(error) if is_unknown_command(&error) => Ok(()),
+            result => result,
+        }
+    }
+}
