@@ -19,7 +19,7 @@ const PASSWORD: &str = "only-for-tests";
 pub(crate) struct Minio {
     process: Child,
     port: u16,
-    _files: Scratch,
+    files: Scratch,
 }
 
 impl Minio {
@@ -56,7 +56,7 @@ impl Minio {
         Self {
             process,
             port,
-            _files: files,
+            files,
         }
     }
 
@@ -65,6 +65,33 @@ impl Minio {
         up.env("AWS_ENDPOINT", format!("http://127.0.0.1:{}", self.port))
             .env("AWS_ACCESS_KEY_ID", USER)
             .env("AWS_SECRET_ACCESS_KEY", PASSWORD)
+    }
+
+    /// Returns the settings of an origin on this server, which uses `password` if there is one.
+    pub(crate) fn origin_settings(&self, password: Option<&str>) -> String {
+        let password = password.unwrap_or(PASSWORD);
+        let file = self.files.0.join(format!("credentials-{password}"));
+        let text = format!("AWS_ACCESS_KEY_ID={USER}\nAWS_SECRET_ACCESS_KEY={password}\n");
+        fs::write(&file, text).unwrap();
+        let (port, file) = (self.port, file.display());
+        format!(
+            "origin-endpoint=http://127.0.0.1:{port} origin-credentials-file={file} origin-proxy=none"
+        )
+    }
+
+    /// Sends a request for an encoded path in the bucket with curl, and returns what that prints.
+    pub(crate) async fn curl(&self, path: &str, options: &[&str]) -> String {
+        let output = Command::new("curl")
+            .args(["--silent", "--noproxy", "*", "--max-time", "30"])
+            .args(["--aws-sigv4", "aws:amz:us-east-1:s3"])
+            .args(["--user", &format!("{USER}:{PASSWORD}")])
+            .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
+            .args(options)
+            .arg(format!("http://127.0.0.1:{}/bucket/{path}", self.port))
+            .output();
+        let output = output.await.expect("curl");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Sets the hard quota of the bucket.

@@ -1,5 +1,8 @@
 //! Tests that keys are filled from their origin on a miss.
 
+mod buckets;
+mod forward;
+mod invalidation;
 mod pages;
 mod server;
 

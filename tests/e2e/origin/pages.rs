@@ -25,7 +25,11 @@ use crate::{
 const MIB: u64 = 1 << 20;
 
 /// Starts an origin for `o/*`, a directory for `f/*`, and a cache of 48 MiB with pages of 1 MiB.
-async fn start(proxies: usize, settings: &str, has_store: bool) -> (Cluster, Arc<Server>, Scratch) {
+pub(super) async fn start(
+    proxies: usize,
+    settings: &str,
+    has_store: bool,
+) -> (Cluster, Arc<Server>, Scratch) {
     let server = Server::start().await;
     let files = Scratch::new(&format!("pages-{}", server.url.rsplit(':').next().unwrap()));
     let (policies, directory) = (files.0.join("policies"), files.0.display());
@@ -61,7 +65,7 @@ async fn metric(cluster: &Cluster, name: &str) -> u64 {
     metrics.total(&format!("infinicache_proxy_{name}")) as u64
 }
 
-async fn until_metric(cluster: &Cluster, name: &str, expected: u64) {
+pub(super) async fn until_metric(cluster: &Cluster, name: &str, expected: u64) {
     until(&format!("{name} is {expected}"), async || {
         (metric(cluster, name).await == expected).then_some(())
     })
