@@ -26,6 +26,7 @@
 //!   `scripts`, `script_limits`.
 //! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`,
 //!   `other_clients` and `rust_clients` (third-party clients and frameworks).
+//! - Attributes, listings and hidden databases: `attributes`.
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
 //! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`.
@@ -56,6 +57,7 @@ mod traffic;
 mod values;
 mod wire;
 
+mod attributes;
 mod backing_store;
 mod bounded;
 mod certificate_expiry;

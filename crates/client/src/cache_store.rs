@@ -5,9 +5,14 @@ mod error;
 mod object;
 mod upload;
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::{
     StreamExt, TryStreamExt,
     future::ready,
@@ -23,12 +28,13 @@ use object_store::{
 use self::{
     copy::copy,
     error::{generic, reject_attributes, store_error},
-    object::{object_meta, put_result},
+    object::{listed_meta, object_meta, put_result},
     upload::CacheUpload,
 };
 use crate::{
     error::{Error, ErrorKind},
     handle::Client,
+    listing::Listed,
     metadata::{Metadata, Version},
     options::PutOptions,
 };
@@ -61,8 +67,9 @@ const CONCURRENCY: usize = 16;
 ///   returned by a get, head or put.
 /// - **Multipart uploads** stream to the nodes in the order of the `put_part` calls. An upload
 ///   fails if it waits longer than the client's deadline for its next part.
-/// - **Listing** fetches the metadata of each object, because the cache has no directory index. An
-///   object that is written or deleted during the listing may appear twice or not at all.
+/// - **Listing** a directory uses the cache's ordered index. Listing the root visits all keys, and
+///   fetches the metadata of each object. An object that is written or deleted during the listing
+///   may appear twice or not at all.
 /// - **Copies** are made by the nodes and keep the time to live of the original. If different
 ///   proxies own the two keys, the data streams through the client instead. A rename is a copy
 ///   followed by a delete.
@@ -89,18 +96,14 @@ impl CacheStore {
         Self { options, ..self }
     }
 
-    /// Returns the paths under `prefix`, excluding `prefix` itself, in arbitrary order.
-    fn paths(&self, prefix: &Path) -> BoxStream<'static, Result<Path>> {
+    /// Lists what is under `prefix`, excluding `prefix` itself, in arbitrary order.
+    fn below(&self, prefix: &Path, delimiter: Option<Bytes>) -> BoxStream<'static, Result<Listed>> {
         let below = match prefix.as_ref() {
             "" => String::new(),
             prefix => format!("{prefix}/"),
         };
-        let path = |key: bytes::Bytes| {
-            let text = str::from_utf8(&key).ok()?;
-            Path::parse(text).ok().filter(|path| path.as_ref() == text)
-        };
-        let keys = self.client.list(below).map_err(generic);
-        keys.try_filter_map(move |key| ready(Ok(path(key)))).boxed()
+        let items = self.client.listing(below.into(), delimiter);
+        items.map_err(generic).boxed()
     }
 }
 
@@ -110,8 +113,21 @@ impl fmt::Display for CacheStore {
     }
 }
 
-/// Returns the metadata of the object at `location`, or `None` if it no longer exists.
-async fn stat_object(client: Client, location: Path) -> Result<Option<ObjectMeta>> {
+/// Returns the path that `key` is, if it is a valid one.
+fn path_of(key: &[u8]) -> Option<Path> {
+    let text = str::from_utf8(key).ok()?;
+    Path::parse(text).ok().filter(|path| path.as_ref() == text)
+}
+
+/// Returns the metadata of a listed key, or `None` if it is not a path or no longer exists.
+async fn stat_object(client: Client, item: Listed) -> Result<Option<ObjectMeta>> {
+    let location = match item {
+        Listed::Entry(entry) => return Ok(path_of(&entry.key).map(|it| listed_meta(it, &entry))),
+        Listed::Name(key) => path_of(&key),
+    };
+    let Some(location) = location else {
+        return Ok(None);
+    };
     match client.stat(location.as_ref()).await {
         Ok(metadata) => Ok(Some(object_meta(location, &metadata))),
         Err(error) if error.is_miss() => Ok(None),
@@ -229,8 +245,8 @@ impl ObjectStore for CacheStore {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let client = self.client.clone();
-        let paths = self.paths(prefix.unwrap_or(&Path::ROOT));
-        let objects = paths.map_ok(move |path| stat_object(client.clone(), path));
+        let items = self.below(prefix.unwrap_or(&Path::ROOT), None);
+        let objects = items.map_ok(move |item| stat_object(client.clone(), item));
         let objects = objects.try_buffer_unordered(CONCURRENCY);
         objects.try_filter_map(|found| ready(Ok(found))).boxed()
     }
@@ -238,20 +254,24 @@ impl ObjectStore for CacheStore {
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let root = Path::ROOT;
         let prefix = prefix.unwrap_or(&root);
-        let (mut common_prefixes, mut here) = (BTreeSet::new(), BTreeSet::new());
-        let mut paths = self.paths(prefix);
-        while let Some(path) = paths.try_next().await? {
-            let mut parts = path.prefix_match(prefix).into_iter().flatten();
-            let Some(child) = parts.next() else { continue };
-            if parts.next().is_some() {
-                common_prefixes.insert(prefix.clone().join(child));
-            } else {
-                drop(parts);
-                here.insert(path);
+        let start = prefix
+            .parts()
+            .next()
+            .map_or(0, |_| prefix.as_ref().len() + 1);
+        let (mut common_prefixes, mut here) = (BTreeSet::new(), BTreeMap::new());
+        let mut items = self.below(prefix, Some("/".into()));
+        while let Some(item) = items.try_next().await? {
+            let key = item.key().clone();
+            match key.iter().skip(start).position(|it| *it == b'/') {
+                Some(0) => {}
+                Some(length) => common_prefixes.extend(path_of(&key[..start + length])),
+                None => _ = here.insert(key, item),
             }
         }
-        let look = |path| stat_object(self.client.clone(), path);
-        let objects = stream::iter(here).map(look).buffered(CONCURRENCY);
+        let look = |item| stat_object(self.client.clone(), item);
+        let objects = stream::iter(here.into_values())
+            .map(look)
+            .buffered(CONCURRENCY);
         Ok(ListResult {
             common_prefixes: common_prefixes.into_iter().collect(),
             objects: objects

@@ -5,15 +5,11 @@ use std::{
     fmt,
     pin::Pin,
     task::{Context, Poll},
-    vec,
 };
 
 use bytes::Bytes;
-use futures_util::{
-    Stream, StreamExt, TryStreamExt,
-    stream::{self, BoxStream},
-};
-use infinicache_remote::{LeaderClient, ProxySet};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream::BoxStream};
+use infinicache_remote::LeaderClient;
 
 use crate::{
     error::Error,
@@ -114,6 +110,8 @@ impl Client {
     /// As with Redis's `SCAN`, a key that exists throughout the listing is returned at least once,
     /// and possibly twice. A key that is created or deleted meanwhile may or may not be returned.
     ///
+    /// If `prefix` contains a `/`, only the first listing at a leader visits all keys of the cache.
+    ///
     /// ```
     /// # infinicache_local::run(async |address| {
     /// # let client = infinicache_client::Client::connect([address]).await?;
@@ -127,14 +125,8 @@ impl Client {
     /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> KeyStream {
-        let scan = KeyScan {
-            proxies: self.proxies().clone(),
-            index: 0,
-            cursor: 0,
-            prefix: Bytes::copy_from_slice(prefix.as_ref()),
-            found: Vec::new().into_iter(),
-        };
-        KeyStream(stream::try_unfold(scan, KeyScan::next).boxed())
+        let items = self.listing(Bytes::copy_from_slice(prefix.as_ref()), None);
+        KeyStream(items.map_ok(|item| item.key().clone()).boxed())
     }
 }
 
@@ -163,33 +155,5 @@ impl Stream for KeyStream {
 impl fmt::Debug for KeyStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("KeyStream(..)")
-    }
-}
-
-/// The state of a scan that visits each proxy in turn.
-struct KeyScan {
-    proxies: ProxySet,
-    /// Index of the proxy being scanned.
-    index: usize,
-    /// Scan cursor for that proxy. 0 starts a new scan.
-    cursor: u64,
-    prefix: Bytes,
-    found: vec::IntoIter<Bytes>,
-}
-
-impl KeyScan {
-    async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
-        loop {
-            if let Some(key) = self.found.next() {
-                return Ok(Some((key, self)));
-            }
-            let Some(proxy) = self.proxies.all().get(self.index) else {
-                return Ok(None);
-            };
-            let scanned = proxy.control().scan(&self.prefix, self.cursor).await;
-            let (found, next) = scanned.map_err(Error::from_engine)?;
-            (self.found, self.cursor) = (found.into_iter(), next);
-            self.index += usize::from(next == 0);
-        }
     }
 }

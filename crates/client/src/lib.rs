@@ -12,6 +12,7 @@ pub mod error;
 mod get;
 mod handle;
 mod keys;
+mod listing;
 mod metadata;
 mod options;
 mod put;

@@ -47,7 +47,7 @@ impl Metadata {
         Self {
             size: located.size,
             version: Version::from_wire(located.version),
-            modified_at: UNIX_EPOCH + Duration::from_micros(located.version.counter),
+            modified_at: commit_time(located.version),
             expires_at: found.expires_at(),
             code: found.geometry().code(),
             write: located.write,
@@ -57,6 +57,11 @@ impl Metadata {
 }
 
 /// Ignores the deprecated fields, which change when chunks move.
+/// Returns the time at which `version` was committed.
+pub(crate) fn commit_time(version: infinicache_wire::Version) -> SystemTime {
+    UNIX_EPOCH + Duration::from_micros(version.counter)
+}
+
 impl PartialEq for Metadata {
     fn eq(&self, other: &Self) -> bool {
         let fields = |it: &Self| (it.size, it.version, it.modified_at, it.expires_at);

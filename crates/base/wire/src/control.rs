@@ -17,7 +17,7 @@
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
-//! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL]
+//! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL] [CACHED]
 //!                                                 -> ListPage      see the module `listing`
 //! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began

@@ -91,7 +91,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Locate { .. }
         | ControlCommand::Page { .. }
         | ControlCommand::List { .. }
-        | ControlCommand::Keys(_)
+        | ControlCommand::Keys { .. }
         | ControlCommand::Select(_)
         | ControlCommand::Link => Harmless,
     }

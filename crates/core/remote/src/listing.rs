@@ -23,7 +23,21 @@ impl LeaderClient {
     ///
     /// [`Error::Refused`] if the user may not read all keys, or the leader is too old.
     pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
-        let command = ControlCommand::Keys(Box::new(request.clone())).encode();
+        self.list(request, false).await
+    }
+
+    /// Like [`Self::list_keys`], but lists the keys in the cache even if they have an origin.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::list_keys`].
+    pub async fn list_cached_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
+        self.list(request, true).await
+    }
+
+    async fn list(&self, request: &ListRequest, cached: bool) -> Result<ListPage, Error> {
+        let request = Box::new(request.clone());
+        let command = ControlCommand::Keys { request, cached }.encode();
         match self.control().request(Repeat::Harmless, command).await {
             Ok(BytesFrame::BulkString(page)) => ListPage::decode(page)
                 .ok_or_else(|| Error::Protocol("malformed page of keys".into())),

@@ -6,6 +6,7 @@ mod against_redis;
 mod dump_restore;
 mod fronts;
 mod harness;
+mod hidden;
 mod limits;
 mod page;
 mod pipelines;

@@ -1,10 +1,13 @@
 //! Fuzzes the JSON documents of the `IC.*` commands and node reports: each must round-trip.
+//! So must attributes and pages of keys.
 #![no_main]
 
 use std::fmt::Debug;
 
 use infinicache_wire::{
+    Attributes,
     control::{CommitReply, Located, NodeStatus, Opened, Placed, PoolStatus},
+    listing::ListPage,
     message::NodeReport,
 };
 use libfuzzer_sys::fuzz_target;
@@ -18,6 +21,13 @@ fuzz_target!(|json: &[u8]| {
     read::<PoolStatus>(json);
     read::<NodeStatus>(json);
     read::<NodeReport>(json);
+    read::<Attributes>(json);
+    if let Ok(attributes) = Attributes::decode(json) {
+        assert_eq!(Attributes::new(attributes.iter()), Ok(attributes));
+    }
+    if let Some(page) = ListPage::decode(json.to_vec().into()) {
+        assert_eq!(ListPage::decode(page.encode()), Some(page));
+    }
 });
 
 fn read<T: DeserializeOwned + Serialize + PartialEq + Debug>(json: &[u8]) {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use infinicache_client::{Client, ErrorKind, PutOptions};
 use infinicache_host::simulation::{Process, range};
+use infinicache_remote::LeaderClient;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
     task::JoinHandle,
@@ -12,6 +13,7 @@ use tokio::{
 use tracing::info;
 
 use crate::{
+    attributes,
     draw::{chance, pick},
     history::{Completion, Invocation, name, now},
     redis::Redis,
@@ -40,6 +42,8 @@ enum Transport {
     Redis(Redis),
     /// The Rust client library.
     Library(Box<Client>),
+    /// The client that gateways use, which knows attributes.
+    Remote(LeaderClient),
 }
 
 /// Starts all clients, plus one that fills the cache if nodes have little memory.
@@ -185,6 +189,7 @@ pub(crate) async fn ask(
             }
             Transport::Redis(redis) => over_redis(redis, command).await,
             Transport::Library(library) => over_library(library, command).await,
+            Transport::Remote(leader) => over_remote(world, leader, command).await,
         }
     };
     let asked = timeout(CLIENT_TIMEOUT, asking).await;
@@ -216,7 +221,10 @@ async fn connect<'a>(
         } else {
             pick(&runs)
         }?;
-        *connection = if chance(70) {
+        *connection = if world.has_attributes && chance(65) {
+            let leader = timeout(CLIENT_TIMEOUT, attributes::connect(&run)).await;
+            Some(connected(world, Transport::Remote(leader.ok()??), &run))
+        } else if chance(70) {
             let redis = timeout(CLIENT_TIMEOUT, Redis::connect(run.redis())).await;
             Some(connected(world, Transport::Redis(redis.ok()?.ok()?), &run))
         } else {
@@ -375,6 +383,57 @@ async fn over_library(library: &Client, command: Invocation) -> Result<Completio
             // The library guarantees that nothing has changed.
             _ => Completion::Failed,
         },
+    })
+}
+
+async fn over_remote(
+    world: &World,
+    leader: &LeaderClient,
+    command: Invocation,
+) -> Result<Completion, String> {
+    let key = name(command.key());
+    let key = key.as_bytes();
+    let existed = match command {
+        Invocation::Get { .. } => {
+            return Ok(match attributes::read(leader, key).await {
+                Ok(Some((bytes, found))) => {
+                    let id = id_of(&bytes)?;
+                    attributes::check(world, "a read", id, found.as_ref());
+                    Completion::Value(id)
+                }
+                Ok(None) => Completion::Absent,
+                Err(_) => Completion::Failed,
+            });
+        }
+        Invocation::Set {
+            value,
+            if_absent,
+            after,
+            ..
+        } => {
+            let value = (value, bytes_of(value).into());
+            return Ok(
+                match attributes::write(world, leader, key, value, (if_absent, after)).await {
+                    Ok(Ok(true)) => Completion::Done,
+                    Ok(Ok(false)) => Completion::Refused,
+                    Ok(Err(_)) => Completion::Unknown,
+                    Err(_) => Completion::Failed,
+                },
+            );
+        }
+        Invocation::Delete { .. } => {
+            let deleted = leader.control().delete([key.to_vec().into()]).await;
+            deleted.map(|count| count > 0)
+        }
+        Invocation::Expire { after, .. } => {
+            let after = Duration::from_millis(if after == 0 { NEVER } else { after });
+            leader.control().expire(key, after).await
+        }
+    };
+    Ok(match existed {
+        Ok(true) => Completion::Done,
+        Ok(false) => Completion::Absent,
+        Err(_) => Completion::Unknown,
     })
 }
 

@@ -11,6 +11,7 @@
 //! - `witness`, `bucket` and `origin` simulate the witness, the backing store and an origin.
 //! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
 //! - `clients` sends commands, and `faults` injects faults.
+//! - `attributes` writes and checks the attributes of values.
 //! - `directed` has scripted scenarios for specific histories.
 //! - `history` checks the replies.
 //! - `successor` checks what a new leader would recover at any moment.
@@ -18,6 +19,7 @@
 //! - `log` captures and interprets the programs' log events.
 #![forbid(unsafe_code)]
 
+mod attributes;
 mod audit;
 mod bucket;
 mod clients;

@@ -15,6 +15,8 @@ pub struct Scenario {
     pub has_classes: bool,
     /// True if the pool starts on few nodes, and resizes its code as the data grows and shrinks.
     pub is_elastic: bool,
+    /// True if some clients write values with attributes.
+    pub has_attributes: bool,
     /// The script to run instead of random commands and faults.
     pub directed: Option<Directed>,
     /// Names of the rules to disable through their fail points.
@@ -33,6 +35,7 @@ impl Scenario {
             has_store: false,
             has_classes: false,
             is_elastic: false,
+            has_attributes: false,
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -68,6 +71,15 @@ impl Scenario {
     pub fn elastic(self) -> Self {
         Self {
             is_elastic: true,
+            ..self
+        }
+    }
+
+    /// Adds clients that write and read attributes.
+    #[must_use]
+    pub fn with_attributes(self) -> Self {
+        Self {
+            has_attributes: true,
             ..self
         }
     }

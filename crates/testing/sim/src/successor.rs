@@ -21,6 +21,7 @@ use infinicache_wire::{
 };
 
 use crate::{
+    attributes,
     history::{Millis, name, now},
     scenario::Faults,
     world::{Instance, World, name_of},
@@ -70,6 +71,17 @@ impl Responder {
         let sequence = |entry: Expiry, label: Expiry| entry.sequence.max(label.sequence);
         let chunks = self.chunks.iter();
         chunks.map(move |(it, label)| (label.version, sequence(it.expiry, label.expiry)))
+    }
+
+    /// Checks the labels of the chunks that start with their value's ID.
+    fn check_attributes(&self, world: &World) {
+        for (entry, label) in &self.chunks {
+            if (entry.chunk.index == 0 || label.geometry.code().data() == 1)
+                && let Some(id) = self.read(entry.chunk)
+            {
+                attributes::check(world, "a label", id, label.attributes.as_ref());
+            }
+        }
     }
 
     /// Returns the first eight bytes of a chunk, which hold the value's ID.
@@ -148,7 +160,7 @@ pub(crate) fn check_recovery(world: &World, key: u8) {
     let name = name(key);
     let responders = instances.into_iter();
     let responders = responders.filter_map(|it| Responder::of(it, name.as_bytes()));
-    let responders: Vec<Responder> = responders.collect();
+    let mut responders: Vec<Responder> = responders.collect();
     if world.faults == Faults::Within && stored.is_none() && world.history().must_have(key) {
         // A terminating node may have exited by the time of the recovery.
         let stays = |it: &&Responder| !it.instance.term.is_cancelled();
@@ -161,11 +173,25 @@ pub(crate) fn check_recovery(world: &World, key: u8) {
             return world.violation(format!("a new leader would not recover key {key}"));
         }
     }
+    check_stale(world, key, &responders, "a new leader");
+    if world.has_attributes {
+        for responder in &mut responders {
+            responder.check_attributes(world);
+            responder
+                .chunks
+                .retain(|(_, label)| label.attributes.is_none());
+        }
+        check_stale(world, key, &responders, "a release without attributes");
+    }
+}
+
+/// Records a violation if `leader` could recover a stale value from some of `responders`.
+fn check_stale(world: &World, key: u8, responders: &[Responder], leader: &str) {
     let known: BTreeSet<Knowledge> = responders.iter().flat_map(Responder::known).collect();
     for latest in known {
         let is_behind = |it: &&Responder| it.known().all(|known| known <= latest);
         let reachable: Vec<&Responder> = responders.iter().filter(is_behind).collect();
-        let wrong = |found: &RecoveredObject<usize>| !is_right(world, key, &responders, found);
+        let wrong = |found: &RecoveredObject<usize>| !is_right(world, key, responders, found);
         if find(&reachable, |_| true).filter(wrong).is_none() {
             continue;
         }
@@ -179,7 +205,7 @@ pub(crate) fn check_recovery(world: &World, key: u8) {
         if let Some(found) = find(&reachable, counts).filter(wrong) {
             let reachable: Vec<u32> = reachable.iter().map(|it| it.instance.id).collect();
             return world.violation(format!(
-                "a new leader that reached {reachable:?} would recover a stale value of key {key}: {found:?}, with {view:?}"
+                "{leader} that reached {reachable:?} would recover a stale value of key {key}: {found:?}, with {view:?}"
             ));
         }
     }

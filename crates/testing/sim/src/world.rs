@@ -1,7 +1,7 @@
 //! The state of a simulation: its pool, processes and history.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock,
@@ -80,6 +80,8 @@ pub(crate) struct WorldState {
     pub(crate) cuts: Vec<(u32, usize)>,
     /// Temporary keys that were the source of a rename or copy.
     pub(crate) other_keys: Vec<String>,
+    /// The IDs of the values that were written with attributes.
+    pub(crate) with_attributes: BTreeSet<u64>,
     /// Number of instances that are frozen, partitioned or about to exit.
     pub(crate) impaired: u64,
 }
@@ -91,6 +93,8 @@ pub(crate) struct World {
     pub(crate) swarm: Swarm,
     /// Number of proxy replicas.
     pub(crate) replicas: usize,
+    /// True if some clients write values with attributes.
+    pub(crate) has_attributes: bool,
     pub(crate) witness: Arc<SimulatedWitness>,
     pub(crate) bucket: Option<SimulatedBucket>,
     pub(crate) origin: Option<Arc<SimulatedOrigin>>,
@@ -117,6 +121,7 @@ impl World {
                 .then(|| Arc::new(SimulatedOrigin::new())),
             swarm,
             replicas: scenario.replicas,
+            has_attributes: scenario.has_attributes,
             witness: Arc::new(SimulatedWitness::new()),
             is_calm: AtomicBool::new(false),
             log,

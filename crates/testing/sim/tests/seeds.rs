@@ -167,6 +167,22 @@ fn consistent_with_classes_store_and_replicas() {
 }
 
 #[test]
+fn attributes_belong_to_their_bytes() {
+    check_all_severities(
+        |it| it.with_attributes().with_replicas(2),
+        |sum, count| sum.acknowledged > count,
+    );
+}
+
+#[test]
+fn attributes_move_with_their_bytes() {
+    check_all_severities(
+        |it| it.with_attributes().with_classes().with_store(),
+        moves_values,
+    );
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     // The last has both a store and classes.
     for first in if is_full() { 0..10 } else { 9..10 } {

@@ -93,7 +93,12 @@ pub enum ControlCommand {
         prefix: Bytes,
     },
     /// `IC.KEYS`: returns a page of keys in byte order.
-    Keys(Box<ListRequest>),
+    Keys {
+        /// The page.
+        request: Box<ListRequest>,
+        /// True to list the keys in the cache, even if their prefix has an origin.
+        cached: bool,
+    },
     /// `IC.SELECT`: makes the connection use a hidden database until it closes.
     Select(HiddenDatabase),
     /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
@@ -226,7 +231,7 @@ impl ControlCommand {
             Self::Page { .. } => Verb::Page,
             Self::Fetch { .. } => Verb::Fetch,
             Self::List { .. } => Verb::List,
-            Self::Keys(_) => Verb::Keys,
+            Self::Keys { .. } => Verb::Keys,
             Self::Select(_) => Verb::Select,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
@@ -297,12 +302,13 @@ impl ControlCommand {
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::List { prefix } => words.push(prefix.clone()),
-            Self::Keys(request) => {
+            Self::Keys { request, cached } => {
                 words.extend([request.prefix.clone(), text(request.limit)]);
                 for (name, value) in [(AFTER, &request.after), (DELIMITER, &request.delimiter)] {
                     words.extend(value.iter().flat_map(|it| [word(name), it.clone()]));
                 }
                 words.extend(request.all_attributes.then(|| word(ALL)));
+                words.extend(cached.then(|| word(CACHED)));
             }
             Self::Select(database) => words.push(word(database.name())),
             Self::Release { lease } => words.push(text(lease)),
@@ -415,7 +421,8 @@ impl ControlCommand {
                     delimiter: take_value(&mut rest, DELIMITER)?,
                     all_attributes: take(&mut rest, ALL),
                 };
-                (Self::Keys(Box::new(request)), rest)
+                let (request, cached) = (Box::new(request), take(&mut rest, CACHED));
+                (Self::Keys { request, cached }, rest)
             }
             (Verb::Select, [name, rest @ ..]) => {
                 let database = HiddenDatabase::named(name).ok_or(CommandError::SYNTAX)?;
@@ -443,6 +450,7 @@ const ATTRIBUTES: &str = "ATTRIBUTES";
 const AFTER: &str = "AFTER";
 const DELIMITER: &str = "DELIMITER";
 const ALL: &str = "ALL";
+const CACHED: &str = "CACHED";
 
 fn word(word: &'static str) -> Bytes {
     Bytes::from_static(word.as_bytes())
@@ -596,7 +604,8 @@ mod tests {
                     attributes
                 }
             ),
-            listing.prop_map(|request| ControlCommand::Keys(Box::new(request))),
+            (listing.prop_map(Box::new), any::<bool>())
+                .prop_map(|(request, cached)| ControlCommand::Keys { request, cached }),
             sample::select(&HiddenDatabase::ALL[..]).prop_map(ControlCommand::Select),
             writes().prop_map(|write| ControlCommand::Abort { write }),
             (keys(), any::<[bool; 2]>()).prop_map(|(key, [direct, peek])| ControlCommand::Locate {

@@ -16,7 +16,8 @@ impl Keyspace {
         Ok(self.list_catalog(request).await)
     }
 
-    async fn list_catalog(&self, request: &ListRequest) -> ListPage {
+    /// Like [`Self::list_keys`], but never asks an origin.
+    pub async fn list_catalog(&self, request: &ListRequest) -> ListPage {
         let (metadata, mut listing) = (self.cache.metadata(), Listing::new(&self.keys, request));
         loop {
             metadata.catalog.advance(&mut listing, metadata.now_ms());

@@ -75,9 +75,14 @@ pub(crate) async fn run(
             document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
-        ControlCommand::Keys(request) => Ok(BytesFrame::BulkString(
-            keyspace.list_keys(&request).await?.encode(),
-        )),
+        ControlCommand::Keys { request, cached } => {
+            let page = if cached {
+                keyspace.list_catalog(&request).await
+            } else {
+                keyspace.list_keys(&request).await?
+            };
+            Ok(BytesFrame::BulkString(page.encode()))
+        }
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);
             ok()

@@ -151,3 +151,6 @@ fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|it| *it < u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
+
+#[cfg(test)]
+mod tests;
