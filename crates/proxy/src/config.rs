@@ -21,8 +21,8 @@ use tracing::warn;
 
 use crate::optional_password;
 pub use crate::{
-    deprecated::DeprecatedOptions, hot_cache::HotCacheOptions, last_good::LastGoodDir,
-    session_options::SessionOptions,
+    deprecated::DeprecatedOptions, gateway::GatewayOptions, hot_cache::HotCacheOptions,
+    last_good::LastGoodDir, session_options::SessionOptions,
 };
 
 /// The smallest buffer budget with a backing store. A backup buffers a full part of a value, and
@@ -260,6 +260,10 @@ pub struct Config {
     #[command(flatten)]
     pub tiers: TierOptions,
 
+    /// The S3 gateway and the mirrors.
+    #[command(flatten)]
+    pub gateway: GatewayOptions,
+
     /// The source of the pool's secret.
     #[command(flatten)]
     pub secret: SecretSource,
@@ -294,7 +298,7 @@ pub enum Predecessor {
 }
 
 impl Config {
-    /// Applies the flags that set other flags: deprecated ones, and `--optional-password-file`.
+    /// Applies the flags that set other flags: deprecated ones, `--bucket` and `--optional-password-file`.
     /// Returns a future that completes when the process must restart to apply them again.
     ///
     /// # Errors
@@ -302,6 +306,7 @@ impl Config {
     /// Fails if the existence of the optional password file cannot be determined.
     pub fn resolve(&mut self) -> anyhow::Result<BoxFuture<'static, ()>> {
         self.reencode_after = self.deprecated.recode_after.unwrap_or(self.reencode_after);
+        self.tiers.extra_policies = self.gateway.s3.policies();
         let hot_cache_bytes = &mut self.hot_cache.hot_cache_bytes;
         *hot_cache_bytes = hot_cache_bytes.or(self.small_values_bytes);
         if let Some(file) = &self.optional_password_file
@@ -328,6 +333,8 @@ impl Config {
         );
         self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
+        let requires_login = self.access.password_file.is_some() || self.access.acl_file.is_some();
+        self.gateway.check(requires_login)?;
         self.access.load().map(drop)
     }
 

@@ -4,13 +4,18 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Args;
+use futures_util::future::join;
 use infinicache_cache::{OriginOptions, Policies};
 use infinicache_daemon::{SecretSource, follow, memory, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
-use infinicache_proxy::config::HotCacheOptions;
+use infinicache_proxy::{
+    config::HotCacheOptions,
+    gateway::{Gateway, GatewayContext, GatewayOptions},
+};
 use infinicache_socket::Keepalive;
 use tokio::runtime::Builder;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::connect::{Servers, positive_duration};
@@ -44,6 +49,9 @@ pub struct Front {
     policy_file: Option<PathBuf>,
 
     #[command(flatten)]
+    gateway: GatewayOptions,
+
+    #[command(flatten)]
     origins: OriginOptions,
 
     #[command(flatten)]
@@ -63,8 +71,15 @@ impl Front {
         runtime.block_on(async {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
-            let (first, probe, reach) =
-                self.servers.pool(secret.clone(), self.hot_cache.create())?;
+            self.gateway.check(false)?;
+            let (hot_cache, failover_wait) = (self.hot_cache.create(), self.failover_wait);
+            let (first, probe, reach) = self.servers.pool(secret.clone(), hot_cache.clone())?;
+            let leader = self.servers.gateway_client(
+                first.clone(),
+                secret.clone(),
+                hot_cache,
+                failover_wait,
+            )?;
             let has_secret = secret.is_some();
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
@@ -75,20 +90,34 @@ impl Front {
                     "--policy-file requires the pool secret, so the proxy fetches for this front"
                 );
             }
-            let policies = self
-                .policy_file
-                .filter(|_| has_secret)
-                .map(|file| Policies::load_origins(file, self.origins));
+            let (file, buckets) = (
+                self.policy_file.filter(|_| has_secret),
+                self.gateway.s3.policies(),
+            );
+            let policies = (file.is_some() || !buckets.is_empty())
+                .then(|| Policies::load_origins_with(file, &buckets, self.origins.clone()));
             let policies = policies.transpose()?;
             if let Some(policies) = policies.clone() {
                 task::spawn(follow("policies", move || policies.refresh(), |_| ()));
             }
             let listener = infinicache_socket::listen(self.listen, Keepalive::INTERNAL).await?;
+            let ports = self
+                .gateway
+                .bind(self.listen.ip(), Keepalive::INTERNAL, None);
+            let context = GatewayContext {
+                leader,
+                failover_wait,
+                policies: policies.clone(),
+                server: Default::default(),
+            };
+            let gateway = Gateway::new(&self.gateway, ports.await?, context)?;
+            let stopping = CancellationToken::new();
+            let gateway = gateway.run(stopping.clone());
             info!(address = %listener.local_addr()?, proxy = %first, "serving");
             let options = FrontOptions {
                 failover_wait: self.failover_wait,
                 has_secret,
-                origins: policies.map(|it| it as _),
+                origins: policies.filter(|_| has_secret).map(|it| it as _),
                 ..FrontOptions::default()
             };
             let listeners = vec![Arc::new(listener).into()];
@@ -96,11 +125,14 @@ impl Front {
                 listeners,
                 LeadingProxy::search(first, reach),
                 options,
-                Box::pin(stop),
+                Box::pin(async move {
+                    stop.await;
+                    stopping.cancel();
+                }),
             );
             // Concurrently, because a front must also start while its cache is down.
             tokio::select! {
-                () = serve => Ok(()),
+                _ = join(serve, gateway) => Ok(()),
                 Err(error) = async move { probe.ensure_not_redis().await } => {
                     Err(error).with_context(|| format!("cannot use {}", self.servers))
                 }

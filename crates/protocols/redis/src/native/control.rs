@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace, Location};
-use infinicache_wire::control::{ControlCommand, Located};
+use infinicache_wire::control::{AnonymousAccess, ControlCommand, Located, PoolStatus};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
 
@@ -17,6 +17,19 @@ struct LocatedWithExpiry {
     /// The expire time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
+}
+
+/// Returns the reply to `IC.NODES`.
+pub(super) fn status(keyspace: &Keyspace, access: AnonymousAccess) -> BytesFrame {
+    #[derive(Serialize)]
+    struct Status {
+        #[serde(flatten)]
+        pool: PoolStatus,
+        #[serde(flatten)]
+        access: AnonymousAccess,
+    }
+    let pool = keyspace.pool_status();
+    BytesFrame::BulkString(json(&Status { pool, access }))
 }
 
 /// Runs `command` for a connection that owns the writes and leases in `owned`.
