@@ -156,7 +156,7 @@ async fn redis_commands_keep_carry_or_clear_attributes() {
             "SET b 1 KEEPTTL",
             "APPEND b 1",
             "SETRANGE b 0 1",
-            "SETBIT b 900 1",
+            "SETBIT b 13000000 1",
         ] {
             assert_eq!(raw.ask("COPY a b REPLACE").await, ":1");
             assert!(!raw.ask(command).await.starts_with('-'), "{command}");
@@ -186,13 +186,23 @@ async fn redis_commands_keep_carry_or_clear_attributes() {
     assert_eq!(attributes(&hidden, "a").await, Some(attributes_of(100)));
     assert_eq!(hidden.control().delete(["a".into()]).await.unwrap(), 1);
     assert_eq!(raw.ask("EXISTS a").await, ":1");
+    let version = async || leader.peek(b"a").await.unwrap().unwrap().located().version;
+    let (key, before) = (Bytes::from("a"), version().await);
+    put(&leader, "a", 100).await;
+    let current = version().await;
+    for (version, expected) in [(before, false), (current, true), (current, false)] {
+        assert_eq!(
+            leader.delete_version(&key, version).await.unwrap(),
+            expected
+        );
+    }
     let refused = leader.hidden(HiddenDatabase::Mirrors).peek(b"a").await;
     assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attributes_do_not_overfill_the_nodes() {
-    let cluster = Cluster::start(|up| up.nodes(3).code(2, 1).memory("2MiB")).await;
+    let cluster = Cluster::start(|up| up.nodes(2).code(1, 1).memory("2MiB")).await;
     let leader = connect(cluster.address()).await;
     // The attributes alone exceed the nodes' memory.
     for number in 0..600 {

@@ -20,6 +20,7 @@
 //! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL] [CACHED]
 //!                                                 -> ListPage      see the module `listing`
 //! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good
+//! IC.DELETE key version                           -> integer       1 if the key had that version
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways

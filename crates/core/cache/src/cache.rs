@@ -409,6 +409,11 @@ impl Cache {
         }
     }
 
+    /// Checks that this proxy still leads, so that an answer from its metadata is current.
+    pub(crate) async fn confirm_lease(&self) -> Result<(), Error> {
+        self.shared.quorum.confirm_lease().await
+    }
+
     /// Deletes the value of `key`. Returns whether there was one.
     ///
     /// # Errors

@@ -80,7 +80,9 @@ impl Control {
 /// learned of is aborted when its connection closes or it becomes idle.
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
-        ControlCommand::Commit { .. } | ControlCommand::ReleaseWrite { .. } => Never,
+        ControlCommand::Commit { .. }
+        | ControlCommand::Delete { .. }
+        | ControlCommand::ReleaseWrite { .. } => Never,
         ControlCommand::Abort { .. }
         | ControlCommand::Release { .. }
         | ControlCommand::Fetch { .. } => SameLeader,

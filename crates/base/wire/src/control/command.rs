@@ -101,6 +101,13 @@ pub enum ControlCommand {
     },
     /// `IC.SELECT`: makes the connection use a hidden database until it closes.
     Select(HiddenDatabase),
+    /// `IC.DELETE`: deletes a key if it has a given version.
+    Delete {
+        /// The key to delete.
+        key: Bytes,
+        /// The version that it must have.
+        version: Version,
+    },
     /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
     Release {
         /// The lease that `IC.LOCATE` granted.
@@ -131,6 +138,7 @@ pub enum Verb {
     List,
     Keys,
     Select,
+    Delete,
     Release,
     Link,
 }
@@ -162,7 +170,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -175,6 +183,7 @@ impl Verb {
         Self::List,
         Self::Keys,
         Self::Select,
+        Self::Delete,
         Self::Release,
         Self::Link,
     ];
@@ -194,6 +203,7 @@ impl Verb {
             Self::List => "IC.LIST",
             Self::Keys => "IC.KEYS",
             Self::Select => "IC.SELECT",
+            Self::Delete => "IC.DELETE",
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
         }
@@ -206,6 +216,7 @@ impl Verb {
             Self::Abort | Self::List | Self::Select | Self::Release => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
+            Self::Delete => 3,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
     }
@@ -233,6 +244,7 @@ impl ControlCommand {
             Self::List { .. } => Verb::List,
             Self::Keys { .. } => Verb::Keys,
             Self::Select(_) => Verb::Select,
+            Self::Delete { .. } => Verb::Delete,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
         }
@@ -311,6 +323,7 @@ impl ControlCommand {
                 words.extend(cached.then(|| word(CACHED)));
             }
             Self::Select(database) => words.push(word(database.name())),
+            Self::Delete { key, version } => words.extend([key.clone(), text(version)]),
             Self::Release { lease } => words.push(text(lease)),
         }
         words
@@ -427,6 +440,10 @@ impl ControlCommand {
             (Verb::Select, [name, rest @ ..]) => {
                 let database = HiddenDatabase::named(name).ok_or(CommandError::SYNTAX)?;
                 (Self::Select(database), rest)
+            }
+            (Verb::Delete, [key, version, rest @ ..]) => {
+                let (key, version) = (key.clone(), parsed(version).ok_or(CommandError::SYNTAX)?);
+                (Self::Delete { key, version }, rest)
             }
             (Verb::Link, rest) => (Self::Link, rest),
             _ => return Err(CommandError::Arity),
@@ -606,6 +623,10 @@ mod tests {
             ),
             (listing.prop_map(Box::new), any::<bool>())
                 .prop_map(|(request, cached)| ControlCommand::Keys { request, cached }),
+            (keys(), any::<[u64; 2]>()).prop_map(|(key, [epoch, counter])| {
+                let version = Version { epoch, counter };
+                ControlCommand::Delete { key, version }
+            }),
             sample::select(&HiddenDatabase::ALL[..]).prop_map(ControlCommand::Select),
             writes().prop_map(|write| ControlCommand::Abort { write }),
             (keys(), any::<[bool; 2]>()).prop_map(|(key, [direct, peek])| ControlCommand::Locate {

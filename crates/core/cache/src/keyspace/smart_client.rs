@@ -6,7 +6,7 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, WriteOptions};
 use infinicache_host::clock;
 use infinicache_wire::{
-    Attributes, MemberId, WriteId,
+    Attributes, MemberId, Version, WriteId,
     control::{CommitReply, Located, Opened, Placed, PoolStatus},
     front::ValueReference,
     pages::{Offsets, PagedReference, Wanted},
@@ -112,6 +112,18 @@ impl Keyspace {
             .set_attributes(write, size, attributes)
             .await?;
         Ok(self.cache.commit(write, size, options).await?.into())
+    }
+
+    /// Deletes `key` if it has `version`, and returns whether it did.
+    pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
+        let held = self.hold(std::slice::from_ref(key)).await;
+        let (metadata, stored) = (self.cache.metadata(), self.keys.encode(key));
+        if metadata.peek(&stored).map(|it| it.0.value_version()) == Some(version) {
+            return held.delete(key).await;
+        }
+        metadata.until_logged(&stored).await?;
+        // A newer leader may have that version.
+        self.cache.confirm_lease().await.map(|()| false)
     }
 
     /// Aborts an open write.
@@ -271,8 +283,7 @@ impl Keyspace {
         let expires_at = found.0.expiration().at_ms();
         let located = Located {
             write: holder.write(),
-            // A revalidation gives the key a new head, but does not change its value.
-            version: origin.map_or(found.0.version(), |it| it.id),
+            version: found.0.value_version(),
             size: found.size(),
             data: code.0,
             parity: code.1,

@@ -10,7 +10,7 @@ use infinicache_engine::{
 use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{clock, task};
 use infinicache_wire::{
-    Attributes, MemberId, WriteId,
+    Attributes, MemberId, Version, WriteId,
     control::{CommitReply, ControlCommand, Opened, Placed, PoolStatus},
     token::Permission,
 };
@@ -22,7 +22,7 @@ use crate::{
     connection::Owner,
     control::Repeat,
     direct::{Direct, Routed},
-    error_reply::{document, is_syntax_error, leader_too_old},
+    error_reply::{document, explain_unknown_command, is_syntax_error, leader_too_old},
     pool_status::propose,
     relay::Relayed,
 };
@@ -36,6 +36,20 @@ impl LeaderClient {
     pub fn set_attributes(&self, write: WriteId, attributes: Attributes) {
         if let Some(open) = self.0.writes.lock().get_mut(&write) {
             open.attributes = attributes.non_empty();
+        }
+    }
+
+    /// Deletes `key` if it has `version`, and returns whether it did.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does. The key may or may not have been deleted.
+    pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
+        let key = key.clone();
+        let delete = ControlCommand::Delete { key, version };
+        match self.control().query_number(&delete).await {
+            Ok(deleted) => Ok(deleted > 0),
+            Err(error) => Err(explain_unknown_command(error, "delete conditionally")),
         }
     }
 

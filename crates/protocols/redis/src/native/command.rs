@@ -26,6 +26,7 @@ pub(crate) async fn run(
     match &mut command {
         ControlCommand::Open { key: name, .. }
         | ControlCommand::Locate { key: name, .. }
+        | ControlCommand::Delete { key: name, .. }
         | ControlCommand::Page { key: name, .. }
         | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;

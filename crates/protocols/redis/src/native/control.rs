@@ -68,6 +68,10 @@ pub(crate) async fn run(
             let committing = keyspace.commit_write(write, size, &terms, attributes.as_ref());
             document(&committing.await?)
         }
+        ControlCommand::Delete { key, version } => {
+            let is_deleted = keyspace.delete_version(&key, version).await?;
+            Ok(BytesFrame::Integer(is_deleted.into()))
+        }
         ControlCommand::Abort { write } => {
             keyspace.abort_write(write);
             ok()

@@ -139,7 +139,7 @@ impl Listing {
         page.entries.push(ListEntry {
             key: name,
             size: origin.map_or_else(|| object.size(), |it| it.size),
-            version: origin.map_or(object.version(), |it| it.id),
+            version: object.value_version(),
             attributes: object.attributes().cloned(),
         });
         Next::Continue

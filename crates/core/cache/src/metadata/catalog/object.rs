@@ -173,6 +173,12 @@ impl Object {
         self.version
     }
 
+    /// Returns the version that clients see. A revalidation gives an origin's object a new head,
+    /// but does not change this.
+    pub(crate) fn value_version(&self) -> Version {
+        self.origin_record().map_or(self.version, |it| it.record.id)
+    }
+
     /// Returns the length of the value. This is 0 for the head of an origin's object, so that
     /// everything that moves values treats it as the empty object that it is.
     pub(crate) fn size(&self) -> u64 {
