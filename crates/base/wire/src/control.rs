@@ -18,9 +18,10 @@
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
 //! IC.REVALIDATE key                               -> OK            checks a cached key at its origin
-//! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL]
+//! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL] [CACHED]
 //!                                                 -> ListPage      see the module `listing`
 //! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good
+//! IC.DELETE key version                           -> integer       1 if the key had that version
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways
@@ -199,6 +200,14 @@ pub struct PoolStatus {
     /// The proxies that serve the pool, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyStatus>,
+}
+
+/// The field that the reply to `IC.NODES` has besides those of [`PoolStatus`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnonymousAccess {
+    /// True if the `default` user needs no password and may do everything. Older leaders omit it.
+    #[serde(default)]
+    pub allows_anonymous: bool,
 }
 
 /// The state of one replica, as seen by the leader.

@@ -98,9 +98,21 @@ pub enum ControlCommand {
         prefix: Bytes,
     },
     /// `IC.KEYS`: returns a page of keys in byte order.
-    Keys(Box<ListRequest>),
+    Keys {
+        /// The page.
+        request: Box<ListRequest>,
+        /// True to list the keys in the cache, even if their prefix has an origin.
+        cached: bool,
+    },
     /// `IC.SELECT`: makes the connection use a hidden database until it closes.
     Select(HiddenDatabase),
+    /// `IC.DELETE`: deletes a key if it has a given version.
+    Delete {
+        /// The key to delete.
+        key: Bytes,
+        /// The version that it must have.
+        version: Version,
+    },
     /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
     Release {
         /// The lease that `IC.LOCATE` granted.
@@ -132,6 +144,7 @@ pub enum Verb {
     List,
     Keys,
     Select,
+    Delete,
     Release,
     Link,
 }
@@ -163,7 +176,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -177,6 +190,7 @@ impl Verb {
         Self::List,
         Self::Keys,
         Self::Select,
+        Self::Delete,
         Self::Release,
         Self::Link,
     ];
@@ -197,6 +211,7 @@ impl Verb {
             Self::List => "IC.LIST",
             Self::Keys => "IC.KEYS",
             Self::Select => "IC.SELECT",
+            Self::Delete => "IC.DELETE",
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
         }
@@ -209,6 +224,7 @@ impl Verb {
             Self::Abort | Self::Revalidate | Self::List | Self::Select | Self::Release => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
+            Self::Delete => 3,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
     }
@@ -235,8 +251,9 @@ impl ControlCommand {
             Self::Fetch { .. } => Verb::Fetch,
             Self::Revalidate { .. } => Verb::Revalidate,
             Self::List { .. } => Verb::List,
-            Self::Keys(_) => Verb::Keys,
+            Self::Keys { .. } => Verb::Keys,
             Self::Select(_) => Verb::Select,
+            Self::Delete { .. } => Verb::Delete,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
         }
@@ -307,14 +324,16 @@ impl ControlCommand {
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::Revalidate { key } => words.push(key.clone()),
             Self::List { prefix } => words.push(prefix.clone()),
-            Self::Keys(request) => {
+            Self::Keys { request, cached } => {
                 words.extend([request.prefix.clone(), text(request.limit)]);
                 for (name, value) in [(AFTER, &request.after), (DELIMITER, &request.delimiter)] {
                     words.extend(value.iter().flat_map(|it| [word(name), it.clone()]));
                 }
                 words.extend(request.all_attributes.then(|| word(ALL)));
+                words.extend(cached.then(|| word(CACHED)));
             }
             Self::Select(database) => words.push(word(database.name())),
+            Self::Delete { key, version } => words.extend([key.clone(), text(version)]),
             Self::Release { lease } => words.push(text(lease)),
         }
         words
@@ -426,11 +445,16 @@ impl ControlCommand {
                     delimiter: take_value(&mut rest, DELIMITER)?,
                     all_attributes: take(&mut rest, ALL),
                 };
-                (Self::Keys(Box::new(request)), rest)
+                let (request, cached) = (Box::new(request), take(&mut rest, CACHED));
+                (Self::Keys { request, cached }, rest)
             }
             (Verb::Select, [name, rest @ ..]) => {
                 let database = HiddenDatabase::named(name).ok_or(CommandError::SYNTAX)?;
                 (Self::Select(database), rest)
+            }
+            (Verb::Delete, [key, version, rest @ ..]) => {
+                let (key, version) = (key.clone(), parsed(version).ok_or(CommandError::SYNTAX)?);
+                (Self::Delete { key, version }, rest)
             }
             (Verb::Link, rest) => (Self::Link, rest),
             _ => return Err(CommandError::Arity),
@@ -454,6 +478,7 @@ const ATTRIBUTES: &str = "ATTRIBUTES";
 const AFTER: &str = "AFTER";
 const DELIMITER: &str = "DELIMITER";
 const ALL: &str = "ALL";
+const CACHED: &str = "CACHED";
 
 fn word(word: &'static str) -> Bytes {
     Bytes::from_static(word.as_bytes())
@@ -608,7 +633,12 @@ mod tests {
                     attributes
                 }
             ),
-            listing.prop_map(|request| ControlCommand::Keys(Box::new(request))),
+            (listing.prop_map(Box::new), any::<bool>())
+                .prop_map(|(request, cached)| ControlCommand::Keys { request, cached }),
+            (keys(), any::<[u64; 2]>()).prop_map(|(key, [epoch, counter])| {
+                let version = Version { epoch, counter };
+                ControlCommand::Delete { key, version }
+            }),
             sample::select(&HiddenDatabase::ALL[..]).prop_map(ControlCommand::Select),
             writes().prop_map(|write| ControlCommand::Abort { write }),
             (keys(), any::<[bool; 2]>()).prop_map(|(key, [direct, peek])| ControlCommand::Locate {

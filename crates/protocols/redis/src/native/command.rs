@@ -3,11 +3,12 @@
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Database, Keyspace};
-use infinicache_wire::control::{CommandError, ControlCommand};
+use infinicache_wire::control::{AnonymousAccess, CommandError, ControlCommand};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::control;
 use crate::{
+    acl::accounts::Accounts,
     arguments::key,
     commands::strings::set_options::with_absolute_expiry,
     error_reply::ErrorReply,
@@ -16,6 +17,7 @@ use crate::{
 
 /// Parses and runs an `IC.*` command. `IC.LINK` hands the connection to the relay.
 pub(crate) async fn run(
+    accounts: &Accounts,
     keyspace: &mut Keyspace,
     owned: &mut ConnectionResources,
     args: &[Bytes],
@@ -25,6 +27,7 @@ pub(crate) async fn run(
         ControlCommand::Open { key: name, .. }
         | ControlCommand::Locate { key: name, .. }
         | ControlCommand::Revalidate { key: name }
+        | ControlCommand::Delete { key: name, .. }
         | ControlCommand::Page { key: name, .. }
         | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;
@@ -34,6 +37,11 @@ pub(crate) async fn run(
         }
         ControlCommand::Select(database) => {
             *keyspace = keyspace.select(Database::hidden(*database))
+        }
+        ControlCommand::Nodes => {
+            let allows_anonymous = accounts.default_account().is_unrestricted();
+            let status = control::status(keyspace, AnonymousAccess { allows_anonymous });
+            return Ok((status, Flow::Continue));
         }
         ControlCommand::Link => {
             return Ok((ok(), Flow::Takeover));

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace, Location};
-use infinicache_wire::control::{ControlCommand, Located};
+use infinicache_wire::control::{AnonymousAccess, ControlCommand, Located, PoolStatus};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
 
@@ -17,6 +17,19 @@ struct LocatedWithExpiry {
     /// The expire time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
+}
+
+/// Returns the reply to `IC.NODES`.
+pub(super) fn status(keyspace: &Keyspace, access: AnonymousAccess) -> BytesFrame {
+    #[derive(Serialize)]
+    struct Status {
+        #[serde(flatten)]
+        pool: PoolStatus,
+        #[serde(flatten)]
+        access: AnonymousAccess,
+    }
+    let pool = keyspace.pool_status();
+    BytesFrame::BulkString(json(&Status { pool, access }))
 }
 
 /// Runs `command` for a connection that owns the writes and leases in `owned`.
@@ -55,6 +68,10 @@ pub(crate) async fn run(
             let committing = keyspace.commit_write(write, size, &terms, attributes.as_ref());
             document(&committing.await?)
         }
+        ControlCommand::Delete { key, version } => {
+            let is_deleted = keyspace.delete_version(&key, version).await?;
+            Ok(BytesFrame::Integer(is_deleted.into()))
+        }
         ControlCommand::Abort { write } => {
             keyspace.abort_write(write);
             ok()
@@ -79,9 +96,14 @@ pub(crate) async fn run(
             ok()
         }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
-        ControlCommand::Keys(request) => Ok(BytesFrame::BulkString(
-            keyspace.list_keys(&request).await?.encode(),
-        )),
+        ControlCommand::Keys { request, cached } => {
+            let page = if cached {
+                keyspace.list_catalog(&request).await
+            } else {
+                keyspace.list_keys(&request).await?
+            };
+            Ok(BytesFrame::BulkString(page.encode()))
+        }
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);
             ok()

@@ -139,7 +139,7 @@ impl Listing {
         page.entries.push(ListEntry {
             key: name,
             size: origin.map_or_else(|| object.size(), |it| it.size),
-            version: origin.map_or(object.version(), |it| it.id),
+            version: object.value_version(),
             attributes: object.attributes().cloned(),
         });
         Next::Continue
@@ -151,3 +151,6 @@ fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|it| *it < u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
+
+#[cfg(test)]
+mod tests;
