@@ -1,17 +1,17 @@
 //! Passes a client's write on to an S3 origin, signed with the origin's credentials.
 
-use std::pin::pin;
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{
-    HeaderMap, Method, Response,
+    HeaderMap, Method, Request, Response, StatusCode,
     body::Frame,
-    header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderName, HeaderValue},
+    header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, HeaderName, HeaderValue},
 };
 use infinicache_host::clock;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::{
     client::{Client, silence},
@@ -31,6 +31,11 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The size of a chunk of a body with a trailer. S3 requires at least 8 KiB.
 const CHUNK: u64 = 256 << 10;
+
+/// A longer body waits for `100 Continue`, for at most [`CONTINUE_WAIT`]. An origin that refuses a
+/// request closes the connection, and its response would be lost if the body were still being sent.
+const MAX_EAGER_BYTES: u64 = 64 << 10;
+const CONTINUE_WAIT: Duration = Duration::from_secs(3);
 
 const TRAILER: HeaderName = HeaderName::from_static("x-amz-trailer");
 
@@ -131,6 +136,7 @@ pub(crate) async fn forward<E>(
     if length > 0 || matches!(request.method, Method::PUT | Method::POST) {
         signed.headers_mut().insert(CONTENT_LENGTH, length.into());
     }
+    let accepted = (length > MAX_EAGER_BYTES).then(|| expect_continue(&mut signed));
     // If the sender is dropped early, hyper closes the connection before the announced length.
     let (sender, mut receiver) = mpsc::channel::<Bytes>(1);
     let pieces = stream::poll_fn(move |context| receiver.poll_recv(context));
@@ -140,6 +146,9 @@ pub(crate) async fn forward<E>(
     };
     let (timeout, commit_timeout) = (client.timeout, client.timeout * COMMIT_TIMEOUTS);
     let feeding = async {
+        if let Some(accepted) = accepted {
+            clock::within(CONTINUE_WAIT, accepted.notified()).await;
+        }
         loop {
             let trailers = body.is_finished().then_some(&body.trailers);
             let framed = framing.encode(piece, trailers);
@@ -182,6 +191,20 @@ pub(crate) async fn forward<E>(
             return Err(OriginError::too_long().into());
         }
     }
+}
+
+/// Asks the origin to accept `request` before its body is sent, and returns the signal for that.
+fn expect_continue(request: &mut Request<()>) -> Arc<Notify> {
+    let expectation = HeaderValue::from_static("100-continue");
+    request.headers_mut().insert(EXPECT, expectation);
+    let accepted = Arc::new(Notify::new());
+    let signal = accepted.clone();
+    hyper::ext::on_informational(request, move |response| {
+        if response.status() == StatusCode::CONTINUE {
+            signal.notify_one();
+        }
+    });
+    accepted
 }
 
 /// The encoding of a body: as it is, or in chunks if it has a trailer.

@@ -10,9 +10,13 @@ use infinicache_origin::{
     WriteCondition::{self, Always, IfAbsent, IfMatch},
     WriteError,
 };
-use tokio::{io::AsyncReadExt, net::TcpListener};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time,
+};
 
-use super::open;
+use super::{open, reply};
 
 /// Returns a body in which the piece `!` is an error.
 fn body(pieces: &[&'static str]) -> impl Stream<Item = Result<Frame<Bytes>, ()>> + use<> {
@@ -92,11 +96,50 @@ async fn failed_body_leaves_no_file() {
     }
 }
 
+async fn read_until(socket: &mut TcpStream, end: &str) -> String {
+    let mut sent = String::new();
+    while !sent.ends_with(end) {
+        sent.push(socket.read_u8().await.unwrap().into());
+    }
+    sent
+}
+
+#[tokio::test]
+async fn long_body_follows_100_continue() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let origin = open(&format!(
+        "s3://bucket/{{key}} origin-endpoint=http://{address} origin-anonymous=true"
+    ));
+    let text = format!("{}.", "x".repeat(100_000));
+    let request = ForwardRequest {
+        method: Method::PUT,
+        length: text.len() as u64,
+        ..ForwardRequest::default()
+    };
+    let receive = async {
+        let mut socket = listener.accept().await.unwrap().0;
+        let head = read_until(&mut socket, "\r\n\r\n").await;
+        assert!(head.contains("expect: 100-continue"), "{head}");
+        socket
+            .write_all(b"HTTP/1.1 100 Continue\r\n\r\n")
+            .await
+            .unwrap();
+        let mut received = vec![0; text.len()];
+        socket.read_exact(&mut received).await.unwrap();
+        socket.write_all(&reply(200, "", b"done")).await.unwrap();
+        received
+    };
+    let frames = stream::iter([Ok::<_, ()>(Frame::data(text.clone().into()))]);
+    let (written, received) = tokio::join!(origin.forward(b"a", &request, frames), receive);
+    assert!(written.unwrap().body() == "done" && received == text.as_bytes());
+}
+
 #[tokio::test]
 async fn forwarded_write_has_no_other_rights_and_ends_on_silence() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let origin = open(&format!(
-        "s3://bucket/r/{{key}} origin-endpoint=http://{} origin-anonymous=true origin-timeout=100ms",
+        "s3://bucket/r/{{key}} origin-endpoint=http://{} origin-anonymous=true",
         listener.local_addr().unwrap()
     ));
     let headers = [
@@ -113,10 +156,15 @@ async fn forwarded_write_has_no_other_rights_and_ends_on_silence() {
         length: 3,
         ..ForwardRequest::default()
     };
-    let written = origin.forward(b"a", &request, body(&["abc"])).await;
+    let receive = async {
+        let mut socket = listener.accept().await.unwrap().0;
+        let sent = read_until(&mut socket, "\r\n\r\nabc").await;
+        time::pause();
+        (socket, sent)
+    };
+    let (written, (_socket, sent)) =
+        tokio::join!(origin.forward(b"a", &request, body(&["abc"])), receive);
     assert!(matches!(written, Err(WriteError::Origin(error)) if error.is_transient()));
-    let (mut socket, mut sent) = (listener.accept().await.unwrap().0, String::new());
-    socket.read_to_string(&mut sent).await.unwrap();
     assert!(
         sent.starts_with("PUT /bucket/r/a ") && !sent.contains("hidden"),
         "{sent}"
