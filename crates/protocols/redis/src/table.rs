@@ -143,6 +143,7 @@ const fn smart(
         control::Verb::Nodes
         | control::Verb::Locate
         | control::Verb::Page
+        | control::Verb::Revalidate
         | control::Verb::List
         | control::Verb::Keys
         | control::Verb::Release => &["readonly", "noscript"],
@@ -495,11 +496,13 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("ic.read", 3, &["readonly", "noscript"], keys(ONE, READ), 0, "infinicache", "", Values(ReadVersion),
         "", "Get a range of one version of a value"),
     smart("ic.fetch", control::Verb::Fetch, ANY_KEY, "", "Lease a missing page, and store it"),
+    smart("ic.revalidate", control::Verb::Revalidate, keys(ONE, INSPECT.requiring(Access::READ)), "", "Check a cached object at its origin"),
     smart("ic.list", control::Verb::List, ANY_KEY, "", "List the objects of an origin"),
     smart("ic.keys", control::Verb::Keys, ANY_KEY, "", "Get a page of keys in byte order"),
     smart("ic.select", control::Verb::Select, ANY_KEY, "", "Use a hidden database"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
+    smart("ic.delete", control::Verb::Delete, keys(ONE, DELETE), "", "Delete a key if it has a given version"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
     smart("ic.release", control::Verb::Release, ANY_KEY, "", "Finish a read"),
     smart("ic.replace", control::Verb::Replace, ANY_KEY, "", "Move a chunk of a write to another node"),

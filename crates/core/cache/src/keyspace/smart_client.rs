@@ -6,7 +6,7 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, WriteOptions};
 use infinicache_host::clock;
 use infinicache_wire::{
-    Attributes, MemberId, WriteId,
+    Attributes, MemberId, Version, WriteId,
     control::{CommitReply, Located, Opened, Placed, PoolStatus},
     front::ValueReference,
     pages::{Offsets, PagedReference, Wanted},
@@ -18,6 +18,7 @@ use crate::{
     capacity::open_writes::ReserveMode,
     keys::database::Database,
     metadata::catalog::ObjectRef,
+    origin_source,
     tiers::{self, check_writable, parked},
 };
 
@@ -112,6 +113,18 @@ impl Keyspace {
             .set_attributes(write, size, attributes)
             .await?;
         Ok(self.cache.commit(write, size, options).await?.into())
+    }
+
+    /// Deletes `key` if it has `version`, and returns whether it did.
+    pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
+        let held = self.hold(std::slice::from_ref(key)).await;
+        let (metadata, stored) = (self.cache.metadata(), self.keys.encode(key));
+        if metadata.peek(&stored).map(|it| it.0.value_version()) == Some(version) {
+            return held.delete(key).await;
+        }
+        metadata.until_logged(&stored).await?;
+        // A newer leader may have that version.
+        self.cache.confirm_lease().await.map(|()| false)
     }
 
     /// Aborts an open write.
@@ -269,10 +282,14 @@ impl Keyspace {
             Vec::new()
         };
         let expires_at = found.0.expiration().at_ms();
+        let implied = || {
+            let policies = &cache.metadata().policies;
+            let record = origin.filter(|_| policies.origin(found.0.key()).is_some());
+            record.map(origin_source::implied_attributes)
+        };
         let located = Located {
             write: holder.write(),
-            // A revalidation gives the key a new head, but does not change its value.
-            version: origin.map_or(found.0.version(), |it| it.id),
+            version: found.0.value_version(),
             size: found.size(),
             data: code.0,
             parity: code.1,
@@ -280,7 +297,7 @@ impl Keyspace {
             lease,
             parked: record.is_some(),
             record: record.map(Box::new),
-            attributes: found.0.attributes().cloned(),
+            attributes: (found.0.attributes().cloned()).or_else(implied),
             level: holder.level(),
             members,
             routes,

@@ -1,0 +1,184 @@
+//! Writes to directories, and to stores that do not respond.
+
+use std::{fs, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use hyper::{Method, body::Frame};
+use infinicache_origin::{
+    ForwardRequest, Origin, OriginError,
+    WriteCondition::{self, Always, IfAbsent, IfMatch},
+    WriteError,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time,
+};
+
+use super::{open, reply};
+
+/// Returns a body in which the piece `!` is an error.
+fn body(pieces: &[&'static str]) -> impl Stream<Item = Result<Frame<Bytes>, ()>> + use<> {
+    let frame = |it: &&'static str| (*it != "!").then(|| Frame::data((*it).into())).ok_or(());
+    stream::iter(Vec::from_iter(pieces.iter().map(frame)))
+}
+
+async fn put(
+    origin: &Origin,
+    key: &str,
+    condition: WriteCondition,
+) -> Result<String, WriteError<()>> {
+    let written = origin.put(key.as_bytes(), condition, 3, body(&["a", "bc"]));
+    Ok(written.await?.etag.unwrap())
+}
+
+#[tokio::test]
+async fn directory_is_written_under_conditions() {
+    let directory = tempfile::tempdir().unwrap();
+    let origin = open(&format!("file://{}/{{key}}", directory.path().display()));
+    assert!(origin.supports_writes() && !origin.supports_forwarding());
+    let first = put(&origin, "d/e/f", IfAbsent).await.unwrap();
+    assert_eq!(origin.stat(b"d/e/f").await.unwrap().etag.unwrap(), first);
+    assert_eq!(fs::read(directory.path().join("d/e/f")).unwrap(), b"abc");
+    put(&origin, "d/e/f", IfMatch(first.clone())).await.unwrap();
+    for (key, condition, error) in [
+        ("d/e/f", IfAbsent, WriteError::ConditionFailed),
+        ("d/e/f", IfMatch(first.clone()), WriteError::ConditionFailed),
+        ("none", IfMatch("*".into()), OriginError::NotFound.into()),
+        ("d/e", Always, WriteError::InvalidKey),
+        ("d/e/f/g", Always, WriteError::InvalidKey),
+        ("d/", Always, WriteError::InvalidKey),
+        ("../out", Always, WriteError::InvalidKey),
+    ] {
+        assert_eq!(put(&origin, key, condition).await, Err(error), "{key}");
+    }
+    let refused = origin.delete(b"d/e/f", IfMatch(first)).await;
+    assert_eq!(refused, Err(WriteError::ConditionFailed));
+    origin.put(b"m/", Always, 0, body(&[])).await.unwrap();
+    assert!(directory.path().join("m").is_dir());
+    for key in ["d/e/f", "d/e/f", "m/"] {
+        origin.delete(key.as_bytes(), Always).await.unwrap();
+    }
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn one_of_concurrent_creations_succeeds() {
+    let directory = tempfile::tempdir().unwrap();
+    let origin = open(&format!("file://{}/{{key}}", directory.path().display()));
+    let create =
+        |origin: Arc<Origin>| tokio::spawn(async move { put(&origin, "a/b", IfAbsent).await });
+    let mut created = 0;
+    for task in [(); 8].map(|()| create(origin.clone())) {
+        match task.await.unwrap() {
+            Ok(_) => created += 1,
+            Err(error) => assert_eq!(error, WriteError::ConditionFailed),
+        }
+    }
+    assert_eq!(created, 1);
+}
+
+#[tokio::test]
+async fn failed_body_leaves_no_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let origin = open(&format!("file://{}/{{key}}", directory.path().display()));
+    for (pieces, error) in [
+        (&["abc", "!"][..], WriteError::Body(())),
+        (&["ab"], WriteError::IncompleteBody),
+        (&["abc", "d"], WriteError::IncompleteBody),
+    ] {
+        assert_eq!(
+            origin.put(b"d/f", Always, 3, body(pieces)).await,
+            Err(error)
+        );
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+}
+
+async fn read_until(socket: &mut TcpStream, end: &str) -> String {
+    let mut sent = String::new();
+    while !sent.ends_with(end) {
+        sent.push(socket.read_u8().await.unwrap().into());
+    }
+    sent
+}
+
+#[tokio::test]
+async fn long_body_follows_100_continue() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let origin = open(&format!(
+        "s3://bucket/{{key}} origin-endpoint=http://{address} origin-anonymous=true"
+    ));
+    let text = format!("{}.", "x".repeat(100_000));
+    let request = ForwardRequest {
+        method: Method::PUT,
+        length: text.len() as u64,
+        ..ForwardRequest::default()
+    };
+    let receive = async {
+        let mut socket = listener.accept().await.unwrap().0;
+        let head = read_until(&mut socket, "\r\n\r\n").await;
+        assert!(head.contains("expect: 100-continue"), "{head}");
+        socket
+            .write_all(b"HTTP/1.1 100 Continue\r\n\r\n")
+            .await
+            .unwrap();
+        let mut received = vec![0; text.len()];
+        socket.read_exact(&mut received).await.unwrap();
+        socket.write_all(&reply(200, "", b"done")).await.unwrap();
+        received
+    };
+    let frames = stream::iter([Ok::<_, ()>(Frame::data(text.clone().into()))]);
+    let (written, received) = tokio::join!(origin.forward(b"a", &request, frames), receive);
+    assert!(written.unwrap().body() == "done" && received == text.as_bytes());
+}
+
+#[tokio::test]
+async fn forwarded_write_has_no_other_rights_and_ends_on_silence() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let origin = open(&format!(
+        "s3://bucket/r/{{key}} origin-endpoint=http://{} origin-anonymous=true",
+        listener.local_addr().unwrap()
+    ));
+    let headers = [
+        ("authorization", "hidden"),
+        ("x-amz-acl", "hidden"),
+        ("x-amz-copy-source", "hidden/a"),
+        ("content-encoding", "aws-chunked, gzip"),
+        ("x-amz-meta-a", "kept"),
+    ];
+    let headers = headers.map(|it| (it.0.parse().unwrap(), it.1.parse().unwrap()));
+    let mut request = ForwardRequest {
+        method: Method::PUT,
+        headers: hyper::HeaderMap::from_iter(headers),
+        length: 3,
+        ..ForwardRequest::default()
+    };
+    let receive = async {
+        let mut socket = listener.accept().await.unwrap().0;
+        let sent = read_until(&mut socket, "\r\n\r\nabc").await;
+        time::pause();
+        (socket, sent)
+    };
+    let (written, (_socket, sent)) =
+        tokio::join!(origin.forward(b"a", &request, body(&["abc"])), receive);
+    assert!(matches!(written, Err(WriteError::Origin(error)) if error.is_transient()));
+    assert!(
+        sent.starts_with("PUT /bucket/r/a ") && !sent.contains("hidden"),
+        "{sent}"
+    );
+    assert!(
+        sent.contains("x-amz-meta-a: kept\r") && sent.contains("encoding: gzip\r"),
+        "{sent}"
+    );
+
+    request.query = vec![("acl".into(), String::new())];
+    let written = origin.forward(b"a", &request, body(&["abc"])).await;
+    assert_eq!(written.err(), Some(WriteError::Unsupported));
+    request.copy_source = Some("../a".into());
+    let written = origin.forward(b"a", &request, body(&["abc"])).await;
+    assert_eq!(written.err(), Some(WriteError::InvalidKey));
+    assert!(!open("http://127.0.0.1:1/{key}").supports_writes());
+}
