@@ -9,7 +9,7 @@ use infinicache_wire::{Attributes, HiddenDatabase, MemberId, listing::ListReques
 use rustix::process::Signal;
 
 use crate::{
-    backing_store::{backing_up, until_proxy_metric},
+    backing_store::backing_up,
     cluster::{Cluster, PATIENCE, until},
     processes::kill,
     replicas::roles,
@@ -83,9 +83,6 @@ async fn put_all(leader: &LeaderClient) {
         .unwrap();
 }
 
-/// The number of values that [`put_all`] stores.
-const VALUES: usize = 2 * SIZES.len() + 1;
-
 /// Checks the result of [`put_all`] by listing and by reading.
 async fn assert_all(leader: &LeaderClient) {
     let hidden = leader.hidden(HiddenDatabase::Uploads);
@@ -144,6 +141,8 @@ async fn redis_commands_keep_carry_or_clear_attributes() {
     let (leader, mut raw) = (connect(cluster.address()).await, cluster.raw().await);
     for size in SIZES {
         put(&leader, "a", size).await;
+        let usage = 1 + size as usize + attributes_of(size).as_bytes().len();
+        assert_eq!(raw.ask("MEMORY USAGE a").await, format!(":{usage}"));
         for command in ["EXPIRE a 1000", "PERSIST a", "RENAMENX a b", "MOVE b 1"] {
             assert_eq!(raw.ask(command).await, ":1", "{command}");
         }
@@ -243,13 +242,19 @@ async fn attributes_and_listings_survive_repair_and_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attributes_survive_parking_a_new_cache_and_restoring() {
+async fn attributes_survive_hibernation_a_new_cache_and_restoring() {
     let store = Scratch::new("attributes");
-    let parking = |up| backing_up(up, store.0.display()).env("INFINICACHE_PARK_AFTER", "1s");
+    let parking = |up| {
+        backing_up(up, store.0.display())
+            .env("INFINICACHE_PARK_AFTER", "1s")
+            .idle_window("1s")
+            .hibernate_after("2s")
+    };
     let cluster = Cluster::start(parking).await;
     let leader = connect(cluster.address()).await;
     put_all(&leader).await;
-    until_proxy_metric(&cluster, "objects_parked", VALUES).await;
+    cluster.until_asleep().await;
+    let leader = connect(cluster.address()).await;
     assert_eq!(attributes(&leader, "b/0").await, Some(attributes_of(0)));
     assert_eq!(cluster.raw().await.ask("EXPIRE b/100 100000").await, ":1");
     drop((leader, cluster));

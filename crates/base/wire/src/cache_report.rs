@@ -161,7 +161,8 @@ impl CacheReport {
 
     /// Returns whether the cache may hibernate: it is idle for `span` and has no data on nodes.
     pub fn is_idle_for(&self, span: Duration) -> bool {
-        let is_empty = self.objects == self.parked_objects
+        // Pages count as parked objects, but not as objects.
+        let is_empty = self.objects <= self.parked_objects
             && self.nodes.iter().all(|node| node.member.is_none());
         self.closed.is_none() && is_empty && Duration::from_secs(self.idle_seconds) >= span
     }

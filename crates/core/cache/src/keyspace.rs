@@ -75,6 +75,8 @@ pub enum ClearScope {
 pub struct ValueInfo {
     /// The size in bytes.
     pub size: u64,
+    /// The size of its attributes in bytes.
+    pub attribute_bytes: u64,
     /// The expiry time in Unix milliseconds, if there is one.
     pub expires_at: Option<u64>,
 }
@@ -151,6 +153,10 @@ impl Keyspace {
     pub async fn stat(&self, key: &[u8]) -> Result<Option<ValueInfo>, Error> {
         let info = |found: ObjectRef| ValueInfo {
             size: found.size(),
+            attribute_bytes: found
+                .0
+                .attributes()
+                .map_or(0, |it| it.as_bytes().len() as u64),
             expires_at: found.0.expiration().at_ms(),
         };
         let (metadata, key) = (self.cache.metadata(), self.keys.encode(key));

@@ -78,7 +78,7 @@ impl Cache {
         let last_eviction = self.writes().reservations.since_last_eviction();
         CacheReport {
             closed: self.closed_reason(),
-            objects: all.keys(),
+            objects: all.keys_with_hidden(),
             parked_objects: all.parked,
             parked_bytes: all.parked_bytes,
             store: tiers::report(self),
@@ -166,9 +166,12 @@ impl Cache {
         self.metadata().tenants()
     }
 
-    /// Returns the number of keys in all databases.
+    /// Returns the number of keys in all databases, including the hidden ones.
     pub fn key_count(&self) -> u64 {
-        self.metadata().catalog.tally(&Prefix::default()).keys()
+        self.metadata()
+            .catalog
+            .tally(&Prefix::default())
+            .keys_with_hidden()
     }
 
     /// Returns the leader's epoch.
@@ -207,7 +210,7 @@ impl Cache {
         let (gauges, tiers) = (metrics.gauges(), &metrics.tiers);
         let all = metadata.catalog.tally(&Prefix::default());
         gauges.is_leader.set(self.check_open().is_ok().into());
-        gauges.objects.set(all.keys() as i64);
+        gauges.objects.set(all.keys_with_hidden() as i64);
         gauges.object_bytes.set(all.bytes);
         gauges.degraded.set(queue.len() as i64);
         gauges.tombstones.set(metadata.tombstones.len() as i64);

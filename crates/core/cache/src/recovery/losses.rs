@@ -65,7 +65,7 @@ impl Losses {
     pub(crate) fn count(self, cache: &Cache) {
         let catalog = &cache.metadata().catalog;
         let named = self.keys.iter().filter(|key| catalog.peek(key).is_none());
-        let keys = catalog.tally(&Prefix::default()).keys();
+        let keys = catalog.tally(&Prefix::default()).keys_with_hidden();
         let missing = self.expected.map(|it| it.saturating_sub(keys));
         let lost = missing.unwrap_or(0).max(named.count() as u64);
         // It is not a loss if the members are known to have been empty.

@@ -147,7 +147,8 @@ async fn uploads_require_all_keys_and_mirrors_the_pool_secret() {
         if is_front {
             peer.ask("IC.FRONT 127.0.0.1:1").await;
             peer.send(b"IC.BEGIN\r\nIC.SELECT MIRRORS\r\n").await;
-            let replies = String::from_utf8(peer.shutdown_and_read().await).unwrap();
+            let replies = peer.shutdown_and_read().await;
+            let replies = String::from_utf8_lossy(&replies);
             assert!(replies.contains("requires the pool secret"), "{replies}");
         } else {
             assert_eq!(peer.ask("IC.SELECT MIRRORS").await, simple("OK"));

@@ -3,8 +3,8 @@
 //! MEMORY STATS | DOCTOR | PURGE | MALLOC-STATS | HELP
 //! ```
 //!
-//! Reports memory usage. The size of a key is its length plus that of its value, excluding parity.
-//! The pool's memory is on the nodes, which release unused memory automatically.
+//! Reports memory usage. The size of a key is its length plus that of its value and attributes,
+//! excluding parity. The pool's memory is on the nodes, which release unused memory automatically.
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
@@ -72,7 +72,7 @@ async fn usage(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     until_open(keyspace).await?;
     let found = keyspace.stat(key).await?;
     Ok(found.map_or(BytesFrame::Null, |found| {
-        BytesFrame::Integer((key.len() as u64 + found.size) as i64)
+        BytesFrame::Integer((key.len() as u64 + found.size + found.attribute_bytes) as i64)
     }))
 }
 
