@@ -14,7 +14,7 @@ use tokio::time;
 use tracing::{info, warn};
 
 use crate::{
-    cache::Cache,
+    cache::{Cache, Closed},
     gc_queue::GcTask,
     repair_queue::{QueueKind, RepairQueue},
 };
@@ -78,14 +78,24 @@ fn reconcile(cache: &Cache, member: MemberId) {
     }
 }
 
+/// The pause before a chunk is freed again, if that failed while the cache was still loading.
+const RETRY_WHILE_LOADING: Duration = Duration::from_millis(500);
+
 /// Asks a member to free a chunk. A disconnected member is reconciled when it reconnects.
 async fn free_chunk(cache: &Cache, request: Request, chunk: ChunkId, member: MemberId) {
     stall_point("let_go").await;
-    let Some(link) = cache.link(member) else {
-        return;
-    };
-    if matches!(link.call(request).await, Reply::Done { .. }) {
-        cache.deletes().chunk_freed(chunk, member);
+    loop {
+        let is_loading = cache.check_open() == Err(Closed::Loading);
+        if let Some(link) = cache.link(member)
+            && matches!(link.call(request.clone()).await, Reply::Done { .. })
+        {
+            return cache.deletes().chunk_freed(chunk, member);
+        }
+        // A member that reconnects before the cache opens is not reconciled.
+        if !is_loading {
+            return;
+        }
+        time::sleep(RETRY_WHILE_LOADING).await;
     }
 }
 
