@@ -218,12 +218,150 @@ spec:
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: atomic
+                  createBuckets:
+                    description: Allows S3 clients to create and delete buckets
+                    type: boolean
+                  mirrorClients:
+                    description: >-
+                      Additional clients that may connect to the mirror port only, such as the
+                      cluster's hosts
+                    items:
+                      description: Pods or addresses that may connect, in the format of a NetworkPolicy peer.
+                      properties:
+                        ipBlock:
+                          description: Addresses outside the cluster, such as the clients of a LoadBalancer
+                          properties:
+                            cidr:
+                              description: Range in CIDR notation, such as 192.0.2.0/24 or 2001:db8::/32
+                              maxLength: 49
+                              type: string
+                            except:
+                              description: Subranges that may not connect
+                              items:
+                                maxLength: 49
+                                type: string
+                              maxItems: 16
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                          x-kubernetes-validations:
+                          - message: "access.clients: ipBlock.cidr must be a range such as 192.0.2.0/24 or 2001:db8::/32"
+                            rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
+                          - message: "access.clients: each of ipBlock.except must be a smaller range within ipBlock.cidr"
+                            rule: "!has(self.except) || !isCIDR(self.cidr) || self.except.all(it, isCIDR(it) && cidr(it) == cidr(it).masked() && cidr(self.cidr).containsCIDR(it) && cidr(it).prefixLength() > cidr(self.cidr).prefixLength())"
+                        namespaceSelector:
+                          description: Selects namespaces. Defaults to the cache's namespace
+                          properties:
+                            matchExpressions:
+                              description: Requirements that must all be met
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: Label key
+                                    maxLength: 316
+                                    type: string
+                                  operator:
+                                    description: Relationship between the label and the values
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    description: Values for the In and NotIn operators
+                                    items:
+                                      type: string
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 32
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Labels that must have exactly these values
+                              maxProperties: 32
+                              type: object
+                          type: object
+                        podSelector:
+                          description: Selects pods. Defaults to all pods in the selected namespaces
+                          properties:
+                            matchExpressions:
+                              description: Requirements that must all be met
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: Label key
+                                    maxLength: 316
+                                    type: string
+                                  operator:
+                                    description: Relationship between the label and the values
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    description: Values for the In and NotIn operators
+                                    items:
+                                      type: string
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 32
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Labels that must have exactly these values
+                              maxProperties: 32
+                              type: object
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "access.clients: each entry requires a podSelector, a namespaceSelector or an ipBlock"
+                        rule: has(self.namespaceSelector) || has(self.podSelector) || has(self.ipBlock)
+                      - message: "access.clients: an ipBlock must be an entry of its own, without selectors"
+                        rule: "!has(self.ipBlock) || !(has(self.namespaceSelector) || has(self.podSelector))"
+                    maxItems: 32
+                    minItems: 1
+                    type: array
+                    x-kubernetes-list-type: atomic
                   passwordSecretRef:
                     description: Secret that contains the password. By default, a password is generated
                     properties:
                       key:
                         default: password
                         description: Key in the Secret that contains the password
+                        maxLength: 253
+                        type: string
+                      name:
+                        description: Name of the Secret
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  s3KeysSecretRef:
+                    description: |-
+                      Secret that contains S3 access keys and their buckets. By default, one key for all buckets
+                      is generated
+                    properties:
+                      key:
+                        default: s3-keys
+                        description: Key in the Secret that contains lines such as ACCESS_KEY_ID SECRET BUCKET:read
                         maxLength: 253
                         type: string
                       name:
@@ -291,6 +429,207 @@ spec:
                   rule: self.authentication != 'None' || !has(self.passwordSecretRef)
                 - message: "access: usersSecretRef and passwordSecretRef are mutually exclusive"
                   rule: "!has(self.usersSecretRef) || !has(self.passwordSecretRef)"
+              buckets:
+                description: Buckets that the cache serves to S3 clients on port 9000
+                items:
+                  description: A bucket of the S3 gateway.
+                  properties:
+                    backupAfter:
+                      description: Overrides store.backupAfter
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "backupAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
+                    class:
+                      description: Node class that new objects are written to
+                      pattern: ^[a-z0-9]{1,10}$
+                      type: string
+                    code:
+                      description: Erasure code, such as 4+2, or copies
+                      pattern: ^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$
+                      type: string
+                    name:
+                      description: Bucket name. Redis clients see the objects under the key prefix NAME/
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                      type: string
+                    origin:
+                      description: |-
+                        Location whose objects the bucket caches, such as s3://BUCKET/PREFIX or https://HOST/PATH.
+                        Without one, the bucket has only what clients write to it
+                      maxLength: 1024
+                      pattern: ^(s3|gs|az|https?)://[^\s/@{?#,]+([/?][^\s#,]*)?$
+                      type: string
+                    originAnonymous:
+                      description: Sends unsigned requests, for a public bucket
+                      type: boolean
+                    originConcurrency:
+                      description: >-
+                        Maximum number of concurrent requests from each proxy to the origin. Defaults
+                        to 64
+                      format: int32
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                    originCredentialsSecretRef:
+                      description: Credentials for the origin's object store, as NAME=VALUE lines
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    originEndpoint:
+                      description: URL of the origin's object store, such as http://minio:9000
+                      maxLength: 1024
+                      pattern: ^https?://[^\s@?#]+$
+                      type: string
+                    originHeadersSecretRef:
+                      description: "Headers for the origin's web server, as \"Name: value\" lines"
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    originProxy:
+                      description: HTTP proxy for the origin, such as http://proxy:3128, or none
+                      maxLength: 270
+                      pattern: ^(none|http://[^\s/@?#]+/?)$
+                      type: string
+                    originRedirectHosts:
+                      description: "Hosts to which the origin may redirect: HOST, HOST:PORT or *.DOMAIN"
+                      items:
+                        maxLength: 260
+                        pattern: ^(\*\.)?[-._:a-zA-Z0-9\[\]]+$
+                        type: string
+                      maxItems: 16
+                      type: array
+                    originRegion:
+                      description: Region of the origin's S3 bucket
+                      pattern: ^[-_a-zA-Z0-9]{1,64}$
+                      type: string
+                    originTimeout:
+                      description: How long the origin may send nothing. Defaults to 10s
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "originTimeout: a duration such as 90s, 1h30m or 7d, from 1ms to 1h"
+                        rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) > duration('0s') && duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    originTokenSecretRef:
+                      description: Bearer token for the origin's web server
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    parkAfter:
+                      description: Overrides store.parkAfter
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "parkAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
+                    public:
+                      description: Allows reads without an access key
+                      type: boolean
+                    quota:
+                      description: Maximum total size of the bucket's objects on nodes, such as 10Gi
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "quota: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
+                    staleIfError:
+                      description: How long after its ttl a value may still be read while the origin is down
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "staleIfError: a duration such as 90s, 1h30m or 7d, greater than 0"
+                        rule: >-
+                          self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$') && self.matches('[1-9]')
+                    ttl:
+                      description: >-
+                        Time to live of an object. With an origin, the time until it is revalidated,
+                        60s by default
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "ttl: a duration such as 90s, 1h30m or 7d, greater than 0"
+                        rule: >-
+                          self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$') && self.matches('[1-9]')
+                    writeThrough:
+                      description: >-
+                        Passes writes on to the origin. By default, a bucket with an origin refuses
+                        writes
+                      type: boolean
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: writeThrough requires an s3://, gs:// or az:// origin
+                    rule: "!has(self.writeThrough) || !self.writeThrough || has(self.origin) && !self.origin.startsWith('http')"
+                  - message: originProxy, originConcurrency, originTimeout and staleIfError require origin
+                    rule: >-
+                      has(self.origin) || !(has(self.originProxy) || has(self.originConcurrency) ||
+                      has(self.originTimeout) || has(self.staleIfError))
+                  - message: >-
+                      originEndpoint, originRegion, originCredentialsSecretRef and originAnonymous
+                      require an s3://, gs:// or az:// origin
+                    rule: >-
+                      has(self.origin) && !self.origin.startsWith('http') ||
+                      !(has(self.originEndpoint) || has(self.originRegion) || has(self.originCredentialsSecretRef) ||
+                      has(self.originAnonymous))
+                  - message: >-
+                      originTokenSecretRef, originHeadersSecretRef and originRedirectHosts require an
+                      http:// or https:// origin
+                    rule: >-
+                      has(self.origin) && self.origin.startsWith('http') ||
+                      !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) || has(self.originRedirectHosts))
+                  - message: originAnonymous cannot be combined with originCredentialsSecretRef
+                    rule: "!(has(self.originCredentialsSecretRef) && has(self.originAnonymous) && self.originAnonymous)"
+                maxItems: 64
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               classes:
                 description: Additional node classes, to which cold values are moved
                 items:
@@ -416,6 +755,83 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                 type: object
+              mirrors:
+                description: A model hub and container registries that the cache mirrors on port 9001
+                items:
+                  description: "A pull-through mirror. It has no credentials: each client sends its own."
+                  properties:
+                    authTtl:
+                      description: How long the upstream's permission for a client is remembered. Defaults to 60s
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "authTtl: a duration such as 90s, 1h30m or 7d, at most 1h"
+                        rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    originConcurrency:
+                      description: >-
+                        Maximum number of concurrent requests from each proxy to the upstream. Defaults
+                        to 64
+                      format: int32
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                    originProxy:
+                      description: HTTP proxy for the upstream, such as http://proxy:3128, or none
+                      maxLength: 270
+                      pattern: ^(none|http://[^\s/@?#,]+/?)$
+                      type: string
+                    originRedirectHosts:
+                      description: "Other hosts of the upstream's downloads and tokens: HOST, HOST:PORT or *.DOMAIN"
+                      items:
+                        maxLength: 260
+                        pattern: ^(\*\.)?[-._:a-zA-Z0-9\[\]]+$
+                        type: string
+                      maxItems: 16
+                      type: array
+                    originTimeout:
+                      description: How long the upstream may send nothing. Defaults to 10s
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "originTimeout: a duration such as 90s, 1h30m or 7d, from 1ms to 1h"
+                        rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) > duration('0s') && duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    registry:
+                      description: Name of the registry in image references. Defaults to the host and port of url
+                      maxLength: 260
+                      pattern: ^[-._:a-zA-Z0-9\[\]]+$
+                      type: string
+                    ttl:
+                      description: How long a branch or tag is served without asking the upstream. Defaults to 10s
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "ttl: a duration such as 90s, 1h30m or 7d, or 0s"
+                        rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? true : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    type:
+                      description: Protocol of the upstream
+                      enum:
+                      - HuggingFace
+                      - OCI
+                      type: string
+                    url:
+                      description: URL of the upstream. For HuggingFace, it defaults to the public hub
+                      maxLength: 1024
+                      pattern: ^https?://[^\s@?#,]+$
+                      type: string
+                  required:
+                  - type
+                  type: object
+                  x-kubernetes-validations:
+                  - message: a mirror of type OCI requires url
+                    rule: self.type != 'OCI' || has(self.url)
+                  - message: registry requires the type OCI
+                    rule: self.type == 'OCI' || !has(self.registry)
+                maxItems: 16
+                type: array
+                x-kubernetes-list-type: atomic
+                x-kubernetes-validations:
+                - message: "mirrors: at most one can have the type HuggingFace"
+                  rule: self.filter(it, it.type == 'HuggingFace').size() <= 1
               network:
                 default:
                   policies: Managed
@@ -772,6 +1188,15 @@ spec:
                     description: Annotations of the Service, for example to configure a load balancer
                     maxProperties: 32
                     type: object
+                  clusterIP:
+                    description: |-
+                      Fixed address of the Service, for clients without the cluster's DNS. It cannot be changed
+                      while the Service exists
+                    maxLength: 45
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "service.clusterIP: must be an IP address"
+                      rule: isIP(self)
                   ipFamilyPolicy:
                     description: IP family policy on a dual-stack cluster. Defaults to SingleStack
                     enum:
@@ -857,6 +1282,12 @@ spec:
               rule: >-
                 has(self.store) || !has(self.policies) || self.policies.all(it,
                 !has(it.backupAfter) && !has(it.parkAfter))
+            - message: "buckets: backupAfter and parkAfter require spec.store"
+              rule: >-
+                has(self.store) || !has(self.buckets) || self.buckets.all(it,
+                !has(it.backupAfter) && !has(it.parkAfter))
+            - message: "idle.hibernateAfter: cannot be combined with a public bucket, because all pods of the cluster can connect to the doorman"
+              rule: "!has(self.idle.hibernateAfter) || !has(self.buckets) || self.buckets.all(it, !has(it.public) || !it.public)"
             - message: "classes: max must be greater than code.parity"
               rule: "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)"
           status:
@@ -922,6 +1353,17 @@ spec:
                       type: string
                   type: object
                 type: array
+              clientEnvironment:
+                description: Secret with the environment variables for clients of the buckets and mirrors
+                properties:
+                  name:
+                    description: Name of the Secret
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               conditions:
                 description: |-
                   Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable and
@@ -1022,6 +1464,12 @@ spec:
                 description: Number of simultaneous node failures that the cache tolerates without data loss
                 format: int32
                 type: integer
+              mirrorEndpoint:
+                description: URL of the mirrors
+                type: string
+              mirrorHostEndpoint:
+                description: URL of the mirrors for container runtimes, which cannot use the cluster's DNS
+                type: string
               nodes:
                 description: Node counts of the memory class
                 properties:
@@ -1084,6 +1532,9 @@ spec:
                     format: int32
                     type: integer
                 type: object
+              s3Endpoint:
+                description: URL for S3 clients
+                type: string
               used:
                 description: Capacity used by values, including parity
                 type: string

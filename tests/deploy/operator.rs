@@ -27,11 +27,15 @@ fn caches() -> [Cache; 3] {
             "access": {
                 "passwordSecretRef": { "name": "own" },
                 "tls": { "secretRef": { "name": "tls" }, "clientCASecretRef": { "name": "ca" } },
+                "createBuckets": true,
+                "mirrorClients": [{ "ipBlock": { "cidr": "198.51.100.0/24" } }],
                 "clients": [
                     { "namespaceSelector": { "matchLabels": { "team": "web" } } },
                     { "ipBlock": { "cidr": "192.0.2.0/24" } },
                 ],
             },
+            "buckets": [{ "name": "models", "origin": "s3://weights" }],
+            "mirrors": [{ "type": "HuggingFace" }],
             "service": { "type": "LoadBalancer", "annotations": { "a": "b" } },
             "proxies": { "podTemplate": { "spec": { "tolerations": [{ "key": "cache" }] } } },
         }),
@@ -64,6 +68,7 @@ fn objects_except_nodes(cache: &Cache) -> Vec<Value> {
     let fresh = NewSecrets::generate().unwrap();
     let secrets = [desired.pool_secret(&fresh), desired.binding(Some("a"))];
     let parts = desired.base_parts().into_iter().chain(secrets);
+    let parts = parts.chain(desired.client_environment(None, &fresh));
     parts.map(|part| json!(part.object)).collect()
 }
 

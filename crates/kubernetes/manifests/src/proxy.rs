@@ -23,6 +23,12 @@ pub const NODE_PORT: u16 = 6381;
 /// The port on which proxies discover the leader from each other.
 pub const PEER_PORT: u16 = 6383;
 
+/// The port for S3 clients, if there are buckets.
+pub const S3_PORT: u16 = 9000;
+
+/// The port for clients of the mirrors, if there are any.
+pub const MIRROR_PORT: u16 = 9001;
+
 /// The mount path of the Secrets.
 pub const SECRETS: &str = "/etc/infinicache/secret";
 

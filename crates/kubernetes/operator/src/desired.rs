@@ -6,12 +6,16 @@
 //! - `nodes`: the Knative Service of each node;
 //! - `access`: the Secrets that proxies mount, and the matching configuration;
 //! - `tiers`: the configuration of the backing store and the policies;
+//! - `gateway`: the configuration of the buckets and mirrors;
+//! - [`http`]: their addresses, and the Secret for their clients;
 //! - [`secrets`]: the generated Secrets;
 //! - `network`: the NetworkPolicies;
 //! - [`part`]: one object, and its comparison with the live one.
 
 pub(crate) mod access;
 pub mod doorman;
+mod gateway;
+pub mod http;
 mod network;
 mod nodes;
 pub mod part;
@@ -22,7 +26,7 @@ mod tiers;
 
 use std::time::Duration;
 
-use infinicache_manifests::{PodLifetime, budget};
+use infinicache_manifests::{Map, PodLifetime, budget};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt, api::DynamicObject};
 
@@ -70,6 +74,8 @@ pub struct Desired<'a> {
     node_memory: u64,
     proxy_memory: u64,
     tiers: TierSettings,
+    /// The environment variables for the buckets and mirrors.
+    http_variables: Map,
 }
 
 /// A spec error that the schema's validation rules cannot detect.
@@ -132,6 +138,7 @@ impl<'a> Desired<'a> {
             node_memory: size_at_least("nodes.memory", &spec.nodes.memory, MIN_MEMORY)?,
             proxy_memory: size_at_least("proxies.memory", &spec.proxies.memory, MIN_PROXY_MEMORY)?,
             tiers: TierSettings::new(spec)?,
+            http_variables: gateway::variables(spec)?,
         };
         for class in desired.classes() {
             desired

@@ -1,7 +1,7 @@
 //! Runs the doorman in a cluster. It accepts connections for hibernated caches, each on its own
-//! port, and starts their proxies.
+//! ports, and starts their proxies.
 //!
-//! It works without the operator: it reads each cache's port from an EndpointSlice, and starts
+//! It works without the operator: it reads each cache's ports from an EndpointSlice, and starts
 //! proxies by scaling their Deployment.
 
 use std::{
@@ -16,7 +16,7 @@ use anyhow::{Context as _, ensure};
 use axum::{Router, http::StatusCode, routing::get};
 use futures_util::future::{BoxFuture, select_ok};
 use infinicache_daemon::{chain, process_metrics};
-use infinicache_doorman::{Door, Lobby, Login, Sleeper};
+use infinicache_doorman::{Door, HttpApi, Lobby, Login, Sleeper};
 use infinicache_host::{backoff::Backoff, task};
 use infinicache_manifests::proxy::REDIS_PORT;
 use infinicache_socket::{Keepalive, Listener, listen};
@@ -34,10 +34,11 @@ use crate::{
     desired::{
         access::TLS_PORT,
         doorman::{LOGIN, REPLICAS},
+        http::{MIRROR, S3},
     },
     kinds::Kind,
     names::{CACHE_LABEL, Names},
-    observed::doormen::Doormen,
+    observed::doormen::{Doormen, REDIS},
     proxies::ClusterProxies,
     roster,
 };
@@ -54,17 +55,19 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from
 /// The number of retries of an API request during a wake.
 const RETRIES: u32 = 4;
 
-/// A cache that has hibernation enabled.
+/// One port of a cache that has hibernation enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DoorConfig {
     names: Names,
     login: Login,
+    /// The API of an HTTP port, or `None` for the Redis port.
+    api: Option<HttpApi>,
     /// The number of proxies to start.
     replicas: u32,
 }
 
 impl DoorConfig {
-    fn read(door: &DynamicObject) -> Option<(u16, Self)> {
+    fn read(door: &DynamicObject) -> Option<Vec<(u16, Self)>> {
         let names = Names {
             cache: door.labels().get(CACHE_LABEL)?.clone(),
             namespace: door.namespace()?,
@@ -73,14 +76,32 @@ impl DoorConfig {
         let login = login.map_or(Login::Elsewhere, |text| Login::read(text));
         let replicas = door.annotations().get(REPLICAS);
         let replicas = replicas.and_then(|it| it.parse().ok()).unwrap_or(1).max(1);
-        Some((
-            Doormen::port(door)?,
-            Self {
-                names,
-                login,
+        let config = |(name, port): (&str, u16)| {
+            let api = match name {
+                REDIS => None,
+                _ if name == S3.0 => Some(HttpApi::S3),
+                _ if name == MIRROR.0 => Some(HttpApi::Mirror),
+                _ => return None,
+            };
+            let config = Self {
+                names: names.clone(),
+                login: login.clone(),
+                api,
                 replicas,
-            },
-        ))
+            };
+            Some((port, config))
+        };
+        Some(Doormen::ports(door).filter_map(config).collect())
+    }
+
+    /// Returns the port of the proxies that clients are forwarded to.
+    fn proxy_port(&self) -> u16 {
+        match self.api {
+            Some(HttpApi::S3) => S3.1,
+            Some(HttpApi::Mirror) => MIRROR.1,
+            None if self.login == Login::Tls => TLS_PORT,
+            None => REDIS_PORT,
+        }
     }
 }
 
@@ -133,7 +154,11 @@ async fn list_door_configs(client: &Client) -> Result<BTreeMap<u16, DoorConfig>,
     let mut doors = roster::doors(client).await?;
     // If two caches chose the same port, the first by namespace and name keeps it.
     doors.sort_by_key(|door| std::cmp::Reverse((door.namespace(), door.name_any())));
-    Ok(doors.iter().filter_map(DoorConfig::read).collect())
+    Ok(doors
+        .iter()
+        .filter_map(DoorConfig::read)
+        .flatten()
+        .collect())
 }
 
 /// An open port and its accept task.
@@ -169,12 +194,17 @@ async fn sync_doors(
             client: client.clone(),
             names: config.names.clone(),
             replicas: config.replicas,
-            port: match config.login {
-                Login::Tls => TLS_PORT,
-                _ => REDIS_PORT,
+            port: config.proxy_port(),
+            probe: match config.api {
+                // A mirror streams from its upstream while the cache is starting.
+                Some(HttpApi::Mirror) => "healthz",
+                _ => "readyz",
             },
         });
-        let door = Door::new(sleeper, config.login.clone(), lobby);
+        let door = match config.api {
+            Some(api) => Door::http(sleeper, api, lobby),
+            None => Door::new(sleeper, config.login.clone(), lobby),
+        };
         let opened = task::spawn(async move { door.open(&listener).await });
         doors.insert(port, (config, AbortOnDropHandle::new(opened)));
     }
@@ -192,6 +222,8 @@ struct ClusterCache {
     replicas: u32,
     /// The port on which its proxies serve clients.
     port: u16,
+    /// The probe that a proxy must pass before it gets clients.
+    probe: &'static str,
 }
 
 impl Sleeper for ClusterCache {
@@ -211,7 +243,10 @@ impl Sleeper for ClusterCache {
                     .map(|address| {
                         let proxies = &proxies;
                         Box::pin(async move {
-                            ensure!(proxies.is_ready(&address).await, "proxy is not ready");
+                            ensure!(
+                                proxies.passes(&address, self.probe).await,
+                                "proxy is not ready"
+                            );
                             Ok(SocketAddr::new(address.parse::<IpAddr>()?, self.port))
                         })
                     });

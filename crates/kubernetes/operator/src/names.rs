@@ -7,6 +7,7 @@
 //! | `NAME-leader` | the Role and RoleBinding that let proxies write that Lease and watch nodes and pods |
 //! | `NAME-door`, `NAME-door-2` | the doorman EndpointSlices of the client Service, one per address family |
 //! | `NAME-peers` | the Service through which nodes and proxies find the proxies |
+//! | `NAME-client-env` | the Secret with the environment variables for S3 and mirror clients |
 //! | `NAME-pool` | the Secret that proxies and nodes share |
 //! | `NAME-node` | the nodes' PodDisruptionBudget and NetworkPolicy |
 //! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service of a node |
@@ -71,6 +72,11 @@ impl Names {
         format!("{}-pool", self.cache)
     }
 
+    /// Returns the name of the Secret for clients of the buckets and mirrors.
+    pub fn client_environment(&self) -> String {
+        format!("{}-client-env", self.cache)
+    }
+
     /// Returns the prefix of node names, which also names the objects that all nodes share.
     pub fn nodes(&self) -> String {
         format!("{}-node", self.cache)
@@ -91,10 +97,15 @@ impl Names {
         (number == usize::to_string(&parsed)).then_some((class, parsed))
     }
 
+    /// Returns the DNS name of the client Service.
+    pub fn host(&self) -> String {
+        format!("{}.{}.svc", self.cache, self.namespace)
+    }
+
     /// Returns the host and port that clients connect to.
     pub fn endpoint(&self) -> String {
         let port = infinicache_manifests::proxy::REDIS_PORT;
-        format!("{}.{}.svc:{port}", self.cache, self.namespace)
+        format!("{}:{port}", self.host())
     }
 
     /// Returns the labels that select all pods of `component`.

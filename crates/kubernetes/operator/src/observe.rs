@@ -131,7 +131,11 @@ async fn secrets(
 ) -> Result<(), Error> {
     let api = Kind::SECRET.api(client, &desired.names.namespace);
     let uid = cache.uid().unwrap_or_default();
-    for name in [desired.names.pool_secret(), desired.names.cache.clone()] {
+    let mut generated = vec![desired.names.pool_secret(), desired.names.cache.clone()];
+    if !desired.http_ports().is_empty() {
+        generated.push(desired.names.client_environment());
+    }
+    for name in generated {
         let found = api.get_opt(&name).await?;
         observed.record(Kind::SECRET, found.into_iter().collect(), &uid);
     }

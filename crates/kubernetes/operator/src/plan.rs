@@ -128,8 +128,11 @@ fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &NewSecrets) -> Ve
         observed.own_password.clone()
     };
     let binding = desired.binding(password.as_deref());
+    let known = observed.part(Kind::SECRET, &desired.names.client_environment());
+    let environment = desired.client_environment(known, fresh);
     pool.into_iter()
         .chain(step_toward(binding, observed))
+        .chain(environment.and_then(|it| step_toward(it, observed)))
         .collect()
 }
 

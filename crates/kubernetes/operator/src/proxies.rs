@@ -55,10 +55,10 @@ impl Proxies for ClusterProxies {
 }
 
 impl ClusterProxies {
-    /// Returns whether the proxy at `address` is ready to serve clients.
-    pub async fn is_ready(&self, address: &str) -> bool {
+    /// Returns whether the proxy at `address` passes a `probe`: `healthz` or `readyz`.
+    pub async fn passes(&self, address: &str, probe: &str) -> bool {
         matches!(
-            time::timeout(DEADLINE, self.page(address, "readyz")).await,
+            time::timeout(DEADLINE, self.page(address, probe)).await,
             Ok(Ok(_))
         )
     }

@@ -1,6 +1,7 @@
 //! The `Cache` custom resource: the spec that users write and the status that the operator reports.
 //!
-//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`]: sections of the spec;
+//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`], [`buckets`], [`mirrors`]: sections
+//!   of the spec;
 //! - [`status`]: the status;
 //! - [`schema`]: validation rules that the API server enforces;
 //! - [`units`]: sizes, durations and dates;
@@ -15,8 +16,10 @@
 )]
 
 pub mod access;
+pub mod buckets;
 pub mod crd;
 pub mod idle;
+pub mod mirrors;
 pub mod nodes;
 pub mod origin;
 pub mod proxies;
@@ -31,7 +34,9 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     access::{CacheAccess, ClientService, Network},
+    buckets::Bucket,
     idle::Idle,
+    mirrors::Mirror,
     nodes::{ClassNodes, Code, Nodes},
     proxies::{Images, Proxies},
     schema::rules,
@@ -132,6 +137,14 @@ use self::{
         "policies: backupAfter and parkAfter require spec.store",
     ),
     (
+        "has(self.store) || !has(self.buckets) || self.buckets.all(it, !has(it.backupAfter) && !has(it.parkAfter))",
+        "buckets: backupAfter and parkAfter require spec.store",
+    ),
+    (
+        "!has(self.idle.hibernateAfter) || !has(self.buckets) || self.buckets.all(it, !has(it.public) || !it.public)",
+        "idle.hibernateAfter: cannot be combined with a public bucket, because all pods of the cluster can connect to the doorman",
+    ),
+    (
         "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)",
         "classes: max must be greater than code.parity",
     ),
@@ -173,6 +186,22 @@ pub struct CacheSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub policies: Option<Vec<PrefixPolicy>>,
+
+    /// Buckets that the cache serves to S3 clients on port 9000
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    pub buckets: Option<Vec<Bucket>>,
+
+    /// A model hub and container registries that the cache mirrors on port 9001
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), extend(
+        "x-kubernetes-list-type" = "atomic",
+        "x-kubernetes-validations" = rules(&[(
+            "self.filter(it, it.type == 'HuggingFace').size() <= 1",
+            "mirrors: at most one can have the type HuggingFace",
+        )]),
+    ))]
+    pub mirrors: Option<Vec<Mirror>>,
 
     /// Hibernation settings
     pub idle: Idle,

@@ -24,7 +24,7 @@ use crate::{
     client::{unless_changed, with_deadline},
     desired::doorman::{DOOR_LABEL, DOORMAN, endpoints},
     kinds::Kind,
-    names::{CACHE_LABEL, Names},
+    names::CACHE_LABEL,
     observed::{ObservedPod, doormen::Doormen},
 };
 
@@ -50,19 +50,20 @@ pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, E
         Err(Error::Api(status)) if status.code == 403 => return Ok(None),
         doors => doors?,
     };
-    // A dual-stack cache has two slices with one port.
-    let port = |door: &DynamicObject| {
-        let names = Names {
-            cache: door.labels().get(CACHE_LABEL)?.clone(),
-            namespace: door.namespace()?,
+    let mut ports = BTreeMap::new();
+    // A dual-stack cache has two slices with the same ports. In reverse, so that the first decides.
+    for door in doors.iter().rev() {
+        let Some((namespace, cache)) = door.namespace().zip(door.labels().get(CACHE_LABEL)) else {
+            continue;
         };
-        Some(((door.namespace()?, names.door()), Doormen::port(door)?))
-    };
+        for (name, port) in Doormen::ports(door) {
+            ports.insert((namespace.clone(), cache.clone(), name.to_owned()), port);
+        }
+    }
     let pods = list_doorman_objects(client, Kind::POD, namespace).await?;
     let leases = list_doorman_objects(client, Kind::LEASE, namespace).await?;
     Ok(Some(Doormen {
-        // In reverse, so that the first slice of a cache decides.
-        ports: doors.iter().rev().filter_map(port).collect(),
+        ports,
         ..alive(&pods, &leases)
     }))
 }

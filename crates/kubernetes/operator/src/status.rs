@@ -22,6 +22,8 @@ use infinicache_wire::NodeClass;
 
 use self::{conditions::Verdict, ready::REMAINS, view::View};
 use crate::{
+    desired::http::{MIRROR, S3},
+    kinds::Kind,
     plan::{hibernation::Sleep, nodes::Work, rotation},
     resource::{
         access::SecretName,
@@ -46,6 +48,11 @@ impl View<'_> {
         let before = self.cache.status.clone().unwrap_or_default();
         let generation = self.cache.metadata.generation;
         let names = &self.desired.names;
+        // The proxies of another version do not get the buckets and mirrors of the spec.
+        let has_http = self.version.is_rendered() && !self.desired.http_ports().is_empty();
+        let service = self.observed.part(Kind::SERVICE, &names.cache);
+        let address = service.and_then(|it| it.data["spec"]["clusterIP"].as_str());
+        let host_endpoint = address.and_then(|it| self.desired.url_at(it, MIRROR));
         let status = CacheStatus {
             observed_generation: generation,
             observed_at: before.observed_at.clone(),
@@ -53,6 +60,12 @@ impl View<'_> {
             endpoint: Some(names.endpoint()),
             binding: Some(SecretName {
                 name: names.cache.clone(),
+            }),
+            s3_endpoint: self.desired.url(S3).filter(|_| has_http),
+            mirror_endpoint: self.desired.url(MIRROR).filter(|_| has_http),
+            mirror_host_endpoint: host_endpoint.filter(|_| has_http),
+            client_environment: has_http.then(|| SecretName {
+                name: names.client_environment(),
             }),
             version: Some(self.running().to_owned()),
             nodes: Some(figures::nodes(self, NodeClass::Memory)),

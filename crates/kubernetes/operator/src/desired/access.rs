@@ -8,8 +8,14 @@ use infinicache_manifests::{
 };
 use serde_json::{Value, json};
 
-use super::Desired;
-use crate::resource::{access::Authentication, origin::SecretKey};
+use super::{
+    Desired,
+    http::{KEY_FILE, S3},
+};
+use crate::resource::{
+    access::{Authentication, S3KeysKey},
+    origin::{OriginFields, SecretKey},
+};
 
 /// The proxy's TLS port. The port of the Service is the same with and without TLS.
 pub(crate) const TLS_PORT: u16 = 6390;
@@ -67,6 +73,12 @@ impl Desired<'_> {
                 );
             }
         }
+        if let Some(own) = self.own_s3_keys() {
+            file("INFINICACHE_S3_KEYS_FILE", &own.name, &own.key, "s3-keys");
+        } else if self.http_ports().contains(&S3) && access.authentication != Authentication::None {
+            let generated = &self.names.client_environment();
+            file("INFINICACHE_S3_KEYS_FILE", generated, KEY_FILE, "s3-keys");
+        }
         if let Some(tls) = &access.tls {
             let name = &tls.secret_ref.name;
             file("INFINICACHE_TLS_CERT_FILE", name, "tls.crt", "tls.crt");
@@ -88,10 +100,19 @@ impl Desired<'_> {
         }
     }
 
-    /// Returns the keys that the policies' origins use. A volume cannot have a path twice.
+    /// Returns the user's file of S3 access keys, if the proxies need it.
+    fn own_s3_keys(&self) -> Option<&S3KeysKey> {
+        let keys = self.cache.spec.access.s3_keys_secret_ref.as_ref();
+        keys.filter(|_| self.http_ports().contains(&S3))
+    }
+
+    /// Returns the keys that origins use. A volume cannot have a path twice.
     fn origin_secrets(&self) -> BTreeSet<&SecretKey> {
         let policies = self.cache.spec.policies.iter().flatten();
-        let secrets = policies.flat_map(|it| it.origin_fields.secrets());
+        let buckets = self.cache.spec.buckets.iter().flatten();
+        let origins = policies.map(|it| &it.origin_fields);
+        let origins = origins.chain(buckets.map(|it| &it.origin_fields));
+        let secrets = origins.flat_map(OriginFields::secrets);
         secrets.map(|(_, secret)| secret).collect()
     }
 
@@ -112,6 +133,7 @@ impl Desired<'_> {
             names.push(tls.secret_ref.name.clone());
             names.extend(tls.client_ca_secret_ref.as_ref().map(|it| it.name.clone()));
         }
+        names.extend(self.own_s3_keys().map(|it| it.name.clone()));
         let store = self.cache.spec.store.as_ref();
         names.extend(store.and_then(|it| Some(it.secret_ref.as_ref()?.name.clone())));
         names.extend(self.origin_secrets().iter().map(|it| it.name.clone()));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use infinicache_doorman::Login;
 
-use super::{CachePart, Desired};
+use super::{CachePart, Desired, http::NamedPort};
 use crate::kinds::Kind;
 
 /// The label by which doormen and operators find these EndpointSlices.
@@ -63,12 +63,12 @@ pub fn family_of(address: &str) -> &'static str {
 
 impl Desired<'_> {
     /// Returns the EndpointSlice for the Service's address family with this `index`. It lists the
-    /// doorman `endpoints` with this cache's `port`.
+    /// doorman `endpoints` with this cache's `ports`, which have the names of the Service's.
     pub fn door(
         &self,
         (index, family): (usize, &str),
         endpoints: &[Value],
-        port: u16,
+        ports: &[NamedPort],
         password: Option<&str>,
     ) -> CachePart {
         let mut labels = self.names.labels(DOORMAN);
@@ -87,6 +87,8 @@ impl Desired<'_> {
             0 => self.names.door(),
             _ => format!("{}-{}", self.names.door(), index + 1),
         };
+        let port =
+            |(name, port): &NamedPort| json!({ "name": name, "port": port, "protocol": "TCP" });
         let document = json!({
             "metadata": {
                 "name": name,
@@ -99,7 +101,7 @@ impl Desired<'_> {
             },
             "addressType": family,
             "endpoints": endpoints,
-            "ports": [{ "name": "redis", "port": port, "protocol": "TCP" }],
+            "ports": ports.iter().map(port).collect::<Value>(),
         });
         self.part(Kind::SLICE, document)
     }

@@ -1,14 +1,14 @@
 //! Renders the NetworkPolicies of a cache.
 //!
 //! Proxy egress is unrestricted. Proxies need the API server, DNS, Knative's ingress, the store,
-//! origins and the cloud's identity service. These differ between clusters, so a policy would add
-//! little protection and often break. Nodes, which store the values, can only reach each other,
-//! their proxies and DNS.
+//! origins, the upstreams of mirrors and the cloud's identity service. These differ between
+//! clusters, so a policy would add little protection and often break. Nodes, which store the
+//! values, can only reach each other, their proxies and DNS.
 
 use infinicache_manifests::proxy::{ADMIN_PORT, NODE_PORT, PEER_PORT, REDIS_PORT};
 use serde_json::{Value, json};
 
-use super::{CachePart, Desired, doorman::DOORMAN};
+use super::{CachePart, Desired, doorman::DOORMAN, http::MIRROR};
 use crate::kinds::Kind;
 
 /// The port on which nodes transfer units to and from other nodes and smart clients.
@@ -43,22 +43,29 @@ fn proxy_policy(it: &Desired<'_>) -> Value {
         "app.kubernetes.io/component",
         DOORMAN,
     );
+    let mut client_ports = vec![it.client_port()];
+    client_ports.extend(it.http_ports().iter().map(|(_, port)| port));
     let mut spec = json!({
         "podSelector": { "matchLabels": it.names.selector("proxy") },
         "policyTypes": ["Ingress"],
         "ingress": [
-            { "from": clients(it), "ports": ports(&[it.client_port()]) },
+            { "from": clients(it), "ports": ports(&client_ports) },
             { "from": [own(it, "node")], "ports": ports(&[NODE_PORT]) },
             // Proxies discover the leader and forward their clients' commands to it.
             { "from": [own(it, "proxy")], "ports": ports(&[REDIS_PORT, PEER_PORT]) },
             { "from": [operator, prometheus], "ports": ports(&[ADMIN_PORT]) },
         ],
     });
+    let rules = spec["ingress"].as_array_mut().expect("ingress is an array");
+    if let Some(clients) = &it.cache.spec.access.mirror_clients
+        && it.http_ports().contains(&MIRROR)
+    {
+        rules.push(json!({ "from": clients, "ports": ports(&[MIRROR.1]) }));
+    }
     if it.hibernate_after.is_some() {
         // The doorman checks a proxy's readiness and forwards client connections.
-        let rule = json!({ "from": [doorman], "ports": ports(&[it.client_port(), ADMIN_PORT]) });
-        let rules = spec["ingress"].as_array_mut().expect("ingress is an array");
-        rules.push(rule);
+        client_ports.push(ADMIN_PORT);
+        rules.push(json!({ "from": [doorman], "ports": ports(&client_ports) }));
     }
     spec
 }

@@ -27,14 +27,16 @@ impl Desired<'_> {
             parity: u8::try_from(spec.code.parity).unwrap_or(u8::MAX),
             idle_window: IDLE_WINDOW,
             node_capacity: ByteSize(capacity_within(self.node_memory)),
-            // The other half is for metadata, the hot cache and sockets.
-            buffers: ByteSize(self.proxy_memory / 2),
+            // The other half is for metadata, the hot cache and sockets. The HTTP ports have
+            // buffers of their own, half as large as these.
+            buffers: ByteSize(self.proxy_memory / if self.http_ports().is_empty() { 2 } else { 3 }),
         };
         let mut variables = settings.variables();
         // Set this even if it is 0. Without it, a proxy writes at full width from the start.
         variables.insert("INFINICACHE_MIN_NODES".into(), spec.nodes.min.to_string());
         variables.extend(access.variables);
         variables.extend(self.tiers.variables.clone());
+        variables.extend(self.http_variables.clone());
         let collector = spec.proxies.otlp_endpoint.clone();
         variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
         let image = spec.images.proxy.clone();
@@ -63,8 +65,11 @@ impl Desired<'_> {
         // Replicas are set through the scale subresource. Applying them would undo other scaling.
         let fields = spec.as_object_mut().expect("spec is an object");
         fields.remove("replicas");
-        spec["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] =
-            json!(self.client_port());
+        let ports = spec["template"]["spec"]["containers"][0]["ports"].as_array_mut();
+        let ports = ports.expect("ports is an array");
+        ports[0]["containerPort"] = json!(self.client_port());
+        let http = self.http_ports().into_iter();
+        ports.extend(http.map(|(name, port)| json!({ "name": name, "containerPort": port })));
         tiers::add_to_template(
             &self.cache.spec,
             &self.tiers,
@@ -79,7 +84,12 @@ impl Desired<'_> {
 
     pub(super) fn services(&self, proxy: &ProxyManifest) -> [CachePart; 2] {
         let service = &self.cache.spec.service;
-        let mut clients = proxy.client_service(&self.names.cache, &[("redis", REDIS_PORT)]);
+        let mut ports = vec![("redis", REDIS_PORT)];
+        ports.extend(self.http_ports());
+        let mut clients = proxy.client_service(&self.names.cache, &ports);
+        if let Some(address) = &service.cluster_ip {
+            clients["spec"]["clusterIP"] = json!(address);
+        }
         if service.kind == ServiceKind::LoadBalancer {
             clients["spec"]["type"] = json!("LoadBalancer");
             let clients_of_spec = self.cache.spec.access.clients.iter().flatten();

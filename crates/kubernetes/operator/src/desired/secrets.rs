@@ -18,30 +18,33 @@ pub const POOL_SECRET: &str = "pool-secret";
 /// The key of the previous pool secret, which is still accepted during a rotation.
 pub const PREVIOUS: &str = "pool-secret-previous";
 
-/// Random values for new Secrets: 256 bits each, in hexadecimal.
+/// Random values for new Secrets, in hexadecimal.
 #[derive(Clone)]
 pub struct NewSecrets {
     /// The secret that proxies and nodes share.
     pub pool_secret: String,
     /// The client password.
     pub password: String,
+    /// The ID and the secret of the S3 access key, with the lengths that AWS uses.
+    pub access_key: (String, String),
 }
 
 impl NewSecrets {
-    /// Generates both values.
+    /// Generates all values.
     ///
     /// # Errors
     ///
     /// Fails if the system's random number generator fails.
     pub fn generate() -> Result<Self, getrandom::Error> {
-        let text = || {
-            let mut bytes = [0; 32];
+        let text = |length: usize| -> Result<String, getrandom::Error> {
+            let mut bytes = vec![0; length / 2];
             getrandom::fill(&mut bytes)?;
             Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
         };
         Ok(Self {
-            pool_secret: text()?,
-            password: text()?,
+            pool_secret: text(64)?,
+            password: text(64)?,
+            access_key: (text(20)?.to_uppercase(), text(40)?),
         })
     }
 }
@@ -84,7 +87,7 @@ impl Desired<'_> {
             Some(_) => "rediss",
             None => "redis",
         };
-        let host = format!("{}.{}.svc", self.names.cache, self.names.namespace);
+        let host = self.names.host();
         // redis-cli sends an empty user name literally, which the server rejects.
         let userinfo = password.map_or(String::new(), |it| format!("default:{}@", escaped(it)));
         let mut entries = vec![
@@ -114,7 +117,7 @@ impl Desired<'_> {
         Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
-    fn secret(
+    pub(super) fn secret(
         &self,
         name: &str,
         secret_type: &str,

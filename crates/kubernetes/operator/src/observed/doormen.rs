@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 
 use kube::api::DynamicObject;
 
+use crate::names::Names;
+
+/// The name of the port for Redis clients.
+pub const REDIS: &str = "redis";
+
 /// The lowest port that is allocated to a cache.
 const FIRST_PORT: u16 = 20_000;
 
@@ -14,30 +19,38 @@ pub struct Doormen {
     pub addresses: Vec<String>,
     /// The host of each address.
     pub hosts: BTreeMap<String, String>,
-    /// The port of each cache, by namespace and name of its doorman EndpointSlice.
-    pub ports: BTreeMap<(String, String), u16>,
+    /// The allocated ports, by namespace, cache and port name.
+    pub ports: BTreeMap<(String, String, String), u16>,
 }
 
 impl Doormen {
-    /// Returns the port of a doorman EndpointSlice.
-    pub fn port(slice: &DynamicObject) -> Option<u16> {
-        let port = slice.data.pointer("/ports/0/port")?.as_u64()?;
-        u16::try_from(port).ok()
+    /// Returns the names and numbers of the ports of a doorman EndpointSlice.
+    pub fn ports(slice: &DynamicObject) -> impl Iterator<Item = (&str, u16)> {
+        let ports = slice.data["ports"].as_array().into_iter().flatten();
+        ports.filter_map(|it| {
+            let port = u16::try_from(it["port"].as_u64()?).ok()?;
+            Some((it["name"].as_str().unwrap_or(REDIS), port))
+        })
     }
 
-    /// Returns a cache's current port, or the lowest free one if it has none or a cache that sorts
-    /// before it has the same port.
-    pub fn port_of(&self, own: &(String, String)) -> Option<u16> {
-        let is_free = |port: &u16| {
-            let mut others = self.ports.iter().filter(|(other, _)| *other != own);
-            !others.any(|(_, taken)| taken == port)
+    /// Returns a cache's port for each of the `wanted` names: the current one, or the lowest free
+    /// one if it has none or one that sorts before it has the same number.
+    pub fn ports_of(
+        &self,
+        names: &Names,
+        wanted: impl IntoIterator<Item = &'static str>,
+    ) -> Option<Vec<(&'static str, u16)>> {
+        let mut ports = self.ports.clone();
+        let allocate = |name: &'static str| {
+            let own = (names.namespace.clone(), names.cache.clone(), name.into());
+            let keeps = |port: &u16| ports.range(..own.clone()).all(|(_, taken)| taken != port);
+            let is_free = |port: &u16| ports.values().all(|taken| taken != port);
+            let kept = ports.get(&own).copied().filter(keeps);
+            let port = kept.or_else(|| (FIRST_PORT..u16::MAX).find(is_free))?;
+            ports.insert(own, port);
+            Some((name, port))
         };
-        let keeps = |port: &u16| {
-            let before = self.ports.range(..own.clone());
-            before.into_iter().all(|(_, taken)| taken != port)
-        };
-        let kept = self.ports.get(own).copied().filter(keeps);
-        kept.or_else(|| (FIRST_PORT..u16::MAX).find(is_free))
+        wanted.into_iter().map(allocate).collect()
     }
 }
 
@@ -47,18 +60,26 @@ mod tests {
 
     #[test]
     fn port_conflict_moves_the_later_cache() {
-        let name = |name: &str| ("acme".to_owned(), name.to_owned());
-        let mut doormen = Doormen::default();
-        assert_eq!(doormen.port_of(&name("a")), Some(20_000));
-        doormen.ports = [
-            (name("a"), 20_000),
-            (name("b"), 20_000),
-            (name("d"), 20_002),
-        ]
-        .into();
-        assert_eq!(doormen.port_of(&name("a")), Some(20_000));
-        assert_eq!(doormen.port_of(&name("b")), Some(20_001));
-        assert_eq!(doormen.port_of(&name("c")), Some(20_001));
-        assert_eq!(doormen.port_of(&name("d")), Some(20_002));
+        let key = |cache: &str, port: &str| ("acme".to_owned(), cache.to_owned(), port.to_owned());
+        let doormen = Doormen {
+            ports: [
+                (key("a", REDIS), 20_000),
+                (key("b", REDIS), 20_000),
+                (key("d", REDIS), 20_002),
+                (key("d", "s3"), 20_003),
+            ]
+            .into(),
+            ..Doormen::default()
+        };
+        for (cache, redis, s3) in [
+            ("a", 20_000, 20_001),
+            ("b", 20_001, 20_004),
+            ("c", 20_001, 20_004),
+            ("d", 20_002, 20_003),
+        ] {
+            let (cache, namespace) = (cache.into(), "acme".into());
+            let ports = doormen.ports_of(&Names { cache, namespace }, [REDIS, "s3"]);
+            assert_eq!(ports.unwrap(), [(REDIS, redis), ("s3", s3)]);
+        }
     }
 }

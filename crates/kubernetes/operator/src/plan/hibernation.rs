@@ -26,7 +26,7 @@ use crate::{
         secrets::entry,
     },
     kinds::Kind,
-    observed::Observed,
+    observed::{Observed, doormen::REDIS},
 };
 
 /// The hibernation state of a cache.
@@ -115,7 +115,8 @@ pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> 
 /// Returns the desired doorman EndpointSlices, or `None` if they cannot be determined yet.
 fn doors(desired: &Desired<'_>, observed: &Observed, is_open: bool) -> Option<Vec<CachePart>> {
     let (names, doormen) = (&desired.names, observed.doormen.as_ref()?);
-    let port = doormen.port_of(&(names.namespace.clone(), names.door()))?;
+    let http = desired.http_ports().into_iter().map(|(name, _)| name);
+    let ports = doormen.ports_of(names, [REDIS].into_iter().chain(http))?;
     let secret = observed.part(Kind::SECRET, &names.cache);
     let password = secret.and_then(|secret| entry(secret, "password"));
     let service = observed.part(Kind::SERVICE, &names.cache)?;
@@ -125,7 +126,7 @@ fn doors(desired: &Desired<'_>, observed: &Observed, is_open: bool) -> Option<Ve
     };
     let door = |(index, family)| {
         let endpoints = endpoints(&doormen.addresses, &doormen.hosts, family, is_open);
-        desired.door((index, family), &endpoints, port, password.as_deref())
+        desired.door((index, family), &endpoints, &ports, password.as_deref())
     };
     Some(families.into_iter().enumerate().map(door).collect())
 }

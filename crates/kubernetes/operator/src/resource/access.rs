@@ -40,6 +40,20 @@ pub struct CacheAccess {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), extend("x-kubernetes-list-type" = "atomic"))]
     pub clients: Option<Vec<ClientPods>>,
+
+    /// Additional clients that may connect to the mirror port only, such as the cluster's hosts
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32), extend("x-kubernetes-list-type" = "atomic"))]
+    pub mirror_clients: Option<Vec<ClientPods>>,
+
+    /// Secret that contains S3 access keys and their buckets. By default, one key for all buckets
+    /// is generated
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_keys_secret_ref: Option<S3KeysKey>,
+
+    /// Allows S3 clients to create and delete buckets
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub create_buckets: Option<bool>,
 }
 
 /// Client authentication mode.
@@ -86,6 +100,19 @@ pub struct UsersKey {
     pub key: String,
 }
 
+/// A reference to a file of S3 access keys in a Secret.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub struct S3KeysKey {
+    /// Name of the Secret
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+
+    /// Key in the Secret that contains lines such as ACCESS_KEY_ID SECRET BUCKET:read
+    #[serde(default = "s3_keys")]
+    #[schemars(length(max = 253))]
+    pub key: String,
+}
+
 /// A reference to a CA certificate in a Secret.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct AuthorityKey {
@@ -105,6 +132,10 @@ fn password() -> String {
 
 fn users() -> String {
     "users.acl".into()
+}
+
+fn s3_keys() -> String {
+    "s3-keys".into()
 }
 
 fn authority() -> String {
@@ -238,6 +269,14 @@ pub struct ClientService {
     #[serde(rename = "ipFamilyPolicy", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "IpFamilyPolicy")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
+
+    /// Fixed address of the Service, for clients without the cluster's DNS. It cannot be changed
+    /// while the Service exists
+    #[serde(rename = "clusterIP", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 45), extend("x-kubernetes-validations" = rules(&[
+        ("isIP(self)", "service.clusterIP: must be an IP address"),
+    ])))]
+    pub cluster_ip: Option<String>,
 }
 
 /// The IP family policy of a Service.

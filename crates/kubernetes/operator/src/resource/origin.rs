@@ -1,4 +1,4 @@
-//! The fields of a policy that configure its origin.
+//! The fields of a policy or bucket that configure its origin.
 //!
 //! A `Cache` names Secrets, never paths. Each key is mounted at `origins/NAME/KEY` in the proxies'
 //! secret volume.
@@ -172,8 +172,9 @@ impl OriginFields {
     }
 
     /// Returns each setting as ` name=value`, after checking it with the proxies' own parser.
-    pub(super) fn words(&self, prefix: &str) -> Result<String, InvalidField> {
-        let field = |name: &str| format!("policies: {prefix}*: {name}");
+    /// Errors name `section`.
+    pub(super) fn words(&self, section: &str) -> Result<String, InvalidField> {
+        let field = |name: &str| format!("{section}: {name}");
         let time = |name: &str, value: &Option<String>| {
             let format = |it| FieldKind::Lifetime.for_proxy(&field(name), it);
             value.as_deref().map(format).transpose()

@@ -54,6 +54,22 @@ pub struct CacheStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub binding: Option<SecretName>,
 
+    /// URL for S3 clients
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_endpoint: Option<String>,
+
+    /// URL of the mirrors
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror_endpoint: Option<String>,
+
+    /// URL of the mirrors for container runtimes, which cannot use the cluster's DNS
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror_host_endpoint: Option<String>,
+
+    /// Secret with the environment variables for clients of the buckets and mirrors
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_environment: Option<SecretName>,
+
     /// Running version of infinicache
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,

@@ -158,24 +158,30 @@ impl PrefixPolicy {
     /// Fails if a setting is invalid.
     pub fn line(&self) -> Result<String, InvalidField> {
         check_word("policies: prefix", &self.prefix)?;
+        let words = self.words(&format!("policies: {}*", self.prefix))?;
+        Ok(format!("{}*{words}\n", self.prefix))
+    }
+
+    /// Returns each setting as ` name=value`. Errors name `section`.
+    pub(super) fn words(&self, section: &str) -> Result<String, InvalidField> {
         let schemes = ["s3://", "gs://", "az://", "http://", "https://"];
         if let Some(origin) = &self.origin
             && !schemes.iter().any(|it| origin.starts_with(it))
         {
-            let field = format!("policies: {}*: origin", self.prefix);
+            let field = format!("{section}: origin");
             let reason = "expected an s3://, gs://, az://, http:// or https:// URL";
             return Err(InvalidField::new(&field, &redact_url(origin), reason));
         }
-        let mut line = format!("{}*", self.prefix);
+        let mut words = String::new();
         for (name, kind, value) in self.clone().settings() {
             if let Some(value) = value {
-                let field = format!("policies: {}*: {name}", self.prefix);
+                let field = format!("{section}: {name}");
                 let value = kind.for_proxy(&field, value)?;
                 check_word(&field, &value)?;
-                line += &format!(" {name}={value}");
+                words += &format!(" {name}={value}");
             }
         }
-        Ok(line + &self.origin_fields.words(&self.prefix)? + "\n")
+        Ok(words + &self.origin_fields.words(section)?)
     }
 
     /// Parses a line of a policy file.

@@ -10,6 +10,7 @@ use infinicache_daemon::{
     ByteSize, ParseUnitError, parse_duration,
     units::{MAX_DURATION, format_date, format_duration, parse_date},
 };
+use infinicache_origin::redact_url;
 
 use crate::quantity;
 
@@ -84,6 +85,15 @@ impl FieldKind {
         }
         Ok(canonical)
     }
+}
+
+/// Rejects text that would start another setting of a bucket or mirror.
+pub(super) fn without_comma<'a>(section: &str, text: &'a str) -> Result<&'a str, InvalidField> {
+    if text.contains(',') {
+        let reason = "must not contain a comma: write %2C instead";
+        return Err(InvalidField::new(section, &redact_url(text), reason));
+    }
+    Ok(text)
 }
 
 /// Parses a duration that only the operator uses.

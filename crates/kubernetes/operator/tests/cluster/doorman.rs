@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use axum::{Router, routing::get};
 use infinicache_doorman::Lobby;
-use infinicache_manifests::proxy::{ADMIN_PORT, REDIS_PORT};
+use infinicache_manifests::proxy::{ADMIN_PORT, MIRROR_PORT, REDIS_PORT, S3_PORT};
 use infinicache_operator::{doorman, install::rights, kinds::Kind};
 use serde_json::json;
 use tokio::{
@@ -26,10 +26,15 @@ fn own_address(port: u16) -> Ipv4Addr {
     Ipv4Addr::new(127, port as u8, high, low)
 }
 
-/// Starts a fake proxy that is ready and echoes its client's requests.
+/// Starts a fake proxy that echoes its client's requests. It is ready unless it serves a mirror.
 async fn start_proxy(address: Ipv4Addr, port: u16) {
     let admin = TcpListener::bind((address, ADMIN_PORT)).await.unwrap();
-    let pages = Router::new().route("/readyz", get(async || "ready"));
+    let page = if port == MIRROR_PORT {
+        "/healthz"
+    } else {
+        "/readyz"
+    };
+    let pages = Router::new().route(page, get(async || "ok"));
     tokio::spawn(async { axum::serve(admin, pages).await });
     let redis = TcpListener::bind((address, port)).await.unwrap();
     tokio::spawn(async move {
@@ -43,12 +48,12 @@ async fn start_proxy(address: Ipv4Addr, port: u16) {
 }
 
 /// Returns a cluster with a hibernated cache that uses `port` on the doormen.
-fn hibernated(port: u16, login: &str) -> World {
+fn hibernated((name, port): (&str, u16), login: &str) -> World {
     let world = World::new();
     let labels = json!({ "infinicache.io/cache": "media", "infinicache.io/door": "true" });
     let annotations = json!({ "infinicache.io/login": login, "infinicache.io/replicas": "2" });
     let metadata = json!({ "labels": labels, "annotations": annotations });
-    let door = json!({ "metadata": metadata, "ports": [{ "port": port }] });
+    let door = json!({ "metadata": metadata, "ports": [{ "name": name, "port": port }] });
     let mut state = world.api.state();
     state.store.add(key(Kind::SLICE, "media-door"), door);
     let template = json!({ "spec": { "containers": [] } });
@@ -70,25 +75,32 @@ async fn ask(client: &mut TcpStream, line: &str) -> String {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn first_command_starts_proxies_but_ping_does_not() {
-    wake("elsewhere", REDIS_PORT, "GET a\r\n").await;
+    wake("elsewhere", ("redis", REDIS_PORT), "GET a\r\n").await;
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn tls_handshake_starts_proxies_and_reaches_tls_port() {
-    wake("tls", 6390, "\x16").await;
+    wake("tls", ("redis", 6390), "\x16").await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn http_clients_start_proxies_and_reach_their_ports() {
+    wake("tls", ("s3", S3_PORT), "\x16").await;
+    wake("tls", ("mirror", MIRROR_PORT), "\x16").await;
 }
 
 /// Wakes a cache with the bytes `first`, which must reach the proxy at `proxy_port`.
 #[cfg(target_os = "linux")]
-async fn wake(login: &str, proxy_port: u16, first: &str) {
+async fn wake(login: &str, (name, proxy_port): (&str, u16), first: &str) {
     // A bound socket that does not listen keeps the port from being assigned to anyone else, while
     // `SO_REUSEADDR` still lets the doorman listen on it.
     let reserved = TcpSocket::new_v4().unwrap();
     reserved.set_reuseaddr(true).unwrap();
     reserved.bind((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
     let port = reserved.local_addr().unwrap().port();
-    let world = hibernated(port, login);
+    let world = hibernated((name, port), login);
     let replicas = || {
         let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
         proxy["spec"]["replicas"].clone()

@@ -71,12 +71,19 @@ async fn cache_wakes_if_hibernation_or_doormen_are_removed() {
 #[tokio::test(start_paused = true)]
 async fn each_cache_has_its_own_doorman_port() {
     let world = served().await;
-    world.write("docs", spec(Some("1h")));
-    world.settle("docs").await;
-    let port = |name: &str| world.object(Kind::SLICE, name).unwrap()["ports"][0]["port"].clone();
+    let mut with_bucket = spec(Some("1h"));
+    with_bucket["buckets"] = json!([{ "name": "scratch" }]);
+    for name in ["docs", "media", "docs"] {
+        world.write(name, with_bucket.clone());
+        world.settle(name).await;
+    }
+    let ports = |name: &str| {
+        let door = world.object(Kind::SLICE, name).unwrap();
+        [0, 1].map(|index| door["ports"][index]["port"].clone())
+    };
     assert_eq!(
-        [port("media-door"), port("docs-door")],
-        [json!(20_000), json!(20_001)]
+        [ports("media-door"), ports("docs-door")],
+        [[20_000, 20_003], [20_001, 20_002]]
     );
 }
 

@@ -9,7 +9,7 @@
 //! - `growth`: nodes are created on demand; `dead_ends`: no state stalls a cache permanently;
 //! - `status`, `losses`: the status is accurate; `quota`: `cache scale` and quotas;
 //! - `units`: accepted formats of sizes, durations, dates and passwords;
-//! - `origins`: the origin settings of policies;
+//! - `origins`: the origin settings of policies; `buckets`: buckets and mirrors;
 //! - `convergence`: convergence from random states, with injected faults;
 //! - `hibernation`, `doorman`: stopping and restarting the proxies of an idle cache;
 //! - `availability`: leader election and dead doormen; `store_keys`: store credential rotation;
@@ -21,6 +21,7 @@ mod api;
 mod world;
 
 mod availability;
+mod buckets;
 mod changes;
 mod convergence;
 mod creation;

@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 
 use tokio::time;
 
-use crate::world::{World, cache_key, key};
+use crate::{
+    buckets::buckets_and_mirrors_get_ports_and_a_stable_key,
+    world::{World, cache_key, key},
+};
 
 /// The name and body of a scenario.
 pub(crate) type Scenario = (&'static str, fn(World) -> BoxFuture<'static, ()>);
@@ -45,6 +48,7 @@ scenarios![
     drift_is_reverted_and_foreign_fields_are_kept,
     pool_secret_is_rotated_on_request,
     idle_cache_hibernates_and_wakes,
+    buckets_and_mirrors_get_ports_and_a_stable_key,
     foreign_object_with_same_name_is_not_touched,
     deleting_a_cache_deletes_only_its_objects,
     recreated_cache_starts_empty,

@@ -25,7 +25,11 @@ use tokio::{
 };
 
 use super::server::{Server, make, namespace};
-use crate::{api::admission::admitted, world::CACHE};
+use crate::{
+    api::admission::admitted,
+    buckets::{misspelled_specs, rejected_specs},
+    world::CACHE,
+};
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
@@ -169,6 +173,12 @@ async fn doormen_maintain_dual_stack_endpoints() {
     let [admin, operator] = server.install().await;
     make(&admin, namespace("acme")).await;
     ip_blocks_are_validated(&admin).await;
+    for (spec, expected) in rejected_specs().into_iter().chain(misspelled_specs()) {
+        let object = serde_json::from_value(cache("checked", &spec)).unwrap();
+        let (api, params) = (CACHE.api(&admin, "acme"), PostParams::default());
+        let error = api.create(&params, &object).await.expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error}");
+    }
     let pods = ready_doormen(&admin).await;
     let range = json!({ "cidr": "192.0.2.0/24", "except": ["192.0.2.0/28"] });
     let spec = json!({

@@ -1,0 +1,36 @@
+//! Renders the proxy configuration for the buckets and the mirrors.
+
+use infinicache_manifests::Map;
+use infinicache_mirror::MirrorOptions;
+use infinicache_origin::redact_url;
+
+use crate::resource::{CacheSpec, buckets::Bucket, units::InvalidField};
+
+/// Returns the environment variables that configure the buckets and mirrors of a proxy.
+pub(super) fn variables(spec: &CacheSpec) -> Result<Map, InvalidField> {
+    let (buckets, mirrors) = (spec.buckets.iter().flatten(), spec.mirrors.iter().flatten());
+    let buckets: Vec<_> = buckets.map(Bucket::argument).collect::<Result<_, _>>()?;
+    let mut options = MirrorOptions::default();
+    for mirror in mirrors {
+        options.mirrors.push(mirror.argument()?);
+        let url = redact_url(mirror.url.as_deref().unwrap_or_default());
+        let reason = "mirrors the same registry as an earlier entry: set registry for one of them";
+        let duplicate = |_| InvalidField::new("mirrors:", &url, reason);
+        options.check().map_err(duplicate)?;
+    }
+    let mirrors = options.mirrors.iter().map(ToString::to_string).collect();
+    let mut variables = Map::new();
+    for (name, lines) in [
+        ("INFINICACHE_BUCKETS", buckets),
+        ("INFINICACHE_MIRRORS", mirrors),
+    ] {
+        if !lines.is_empty() {
+            // Otherwise the kubelet would replace `$(NAME)` with another variable.
+            variables.insert(name.into(), lines.join("\n").replace('$', "$$"));
+        }
+    }
+    if spec.access.create_buckets == Some(true) {
+        variables.insert("INFINICACHE_S3_CREATE_BUCKETS".into(), "true".into());
+    }
+    Ok(variables)
+}

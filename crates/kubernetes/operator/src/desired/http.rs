@@ -1,0 +1,104 @@
+//! Renders the addresses of the S3 gateway and the mirrors, and the Secret for their clients.
+
+use infinicache_manifests::proxy::{MIRROR_PORT, S3_PORT};
+use kube::api::DynamicObject;
+
+use super::{
+    CachePart, Desired,
+    secrets::{NewSecrets, password_entry},
+};
+use crate::resource::mirrors::MirrorKind;
+
+/// The key of the client Secret that proxies mount as their key file.
+pub(super) const KEY_FILE: &str = "INFINICACHE_S3_KEYS";
+
+const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+
+/// Clients need a region to sign requests. Proxies accept any.
+const REGION: &str = "us-east-1";
+
+/// The name and number of a port, which are the same in the Service and in the pods.
+pub type NamedPort = (&'static str, u16);
+
+/// The port of the S3 gateway.
+pub const S3: NamedPort = ("s3", S3_PORT);
+
+/// The port of the mirrors.
+pub const MIRROR: NamedPort = ("mirror", MIRROR_PORT);
+
+impl Desired<'_> {
+    /// Returns the S3 port and the mirror port, each if the proxies serve it.
+    pub fn http_ports(&self) -> Vec<NamedPort> {
+        let spec = &self.cache.spec;
+        let has_buckets = spec.buckets.as_ref().is_some_and(|it| !it.is_empty());
+        let has_s3 = has_buckets || spec.access.create_buckets == Some(true);
+        let has_mirror = spec.mirrors.as_ref().is_some_and(|it| !it.is_empty());
+        let ports = [has_s3.then_some(S3), has_mirror.then_some(MIRROR)];
+        ports.into_iter().flatten().collect()
+    }
+
+    /// Returns the URL of `port` under the name of the Service, if the proxies serve it.
+    pub fn url(&self, port: NamedPort) -> Option<String> {
+        self.url_at(&self.names.host(), port)
+    }
+
+    /// Returns the URL of `port` at a host name or IP address, if the proxies serve it.
+    pub fn url_at(&self, host: &str, port: NamedPort) -> Option<String> {
+        let scheme = match self.cache.spec.access.tls {
+            Some(_) => "https",
+            None => "http",
+        };
+        let is_served = self.http_ports().contains(&port);
+        is_served.then(|| match port {
+            (_, port) if host.contains(':') => format!("{scheme}://[{host}]:{port}"),
+            (_, port) => format!("{scheme}://{host}:{port}"),
+        })
+    }
+
+    /// Returns the Secret with the environment variables for clients, if the cache has buckets or
+    /// mirrors. It keeps the access key of the `live` Secret.
+    pub fn client_environment(
+        &self,
+        live: Option<&DynamicObject>,
+        fresh: &NewSecrets,
+    ) -> Option<CachePart> {
+        let spec = &self.cache.spec;
+        let mut entries = Vec::new();
+        if let Some(url) = self.url(S3) {
+            entries.extend([
+                ("AWS_ENDPOINT_URL", url.clone()),
+                // For s5cmd.
+                ("S3_ENDPOINT_URL", url),
+                ("AWS_REGION", REGION.into()),
+                ("AWS_DEFAULT_REGION", REGION.into()),
+                // A Service has no wildcard name.
+                ("RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING", "0".into()),
+            ]);
+            if spec.access.tls.is_none() {
+                // For the `object_store` crate.
+                entries.push(("AWS_ALLOW_HTTP", "true".into()));
+            }
+            if spec.access.s3_keys_secret_ref.is_none() {
+                let (id, secret) = live
+                    .and_then(access_key)
+                    .unwrap_or_else(|| fresh.access_key.clone());
+                entries.push((KEY_FILE, format!("{id} {secret} *:write")));
+                entries.extend([(KEY_ID, id), (SECRET_KEY, secret)]);
+            }
+        }
+        let mut mirrors = spec.mirrors.iter().flatten();
+        if mirrors.any(|it| it.kind == MirrorKind::HuggingFace) {
+            entries.extend(self.url(MIRROR).map(|url| ("HF_ENDPOINT", url)));
+        }
+        let name = self.names.client_environment();
+        (!self.http_ports().is_empty()).then(|| self.secret(&name, "Opaque", entries))
+    }
+}
+
+/// Returns the ID and the secret of the access key in a client Secret, if both are single words.
+fn access_key(secret: &DynamicObject) -> Option<(String, String)> {
+    let is_word = |it: &String| !it.is_empty() && !it.contains(char::is_whitespace);
+    let word = |key| password_entry(secret, key).filter(is_word);
+    word(KEY_ID).zip(word(SECRET_KEY))
+}

@@ -1,0 +1,124 @@
+//! The `mirrors` section of the spec.
+
+use infinicache_mirror::MirrorSpec;
+use infinicache_origin::redact_url;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    schema::{duration, rules},
+    units::{InvalidField, without_comma},
+};
+
+/// A pull-through mirror. It has no credentials: each client sends its own.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = rules(&[
+    ("self.type != 'OCI' || has(self.url)", "a mirror of type OCI requires url"),
+    ("self.type == 'OCI' || !has(self.registry)", "registry requires the type OCI"),
+])))]
+pub struct Mirror {
+    /// Protocol of the upstream
+    #[serde(rename = "type")]
+    pub kind: MirrorKind,
+
+    /// URL of the upstream. For HuggingFace, it defaults to the public hub
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 1024), regex(pattern = r"^https?://[^\s@?#,]+$"))]
+    pub url: Option<String>,
+
+    /// Name of the registry in image references. Defaults to the host and port of url
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 260), regex(pattern = r"^[-._:a-zA-Z0-9\[\]]+$"))]
+    pub registry: Option<String>,
+
+    /// How long a branch or tag is served without asking the upstream. Defaults to 10s
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend(
+        "x-kubernetes-validations" = duration("ttl", "true", "or 0s"),
+    ))]
+    pub ttl: Option<String>,
+
+    /// How long the upstream's permission for a client is remembered. Defaults to 60s
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = duration(
+        "authTtl",
+        "duration(self) <= duration('1h')",
+        "at most 1h",
+    )))]
+    pub auth_ttl: Option<String>,
+
+    /// Other hosts of the upstream's downloads and tokens: HOST, HOST:PORT or *.DOMAIN
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 16),
+        inner(length(max = 260), regex(pattern = r"^(\*\.)?[-._:a-zA-Z0-9\[\]]+$"))
+    )]
+    pub origin_redirect_hosts: Option<Vec<String>>,
+
+    /// HTTP proxy for the upstream, such as http://proxy:3128, or none
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 270), regex(pattern = r"^(none|http://[^\s/@?#,]+/?)$"))]
+    pub origin_proxy: Option<String>,
+
+    /// Maximum number of concurrent requests from each proxy to the upstream. Defaults to 64
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub origin_concurrency: Option<i32>,
+
+    /// How long the upstream may send nothing. Defaults to 10s
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = duration(
+        "originTimeout",
+        "duration(self) > duration('0s') && duration(self) <= duration('1h')",
+        "from 1ms to 1h",
+    )))]
+    pub origin_timeout: Option<String>,
+}
+
+/// The protocol of a mirror.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MirrorKind {
+    /// A Hugging Face hub
+    HuggingFace,
+    /// A container registry
+    #[serde(rename = "OCI")]
+    Oci,
+}
+
+impl Mirror {
+    /// Returns the mirror as the value of `--mirror`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a proxy would reject it.
+    pub fn argument(&self) -> Result<MirrorSpec, InvalidField> {
+        let mut text = String::from(match self.kind {
+            MirrorKind::HuggingFace => "huggingface",
+            MirrorKind::Oci => "oci",
+        });
+        let name = self.url.as_deref().map_or_else(|| text.clone(), redact_url);
+        if let Some(url) = &self.url {
+            text += &format!("={}", without_comma("mirrors: url", url)?);
+        }
+        let concurrency = self.origin_concurrency.map(|it| it.to_string());
+        let settings = [
+            ("namespace", self.registry.as_ref()),
+            ("ttl", self.ttl.as_ref()),
+            ("auth-ttl", self.auth_ttl.as_ref()),
+            ("origin-proxy", self.origin_proxy.as_ref()),
+            ("origin-concurrency", concurrency.as_ref()),
+            ("origin-timeout", self.origin_timeout.as_ref()),
+        ];
+        let hosts = self.origin_redirect_hosts.iter().flatten();
+        let hosts = hosts.map(|it| ("origin-redirect-host", Some(it)));
+        for (setting, value) in settings.into_iter().chain(hosts) {
+            if let Some(value) = value {
+                let value = without_comma(&format!("mirrors: {setting}"), value)?;
+                text += &format!(",{setting}={value}");
+            }
+        }
+        text.parse()
+            .map_err(|error| InvalidField::new("mirrors:", &name, error))
+    }
+}
