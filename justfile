@@ -40,10 +40,20 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure *ARGUMENTS:
+measure: measure-valkey measure-origin
+
+# Compare with Valkey: speed, memory and scaling; also failover times
+measure-valkey *ARGUMENTS:
     [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
     cargo build --release --locked
     tests/measure/valkey target/release/infinicache {{ARGUMENTS}}
+
+# Measure read-through from a slow origin
+measure-origin *ARGUMENTS:
+    cargo build --release --locked
+    mkdir -p target/measured
+    tests/measure/origin {{ARGUMENTS}} >target/measured/origin.md
+    @cat target/measured/origin.md
 
 # Upgrade the proxies from COMMIT to this tree under load; needs root
 rolling-update COMMIT:

@@ -9,7 +9,7 @@ from .load import MIB, size_name
 DASH = "-"
 WAYS = {"leader": "RESP", "follower": "follower", "front": "front", "library": "library"}
 PLOTS = {
-    "reads": ("Reads", ("hot", "follower", "front", "zipf", "library")),
+    "reads": ("Reads", ("hot", "follower", "front", "zipf", "library", "buffer")),
     "writes": ("Writes", ("replicated", "pipeline")),
     "sizes": ("Uniform keys over at most 256 MiB", ("resp", "stream")),
 }
