@@ -159,11 +159,18 @@ impl User<'_> {
             _ => workload.mix.choose(random.number()),
         };
         let key = run.draw.draw(random);
+        let mut size = workload.size_of(key);
+        let mut offset = None;
+        if let (Operation::Get, Some(length), 1..) = (operation, workload.style.range, size) {
+            let start = random.below(size.div_ceil(length)) * length;
+            (offset, size) = (Some(start), length.min(size - start));
+        }
         self.requests.push(Request {
             operation,
             key,
             version: random.below(VERSIONS),
-            size: Some(workload.size_of(key)),
+            size: Some(size),
+            offset,
             is_verified: operation == Operation::Get && random.unit() < workload.verified,
         });
         self.since.push(since);

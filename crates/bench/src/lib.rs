@@ -1,7 +1,8 @@
 //! A load generator and trace replayer for caches.
 //!
-//! It runs a [`workload`] against a target, which is either any RESP server or infinicache through
-//! its native client. It times every reply, verifies a sample of the values, and counts failures.
+//! It runs a [`workload`] against a target, which is any RESP, S3 or web server, or infinicache
+//! through its native client. It times every reply, verifies a sample of the values, and counts
+//! failures.
 //! It knows nothing about command lines or files, and does not judge the results.
 //!
 //! Modules, in reading order:
@@ -10,7 +11,7 @@
 //! - [`weights`], [`popularity`], [`random`]: random choice of the next request;
 //! - [`value`], [`keys`]: verifiable values and their key names;
 //! - [`request`]: requests, outcomes and failures;
-//! - [`resp`] and [`native`]: the two protocols; [`link`]: one user's connection over either;
+//! - [`resp`], [`native`] and [`http`]: the protocols; [`link`]: one user's connection over any;
 //! - [`schedule`] and [`ticker`]: request timing at a fixed rate;
 //! - [`drive`]: one user's request loop; [`session`]: all users of a target;
 //! - [`tally`]: counts and latencies; [`memory`]: the target's memory use;
@@ -21,6 +22,7 @@
 
 pub mod compare;
 pub mod drive;
+pub mod http;
 pub mod keys;
 pub mod link;
 pub mod memory;

@@ -7,6 +7,7 @@ use infinicache_host::backoff::Backoff;
 use tokio::time;
 
 use crate::{
+    http::{connection::Server, endpoint::Endpoint, user::HttpUser},
     keys::Keys,
     native::{self, NativeUser},
     request::{Failure, Outcome, Request, Style},
@@ -25,6 +26,8 @@ pub struct SharedTarget {
     timeout: Duration,
     /// The shared client, if the target uses the native protocol.
     client: Option<Client>,
+    /// The server, if the target uses HTTP.
+    http: Option<Arc<Server>>,
     /// Generates key names.
     pub keys: Keys,
     /// Generates and verifies values.
@@ -45,7 +48,9 @@ impl SharedTarget {
         pattern: Pattern,
     ) -> Result<Self, Failure> {
         let client = match &target {
-            Target::Redis(_) | Target::Replicated(..) | Target::Cluster(_) => None,
+            Target::Redis(_) | Target::Replicated(..) | Target::Cluster(_) | Target::Http(_) => {
+                None
+            }
             Target::Infinicache(addresses) => {
                 let connecting = native::connect(addresses, users, timeout);
                 let connected = time::timeout(timeout, connecting).await;
@@ -56,10 +61,15 @@ impl SharedTarget {
                 })?)
             }
         };
+        let http = match &target {
+            Target::Http(endpoint) => Some(Arc::new(Server::new(Endpoint::clone(endpoint))?)),
+            _ => None,
+        };
         Ok(Self {
             target,
             timeout,
             client,
+            http,
             keys,
             pattern,
         })
@@ -82,6 +92,7 @@ enum Connection {
     Server(RespConnection),
     Cluster(ClusterConnection),
     Native(NativeUser),
+    Http(HttpUser),
 }
 
 impl Connection {
@@ -97,6 +108,10 @@ impl Connection {
             Target::Infinicache(_) => {
                 let client = shared.client.clone().ok_or(Failure::Protocol)?;
                 Self::Native(NativeUser::new(client))
+            }
+            Target::Http(_) => {
+                let server = shared.http.clone().ok_or(Failure::Protocol)?;
+                Self::Http(HttpUser::open(server).await?)
             }
         })
     }
@@ -167,6 +182,7 @@ impl Link {
                 Connection::Cluster(it) => {
                     it.exchange(requests, style, keys, pattern, report).await
                 }
+                Connection::Http(it) => it.exchange(requests, style, keys, pattern, report).await,
                 Connection::Native(it) => {
                     it.exchange(requests, style, keys, pattern, report).await;
                     Ok(())

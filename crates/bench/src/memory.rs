@@ -26,7 +26,7 @@ impl Memory {
         let address = match target {
             Target::Redis(address) | Target::Replicated(address, _) => address,
             // One server's figure would be taken for that of the whole cluster.
-            Target::Cluster(_) => return Ok(Self::default()),
+            Target::Cluster(_) | Target::Http(_) => return Ok(Self::default()),
             Target::Infinicache(addresses) => addresses.first().ok_or(Failure::Protocol)?,
         };
         let asking = async {

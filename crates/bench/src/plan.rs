@@ -50,6 +50,9 @@ pub enum PlanError {
     /// A parameter is out of range.
     #[error(transparent)]
     OutOfBounds(#[from] OutOfBounds),
+    /// A workload uses a feature that the protocol of a target lacks.
+    #[error("{0} does not support {1}")]
+    Unsupported(Box<Target>, &'static str),
     /// A target cannot be used.
     #[error(transparent)]
     Session(#[from] SessionError),
@@ -135,6 +138,11 @@ impl Plan {
     /// Other failed requests are counted and are not errors.
     pub fn run(&self, mut progress: impl FnMut(String)) -> Result<Vec<Measured>, PlanError> {
         self.check()?;
+        for target in &self.targets {
+            if let Some(feature) = self.workloads.iter().find_map(|it| unsupported(target, it)) {
+                return Err(PlanError::Unsupported(Box::new(target.clone()), feature));
+            }
+        }
         let largest = self.workloads.iter().map(Workload::largest).max();
         let pattern = Pattern::up_to(largest.unwrap_or(0));
         let measure = |workload| self.measure(workload, &pattern, &mut progress);
@@ -241,6 +249,20 @@ impl Plan {
     }
 }
 
+/// Returns a feature that `workload` uses and the protocol of `target` lacks.
+fn unsupported(target: &Target, workload: &Workload) -> Option<&'static str> {
+    let (style, is_http) = (workload.style, matches!(target, Target::Http(_)));
+    let is_s3 = matches!(target, Target::Http(endpoint) if endpoint.is_s3);
+    [
+        (is_http && workload.pipeline > 1, "pipelines"),
+        (is_http && style.batch > 1, "batches"),
+        (!is_http && style.range.is_some(), "ranges"),
+        (!is_s3 && style.multipart.is_some(), "multipart uploads"),
+    ]
+    .into_iter()
+    .find_map(|(is_missing, feature)| is_missing.then_some(feature))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -289,6 +311,18 @@ mod tests {
         assert!(refused(|plan| plan.start_at = Duration::MAX));
         assert!(refused(|plan| plan.prefix.clear()));
         assert!(refused(|plan| plan.warm_up = Duration::MAX));
+    }
+
+    #[test]
+    fn features_of_other_protocols_are_rejected() {
+        let mut plan = plan();
+        plan.workloads[0].style.range = Some(1);
+        let error = plan.run(|_| {}).unwrap_err().to_string();
+        assert_eq!(error, "redis://127.0.0.1:1 does not support ranges");
+        plan.targets = vec!["http://127.0.0.1:1/a".parse().unwrap()];
+        plan.workloads[0].pipeline = 2;
+        let error = plan.run(|_| {}).unwrap_err().to_string();
+        assert_eq!(error, "http://127.0.0.1:1/a/ does not support pipelines");
     }
 
     #[test]

@@ -52,11 +52,19 @@ pub struct Request {
     pub version: u64,
     /// The size to write, or the size that a GET must return. `None` accepts any size.
     pub size: Option<u64>,
+    /// Where in the value a GET starts, if it reads only `size` bytes of it.
+    pub offset: Option<u64>,
     /// True if the returned value is verified byte by byte.
     pub is_verified: bool,
 }
 
 impl Request {
+    /// Starts verifying the `size` bytes that a GET receives, if it is in the sample.
+    pub(crate) fn check<'a>(&self, size: u64, pattern: &'a Pattern) -> Option<Check<'a>> {
+        let check = || pattern.check_range(self.key, self.offset.unwrap_or(0), size);
+        self.is_verified.then(check)
+    }
+
     /// Returns the outcome of a GET that received all `size` bytes, and fed them to `check`.
     pub(crate) fn hit(&self, size: u64, check: Option<Check<'_>>) -> Outcome {
         match check {
@@ -69,11 +77,10 @@ impl Request {
     /// Returns the outcome of a GET that received `value`.
     pub(crate) fn received(&self, value: &[u8], pattern: &Pattern) -> Outcome {
         let size = value.len() as u64;
-        let check = self.is_verified.then(|| {
-            let mut check = pattern.check(self.key, size);
+        let mut check = self.check(size, pattern);
+        if let Some(check) = &mut check {
             check.feed(value);
-            check
-        });
+        }
         self.hit(size, check)
     }
 }
@@ -110,6 +117,19 @@ pub struct Style {
     pub batch: usize,
     /// Where values are read to.
     pub read: ReadMode,
+    /// Over HTTP, the length of the range that a GET reads instead of the whole value.
+    pub range: Option<u64>,
+    /// With S3, how values that are longer than one part are written.
+    pub multipart: Option<Multipart>,
+}
+
+/// The settings of multipart uploads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Multipart {
+    /// Bytes in each part but the last.
+    pub part_size: u64,
+    /// Number of connections that send the parts of one upload.
+    pub connections: usize,
 }
 
 impl Default for Style {
@@ -117,6 +137,8 @@ impl Default for Style {
         Self {
             batch: 1,
             read: ReadMode::Stream,
+            range: None,
+            multipart: None,
         }
     }
 }

@@ -56,9 +56,9 @@ pub struct TargetSession {
 impl TargetSession {
     /// Connects `users` users, which share `threads` threads.
     ///
-    /// By default, a RESP target uses a single thread, which is enough and avoids cross-thread
-    /// handoffs. The native client also does erasure coding, so it uses one thread per core, up to
-    /// 4.
+    /// By default, a RESP or HTTP target uses a single thread, which is enough and avoids
+    /// cross-thread handoffs. The native client also does erasure coding, so it uses one thread per
+    /// core, up to 4.
     ///
     /// # Errors
     ///
@@ -73,7 +73,7 @@ impl TargetSession {
     ) -> Result<Self, SessionError> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = match (target, threads) {
-            (Target::Redis(_) | Target::Replicated(..) | Target::Cluster(_), None | Some(1)) => {
+            (_, None | Some(1)) if !matches!(target, Target::Infinicache(_)) => {
                 Builder::new_current_thread().enable_all().build()
             }
             (_, threads) => Builder::new_multi_thread()
@@ -183,6 +183,7 @@ impl TargetSession {
                 key,
                 version: 0,
                 size: Some(size_of(key)),
+                offset: None,
                 is_verified: false,
             };
             async move {

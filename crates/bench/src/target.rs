@@ -1,12 +1,15 @@
-//! The server to measure: any RESP server, or infinicache over its native protocol.
+//! The server to measure: any RESP, S3 or web server, or infinicache over its native protocol.
 
-use std::{fmt, net::SocketAddr, str::FromStr};
+use std::{env, fmt, net::SocketAddr, str::FromStr};
 
 use infinicache_remote::{Address, ParseAddressError};
 
+use crate::http::endpoint::{Endpoint, ParseEndpointError};
+
 /// The server to measure, written `host:port`, `redis://[[user]:password@]host[:port][/database]`
 /// or `infinicache://[[user]:password@]host[:port][/database],...`. A `redis://` URL may end in
-/// `?wait=REPLICAS`, and `redis-cluster://` names one server of a cluster.
+/// `?wait=REPLICAS`, and `redis-cluster://` names one server of a cluster. [`Endpoint`] describes
+/// `s3://`, `http://` and `https://`.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Target {
     /// Any RESP server.
@@ -17,6 +20,8 @@ pub enum Target {
     Cluster(Address),
     /// One or more infinicache proxies, used through the native client.
     Infinicache(Vec<Address>),
+    /// A bucket of an S3 server, or a directory of a web server.
+    Http(Box<Endpoint>),
 }
 
 /// An error from parsing a [`Target`].
@@ -24,11 +29,12 @@ pub enum Target {
 pub enum ParseTargetError {
     /// The text is neither `host:port` nor a URL with a known scheme.
     #[error(
-        "expected HOST:PORT, redis://HOST:PORT, redis-cluster://HOST:PORT or infinicache://HOST:PORT"
+        "expected HOST:PORT, redis://HOST:PORT, redis-cluster://HOST:PORT, infinicache://HOST:PORT, \
+         s3://HOST:PORT/BUCKET or http://HOST:PORT/PATH"
     )]
     Scheme,
     /// A list contains a target that is not an infinicache proxy.
-    #[error("redis-cluster:// and ?wait= cannot be used in a list of servers")]
+    #[error("redis-cluster://, ?wait=, s3:// and http:// cannot be used in a list of servers")]
     List,
     /// The URL requires TLS.
     #[error("TLS (rediss://) is not supported here: use the unencrypted port")]
@@ -39,6 +45,9 @@ pub enum ParseTargetError {
     /// The address is invalid.
     #[error(transparent)]
     Address(#[from] ParseAddressError),
+    /// The S3 or HTTP URL is invalid.
+    #[error(transparent)]
+    Endpoint(#[from] ParseEndpointError),
 }
 
 impl Target {
@@ -58,13 +67,15 @@ impl Target {
             match item.trim().parse()? {
                 Self::Redis(address) => addresses.push(address),
                 Self::Infinicache(more) => addresses.extend(more),
-                Self::Replicated(..) | Self::Cluster(_) => return Err(ParseTargetError::List),
+                Self::Replicated(..) | Self::Cluster(_) | Self::Http(_) => {
+                    return Err(ParseTargetError::List);
+                }
             }
         }
         Ok(Self::Infinicache(addresses))
     }
 
-    /// Applies `change` to each address.
+    /// Applies `change` to each RESP address.
     #[must_use]
     pub fn map(self, change: impl Fn(Address) -> Address) -> Self {
         match self {
@@ -72,22 +83,26 @@ impl Target {
             Self::Replicated(address, replicas) => Self::Replicated(change(address), replicas),
             Self::Cluster(address) => Self::Cluster(change(address)),
             Self::Infinicache(all) => Self::Infinicache(all.into_iter().map(change).collect()),
+            Self::Http(_) => self,
         }
     }
 
-    /// Returns the protocol: `redis`, `redis-cluster` or `infinicache`.
+    /// Returns the protocol: `redis`, `redis-cluster`, `infinicache`, `s3` or `http`.
     pub fn scheme(&self) -> &'static str {
         match self {
             Self::Redis(_) | Self::Replicated(..) => "redis",
             Self::Cluster(_) => "redis-cluster",
             Self::Infinicache(_) => "infinicache",
+            Self::Http(endpoint) if endpoint.is_s3 => "s3",
+            Self::Http(_) => "http",
         }
     }
 
     /// Returns a target at `address` with the same protocol and database, and no login.
-    pub fn at(&self, address: SocketAddr) -> Self {
+    /// Returns `None` for S3 and HTTP, which a RESP address does not serve.
+    pub fn at(&self, address: SocketAddr) -> Option<Self> {
         let address = Address::from(address);
-        match self {
+        Some(match self {
             Self::Redis(_) | Self::Replicated(..) | Self::Cluster(_) => self
                 .clone()
                 .map(|old| address.clone().with_database(old.database())),
@@ -95,7 +110,8 @@ impl Target {
                 let database = old.first().map_or(0, Address::database);
                 Self::Infinicache(vec![address.with_database(database)])
             }
-        }
+            Self::Http(_) => return None,
+        })
     }
 }
 
@@ -118,6 +134,10 @@ impl FromStr for Target {
                 _ => Ok(Self::Redis(text.parse()?)),
             },
             Some(("redis-cluster", rest)) => Ok(Self::Cluster(format!("redis://{rest}").parse()?)),
+            Some(("s3" | "http" | "https", _)) => {
+                let variable = |name: &str| env::var(name).ok().filter(|it| !it.is_empty());
+                Ok(Self::Http(Box::new(Endpoint::parse(text, variable)?)))
+            }
             Some(("rediss", _)) => Err(ParseTargetError::Tls),
             None if text.contains(',') => Self::from_servers(text),
             // Without the port, a misplaced word would be taken for a host name.
@@ -143,6 +163,7 @@ impl fmt::Display for Target {
                 let addresses: Vec<_> = addresses.iter().map(shown).collect();
                 write!(f, "infinicache://{}", addresses.join(","))
             }
+            Self::Http(endpoint) => endpoint.fmt(f),
         }
     }
 }

@@ -58,9 +58,15 @@ impl Pattern {
 
     /// Starts verifying a value of `key`. Any version is accepted.
     pub fn check(&self, key: u64, size: u64) -> Check<'_> {
+        self.check_range(key, 0, size)
+    }
+
+    /// Starts verifying `size` bytes from `offset` in a value of `key`. Any version is accepted.
+    pub fn check_range(&self, key: u64, offset: u64, size: u64) -> Check<'_> {
         Check {
             pattern: &self.0,
             key,
+            offset: (offset % PERIOD as u64) as usize,
             size,
             seen: 0,
             head: [0; WORD],
@@ -81,6 +87,8 @@ fn start(key: u64, version: u64) -> usize {
 pub struct Check<'a> {
     pattern: &'a [u8],
     key: u64,
+    /// Where in the value the verified bytes start, modulo the period.
+    offset: usize,
     size: u64,
     seen: u64,
     /// The first bytes, collected until they identify the version.
@@ -126,7 +134,7 @@ impl Check<'_> {
 
     fn version_of(&self, head: &[u8]) -> Option<usize> {
         (0..VERSIONS)
-            .map(|version| start(self.key, version))
+            .map(|version| (start(self.key, version) + self.offset) % PERIOD)
             .find(|start| self.pattern[*start..].starts_with(head))
     }
 }
@@ -162,6 +170,20 @@ mod tests {
             let place = place.index(size);
             value[place] ^= flip;
             prop_assert!(!is_value(&pattern, key, &value, 4096));
+        }
+    }
+
+    #[test]
+    fn range_verifies_only_at_its_offset() {
+        let pattern = Pattern::up_to(3 << 20);
+        let value = pattern.value(3, 5, 3 << 20);
+        for offset in [0, 3, PERIOD - 1, 2 << 20] {
+            let is_at = |claimed: usize| {
+                let mut check = pattern.check_range(3, claimed as u64, 1000);
+                check.feed(&value[offset..offset + 1000]);
+                check.is_valid()
+            };
+            assert!(is_at(offset) && !is_at(offset + 1) && !is_at(offset + 8192));
         }
     }
 

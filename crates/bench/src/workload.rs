@@ -81,6 +81,9 @@ const FILL_KEYS: u64 = 10_000;
 /// Maximum value size. The load generator keeps one value of the largest size in memory.
 pub const LARGEST: u64 = 4 << 30;
 
+/// Maximum number of parts that S3 accepts in an upload.
+const MAX_PARTS: u64 = 10_000;
+
 /// An error for a parameter that is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} must be between {least} and {most}")]
@@ -120,6 +123,18 @@ impl Workload {
         check_range("the number of connections", self.connections, 1, 10_000)?;
         check_range("the pipeline depth", self.pipeline, 1, 1_000)?;
         check_range("the batch size", self.style.batch, 1, 1_000)?;
+        check_range(
+            "the range length",
+            self.style.range.unwrap_or(1),
+            1,
+            LARGEST,
+        )?;
+        if let Some(multipart) = self.style.multipart {
+            let least = self.largest().div_ceil(MAX_PARTS).max(1);
+            check_range("the part size", multipart.part_size, least, LARGEST)?;
+            let most = 10_000 / self.connections as usize;
+            check_range("the connections per upload", multipart.connections, 1, most)?;
+        }
         check_range("the rate", self.rate.unwrap_or(1.0), 0.001, 10_000_000.0)?;
         let requests = self.requests.unwrap_or(1);
         check_range("the number of requests", requests, 1, 10_000_000_000)?;
@@ -227,6 +242,13 @@ impl Workload {
         }
         if self.style.batch > 1 {
             parts.push((None, format!("batch {}", self.style.batch)));
+        }
+        if let Some(length) = self.style.range {
+            parts.push((None, format!("ranges of {}", ByteSize(length))));
+        }
+        if let Some(multipart) = self.style.multipart {
+            let (size, count) = (ByteSize(multipart.part_size), multipart.connections);
+            parts.push((None, format!("parts of {size}, {count} at a time")));
         }
         match self.style.read {
             ReadMode::Stream => {}

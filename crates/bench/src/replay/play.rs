@@ -238,6 +238,7 @@ impl ReplayState {
             version,
             // The value may have been set with a different size.
             size: (operation == Operation::Set).then_some(entry.bytes),
+            offset: None,
             is_verified,
         };
         let mut answer = Err(Failure::Protocol);

@@ -282,9 +282,7 @@ impl Receiver<'_> {
         };
         // Only an expected size is allocated, whatever the server announces.
         if self.mode == ReadMode::Stream || request.size != Some(size) {
-            let mut check = request
-                .is_verified
-                .then(|| self.pattern.check(request.key, size));
+            let mut check = request.check(size, self.pattern);
             let verify = |piece: &[u8]| {
                 if let Some(check) = &mut check {
                     check.feed(piece);

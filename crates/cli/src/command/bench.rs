@@ -8,7 +8,7 @@ use infinicache_bench::{
     plan::{Measured, Plan},
     popularity::Popularity,
     report::{document::Document, page, text},
-    request::{Operation, ReadMode, Style},
+    request::{Multipart, Operation, ReadMode, Style},
     target::Target,
     weights::Weights,
     workload::Workload,
@@ -16,7 +16,11 @@ use infinicache_bench::{
 use infinicache_daemon::{ByteSize, parse_duration};
 
 use super::target::TargetArgs;
-use crate::{connect::positive_duration, exit, temporary::TemporaryCache};
+use crate::{
+    connect::positive_duration,
+    exit::{self, ExitReason},
+    temporary::TemporaryCache,
+};
 
 const EXAMPLES: &str = "  \
   infinicache bench --size 10MiB --mix get
@@ -26,7 +30,9 @@ const EXAMPLES: &str = "  \
   infinicache bench --nodes 3,14,50 --size 1MiB --size 10MiB --mix get --html scaling.html
   infinicache bench --size 1KiB --rate 20000 --connections 50 --keys 100000 --popularity zipf
   infinicache bench --size 100KiB --working-set 1GiB --batch 64 --versus redis-cluster://127.0.0.1:7000
-  infinicache bench --size 1MiB --mix set --versus 'redis://127.0.0.1:6379?wait=2'";
+  infinicache bench --size 1MiB --mix set --versus 'redis://127.0.0.1:6379?wait=2'
+  infinicache bench s3://127.0.0.1:9000/scratch --size 128MiB --range 8MiB --mix get -c 8
+  infinicache bench s3://scratch --size 1GiB --part-size 8MiB --mix set --timeout 1m";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -38,6 +44,10 @@ pub struct Bench {
     ///
     /// Here and in TARGET, redis://HOST:PORT?wait=N follows writes with a WAIT for N replicas, and
     /// redis-cluster://HOST:PORT routes each key to its server in a Redis Cluster.
+    ///
+    /// s3://[KEY:SECRET@]HOST:PORT/BUCKET is an S3 server over HTTP, and s3://BUCKET is the one at
+    /// AWS_ENDPOINT_URL. Keys and region default to the AWS_* variables. http://HOST:PORT/PATH is a
+    /// web server, which must accept PUT and DELETE unless --no-fill and --keep are given.
     #[arg(long, value_name = "TARGET")]
     versus: Option<Target>,
 
@@ -64,6 +74,23 @@ pub struct Bench {
     /// Where values are read to: stream discards each piece, buffer reuses one buffer, allocate takes new memory
     #[arg(long, default_value = "stream", value_name = "MODE")]
     read: ReadMode,
+
+    /// With s3:// and http://, read one random range of this size instead of the whole value
+    #[arg(long, value_name = "SIZE")]
+    range: Option<ByteSize>,
+
+    /// With s3://, write larger values as multipart uploads with parts of this size
+    #[arg(long, value_name = "SIZE")]
+    part_size: Option<ByteSize>,
+
+    /// Connections that send the parts of each multipart upload
+    #[arg(
+        long,
+        default_value_t = 8,
+        value_name = "COUNT",
+        requires = "part_size"
+    )]
+    part_connections: usize,
 
     /// Total size of the values, which determines the number of keys
     #[arg(long, value_name = "SIZE", conflicts_with = "keys")]
@@ -119,7 +146,7 @@ pub struct Bench {
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = positive_duration)]
     timeout: Duration,
 
-    /// Client threads; by default 1 for the Redis protocol and 1 per core for the native one
+    /// Client threads; by default 1 per core for the native protocol, otherwise 1
     #[arg(long)]
     threads: Option<usize>,
 
@@ -163,7 +190,9 @@ impl Bench {
         for nodes in each_or_none(&self.nodes) {
             let cache = nodes.map(TemporaryCache::start).transpose()?;
             let target = match &cache {
-                Some(cache) => selected.at(cache.address()),
+                Some(cache) => selected.at(cache.address()).ok_or_else(|| {
+                    ExitReason::Invalid(format!("--nodes cannot be used with {selected}"))
+                })?,
                 None => selected.clone(),
             };
             let plan = self.plan(target, nodes);
@@ -203,6 +232,10 @@ impl Bench {
     }
 
     fn plan(&self, target: Target, nodes: Option<u64>) -> Plan {
+        let multipart = self.part_size.map(|ByteSize(part_size)| Multipart {
+            part_size,
+            connections: self.part_connections,
+        });
         let mut workloads = Vec::new();
         for sizes in &self.size {
             for mix in &self.mix {
@@ -220,6 +253,8 @@ impl Bench {
                                 style: Style {
                                     batch: self.batch,
                                     read: self.read,
+                                    range: self.range.map(|ByteSize(length)| length),
+                                    multipart,
                                 },
                                 rate: self.rate,
                                 duration: self.duration,
@@ -338,6 +373,9 @@ mod tests {
             &["--connections", "0"],
             &["--rounds", "0"],
             &["--batch", "0"],
+            &["--range", "0"],
+            &["--part-size", "1KiB"],
+            &["--part-size", "5MiB", "--part-connections", "0"],
             &["--warm-up-reads", "101"],
             &["--size", "1", "--working-set", "1TiB"],
             &["--duration", "400h"],

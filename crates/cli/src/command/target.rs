@@ -13,8 +13,9 @@ const DEFAULT_SERVER: &str = "127.0.0.1:6378";
 
 #[derive(Args, Clone)]
 struct Flags {
-    /// Server to measure: HOST:PORT or redis://HOST:PORT for the Redis protocol, or
-    /// infinicache://HOST:PORT for the native one [default: --server]
+    /// Server to measure: HOST:PORT or redis://HOST:PORT for the Redis protocol,
+    /// infinicache://HOST:PORT for the native one, s3://HOST:PORT/BUCKET, or http://HOST:PORT/PATH
+    /// [default: --server]
     #[arg(value_name = "TARGET")]
     target: Option<Target>,
 
@@ -79,6 +80,10 @@ impl TargetArgs {
             }
             None => DEFAULT_SERVER.parse()?,
         };
+        if matches!(target, Target::Http(_)) && (flags.db.is_some() || self.is_password_explicit) {
+            let message = format!("--db and --password-file cannot be used with {target}");
+            return Err(ExitReason::Invalid(message).into());
+        }
         if let Some(database) = flags.db {
             target = target.map(|address| address.with_database(database));
         }
