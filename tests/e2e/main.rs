@@ -25,7 +25,7 @@
 //! - Redis commands: `redis_*`, `pieces` (`APPEND` and `SETRANGE`), `flush`, `overwrites`,
 //!   `scripts`, `script_limits`.
 //! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`,
-//!   `other_clients` and `rust_clients` (third-party clients and frameworks).
+//!   `other_clients`, `rust_clients` and `s3_clients` (third-party clients and frameworks).
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
 //! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`.
@@ -106,6 +106,7 @@ mod resident;
 mod restart;
 mod room;
 mod rust_clients;
+mod s3_clients;
 mod scale_to_zero;
 mod script_limits;
 mod scripts;

@@ -12,8 +12,8 @@ use crate::{
     scratch::Scratch,
 };
 
-const USER: &str = "tests";
-const PASSWORD: &str = "only-for-tests";
+pub(crate) const USER: &str = "tests";
+pub(crate) const PASSWORD: &str = "only-for-tests";
 
 /// A MinIO server. It is killed on drop.
 pub(crate) struct Minio {
@@ -60,9 +60,13 @@ impl Minio {
         }
     }
 
+    pub(crate) fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.port)
+    }
+
     /// Adds this server's endpoint and credentials to a cache's options.
     pub(crate) fn configure(&self, up: Options) -> Options {
-        up.env("AWS_ENDPOINT", format!("http://127.0.0.1:{}", self.port))
+        up.env("AWS_ENDPOINT", self.url())
             .env("AWS_ACCESS_KEY_ID", USER)
             .env("AWS_SECRET_ACCESS_KEY", PASSWORD)
     }

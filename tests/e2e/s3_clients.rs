@@ -1,0 +1,70 @@
+//! Runs third-party S3 clients against the gateway, with MinIO as the origin.
+//!
+//! `tests/clients/s3` has the checks for clients other than `object_store`, and runs the recipes in
+//! `docs/guide/s3.md`. Each test here shares one cache between all checks of one file.
+
+mod bench;
+mod gateway;
+mod object_store;
+
+use std::fs;
+
+use rustix::process::Signal;
+
+use crate::{cluster::until, processes::kill, replicas::roles};
+use gateway::{Gateway, scripts};
+
+/// Runs the checks in one file against a new cache.
+async fn pytest(file: &str) {
+    let gateway = Gateway::start(|up| up).await;
+    let mut pytest = gateway.client("python");
+    pytest.args("-m pytest --quiet --tb=short -p no:cacheprovider".split(' '));
+    let status = pytest.arg(scripts().join(file)).status().await;
+    assert!(status.unwrap().success());
+}
+
+#[tokio::test]
+async fn boto3() {
+    pytest("test_boto3.py").await;
+}
+
+#[tokio::test]
+async fn s3fs_pyarrow_polars_and_duckdb() {
+    pytest("test_data.py").await;
+}
+
+#[tokio::test]
+async fn aws_cli_rclone_s5cmd_and_sccache() {
+    pytest("test_tools.py").await;
+}
+
+#[tokio::test]
+async fn model_streamer() {
+    pytest("test_model_streamer.py").await;
+}
+
+#[tokio::test]
+async fn boto3_survives_a_killed_leader() {
+    let gateway = Gateway::start(|up| up.proxies(3).long_failover_wait()).await;
+    let cluster = &gateway.cluster;
+    until("the leader knows all proxies", async || {
+        (cluster.pool().await.proxies.len() == 3).then_some(())
+    })
+    .await;
+    let (leader, followers) = roles(cluster).await;
+    let mut load = gateway.client("python");
+    load.arg(scripts().join("load.py"))
+        .env("FOLLOWER_URL", gateway.url_of(&followers[0]).await);
+    let mut load = load.spawn().unwrap();
+    until("the load has begun", async || {
+        assert_eq!(load.try_wait().unwrap(), None);
+        gateway.files.0.join("begun").exists().then_some(())
+    })
+    .await;
+
+    kill(leader.process, Signal::KILL);
+    cluster.until_replaced(leader.process, 3).await;
+    roles(cluster).await;
+    fs::write(gateway.files.0.join("over"), "").unwrap();
+    assert!(load.wait().await.unwrap().success());
+}
