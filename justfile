@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure: measure-valkey measure-origin
+measure: measure-valkey measure-origin measure-s3
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -54,6 +54,12 @@ measure-origin *ARGUMENTS:
     mkdir -p target/measured
     tests/measure/origin {{ARGUMENTS}} >target/measured/origin.md
     @cat target/measured/origin.md
+
+# Compare the S3 gateway with MinIO and nginx
+measure-s3 *ARGUMENTS: tools
+    [ -x target/nginx/usr/sbin/nginx ] || (mkdir -p target/nginx && cd target/nginx && apt-get download nginx && dpkg -x nginx_*.deb .)
+    cargo build --release --locked
+    tests/measure/s3 target/release/infinicache {{ARGUMENTS}}
 
 # Upgrade the proxies from COMMIT to this tree under load; needs root
 rolling-update COMMIT:

@@ -109,12 +109,12 @@ def can_use_namespaces(part):
 class Processes(contextlib.AbstractContextManager):
     """Servers and a temporary directory, which are removed together."""
 
-    def __init__(self):
+    def __init__(self, parent=None):
         self.started = []
-        self.folder = Path(tempfile.mkdtemp(prefix="infinicache-measure-"))
+        self.folder = Path(tempfile.mkdtemp(prefix="infinicache-measure-", dir=parent))
 
-    def start(self, words):
-        environment = {**os.environ, "TMPDIR": str(self.folder), "INFINICACHE_LOG": "error"}
+    def start(self, words, **variables):
+        environment = {**os.environ, **variables, "TMPDIR": str(self.folder), "INFINICACHE_LOG": "error"}
         process = spawn(words, stdout=subprocess.DEVNULL, cwd=self.folder, env=environment)
         self.started.append(process)
         return process
