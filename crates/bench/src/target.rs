@@ -99,10 +99,10 @@ impl Target {
     }
 
     /// Returns a target at `address` with the same protocol and database, and no login.
-    /// Returns `None` for S3 and HTTP, which a RESP address does not serve.
-    pub fn at(&self, address: SocketAddr) -> Option<Self> {
+    /// An S3 or HTTP target is returned unchanged.
+    pub fn at(&self, address: SocketAddr) -> Self {
         let address = Address::from(address);
-        Some(match self {
+        match self {
             Self::Redis(_) | Self::Replicated(..) | Self::Cluster(_) => self
                 .clone()
                 .map(|old| address.clone().with_database(old.database())),
@@ -110,8 +110,8 @@ impl Target {
                 let database = old.first().map_or(0, Address::database);
                 Self::Infinicache(vec![address.with_database(database)])
             }
-            Self::Http(_) => return None,
-        })
+            Self::Http(_) => self.clone(),
+        }
     }
 }
 

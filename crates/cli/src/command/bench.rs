@@ -186,13 +186,15 @@ impl Bench {
         } else {
             self.target.resolve_without_environment()?
         };
+        if !self.nodes.is_empty() && matches!(selected, Target::Http(_)) {
+            let message = format!("--nodes cannot be used with {selected}");
+            return Err(ExitReason::Invalid(message).into());
+        }
         let mut measured = Vec::new();
         for nodes in each_or_none(&self.nodes) {
             let cache = nodes.map(TemporaryCache::start).transpose()?;
             let target = match &cache {
-                Some(cache) => selected.at(cache.address()).ok_or_else(|| {
-                    ExitReason::Invalid(format!("--nodes cannot be used with {selected}"))
-                })?,
+                Some(cache) => selected.at(cache.address()),
                 None => selected.clone(),
             };
             let plan = self.plan(target, nodes);
