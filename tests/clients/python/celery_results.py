@@ -2,7 +2,7 @@
 
 import os
 
-from celery import Celery, chord, group
+from celery import Celery, group
 from celery.contrib.testing.worker import start_worker
 
 app = Celery(

@@ -109,7 +109,8 @@ def test_duckdb(events):
     for name, variable in ("KEY_ID", "AWS_ACCESS_KEY_ID"), ("SECRET", "AWS_SECRET_ACCESS_KEY"):
         statements = statements.replace(f"{name} 'any'", f"{name} '{os.environ[variable]}'")
     assert dict(database.execute(statements).fetchall()) == totals(events)
-    database.execute("COPY (FROM 's3://lake/events/*/*') TO 's3://scratch/duckdb' (FORMAT parquet, PARTITION_BY day)")
+    database.execute("CREATE VIEW events AS FROM 's3://lake/events/*/*.parquet'")
+    database.execute("COPY events TO 's3://scratch/duckdb' (FORMAT parquet, PARTITION_BY day)")
     assert_equal(database.sql("FROM 's3://scratch/duckdb/**/*.parquet'").to_arrow_table(), events)
     assert_equal(pq.read_table("s3://scratch/duckdb"), events)
 

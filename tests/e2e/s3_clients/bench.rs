@@ -43,7 +43,7 @@ async fn measures_s3_and_web_servers() {
     let both = format!("s3://scratch/a+b --versus {minio}/bucket --rounds 1 --keep");
     for flags in [
         "--size 0=1,100KiB=3 --keys 10 -n 40 -c 3 --prefix é&:",
-        "--size 11MiB --keys 1 -n 1 --mix set --part-size 5MiB --part-connections 2",
+        "--size 11MiB --keys 1 -n 1 --mix set --no-fill --part-size 5MiB --part-connections 2",
         // These read what the multipart upload stored.
         "--size 11MiB --keys 1 -n 1 --mix get --no-fill --read buffer",
         "--size 11MiB --keys 1 -n 9 --mix get --no-fill --range 3000001",

@@ -76,7 +76,7 @@ def start_nginx(processes, options):
         {"user root;" * (os.geteuid() == 0)} daemon off; worker_processes auto; pid nginx.pid; events {{}}
         http {{
             sendfile on; tcp_nopush on; access_log off; keepalive_requests 1000000000; {paths}
-            server {{ listen {LOCAL}:{port} reuseport; root www; dav_methods PUT; client_max_body_size 0; }}
+            server {{ listen {LOCAL}:{port} reuseport; root www; dav_methods PUT DELETE; client_max_body_size 0; }}
         }}
     """)
     processes.start([options.nginx, "-e", "stderr", "-p", folder, "-c", "nginx.conf"])
