@@ -103,6 +103,7 @@ impl Gateway {
             .current_dir(&self.files.0)
             .env_clear()
             .env("PATH", path)
+            .envs(env::vars_os().filter(|(name, _)| name == "PYTEST_ADDOPTS"))
             .envs([("HOME", &self.files.0), ("TMPDIR", &self.files.0)])
             .envs([("LANG", "C.UTF-8"), ("PYTHONDONTWRITEBYTECODE", "1")])
             .env("AWS_EC2_METADATA_DISABLED", "true")
