@@ -26,6 +26,8 @@ pub(crate) async fn run(
     match &mut command {
         ControlCommand::Open { key: name, .. }
         | ControlCommand::Locate { key: name, .. }
+        | ControlCommand::Revalidate { key: name }
+        | ControlCommand::Delete { key: name, .. }
         | ControlCommand::Page { key: name, .. }
         | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;

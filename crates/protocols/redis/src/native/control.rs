@@ -68,6 +68,10 @@ pub(crate) async fn run(
             let committing = keyspace.commit_write(write, size, &terms, attributes.as_ref());
             document(&committing.await?)
         }
+        ControlCommand::Delete { key, version } => {
+            let is_deleted = keyspace.delete_version(&key, version).await?;
+            Ok(BytesFrame::Integer(is_deleted.into()))
+        }
         ControlCommand::Abort { write } => {
             keyspace.abort_write(write);
             ok()
@@ -87,10 +91,19 @@ pub(crate) async fn run(
         ControlCommand::Fetch { key, request } => {
             document(&keyspace.fetch_page(owned, &key, &request).await?)
         }
+        ControlCommand::Revalidate { key } => {
+            keyspace.revalidate(&key).await?;
+            ok()
+        }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
-        ControlCommand::Keys(request) => Ok(BytesFrame::BulkString(
-            keyspace.list_keys(&request).await?.encode(),
-        )),
+        ControlCommand::Keys { request, cached } => {
+            let page = if cached {
+                keyspace.list_catalog(&request).await
+            } else {
+                keyspace.list_keys(&request).await?
+            };
+            Ok(BytesFrame::BulkString(page.encode()))
+        }
         ControlCommand::Release { lease } => {
             keyspace.release_lease(lease);
             ok()
