@@ -43,3 +43,8 @@ fn failures() {
 fn features() {
     run("test_features");
 }
+
+#[test]
+fn fetching() {
+    run("test_fetching");
+}

@@ -142,6 +142,7 @@ impl Answers {
         let older = match result {
             Some(_) => older.await,
             None => tokio::select! {
+                biased;
                 Ok(answer) = asking.clone() => return Ok(answer),
                 older = older => older,
             },
