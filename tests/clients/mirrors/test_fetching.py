@@ -38,6 +38,14 @@ class Fetching(Case):
     def get(self, target=TARGET, headers={}, url=None):
         self.assert_same(fetch(url or self.cache.url, target, headers).body, self.content)
 
+    def corrupt(self):
+        """Changes a byte of each page at the hub, but not the file's hash. Returns the file."""
+        file = self.repository.commits[self.repository.refs["main"]][WEIGHTS]
+        etag, content = file.etag, bytearray(self.content)
+        content[::MIB] = bytes(it ^ 1 for it in content[::MIB])
+        file.content, file.etag = bytes(content), etag
+        return file
+
     @repeat_after_stall
     def test_a_host_that_ignores_ranges_sends_a_file_once(self):
         def answer(request):
@@ -106,13 +114,29 @@ class Fetching(Case):
             first.result()
 
     def test_a_hubs_client_fails_on_a_corrupt_file_until_it_is_repaired(self):
-        file = self.repository.commits[self.repository.refs["main"]][WEIGHTS]
-        file.content = bytes([self.content[0] ^ 1]) + self.content[1:]
+        file = self.corrupt()
         self.mirror()
         with self.assertRaisesRegex(OSError, "does not match its digest"):
             self.download("acme/model", WEIGHTS)
         file.content = self.content
         self.assert_same(self.download("acme/model", WEIGHTS), self.content)
+
+    def test_a_verified_file_is_checked_again_after_an_eviction(self):
+        cache = self.start(*mirror_of("huggingface", self.hub), pool="--nodes 3 --data 2 --parity 1 --memory 32MiB")
+        cache.wake().warm("hf://acme/model")
+        self.corrupt()
+        numbers, keys = itertools.count(), itertools.count()
+
+        def is_cut():
+            # More with each attempt, because each read makes the pages recently used.
+            for _ in range(next(numbers) * 8):
+                cache.redis(b"*3\r\n$3\r\nSET\r\n$8\r\n%08d\r\n$%d\r\n%s" % (next(keys), MIB, bytes(MIB)))
+            body = fetch(cache.url, TARGET).body
+            self.assertTrue(len(body) < len(self.content) or body == self.content)
+            return len(body) < len(self.content)
+
+        until(is_cut, "a page is evicted and fetched again")
+        self.assertIn("mirror_digest_mismatch", cache.logged())
 
     def test_public_repositories_share_a_verified_file(self):
         self.hub.add("acme/copy", self.files)
