@@ -171,7 +171,11 @@ impl Gateway {
             });
         };
         if options.s3.is_enabled() {
-            let s3 = infinicache_s3::Gateway::new(&options.s3, store.clone(), context.policies.clone().map(|it| it as _))?;
+            let s3 = infinicache_s3::Gateway::new(
+                &options.s3,
+                store.clone(),
+                context.policies.clone().map(|it| it as _),
+            )?;
             tasks.push(s3.clone().follow_keys().boxed());
             add("s3", &mut registry, ports.s3, s3);
         }

@@ -68,11 +68,14 @@ impl Authenticator {
         let is_open = match *last {
             Some((is_open, at)) if called < at + OPEN_CHECK_INTERVAL => is_open,
             // The requests that waited for a failed check must not each repeat it in turn.
-            None if clock::now() > called + OPEN_CHECK_INTERVAL => return Err(S3Error::UNAVAILABLE),
+            None if clock::now() > called + OPEN_CHECK_INTERVAL => {
+                return Err(S3Error::UNAVAILABLE);
+            }
             _ => {
                 let (asked, _) = (clock::now(), last.take());
                 let is_open = store.connect().await?.allows_anonymous().await?;
-                last.insert((is_open, asked.max(clock::now() - OPEN_CHECK_INTERVAL / 2))).0
+                last.insert((is_open, asked.max(clock::now() - OPEN_CHECK_INTERVAL / 2)))
+                    .0
             }
         };
         Ok(if is_open {
@@ -128,7 +131,9 @@ fn add_query_headers(headers: &mut HeaderMap, query: &Query) -> Result<()> {
             let header = name.zip(HeaderValue::from_bytes(value.as_bytes()).ok());
             let invalid = S3Error::INVALID_ARGUMENT.because("A parameter is not a valid header");
             let (name, value) = header.ok_or(invalid)?;
-            headers.try_insert(name, value).map_err(|_| S3Error::INVALID_ARGUMENT)?;
+            headers
+                .try_insert(name, value)
+                .map_err(|_| S3Error::INVALID_ARGUMENT)?;
         }
     }
     Ok(())

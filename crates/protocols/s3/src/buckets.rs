@@ -143,7 +143,10 @@ impl Buckets {
                 let name = String::from_utf8_lossy(&entry.key[CREATED.len()..]);
                 all.insert(name.into_owned(), metadata::modified(None, entry.version));
             }
-            request = page.next.map(|after| ListRequest { after: Some(after), ..current });
+            request = page.next.map(|after| ListRequest {
+                after: Some(after),
+                ..current
+            });
         }
         Ok(all)
     }

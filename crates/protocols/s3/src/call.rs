@@ -57,7 +57,9 @@ impl Services {
     pub(crate) fn authorize(&self, identity: &Identity, access: Access, name: &str) -> Result<()> {
         let message = match identity {
             _ if identity.may(access, name, self.buckets.is_public(name)) => return Ok(()),
-            Identity::Anonymous => "Access denied: the request must be signed with a key from --s3-keys-file",
+            Identity::Anonymous => {
+                "Access denied: the request must be signed with a key from --s3-keys-file"
+            }
             _ if access == Access::Read => "Access denied: the key may not read this bucket",
             _ => "Access denied: the key may not write to this bucket",
         };
@@ -65,14 +67,24 @@ impl Services {
     }
 
     /// Returns the bucket `name`, if `identity` has `access` to it.
-    pub(crate) async fn bucket(&self, identity: &Identity, access: Access, name: &str) -> Result<Arc<Bucket>> {
+    pub(crate) async fn bucket(
+        &self,
+        identity: &Identity,
+        access: Access,
+        name: &str,
+    ) -> Result<Arc<Bucket>> {
         self.authorize(identity, access, name)?;
         let missing = || S3Error::NO_SUCH_BUCKET.with_detail("BucketName", name);
         self.buckets.find(name).await?.ok_or_else(missing)
     }
 
     /// Returns an object of `bucket`, of which the caller expects to read `expected`.
-    pub(crate) async fn find(&self, bucket: &Bucket, key: &str, expected: Range<u64>) -> Result<Option<Object>> {
+    pub(crate) async fn find(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        expected: Range<u64>,
+    ) -> Result<Option<Object>> {
         let _turn = bucket.turn().await?;
         Ok(self.objects.find(&bucket.stored_key(key), expected).await?)
     }
@@ -113,7 +125,9 @@ impl Call {
 
     /// Returns the request's object, if it exists.
     pub(crate) async fn find(&self, expected: Range<u64>) -> Result<Option<Object>> {
-        self.services.find(&self.bucket, &self.target.key, expected).await
+        self.services
+            .find(&self.bucket, &self.target.key, expected)
+            .await
     }
 
     pub(crate) fn payload(&self, body: ByteStream) -> Result<Payload> {
@@ -121,12 +135,20 @@ impl Call {
     }
 
     /// Reads a document, and passes it to `parse` while its memory is reserved.
-    pub(crate) async fn document<T>(&self, payload: Payload, parse: impl FnOnce(Bytes) -> Result<T>) -> Result<T> {
+    pub(crate) async fn document<T>(
+        &self,
+        payload: Payload,
+        parse: impl FnOnce(Bytes) -> Result<T>,
+    ) -> Result<T> {
         let limit = payload.length.unwrap_or(MAX_DOCUMENT_BYTES.into());
         let Ok(limit @ ..=MAX_DOCUMENT_BYTES) = u32::try_from(limit) else {
             return Err(S3Error::MESSAGE_TOO_LONG);
         };
-        let permits = if limit > SMALL_DOCUMENT_BYTES { limit } else { 0 };
+        let permits = if limit > SMALL_DOCUMENT_BYTES {
+            limit
+        } else {
+            0
+        };
         let _memory = acquire(&self.services.documents, permits, Duration::from_secs(30)).await?;
         let (mut stream, mut bytes) = (payload.verified(0).stream, Vec::new());
         while let Some(piece) = stream.try_next().await? {
@@ -139,7 +161,11 @@ impl Call {
     }
 }
 
-async fn acquire(semaphore: &Semaphore, permits: u32, timeout: Duration) -> Result<SemaphorePermit<'_>> {
+async fn acquire(
+    semaphore: &Semaphore,
+    permits: u32,
+    timeout: Duration,
+) -> Result<SemaphorePermit<'_>> {
     let permit = clock::within(timeout, semaphore.acquire_many(permits)).await;
     permit.and_then(Result::ok).ok_or(S3Error::SLOW_DOWN)
 }

@@ -139,7 +139,9 @@ impl From<Error> for S3Error {
 impl From<ReadFailure> for S3Error {
     fn from(failure: ReadFailure) -> Self {
         match failure {
-            ReadFailure::Replaced => Self::UNAVAILABLE.because("The object changed while it was read"),
+            ReadFailure::Replaced => {
+                Self::UNAVAILABLE.because("The object changed while it was read")
+            }
             ReadFailure::Failed(error) => error.into(),
         }
     }

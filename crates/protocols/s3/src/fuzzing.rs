@@ -27,7 +27,10 @@ pub fn check_request(bytes: &[u8]) {
     let head = String::from_utf8_lossy(head);
     let _ = (keys::parse(&head), head.parse::<BucketSpec>());
     let mut lines = head.lines();
-    let (method, uri) = lines.next().and_then(|it| it.split_once(' ')).unwrap_or_default();
+    let (method, uri) = lines
+        .next()
+        .and_then(|it| it.split_once(' '))
+        .unwrap_or_default();
     let request = http::Request::builder().method(method).uri(uri);
     let headers = lines.filter_map(|it| it.split_once(": ")).take(256);
     let request = headers.fold(request, |it, (name, value)| it.header(name, value));
@@ -39,19 +42,39 @@ pub fn check_request(bytes: &[u8]) {
     };
     let keys = KeyFile::of_text("id unguessable *:write");
     let identity = auth::verify(&keys, &mut request, &target, 1_369_353_600);
-    assert!(!matches!(identity, Ok(Identity::Key(..) | Identity::Unrestricted)));
+    assert!(!matches!(
+        identity,
+        Ok(Identity::Key(..) | Identity::Unrestricted)
+    ));
 
     let headers = &request.headers;
-    let _ = (Operation::of(&request.method, &target, headers), Metadata::of(headers));
-    let _ = headers.get(COPY_SOURCE).map(|it| Target::of_copy_source(it.as_bytes()));
-    let _ = (ByteRange::of(headers), Conditions::of(headers, "").evaluate("\"a\"", 0));
+    let _ = (
+        Operation::of(&request.method, &target, headers),
+        Metadata::of(headers),
+    );
+    let _ = headers
+        .get(COPY_SOURCE)
+        .map(|it| Target::of_copy_source(it.as_bytes()));
+    let _ = (
+        ByteRange::of(headers),
+        Conditions::of(headers, "").evaluate("\"a\"", 0),
+    );
     let _ = Document::parse(body, "Delete", "Object", 1000);
 
     let decode = |step: usize| {
         let pieces: Vec<_> = body.chunks(step).map(Bytes::copy_from_slice).collect();
-        let payload = Payload::new(headers, &Identity::Anonymous, stream::iter(pieces).map(Ok).boxed());
+        let payload = Payload::new(
+            headers,
+            &Identity::Anonymous,
+            stream::iter(pieces).map(Ok).boxed(),
+        );
         let content = payload.ok()?.verified(64);
-        let decoded = content.stream.map_ok(Vec::from).try_concat().now_or_never()?.ok()?;
+        let decoded = content
+            .stream
+            .map_ok(Vec::from)
+            .try_concat()
+            .now_or_never()?
+            .ok()?;
         assert!(content.length.is_none_or(|it| it == decoded.len() as u64));
         Some((decoded, content.digests.get().unwrap().etag))
     };

@@ -57,7 +57,11 @@ impl Gateway {
         let hidden = store.with_leader(store.leader().hidden(HiddenDatabase::Uploads));
         let buckets = Buckets::new(options, origins, hidden.clone())?;
         let budget = store.leader().budget().capacity();
-        let domains = options.s3_domains.iter().map(String::as_str).chain(["localhost"]);
+        let domains = options
+            .s3_domains
+            .iter()
+            .map(String::as_str)
+            .chain(["localhost"]);
         let domains = domains.filter_map(|it| it.trim().trim_matches(['*', '.']).split(':').next());
         Ok(Arc::new(Self {
             authenticator,
@@ -78,13 +82,21 @@ impl Gateway {
     async fn answer(&self, request: Request) -> Result<Response> {
         let ((mut request, body), services) = (request.into_parts(), &self.services);
         let target = Target::of(&request, &self.domains)?;
-        let identifying = self.authenticator.identify(&services.objects, &mut request, &target);
+        let identifying = self
+            .authenticator
+            .identify(&services.objects, &mut request, &target);
         let identity = identifying.await?;
         let operation = Operation::of(&request.method, &target, &request.headers)?;
         let name = &target.bucket;
         let bucket = match operation {
-            Operation::ListBuckets => return bucket::list(services, &identity, &target.query).boxed().await,
-            Operation::CreateBucket => return bucket::create(services, &identity, name).boxed().await,
+            Operation::ListBuckets => {
+                return bucket::list(services, &identity, &target.query)
+                    .boxed()
+                    .await;
+            }
+            Operation::CreateBucket => {
+                return bucket::create(services, &identity, name).boxed().await;
+            }
             _ => services.bucket(&identity, operation.access(), name).await?,
         };
         let call = Call {

@@ -38,7 +38,10 @@ impl Metadata {
     pub(crate) fn of(headers: &HeaderMap) -> Result<Self> {
         let mut metadata = Self::default();
         for name in headers.keys().filter(|it| is_stored(it.as_str())) {
-            let values = headers.get_all(name).iter().map(|it| str::from_utf8(it.as_bytes()));
+            let values = headers
+                .get_all(name)
+                .iter()
+                .map(|it| str::from_utf8(it.as_bytes()));
             let values = values.collect::<Result<Vec<_>, _>>();
             let invalid = |_| S3Error::INVALID_ARGUMENT.because(format!("{name} must be UTF-8"));
             let mut value = values.map_err(invalid)?.join(",");
@@ -52,10 +55,14 @@ impl Metadata {
             }
             metadata.add(name.as_str(), value);
         }
-        let sizes = metadata.iter().map(|(name, value)| (name, name.len() + value.len()));
+        let sizes = metadata
+            .iter()
+            .map(|(name, value)| (name, name.len() + value.len()));
         let (mut user, mut all) = (0, 0);
         for (name, size) in sizes {
-            user += name.strip_prefix(USER_PREFIX).map_or(0, |_| size - USER_PREFIX.len());
+            user += name
+                .strip_prefix(USER_PREFIX)
+                .map_or(0, |_| size - USER_PREFIX.len());
             all += size + 3;
         }
         if user > MAX_USER_BYTES || all > MAX_HEADER_BYTES || metadata.to_attributes().is_err() {
@@ -67,7 +74,11 @@ impl Metadata {
     /// Returns the stored headers among a value's attributes.
     pub(crate) fn stored(attributes: Option<&Attributes>) -> Self {
         let pairs = stored_headers(attributes);
-        Self(pairs.map(|(name, value)| (name.into(), value.into())).collect())
+        Self(
+            pairs
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        )
     }
 
     pub(crate) fn add(&mut self, name: &str, value: impl Into<String>) {
@@ -86,7 +97,8 @@ impl Metadata {
     }
 
     pub(crate) fn to_attributes(&self) -> Result<Attributes> {
-        Attributes::new(self.iter()).map_err(|it| S3Error::METADATA_TOO_LARGE.because(it.to_string()))
+        Attributes::new(self.iter())
+            .map_err(|it| S3Error::METADATA_TOO_LARGE.because(it.to_string()))
     }
 }
 
@@ -95,7 +107,9 @@ fn is_stored(name: &str) -> bool {
 }
 
 /// Returns the attributes that are sent as headers.
-pub(crate) fn stored_headers(attributes: Option<&Attributes>) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn stored_headers(
+    attributes: Option<&Attributes>,
+) -> impl Iterator<Item = (&str, &str)> {
     let pairs = attributes.into_iter().flat_map(Attributes::iter);
     pairs.filter(|(name, _)| is_stored(name))
 }

@@ -69,9 +69,13 @@ impl Payload {
                 });
             }
         };
-        let length = text("x-amz-decoded-content-length").map(str::parse).transpose();
+        let length = text("x-amz-decoded-content-length")
+            .map(str::parse)
+            .transpose();
         let length = length.map_err(|_| S3Error::MISSING_LENGTH)?;
-        let trailer = text("x-amz-trailer").map(Algorithm::of_header).transpose()?;
+        let trailer = text("x-amz-trailer")
+            .map(Algorithm::of_header)
+            .transpose()?;
         if trailer.is_some() && (!has_trailer || expected.checksum.is_some()) {
             return Err(S3Error::MALFORMED_TRAILER);
         }

@@ -54,10 +54,12 @@ pub(crate) async fn eventually(
     }
     let rest = stream::unfold(Some(operation), async |operation| {
         let mut operation = operation?;
-        Some(match time::timeout(KEEP_ALIVE_INTERVAL, &mut operation).await {
-            Ok(result) => (result.unwrap_or_else(|it| it.to_xml().finish()), None),
-            Err(_) => (" ".into(), Some(operation)),
-        })
+        Some(
+            match time::timeout(KEEP_ALIVE_INTERVAL, &mut operation).await {
+                Ok(result) => (result.unwrap_or_else(|it| it.to_xml().finish()), None),
+                Err(_) => (" ".into(), Some(operation)),
+            },
+        )
     });
     let pieces = stream::iter([DECLARATION.to_owned()]).chain(rest);
     let pieces = pieces.map(|text| Ok(Bytes::from(text)));

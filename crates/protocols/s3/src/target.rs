@@ -100,7 +100,10 @@ fn bucket_in_host(host: &str, domains: &[String]) -> Option<String> {
         let rest = name.strip_suffix(domain)?;
         rest.strip_suffix('.').or(rest.is_empty().then_some(""))
     };
-    let bucket = domains.iter().filter_map(before).min_by_key(|it| it.len())?;
+    let bucket = domains
+        .iter()
+        .filter_map(before)
+        .min_by_key(|it| it.len())?;
     (!bucket.is_empty()).then(|| bucket.to_owned())
 }
 

@@ -28,7 +28,13 @@ use crate::{
 };
 
 /// The parameters of a request that the origin gets.
-const PARAMETERS: [&str; 5] = ["max-parts", "part-number-marker", "partNumber", "uploadId", "uploads"];
+const PARAMETERS: [&str; 5] = [
+    "max-parts",
+    "part-number-marker",
+    "partNumber",
+    "uploadId",
+    "uploads",
+];
 
 type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
 
@@ -45,7 +51,11 @@ impl OriginKey {
     /// Returns the origin of a stored key or prefix, if it has one.
     pub(crate) fn of(call: &Call, stored_key: Bytes) -> Option<Self> {
         let (origin, name) = call.services.buckets.origin(&stored_key)?;
-        Some(Self { origin, name, stored_key })
+        Some(Self {
+            origin,
+            name,
+            stored_key,
+        })
     }
 
     /// Returns the name of another stored key, if that has the same origin.
@@ -66,13 +76,19 @@ pub(crate) struct Through {
 
 impl Through {
     pub(crate) fn new(call: &Call, key: OriginKey) -> Self {
-        let query = call.target.query.iter().filter(|it| PARAMETERS.contains(&it.0));
+        let query = call
+            .target
+            .query
+            .iter()
+            .filter(|it| PARAMETERS.contains(&it.0));
         Self {
             key,
             store: call.services.objects.clone(),
             request: ForwardRequest {
                 method: call.request.method.clone(),
-                query: query.map(|(name, value)| (name.into(), value.into())).collect(),
+                query: query
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .collect(),
                 headers: call.request.headers.clone(),
                 ..ForwardRequest::default()
             },
@@ -94,13 +110,24 @@ impl Through {
     /// Sends the bytes of a copy as PutObject or UploadPart, and returns their ETag.
     pub(crate) async fn put_as(mut self, content: Content, metadata: &Metadata) -> Result<String> {
         let mut headers = HeaderMap::new();
-        for name in [header::IF_MATCH, header::IF_NONE_MATCH, HeaderName::from_static("x-amz-storage-class")] {
+        for name in [
+            header::IF_MATCH,
+            header::IF_NONE_MATCH,
+            HeaderName::from_static("x-amz-storage-class"),
+        ] {
             headers.extend(self.request.headers.remove(&name).map(|it| (name, it)));
         }
-        headers.extend(metadata.iter().filter_map(|(name, value)| to_header(name, value)));
+        headers.extend(
+            metadata
+                .iter()
+                .filter_map(|(name, value)| to_header(name, value)),
+        );
         self.request.headers = headers;
         let response = self.put(content).await?;
-        let etag = response.headers().get(header::ETAG).and_then(|it| it.to_str().ok());
+        let etag = response
+            .headers()
+            .get(header::ETAG)
+            .and_then(|it| it.to_str().ok());
         Ok(etag.unwrap_or_default().to_owned())
     }
 
@@ -120,23 +147,41 @@ impl Through {
 
     /// Writes a file, and returns its ETag.
     pub(crate) async fn put_file(self, content: Content) -> Result<String> {
-        let text = |name| self.request.headers.get(name).map(|it| it.to_str().unwrap_or_default());
+        let text = |name| {
+            self.request
+                .headers
+                .get(name)
+                .map(|it| it.to_str().unwrap_or_default())
+        };
         let condition = match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
             (None, None) => WriteCondition::Always,
             (Some(etag), None) => WriteCondition::IfMatch(etag.into()),
             (None, Some("*")) => WriteCondition::IfAbsent,
-            _ => return Err(S3Error::NOT_IMPLEMENTED.because("If-None-Match must be *, without If-Match")),
+            _ => {
+                return Err(
+                    S3Error::NOT_IMPLEMENTED.because("If-None-Match must be *, without If-Match")
+                );
+            }
         };
         let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
         let OriginKey { origin, name, .. } = self.key.clone();
-        let writing = async move { Ok(origin.put(&name, condition, length, frames(content)).await?) };
-        Ok(self.invalidating(writing.boxed()).await?.etag.unwrap_or_default())
+        let writing = async move {
+            Ok(origin
+                .put(&name, condition, length, frames(content))
+                .await?)
+        };
+        Ok(self
+            .invalidating(writing.boxed())
+            .await?
+            .etag
+            .unwrap_or_default())
     }
 
     /// Deletes the key, unless it has another ETag than `if_match`.
     pub(crate) async fn delete(mut self, if_match: Option<&str>) -> Result<()> {
         if self.key.origin.supports_forwarding() {
-            let condition = if_match.map(|it| to_header("if-match", it).ok_or(S3Error::INVALID_ARGUMENT));
+            let condition =
+                if_match.map(|it| to_header("if-match", it).ok_or(S3Error::INVALID_ARGUMENT));
             self.request = ForwardRequest {
                 method: Method::DELETE,
                 headers: condition.transpose()?.into_iter().collect(),
@@ -144,7 +189,9 @@ impl Through {
             };
             return self.send().await.map(drop);
         }
-        let condition = if_match.map_or(WriteCondition::Always, |it| WriteCondition::IfMatch(it.into()));
+        let condition = if_match.map_or(WriteCondition::Always, |it| {
+            WriteCondition::IfMatch(it.into())
+        });
         let OriginKey { origin, name, .. } = self.key.clone();
         let deleting = async move { Ok(origin.delete(&name, condition).await?) };
         self.invalidating(deleting.boxed()).await
@@ -170,7 +217,8 @@ impl Through {
         let has = |name| request.query.iter().any(|it| it.0 == name);
         let is_completion = request.method == Method::POST && has("uploadId");
         let changes_object = is_completion || !has("uploadId") && !has("uploads");
-        let sending = async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
+        let sending =
+            async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
         let response = if changes_object {
             self.invalidating(sending).await?
         } else {
@@ -184,7 +232,11 @@ impl Through {
         }
         let (bucket, key) = &self.names;
         let mut root = root.to_owned();
-        for (name, text) in [("Bucket", bucket), ("Key", key), ("Location", &format!("/{bucket}/{key}"))] {
+        for (name, text) in [
+            ("Bucket", bucket),
+            ("Key", key),
+            ("Location", &format!("/{bucket}/{key}")),
+        ] {
             replace_text(&mut root, name, text);
         }
         Ok(http::Response::from_parts(head, root))
@@ -196,16 +248,20 @@ impl Through {
         let message = xml::text(document, "Message").unwrap_or_default();
         match status.as_u16() {
             200 => S3Error::of_origin(StatusCode::INTERNAL_SERVER_ERROR, code, &message),
-            412 if self.request.headers.contains_key(header::IF_NONE_MATCH) => S3Error::condition("If-None-Match"),
-            ..400 | 401 | 403 => {
-                S3Error::ACCESS_DENIED.because(format!("The origin refused the cache: {status}, {code}"))
+            412 if self.request.headers.contains_key(header::IF_NONE_MATCH) => {
+                S3Error::condition("If-None-Match")
             }
+            ..=399 | 401 | 403 => S3Error::ACCESS_DENIED
+                .because(format!("The origin refused the cache: {status}, {code}")),
             _ => S3Error::of_origin(status, code, &message),
         }
     }
 
     /// Runs `write` between two invalidations of the key, also if the client disconnects.
-    async fn invalidating<T: Send + 'static>(&self, write: BoxFuture<'static, Result<T>>) -> Result<T> {
+    async fn invalidating<T: Send + 'static>(
+        &self,
+        write: BoxFuture<'static, Result<T>>,
+    ) -> Result<T> {
         let (store, key) = (self.store.clone(), self.key.stored_key.clone());
         let writing = task::spawn(async move {
             let leader = store.connect().await?;
@@ -220,18 +276,26 @@ impl Through {
 
 /// Returns the bytes of `content`, followed by their checksum as a trailer.
 fn frames(content: Content) -> Frames {
-    fn trailer(content: crate::payload::digest::PendingDigests) -> impl Stream<Item = io::Result<Frame<Bytes>>> {
+    fn trailer(
+        content: crate::payload::digest::PendingDigests,
+    ) -> impl Stream<Item = io::Result<Frame<Bytes>>> {
         stream::once(async move {
             let checksum = content.get()?.checksum;
             let header = checksum.and_then(|it| to_header(&it.algorithm.header(), &it.value));
             Ok(Frame::trailers(header.into_iter().collect()))
         })
     }
-    content.stream.map_ok(Frame::data).chain(trailer(content.digests)).boxed()
+    content
+        .stream
+        .map_ok(Frame::data)
+        .chain(trailer(content.digests))
+        .boxed()
 }
 
 fn to_header(name: &str, value: &str) -> Option<(HeaderName, HeaderValue)> {
-    name.parse().ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok())
+    name.parse()
+        .ok()
+        .zip(HeaderValue::from_bytes(value.as_bytes()).ok())
 }
 
 /// Replaces the content of the first element called `name`.

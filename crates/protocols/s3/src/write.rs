@@ -30,11 +30,16 @@ impl Destination {
     }
 
     pub(crate) fn of_key(call: &Call, key: &str) -> Result<Self> {
-        match (OriginKey::of(call, call.bucket.stored_key(key)), call.bucket.writes_through) {
+        match (
+            OriginKey::of(call, call.bucket.stored_key(key)),
+            call.bucket.writes_through,
+        ) {
             (None, false) => Ok(Self::Cache),
             (Some(key), true) if key.origin.supports_forwarding() => Ok(Self::Bucket(key)),
             (Some(key), true) => Ok(Self::Directory(key)),
-            (None, true) => Err(S3Error::ACCESS_DENIED.because("The key has no origin to write to")),
+            (None, true) => {
+                Err(S3Error::ACCESS_DENIED.because("The key has no origin to write to"))
+            }
             (Some(_), false) => Err(S3Error::ACCESS_DENIED.because(
                 "The bucket is a read-only view of an origin: add write=through to its --bucket",
             )),
@@ -53,7 +58,8 @@ impl Stored {
     /// Returns the result of a copy.
     pub(crate) fn to_xml(&self, root: &'static str) -> Xml {
         let mut xml = Xml::new(root);
-        xml.time("LastModified", self.modified).text("ETag", &self.digests.etag);
+        xml.time("LastModified", self.modified)
+            .text("ETag", &self.digests.etag);
         if let Some(checksum) = &self.digests.checksum {
             xml.text(&checksum.algorithm.element(), &checksum.value);
         }
@@ -92,7 +98,8 @@ pub(crate) async fn object(
     let etag = match destination {
         Destination::Cache => {
             let (store, terms) = (&call.services.objects, terms(call).await?);
-            let stored = value(store, &call.stored_key(), content, metadata, finish, &terms);
+            let key = call.stored_key();
+            let stored = value(store, &key, content, metadata, finish, &terms);
             return stored.await?.ok_or_else(|| condition_failed(call));
         }
         Destination::Bucket(key) => Through::new(call, key).put_as(content, &metadata).await?,
@@ -152,7 +159,11 @@ async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
 /// has changed by then.
 async fn terms(call: &Call) -> Result<WriteOptions> {
     let mut terms = WriteOptions::default();
-    let Conditions { if_match, if_none_match, .. } = Conditions::of(&call.request.headers, "");
+    let Conditions {
+        if_match,
+        if_none_match,
+        ..
+    } = Conditions::of(&call.request.headers, "");
     if if_match.or(if_none_match).is_none() {
         return Ok(terms);
     }
@@ -174,5 +185,8 @@ async fn terms(call: &Call) -> Result<WriteOptions> {
 }
 
 fn condition_failed(call: &Call) -> S3Error {
-    S3Error::condition(call.header("if-match").map_or("If-None-Match", |_| "If-Match"))
+    S3Error::condition(
+        call.header("if-match")
+            .map_or("If-None-Match", |_| "If-Match"),
+    )
 }

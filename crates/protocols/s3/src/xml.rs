@@ -57,7 +57,8 @@ impl Xml {
     /// Adds an element that names the only owner there is.
     pub(crate) fn owner(&mut self, name: &str) -> &mut Self {
         self.element(name, |xml| {
-            xml.text("ID", "infinicache").text("DisplayName", "infinicache");
+            xml.text("ID", "infinicache")
+                .text("DisplayName", "infinicache");
         })
     }
 

@@ -50,7 +50,10 @@ pub(crate) struct Signer {
 impl Signer {
     pub(crate) fn new(secret: &str, time: &str, scope: &str) -> Self {
         let mut parts = scope.split('/');
-        let first = hmac(format!("AWS4{secret}").as_bytes(), parts.next().unwrap_or_default());
+        let first = hmac(
+            format!("AWS4{secret}").as_bytes(),
+            parts.next().unwrap_or_default(),
+        );
         Self {
             key: parts.fold(first, |key, part| hmac(&key, part)),
             context: format!("{time}\n{scope}\n"),
@@ -61,7 +64,11 @@ impl Signer {
     /// Checks the next signature. `suffix` follows the algorithm's name, and `hashes` are the last
     /// lines of the text to sign.
     pub(crate) fn verify(&mut self, suffix: &str, hashes: &str, signature: &str) -> Result<()> {
-        let Self { key, context, previous } = self;
+        let Self {
+            key,
+            context,
+            previous,
+        } = self;
         let text = format!("AWS4-HMAC-SHA256{suffix}\n{context}{previous}{hashes}");
         let expected = hex(&hmac(key, &text));
         check_signature(&expected, signature)?;

@@ -26,10 +26,13 @@ const SIGNED: [(&str, &str); 4] = [
 fn check(method: &str, uri: &str, headers: &[(&str, &str)], now: u64) -> String {
     let request = http::Request::builder().method(method).uri(uri);
     let request = request.header("host", "examplebucket.s3.amazonaws.com");
-    let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
+    let request = headers
+        .iter()
+        .fold(request, |it, (name, value)| it.header(*name, *value));
     let (mut request, ()) = request.body(()).unwrap().into_parts();
     let target = Target::of(&request, &["s3.amazonaws.com".into()]).unwrap();
-    let keys = KeyFile::of_text("AKIAIOSFODNN7EXAMPLE wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY *:read");
+    let keys =
+        KeyFile::of_text("AKIAIOSFODNN7EXAMPLE wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY *:read");
     match verify(&keys, &mut request, &target, now) {
         Ok(identity) => matches!(identity, Identity::Key(..)).to_string(),
         Err(error) => error.code.into(),
@@ -40,7 +43,10 @@ fn check(method: &str, uri: &str, headers: &[(&str, &str)], now: u64) -> String 
 fn signed_header_covers_the_request_and_its_time() {
     assert_eq!(check("GET", "/test.txt", &SIGNED, NOW + 900), "true");
     assert_eq!(check("GET", "/test.txt", &SIGNED[..3], NOW), "false");
-    assert_eq!(check("GET", "/test.txt", &SIGNED, NOW + 901), "RequestTimeTooSkewed");
+    assert_eq!(
+        check("GET", "/test.txt", &SIGNED, NOW + 901),
+        "RequestTimeTooSkewed"
+    );
     for (method, uri, headers) in [
         ("PUT", "/test.txt", &SIGNED[..]),
         ("GET", "/other.txt", &SIGNED),

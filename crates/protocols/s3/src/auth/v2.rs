@@ -38,7 +38,9 @@ pub(super) fn verify(
 ) -> Result<Identity> {
     let header = |name| request.headers.get(name).and_then(|it| it.to_str().ok());
     let (id, signature, time) = if let Some(authorization) = authorization {
-        let fields = authorization.strip_prefix("AWS ").and_then(|it| it.split_once(':'));
+        let fields = authorization
+            .strip_prefix("AWS ")
+            .and_then(|it| it.split_once(':'));
         let malformed = S3Error::INVALID_ARGUMENT.because("Authorization must be AWS ID:SIGNATURE");
         let (id, signature) = fields.ok_or(malformed)?;
         let time = header("x-amz-date").or(header("date")).unwrap_or_default();
@@ -57,7 +59,10 @@ pub(super) fn verify(
         let mac = Hmac::<Sha1>::new_from_slice(key.secret.as_bytes());
         let mac = mac.expect("a key may have any length");
         let mac = mac.chain_update(text_to_sign(request, target, time, path));
-        check_signature(&BASE64_STANDARD.encode(mac.finalize().into_bytes()), signature)
+        check_signature(
+            &BASE64_STANDARD.encode(mac.finalize().into_bytes()),
+            signature,
+        )
     };
     // Clients differ in whether the path of a bucket ends with a slash.
     match request.uri.path() {
@@ -73,14 +78,26 @@ fn text_to_sign(request: &Parts, target: &Target, time: &str, path: &str) -> Vec
     let headers = &request.headers;
     let values = |name: &str| {
         let values = headers.get_all(name).iter().map(HeaderValue::as_bytes);
-        values.map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b',')
+        values
+            .map(<[u8]>::trim_ascii)
+            .collect::<Vec<_>>()
+            .join(&b',')
     };
     let method = request.method.as_str();
-    let mut lines = vec![method.into(), values("content-md5"), values("content-type"), time.into()];
+    let mut lines = vec![
+        method.into(),
+        values("content-md5"),
+        values("content-type"),
+        time.into(),
+    ];
     let mut names: Vec<_> = headers.keys().map(|it| it.as_str()).collect();
     names.retain(|it| it.starts_with("x-amz-"));
     names.sort_unstable();
-    lines.extend(names.iter().map(|it| [it.as_bytes(), b":", &values(it)].concat()));
+    lines.extend(
+        names
+            .iter()
+            .map(|it| [it.as_bytes(), b":", &values(it)].concat()),
+    );
 
     let mut resource = if target.is_virtual_hosted {
         format!("/{}{path}", target.bucket)

@@ -68,7 +68,8 @@ impl<'a> Claim<'a> {
     pub(super) fn of_url(query: &'a Query, now: u64) -> Result<Self> {
         let field = |name| query.get(name).ok_or(S3Error::MALFORMED_AUTHORIZATION);
         let time = field("X-Amz-Date")?;
-        let signed_at = parse_time(time).filter(|_| query.get("X-Amz-Algorithm") == Some(ALGORITHM));
+        let signed_at =
+            parse_time(time).filter(|_| query.get("X-Amz-Algorithm") == Some(ALGORITHM));
         let signed_at = signed_at.ok_or(S3Error::MALFORMED_AUTHORIZATION)?;
         let Ok(lifetime @ ..=MAX_EXPIRES) = field("X-Amz-Expires")?.parse::<u64>() else {
             let message = "X-Amz-Expires must be at most 604800 seconds";
@@ -88,7 +89,12 @@ impl<'a> Claim<'a> {
     }
 
     /// Verifies the signature. The body is verified as it is read.
-    pub(super) fn verify(&self, keys: &KeyFile, request: &mut Parts, query: &Query) -> Result<Identity> {
+    pub(super) fn verify(
+        &self,
+        keys: &KeyFile,
+        request: &mut Parts,
+        query: &Query,
+    ) -> Result<Identity> {
         let (id, scope) = self.credential.split_once('/').unwrap_or_default();
         let is_valid = match scope.split('/').collect::<Vec<_>>()[..] {
             [date, _region, "s3", "aws4_request"] => self.time.get(..8) == Some(date),
@@ -107,7 +113,9 @@ impl<'a> Claim<'a> {
         }
         let mut signer = Signer::new(&key.secret, &self.time, scope);
         let mut verify = |path: &str| {
-            let hash = hex(&Sha256::digest(self.canonical_request(request, path, query)));
+            let hash = hex(&Sha256::digest(
+                self.canonical_request(request, path, query),
+            ));
             signer.verify("", &hash, self.signature)
         };
         // Some clients sign the path as they send it, with fewer characters encoded.
@@ -175,7 +183,8 @@ fn parse_time(text: &str) -> Option<u64> {
     let is_plain = text.len() == 16 && text.is_ascii();
     let field = |at: usize, length: usize| text[at..][..length].parse::<u32>().ok();
     (is_plain && &text[8..9] == "T" && text.ends_with('Z')).then_some(())?;
-    let date = chrono::NaiveDate::from_ymd_opt(field(0, 4)?.cast_signed(), field(4, 2)?, field(6, 2)?)?;
+    let date =
+        chrono::NaiveDate::from_ymd_opt(field(0, 4)?.cast_signed(), field(4, 2)?, field(6, 2)?)?;
     let time: NaiveDateTime = date.and_hms_opt(field(9, 2)?, field(11, 2)?, field(13, 2)?)?;
     time.and_utc().timestamp().try_into().ok()
 }

@@ -44,7 +44,8 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
     // A checksum in the headers is the object's, not the document's.
     let declared = Checksum::of(&call.request.headers)?;
     payload.expected.checksum.take_if(|_| declared.is_some());
-    let parse = |bytes: &[u8]| Document::parse(bytes, "CompleteMultipartUpload", "Part", MAX_PARTS.into());
+    let parse =
+        |bytes: &[u8]| Document::parse(bytes, "CompleteMultipartUpload", "Part", MAX_PARTS.into());
     if let Destination::Bucket(origin) = destination {
         let document = call.document(payload, |it| parse(&it).map(|_| it)).await?;
         return response::eventually(Through::new(&call, origin).document(document)).await;
@@ -57,10 +58,13 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
         };
         let (bucket, key) = (&call.bucket.name, &call.target.key);
         let mut xml = Xml::new("CompleteMultipartUploadResult");
-        xml.text("Location", format_args!("/{bucket}/{key}")).text("Bucket", bucket).text("Key", key);
+        xml.text("Location", format_args!("/{bucket}/{key}"))
+            .text("Bucket", bucket)
+            .text("Key", key);
         xml.text("ETag", &digests.etag);
         if let Some(checksum) = &digests.checksum {
-            xml.text(&checksum.algorithm.element(), &checksum.value).text("ChecksumType", checksum.kind());
+            xml.text(&checksum.algorithm.element(), &checksum.value)
+                .text("ChecksumType", checksum.kind());
         }
         Ok(xml.finish())
     };
@@ -91,8 +95,12 @@ async fn assemble(
     let (stored, _) = upload.parts(hidden, 0, MAX_PARTS.into()).await?;
     let parts = select(listed, stored.into_iter().collect())?;
     let size: u64 = parts.iter().map(|it| it.size).sum();
-    if call.header("x-amz-mp-object-size").is_some_and(|it| it.parse() != Ok(size)) {
-        let message = format!("x-amz-mp-object-size differs from the parts, which have {size} bytes");
+    if call
+        .header("x-amz-mp-object-size")
+        .is_some_and(|it| it.parse() != Ok(size))
+    {
+        let message =
+            format!("x-amz-mp-object-size differs from the parts, which have {size} bytes");
         return Err(S3Error::INVALID_REQUEST.because(message));
     }
     let (expected, composite) = checksums(&upload, &parts, declared)?;
@@ -105,7 +113,12 @@ async fn assemble(
 
     let _turn = call.services.copy_turn().await?;
     let frees_parts = matches!(destination, Destination::Cache) && is_tight(hidden, size).await;
-    let content = Content::new(concatenate(hidden.clone(), parts, frees_parts), Some(size), expected, 0);
+    let content = Content::new(
+        concatenate(hidden.clone(), parts, frees_parts),
+        Some(size),
+        expected,
+        0,
+    );
     let finish = |digests: Digests| {
         let checksum = composite.or(digests.checksum);
         Ok(Digests { etag, checksum })
@@ -128,9 +141,14 @@ fn select(listed: &[Record], mut stored: BTreeMap<u16, ListEntry>) -> Result<Vec
     let mut parts = Vec::with_capacity(listed.len());
     for (number, record) in numbers.into_iter().zip(listed) {
         let is_same = |part: &ListEntry| {
-            let (attributes, etag) = (part.attributes.as_ref(), record.get("ETag").unwrap_or_default());
+            let (attributes, etag) = (
+                part.attributes.as_ref(),
+                record.get("ETag").unwrap_or_default(),
+            );
             let has_checksum = |Checksum { algorithm, value }| {
-                record.get(&algorithm.element()).is_none_or(|it| it.trim() == value)
+                record
+                    .get(&algorithm.element())
+                    .is_none_or(|it| it.trim() == value)
             };
             etag != "*"
                 && etag_matches(etag, &metadata::etag(attributes, part.version))
@@ -140,16 +158,27 @@ fn select(listed: &[Record], mut stored: BTreeMap<u16, ListEntry>) -> Result<Vec
         let invalid = || S3Error::INVALID_PART.with_detail("PartNumber", number);
         parts.push(part.filter(is_same).ok_or_else(invalid)?);
     }
-    if parts.iter().rev().skip(1).any(|it| it.size < MIN_PART_BYTES) {
+    if parts
+        .iter()
+        .rev()
+        .skip(1)
+        .any(|it| it.size < MIN_PART_BYTES)
+    {
         return Err(S3Error::ENTITY_TOO_SMALL);
     }
     Ok(parts)
 }
 
 /// Returns the checksum to compute from the object's bytes, or else its composite checksum.
-fn checksums(upload: &Upload, parts: &[ListEntry], declared: Option<Checksum>) -> Result<(Expected, Option<Checksum>)> {
+fn checksums(
+    upload: &Upload,
+    parts: &[ListEntry],
+    declared: Option<Checksum>,
+) -> Result<(Expected, Option<Checksum>)> {
     let mut expected = Expected {
-        checksum: declared.clone().map(|it| (it.algorithm, Arc::new(it.value.into()))),
+        checksum: declared
+            .clone()
+            .map(|it| (it.algorithm, Arc::new(it.value.into()))),
         ..Expected::default()
     };
     expected.require(upload.algorithm())?;
@@ -158,7 +187,9 @@ fn checksums(upload: &Upload, parts: &[ListEntry], declared: Option<Checksum>) -
         return Ok((expected, None));
     };
     let name = algorithm.header();
-    let values = parts.iter().filter_map(|it| it.attributes.as_ref()?.get(&name));
+    let values = parts
+        .iter()
+        .filter_map(|it| it.attributes.as_ref()?.get(&name));
     let composite = Checksum::composite(algorithm, values);
     let without_count = composite.value.split('-').next().unwrap_or_default();
     if declared.is_some_and(|it| it.value != composite.value && it.value != without_count) {
@@ -194,9 +225,15 @@ fn concatenate(store: Store, parts: Vec<ListEntry>, frees_parts: bool) -> ByteSt
 }
 
 async fn open_part(store: Store, part: ListEntry, is_freed: bool) -> io::Result<ByteStream> {
-    let object = store.find(&part.key, 0..u64::MAX).await.map_err(S3Error::from)?;
+    let object = store
+        .find(&part.key, 0..u64::MAX)
+        .await
+        .map_err(S3Error::from)?;
     let object = object.filter(|it| it.located().version == part.version);
-    let bytes = object.ok_or(S3Error::INVALID_PART)?.read(0..part.size).await;
+    let bytes = object
+        .ok_or(S3Error::INVALID_PART)?
+        .read(0..part.size)
+        .await;
     let bytes = bytes.map_err(|failure| match S3Error::from(failure) {
         error if error.status() == 404 => S3Error::INVALID_PART,
         error => error,

@@ -32,12 +32,21 @@ impl Layout {
             let (size, count) = text.split_once('x')?;
             size.parse().ok().zip(count.parse().ok())
         };
-        attributes?.get(ATTRIBUTE)?.split(',').map(run).collect::<Option<_>>().map(Self)
+        attributes?
+            .get(ATTRIBUTE)?
+            .split(',')
+            .map(run)
+            .collect::<Option<_>>()
+            .map(Self)
     }
 
     /// Returns the value of the attribute, unless that would be too long.
     pub(crate) fn encode(&self) -> Option<String> {
-        let runs: Vec<_> = self.0.iter().map(|(size, count)| format!("{size}x{count}")).collect();
+        let runs: Vec<_> = self
+            .0
+            .iter()
+            .map(|(size, count)| format!("{size}x{count}"))
+            .collect();
         Some(runs.join(",")).filter(|it| it.len() <= MAX_BYTES)
     }
 

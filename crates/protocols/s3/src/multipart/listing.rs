@@ -23,7 +23,10 @@ pub(crate) async fn parts(call: Call) -> Result<Response> {
         return Through::new(&call, origin).send().await;
     }
     let (query, upload) = (&call.target.query, Upload::find(&call).await?);
-    let limit = query.number("max-parts")?.unwrap_or(MAX_LIMIT).min(MAX_LIMIT);
+    let limit = query
+        .number("max-parts")?
+        .unwrap_or(MAX_LIMIT)
+        .min(MAX_LIMIT);
     let after = match query.get("part-number-marker") {
         Some("") => 0,
         _ => query.number("part-number-marker")?.unwrap_or(0),
@@ -70,14 +73,21 @@ pub(crate) async fn uploads(call: Call) -> Result<Response> {
                 after: key.into(),
                 limit: listing.limit,
             };
-            bucket.origin.list_uploads(&query, id).await?.unwrap_or_default()
+            bucket
+                .origin
+                .list_uploads(&query, id)
+                .await?
+                .unwrap_or_default()
         }
         _ => cached_uploads(&call, &listing, key, id).await?,
     };
     let mut xml = Xml::new("ListMultipartUploadsResult");
-    xml.text("Bucket", &call.bucket.name).text("KeyMarker", listing.encode(key)).text("UploadIdMarker", id);
+    xml.text("Bucket", &call.bucket.name)
+        .text("KeyMarker", listing.encode(key))
+        .text("UploadIdMarker", id);
     if let Some((key, id)) = &page.next {
-        xml.text("NextKeyMarker", listing.encode(key)).text("NextUploadIdMarker", id);
+        xml.text("NextKeyMarker", listing.encode(key))
+            .text("NextUploadIdMarker", id);
     }
     listing.describe(&mut xml, "MaxUploads", page.next.is_some());
     for upload in &page.uploads {
@@ -90,12 +100,19 @@ pub(crate) async fn uploads(call: Call) -> Result<Response> {
                 .time("Initiated", upload.initiated.unwrap_or(0));
         });
     }
-    page.prefixes.iter().for_each(|prefix| listing.add_prefix(&mut xml, prefix));
+    page.prefixes
+        .iter()
+        .for_each(|prefix| listing.add_prefix(&mut xml, prefix));
     Ok(response::document(xml))
 }
 
 /// Returns the uploads after the one with `key` and `id`, or after all of `key` if `id` is empty.
-async fn cached_uploads(call: &Call, listing: &Listing<'_>, key: &str, id: &str) -> Result<UploadPage> {
+async fn cached_uploads(
+    call: &Call,
+    listing: &Listing<'_>,
+    key: &str,
+    id: &str,
+) -> Result<UploadPage> {
     let after = match (key, id) {
         ("", _) => Vec::new(),
         (key, "") => upload::name(key, "z"),
@@ -108,7 +125,11 @@ async fn cached_uploads(call: &Call, listing: &Listing<'_>, key: &str, id: &str)
     let uploads = page.entries.iter().map(|entry| {
         let (key, upload_id) = parse(&entry.key);
         let initiated = Some(metadata::modified(None, entry.version));
-        ListedUpload { key, upload_id, initiated }
+        ListedUpload {
+            key,
+            upload_id,
+            initiated,
+        }
     });
     Ok(UploadPage {
         uploads: uploads.collect(),

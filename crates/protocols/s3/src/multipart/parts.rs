@@ -35,10 +35,14 @@ pub(crate) async fn create(call: Call) -> Result<Response> {
     let (id, hidden) = (Upload::new_id()?, &call.services.hidden);
     let key = upload::stored_key(&call.bucket, &call.target.key, &id);
     let value = hidden.upload(&key, 0, stream::empty().boxed()).await?;
-    value.commit(metadata.to_attributes()?, &upload::terms()).await?;
+    value
+        .commit(metadata.to_attributes()?, &upload::terms())
+        .await?;
 
     let mut xml = Xml::new("InitiateMultipartUploadResult");
-    xml.text("Bucket", &call.bucket.name).text("Key", &call.target.key).text("UploadId", id);
+    xml.text("Bucket", &call.bucket.name)
+        .text("Key", &call.target.key)
+        .text("UploadId", id);
     let mut response = response::document(xml);
     for (name, value) in checksum {
         response::set(&mut response, name, value);
@@ -48,10 +52,18 @@ pub(crate) async fn create(call: Call) -> Result<Response> {
 
 /// Returns the algorithm and the type of the object's checksum, if the client asks for one.
 fn checksum_headers(call: &Call) -> Result<Vec<(&'static str, &'static str)>> {
-    let Some(algorithm) = call.header(checksum::ALGORITHM).map(Algorithm::parse).transpose()? else {
+    let Some(algorithm) = call
+        .header(checksum::ALGORITHM)
+        .map(Algorithm::parse)
+        .transpose()?
+    else {
         return Ok(Vec::new());
     };
-    let kind = match call.header(checksum::TYPE).map(str::to_ascii_uppercase).as_deref() {
+    let kind = match call
+        .header(checksum::TYPE)
+        .map(str::to_ascii_uppercase)
+        .as_deref()
+    {
         Some(FULL_OBJECT) => FULL_OBJECT,
         None if algorithm == Algorithm::Crc64Nvme => FULL_OBJECT,
         None | Some(COMPOSITE) => COMPOSITE,
@@ -60,7 +72,10 @@ fn checksum_headers(call: &Call) -> Result<Vec<(&'static str, &'static str)>> {
             return Err(S3Error::INVALID_REQUEST.because(message));
         }
     };
-    Ok(vec![(checksum::ALGORITHM, algorithm.name()), (checksum::TYPE, kind)])
+    Ok(vec![
+        (checksum::ALGORITHM, algorithm.name()),
+        (checksum::TYPE, kind),
+    ])
 }
 
 /// Answers UploadPart.
@@ -119,7 +134,10 @@ pub(crate) async fn abort(call: Call) -> Result<Response> {
     if let Destination::Bucket(origin) = Destination::of(&call)? {
         return Through::new(&call, origin).send().await;
     }
-    Upload::find(&call).await?.delete(&call.services.hidden).await?;
+    Upload::find(&call)
+        .await?
+        .delete(&call.services.hidden)
+        .await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
@@ -132,10 +150,17 @@ fn required_part_number(call: &Call) -> Result<u16> {
 }
 
 async fn store(call: &Call, upload: &Upload, number: u16, content: Content) -> Result<Stored> {
-    let (hidden, key, terms) = (&call.services.hidden, upload.part_key(number.into()), upload::terms());
+    let (hidden, key, terms) = (
+        &call.services.hidden,
+        upload.part_key(number.into()),
+        upload::terms(),
+    );
     let stored = write::value(hidden, &key, content, Metadata::default(), Ok, &terms).await?;
     // The upload may have ended while the part was sent. If that cannot be checked, the part expires.
-    if Upload::find(call).await.is_err_and(|it| it == S3Error::NO_SUCH_UPLOAD) {
+    if Upload::find(call)
+        .await
+        .is_err_and(|it| it == S3Error::NO_SUCH_UPLOAD)
+    {
         hidden.delete(&[key]).await?;
         return Err(S3Error::NO_SUCH_UPLOAD);
     }

@@ -65,7 +65,11 @@ impl Upload {
         let value = call.services.hidden.find(&key, 0..0).await?;
         Ok(Self {
             id: id.to_owned(),
-            attributes: value.ok_or(S3Error::NO_SUCH_UPLOAD)?.located().attributes.clone(),
+            attributes: value
+                .ok_or(S3Error::NO_SUCH_UPLOAD)?
+                .located()
+                .attributes
+                .clone(),
             key,
             parts: call.bucket.stored_key(&format!("p/{id}/")),
         })
@@ -81,11 +85,18 @@ impl Upload {
     }
 
     pub(crate) fn part_key(&self, number: u32) -> Bytes {
-        [&self.parts, format!("{number:05}").as_bytes()].concat().into()
+        [&self.parts, format!("{number:05}").as_bytes()]
+            .concat()
+            .into()
     }
 
     /// Returns up to `limit` parts after the number `after`, and whether there are more.
-    pub(crate) async fn parts(&self, store: &Store, after: u32, limit: usize) -> Result<(Vec<(u16, ListEntry)>, bool)> {
+    pub(crate) async fn parts(
+        &self,
+        store: &Store,
+        after: u32,
+        limit: usize,
+    ) -> Result<(Vec<(u16, ListEntry)>, bool)> {
         let (mut parts, mut next) = (Vec::new(), Some(self.part_key(after.min(MAX_PARTS.into()))));
         while next.is_some() && parts.len() < limit {
             let request = ListRequest {
@@ -128,13 +139,18 @@ pub(crate) fn base(bucket: &Bucket) -> Bytes {
 /// Returns the part of an upload's stored key that follows [`base`].
 pub(crate) fn name(key: &str, id: &str) -> Vec<u8> {
     let digit = |it: char| NOT_TEXT | it.to_digit(16).unwrap_or(16) as u8;
-    key.bytes().chain([0]).chain(id.chars().map(digit)).collect()
+    key.bytes()
+        .chain([0])
+        .chain(id.chars().map(digit))
+        .collect()
 }
 
 /// Returns the key and the ID in a [`name`]. The ID of a common prefix is empty.
 pub(crate) fn parse_name(name: &[u8]) -> (String, String) {
     let (key, id) = name.split_at(name.iter().position(|it| *it == 0).unwrap_or(name.len()));
-    let digits = id.iter().filter_map(|it| char::from_digit((it ^ NOT_TEXT).into(), 16));
+    let digits = id
+        .iter()
+        .filter_map(|it| char::from_digit((it ^ NOT_TEXT).into(), 16));
     (String::from_utf8_lossy(key).into_owned(), digits.collect())
 }
 
@@ -152,7 +168,10 @@ pub(crate) fn part_number(query: &Query) -> Result<Option<u16>> {
 
 /// Deletes the keys that start with `prefix`.
 pub(crate) async fn delete_all(store: &Store, prefix: Bytes) -> Result<()> {
-    let mut request = ListRequest { prefix, ..ListRequest::default() };
+    let mut request = ListRequest {
+        prefix,
+        ..ListRequest::default()
+    };
     loop {
         let page = store.leader().list_keys(&request).await?;
         let keys: Vec<_> = page.entries.into_iter().map(|it| it.key).collect();

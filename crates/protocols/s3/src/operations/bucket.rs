@@ -44,11 +44,18 @@ pub(crate) fn describe(operation: Operation) -> Response {
 }
 
 /// Lists the buckets that `identity` may read.
-pub(crate) async fn list(services: &Services, identity: &Identity, query: &Query) -> Result<Response> {
+pub(crate) async fn list(
+    services: &Services,
+    identity: &Identity,
+    query: &Query,
+) -> Result<Response> {
     if matches!(identity, Identity::Anonymous) {
         services.authorize(identity, Access::Read, "")?;
     }
-    let limit = query.number("max-buckets")?.unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
+    let limit = query
+        .number("max-buckets")?
+        .unwrap_or(MAX_BUCKETS)
+        .clamp(1, MAX_BUCKETS);
     let (prefix, after) = (query.get("prefix"), query.get("continuation-token"));
     let mut buckets: Vec<_> = services.buckets.list().await?.into_iter().collect();
     buckets.retain(|(name, _)| {
@@ -65,13 +72,18 @@ pub(crate) async fn list(services: &Services, identity: &Identity, query: &Query
         }
     });
     let next = (buckets.len() > limit).then(|| &buckets[limit - 1].0);
-    xml.optional("ContinuationToken", next).optional("Prefix", prefix);
+    xml.optional("ContinuationToken", next)
+        .optional("Prefix", prefix);
     Ok(response::document(xml))
 }
 
 /// Creates a bucket. As in S3's default region, this succeeds if the bucket exists, which tools
 /// rely on before they write.
-pub(crate) async fn create(services: &Services, identity: &Identity, name: &str) -> Result<Response> {
+pub(crate) async fn create(
+    services: &Services,
+    identity: &Identity,
+    name: &str,
+) -> Result<Response> {
     services.authorize(identity, Access::Write, name)?;
     if services.buckets.find(name).await?.is_none() {
         if !is_valid_new_name(name) {
@@ -85,7 +97,10 @@ pub(crate) async fn create(services: &Services, identity: &Identity, name: &str)
             expiry: Expiry::After(FOREVER_MS),
             ..WriteOptions::default()
         };
-        let value = services.hidden.upload(&marker(name), 0, stream::empty().boxed()).await?;
+        let value = services
+            .hidden
+            .upload(&marker(name), 0, stream::empty().boxed())
+            .await?;
         value.commit(Attributes::default(), &terms).await?;
     }
     let mut response = response::empty(StatusCode::OK);

@@ -34,7 +34,10 @@ impl Source {
     pub(crate) async fn of(call: &Call) -> Result<Self> {
         let header = call.request.headers.get(COPY_SOURCE);
         let target = Target::of_copy_source(header.map_or(&[], |it| it.as_bytes()))?;
-        let bucket = call.services.bucket(&call.identity, Access::Read, &target.bucket).await?;
+        let bucket = call
+            .services
+            .bucket(&call.identity, Access::Read, &target.bucket)
+            .await?;
         let stored_key = bucket.stored_key(&target.key);
         Ok(Self { target, stored_key })
     }
@@ -42,10 +45,15 @@ impl Source {
     /// Returns the object, if it meets the request's conditions.
     pub(crate) async fn find(&self, call: &Call) -> Result<Object> {
         let (services, Target { bucket, key, .. }) = (&call.services, &self.target);
-        let bucket = services.bucket(&call.identity, Access::Read, bucket).await?;
+        let bucket = services
+            .bucket(&call.identity, Access::Read, bucket)
+            .await?;
         let conditions = Conditions::of(&call.request.headers, "x-amz-copy-source-");
         let object = get::find(services, &bucket, key, 0..0, &conditions).await?;
-        let (attributes, version) = (object.located().attributes.as_ref(), object.located().version);
+        let (attributes, version) = (
+            object.located().attributes.as_ref(),
+            object.located().version,
+        );
         let etag = metadata::etag(attributes, version);
         match conditions.evaluate(&etag, metadata::modified(attributes, version)) {
             Precondition::Met => Ok(object),
@@ -59,7 +67,7 @@ pub(crate) fn source_range(call: &Call, size: u64) -> Result<Range<u64>> {
     match call.header("x-amz-copy-source-range").map(ByteRange::parse) {
         None => Ok(0..size),
         Some(Some(ByteRange::Span(first, last))) if last < size => Ok(first..last + 1),
-        Some(Some(ByteRange::Span(_, ..u64::MAX))) => Err(S3Error::INVALID_RANGE),
+        Some(Some(ByteRange::Span(_, last))) if last != u64::MAX => Err(S3Error::INVALID_RANGE),
         Some(_) => {
             let message = "x-amz-copy-source-range must be bytes=FIRST-LAST";
             Err(S3Error::INVALID_ARGUMENT.because(message))
@@ -76,7 +84,12 @@ pub(crate) async fn read(
 ) -> Result<Content> {
     let (length, mut expected) = (range.end - range.start, Expected::default());
     expected.require(algorithm)?;
-    Ok(Content::new(object.read(range).await?, Some(length), expected, md5_up_to))
+    Ok(Content::new(
+        object.read(range).await?,
+        Some(length),
+        expected,
+        md5_up_to,
+    ))
 }
 
 /// Answers CopyObject.
@@ -89,9 +102,16 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     }
     let object = source.find(&call).await?;
     let attributes = object.located().attributes.as_ref();
-    let algorithm = call.header(checksum::ALGORITHM).map(Algorithm::parse).transpose()?;
+    let algorithm = call
+        .header(checksum::ALGORITHM)
+        .map(Algorithm::parse)
+        .transpose()?;
     let is_change = algorithm.is_some() || call.header("x-amz-storage-class").is_some();
-    let metadata = match call.header("x-amz-metadata-directive").map(str::to_ascii_uppercase).as_deref() {
+    let metadata = match call
+        .header("x-amz-metadata-directive")
+        .map(str::to_ascii_uppercase)
+        .as_deref()
+    {
         Some("REPLACE") => write::metadata(&call)?,
         None | Some("COPY") if source.stored_key == call.stored_key() && !is_change => {
             let message = "Copying an object to itself requires x-amz-metadata-directive: REPLACE";

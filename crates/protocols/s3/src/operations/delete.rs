@@ -40,16 +40,25 @@ async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
     let Some(object) = call.services.find(&call.bucket, key, 0..0).await? else {
         return Ok(());
     };
-    let (attributes, version) = (object.located().attributes.as_ref(), object.located().version);
+    let (attributes, version) = (
+        object.located().attributes.as_ref(),
+        object.located().version,
+    );
     let is_deleted = etag_matches(wanted, &metadata::etag(attributes, version))
         && store.leader().delete_version(&stored_key, version).await?;
-    is_deleted.then_some(()).ok_or(S3Error::condition("If-Match"))
+    is_deleted
+        .then_some(())
+        .ok_or(S3Error::condition("If-Match"))
 }
 
 /// Returns the key of an entry of DeleteObjects, if the entry is valid.
 fn key_of(entry: &Record) -> Result<&str> {
     check_version(entry.get("VersionId"))?;
-    if entry.get("Size").or(entry.get("LastModifiedTime")).is_some() {
+    if entry
+        .get("Size")
+        .or(entry.get("LastModifiedTime"))
+        .is_some()
+    {
         return Err(S3Error::NOT_IMPLEMENTED.because("The only supported condition is ETag"));
     }
     let key = entry.get("Key").filter(|it| !it.is_empty());
@@ -61,14 +70,18 @@ pub(crate) async fn objects(call: Call, body: ByteStream) -> Result<Response> {
     Destination::of(&call)?;
     let parse = |bytes: bytes::Bytes| Document::parse(&bytes, "Delete", "Object", MAX_KEYS);
     let document = call.document(call.payload(body)?, parse).await?;
-    let is_quiet = document.fields.get("Quiet").is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+    let is_quiet = document
+        .fields
+        .get("Quiet")
+        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
     let deleting = async move {
         let results = delete_all(&call, &document.records).await?;
         let mut xml = Xml::new("DeleteResult");
         for (entry, result) in document.records.iter().zip(results) {
             if result.is_err() || !is_quiet {
                 xml.element(if result.is_ok() { "Deleted" } else { "Error" }, |xml| {
-                    xml.optional("Key", entry.get("Key")).optional("VersionId", entry.get("VersionId"));
+                    xml.optional("Key", entry.get("Key"))
+                        .optional("VersionId", entry.get("VersionId"));
                     result.err().inspect(|error| error.describe(xml));
                 });
             }
@@ -92,5 +105,9 @@ async fn delete_all(call: &Call, entries: &[Record]) -> Result<Vec<Result<()>>> 
     for entry in entries {
         deletes.push(async move { delete(call, key_of(entry)?, entry.get("ETag")).await }.boxed());
     }
-    Ok(stream::iter(deletes).buffered(CONCURRENCY).collect().boxed().await)
+    Ok(stream::iter(deletes)
+        .buffered(CONCURRENCY)
+        .collect()
+        .boxed()
+        .await)
 }

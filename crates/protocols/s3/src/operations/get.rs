@@ -29,7 +29,10 @@ const MAX_RESTARTS: u32 = 16;
 /// Answers GetObject or HeadObject.
 pub(crate) async fn object(call: Call) -> Result<Response> {
     let conditions = Conditions::of(&call.request.headers, "");
-    let (range, is_head) = (ByteRange::of(&call.request.headers), call.request.method == Method::HEAD);
+    let (range, is_head) = (
+        ByteRange::of(&call.request.headers),
+        call.request.method == Method::HEAD,
+    );
     let expected = match range {
         _ if is_head || call.target.query.has("partNumber") => 0..0,
         Some(range) => range.expected(),
@@ -64,12 +67,23 @@ pub(crate) async fn find(
     conditions: &Conditions<'_>,
 ) -> Result<Object> {
     let mut object = services.find(bucket, key, expected.clone()).await?;
-    if let (Some(located), Some(wanted)) = (object.as_ref().map(Object::located), conditions.if_match)
-        && located.record.as_ref().is_some_and(|it| it.origin.is_some())
-        && !etag_matches(wanted, &metadata::etag(located.attributes.as_ref(), located.version))
+    if let (Some(located), Some(wanted)) =
+        (object.as_ref().map(Object::located), conditions.if_match)
+        && located
+            .record
+            .as_ref()
+            .is_some_and(|it| it.origin.is_some())
+        && !etag_matches(
+            wanted,
+            &metadata::etag(located.attributes.as_ref(), located.version),
+        )
     {
         let turn = bucket.turn().await?;
-        services.objects.leader().revalidate(&bucket.stored_key(key)).await?;
+        services
+            .objects
+            .leader()
+            .revalidate(&bucket.stored_key(key))
+            .await?;
         drop(turn);
         object = services.find(bucket, key, expected).await?;
     }
@@ -89,14 +103,18 @@ fn head(
     let modified = metadata::modified(attributes, located.version);
     let mut response = response::empty(StatusCode::OK);
     response::set(&mut response, header::ETAG, &etag);
-    response.headers_mut().insert(header::LAST_MODIFIED, http_date(modified));
+    response
+        .headers_mut()
+        .insert(header::LAST_MODIFIED, http_date(modified));
     match conditions.evaluate(&etag, modified) {
         Precondition::Met => {}
         Precondition::NotModified => {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
             return Ok((response, 0..0));
         }
-        Precondition::Failed if conditions.if_match.is_some() => return Err(S3Error::condition("If-Match")),
+        Precondition::Failed if conditions.if_match.is_some() => {
+            return Err(S3Error::condition("If-Match"));
+        }
         Precondition::Failed => return Err(S3Error::condition("If-Unmodified-Since")),
     }
     let range = range.filter(|_| conditions.allows_range(&etag, modified));
@@ -108,7 +126,9 @@ fn head(
         (Some(number), None) => {
             let layout = Layout::stored(attributes);
             if let Some(layout) = &layout {
-                response.headers_mut().insert("x-amz-mp-parts-count", layout.count().into());
+                response
+                    .headers_mut()
+                    .insert("x-amz-mp-parts-count", layout.count().into());
             }
             let part = layout.map_or((number == 1).then_some(0..size), |it| it.part(number));
             let missing = S3Error::INVALID_PART.because("The object has no such part");
@@ -123,10 +143,14 @@ fn head(
     };
     if let Some(part) = part.as_ref().filter(|it| !it.is_empty()) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-        response.headers_mut().insert(header::CONTENT_RANGE, content_range(part, size));
+        response
+            .headers_mut()
+            .insert(header::CONTENT_RANGE, content_range(part, size));
     }
     let range = part.unwrap_or(0..size);
-    response.headers_mut().insert(header::CONTENT_LENGTH, (range.end - range.start).into());
+    response
+        .headers_mut()
+        .insert(header::CONTENT_LENGTH, (range.end - range.start).into());
     response::set(&mut response, header::ACCEPT_RANGES, "bytes");
     response::set(&mut response, header::CONTENT_TYPE, "binary/octet-stream");
     for (name, value) in metadata::stored_headers(attributes) {
@@ -134,7 +158,9 @@ fn head(
     }
     // Clients compare the checksum with the bytes that they get.
     if range == (0..size)
-        && call.header("x-amz-checksum-mode").is_some_and(|it| it.eq_ignore_ascii_case("enabled"))
+        && call
+            .header("x-amz-checksum-mode")
+            .is_some_and(|it| it.eq_ignore_ascii_case("enabled"))
         && let Some(checksum) = Checksum::stored(attributes)
     {
         response::set(&mut response, checksum.algorithm.header(), &checksum.value);
@@ -155,7 +181,8 @@ fn override_headers(call: &Call, response: &mut Response) -> Result<()> {
             let message = "Only signed requests can override response headers";
             return Err(S3Error::INVALID_REQUEST.because(message));
         }
-        let invalid = |_| S3Error::INVALID_ARGUMENT.because(format!("response-{name} is not a valid header"));
+        let invalid =
+            |_| S3Error::INVALID_ARGUMENT.because(format!("response-{name} is not a valid header"));
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(invalid)?;
         response.headers_mut().insert(name, value);
     }

@@ -74,7 +74,9 @@ impl<'a> Listing<'a> {
     }
 
     pub(crate) fn add_prefix(&self, xml: &mut Xml, prefix: &str) {
-        xml.element("CommonPrefixes", |xml| _ = xml.text("Prefix", self.encode(prefix)));
+        xml.element("CommonPrefixes", |xml| {
+            _ = xml.text("Prefix", self.encode(prefix))
+        });
     }
 }
 
@@ -82,7 +84,9 @@ impl<'a> Listing<'a> {
 /// clients can write keys that S3 clients cannot name, which are not listed.
 fn object_key(stored: &[u8], base: usize) -> Option<&str> {
     let key = str::from_utf8(stored.get(base..)?).ok()?;
-    check_key(key).ok().filter(|it| !it.is_empty() && !it.contains('\0'))
+    check_key(key)
+        .ok()
+        .filter(|it| !it.is_empty() && !it.contains('\0'))
 }
 
 /// Answers ListObjects, ListObjectsV2 or ListObjectVersions.
@@ -96,38 +100,57 @@ pub(crate) async fn objects(call: Call, operation: Operation) -> Result<Response
     };
     let token = query.get("continuation-token");
     let after = match token.filter(|it| !it.is_empty()) {
-        Some(token) => BASE64_URL_SAFE_NO_PAD.decode(token).map_err(|_| {
-            S3Error::INVALID_ARGUMENT.because("The continuation token is invalid")
-        })?,
+        Some(token) => BASE64_URL_SAFE_NO_PAD
+            .decode(token)
+            .map_err(|_| S3Error::INVALID_ARGUMENT.because("The continuation token is invalid"))?,
         None => marker.unwrap_or_default().into(),
     };
     let page = read_page(&call, listing.request(&base, &after), operation, base.len()).await?;
     let key = |stored| object_key(stored, base.len());
-    let entries = page.entries.iter().filter_map(|it| Some((key(&it.key)?, it)));
+    let entries = page
+        .entries
+        .iter()
+        .filter_map(|it| Some((key(&it.key)?, it)));
     let prefixes = page.prefixes.iter().filter_map(|it| key(it));
 
     let mut xml = Xml::new(root);
     xml.text("Name", &call.bucket.name);
     listing.describe(&mut xml, "MaxKeys", page.next.is_some());
     let marker = marker.map(|it| listing.encode(it));
-    let next = page.next.as_ref().and_then(|it| key(it)).map(|it| listing.encode(it));
+    let next = page
+        .next
+        .as_ref()
+        .and_then(|it| key(it))
+        .map(|it| listing.encode(it));
     match operation {
-        Operation::ListObjects => xml.text("Marker", marker.unwrap_or_default()).optional("NextMarker", next),
+        Operation::ListObjects => xml
+            .text("Marker", marker.unwrap_or_default())
+            .optional("NextMarker", next),
         Operation::ListObjectsV2 => {
-            let next = page.next.as_ref().map(|it| BASE64_URL_SAFE_NO_PAD.encode(&it[base.len()..]));
-            xml.text("KeyCount", entries.clone().count() + prefixes.clone().count())
-                .optional("StartAfter", marker)
-                .optional("ContinuationToken", token)
-                .optional("NextContinuationToken", next)
+            let next = page
+                .next
+                .as_ref()
+                .map(|it| BASE64_URL_SAFE_NO_PAD.encode(&it[base.len()..]));
+            xml.text(
+                "KeyCount",
+                entries.clone().count() + prefixes.clone().count(),
+            )
+            .optional("StartAfter", marker)
+            .optional("ContinuationToken", token)
+            .optional("NextContinuationToken", next)
         }
         _ => xml
             .text("KeyMarker", marker.unwrap_or_default())
-            .text("VersionIdMarker", query.get("version-id-marker").unwrap_or_default())
+            .text(
+                "VersionIdMarker",
+                query.get("version-id-marker").unwrap_or_default(),
+            )
             .optional("NextVersionIdMarker", next.as_ref().map(|_| "null"))
             .optional("NextKeyMarker", next),
     };
     let has_versions = operation == Operation::ListObjectVersions;
-    let has_owner = operation != Operation::ListObjectsV2 || query.get("fetch-owner") == Some("true");
+    let has_owner =
+        operation != Operation::ListObjectsV2 || query.get("fetch-owner") == Some("true");
     for (key, entry) in entries {
         xml.element(if has_versions { "Version" } else { "Contents" }, |xml| {
             let (attributes, version) = (entry.attributes.as_ref(), entry.version);
@@ -149,7 +172,12 @@ pub(crate) async fn objects(call: Call, operation: Operation) -> Result<Response
 }
 
 /// Returns a page. Where the cursor is a key, it is one that the client can send back.
-async fn read_page(call: &Call, mut request: ListRequest, operation: Operation, base: usize) -> Result<ListPage> {
+async fn read_page(
+    call: &Call,
+    mut request: ListRequest,
+    operation: Operation,
+    base: usize,
+) -> Result<ListPage> {
     /// How many pages without any such key are skipped.
     const MAX_SKIPPED: usize = 1000;
     for _ in 0..MAX_SKIPPED {

@@ -33,7 +33,13 @@ pub(crate) enum Algorithm {
 }
 
 impl Algorithm {
-    pub(crate) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Crc32,
+        Self::Crc32c,
+        Self::Crc64Nvme,
+        Self::Sha1,
+        Self::Sha256,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -146,7 +152,10 @@ impl Checksum {
     }
 
     /// Returns the composite checksum of the checksums of parts.
-    pub(crate) fn composite<'a>(algorithm: Algorithm, parts: impl Iterator<Item = &'a str>) -> Self {
+    pub(crate) fn composite<'a>(
+        algorithm: Algorithm,
+        parts: impl Iterator<Item = &'a str>,
+    ) -> Self {
         let (mut hasher, mut count) = (algorithm.hasher(), 0);
         for part in parts {
             hasher.update(&BASE64_STANDARD.decode(part).unwrap_or_default());
@@ -174,7 +183,10 @@ mod tests {
         for (algorithm, expected) in [
             (Algorithm::Crc32, &0xcbf4_3926_u32.to_be_bytes()[..]),
             (Algorithm::Crc32c, &0xe306_9283_u32.to_be_bytes()),
-            (Algorithm::Crc64Nvme, &0xae8b_1486_0a79_9888_u64.to_be_bytes()),
+            (
+                Algorithm::Crc64Nvme,
+                &0xae8b_1486_0a79_9888_u64.to_be_bytes(),
+            ),
         ] {
             let mut hasher = algorithm.hasher();
             hasher.update(b"1234");

@@ -85,7 +85,9 @@ impl Decoder {
 
     fn end_line(&mut self) -> Result<()> {
         let line = str::from_utf8(&self.text).ok();
-        let line = line.and_then(|it| it.strip_suffix("\r\n")).ok_or_else(malformed)?;
+        let line = line
+            .and_then(|it| it.strip_suffix("\r\n"))
+            .ok_or_else(malformed)?;
         if self.state == State::EndOfData {
             line.is_empty().then_some(()).ok_or_else(malformed)?;
             self.state = State::Size;
@@ -128,7 +130,9 @@ impl Decoder {
             let is = |expected: &str| name.trim().eq_ignore_ascii_case(expected);
             if is("x-amz-trailer-signature") {
                 signature = value.trim();
-            } else if !expected.as_deref().is_some_and(is) || checksum.replace(value.trim()).is_some() {
+            } else if !expected.as_deref().is_some_and(is)
+                || checksum.replace(value.trim()).is_some()
+            {
                 return Err(S3Error::MALFORMED_TRAILER);
             }
         }
@@ -168,7 +172,11 @@ mod tests {
     /// Returns the example of Amazon's documentation with a signed trailer, and its decoder.
     fn example() -> (String, Decoder) {
         let secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
-        let mut signer = Signer::new(secret, "20130524T000000Z", "20130524/us-east-1/s3/aws4_request");
+        let mut signer = Signer::new(
+            secret,
+            "20130524T000000Z",
+            "20130524/us-east-1/s3/aws4_request",
+        );
         let request = "44d48b8c2f70eae815a0198cc73d7a546a73a93359c070abbaa5e6c7de112559";
         let seed = "106e2a8a18243abcf37539882f36619c00e2dfc72633413f02d3b74544bfeb8e";
         signer.verify("", request, seed).unwrap();
@@ -189,7 +197,12 @@ mod tests {
         let (body, decoder) = example();
         let decoded = decode(decoder, body.as_bytes(), 999).unwrap();
         assert_eq!(decoded, (vec![b'a'; 66_560], Some("sOO8/Q==".into())));
-        for (old, new) in [("aaa\r\n0;", "aab\r\n0;"), ("sOO8", "sOO9"), ("2ca2", "2ca3"), (";chunk-", ";x")] {
+        for (old, new) in [
+            ("aaa\r\n0;", "aab\r\n0;"),
+            ("sOO8", "sOO9"),
+            ("2ca2", "2ca3"),
+            (";chunk-", ";x"),
+        ] {
             let error = decode(example().1, body.replace(old, new).as_bytes(), 999);
             assert_eq!(error.unwrap_err(), S3Error::SIGNATURE_MISMATCH, "{old}");
         }

@@ -77,7 +77,12 @@ impl PendingDigests {
 
 impl Content {
     /// Verifies `stream`. Its ETag is its MD5 if that is declared, or it has at most `md5_up_to` bytes.
-    pub(crate) fn new(stream: ByteStream, length: Option<u64>, expected: Expected, md5_up_to: u64) -> Self {
+    pub(crate) fn new(
+        stream: ByteStream,
+        length: Option<u64>,
+        expected: Expected,
+        md5_up_to: u64,
+    ) -> Self {
         let digests = PendingDigests::default();
         let has_md5 = expected.md5.is_some() || length.is_none_or(|it| it <= md5_up_to);
         let digester = Box::new(Digester {
