@@ -17,12 +17,14 @@ use clap::Args;
 use infinicache_cache::{Policies, TierOptions};
 use infinicache_erasure::Code;
 use infinicache_redis::{AccessOptions, TlsOptions};
+use infinicache_s3::S3Options;
 use infinicache_socket::tls::{ServerIdentity, TlsServer};
 use infinicache_tiers::TierMetrics;
 use tracing::{info, warn};
 
 const USERS: &str = "users";
 const POLICIES: &str = "policies";
+const S3_KEYS: &str = "s3-keys";
 
 /// The copies of [`ServerIdentity::files`], in that order.
 const TLS: [&str; 3] = ["certificate", "key", "client-ca"];
@@ -33,7 +35,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 /// The location of the last good copies.
 #[derive(Args, Clone, Debug)]
 pub struct LastGoodDir {
-    /// Directory with the last good copies of the user, policy and TLS files; `up` maintains it
+    /// Directory with the last good copies of the user, key, policy and TLS files; `up` maintains it
     #[arg(long, env = "INFINICACHE_LAST_GOOD_DIR", hide = true)]
     pub last_good_dir: Option<PathBuf>,
 }
@@ -54,6 +56,11 @@ impl LastGoodDir {
             tiers.policy_file = Some(copy);
             let _ = Policies::load(&tiers, code, &TierMetrics::default());
         }
+    }
+
+    /// Returns the copy of the file with S3 access keys, if there is one.
+    pub(crate) fn s3_keys(&self) -> Option<PathBuf> {
+        self.copy(S3_KEYS)
     }
 
     /// Loads the TLS files, or their copies if the files are invalid. Returns `None` without TLS.
@@ -91,6 +98,7 @@ pub struct LastGoodWriter {
     access: AccessOptions,
     tiers: TierOptions,
     tls: TlsOptions,
+    s3: S3Options,
     code: Code,
     groups: Vec<Group>,
     requires_password: bool,
@@ -113,6 +121,7 @@ enum Kind {
     Users,
     Policies,
     Tls,
+    S3Keys,
 }
 
 impl LastGoodWriter {
@@ -127,6 +136,7 @@ impl LastGoodWriter {
         access: AccessOptions,
         tiers: TierOptions,
         tls: TlsOptions,
+        s3: S3Options,
         code: Code,
     ) -> anyhow::Result<Self> {
         let group = |kind, files: Vec<&PathBuf>, names: &[&'static str]| Group {
@@ -145,6 +155,7 @@ impl LastGoodWriter {
                 &[POLICIES],
             ),
             group(Kind::Tls, tls_files, &TLS),
+            group(Kind::S3Keys, Vec::from_iter(&s3.s3_keys_file), &[S3_KEYS]),
         ];
         groups.retain(|it| !it.files.is_empty());
         Ok(Self {
@@ -152,6 +163,7 @@ impl LastGoodWriter {
             access,
             tiers,
             tls,
+            s3,
             code,
             groups,
             requires_password: false,
@@ -210,6 +222,7 @@ impl LastGoodWriter {
                 Policies::load(&self.tiers, self.code, &TierMetrics::default())?.refresh()?;
             }
             Kind::Tls => drop(self.tls.load()?),
+            Kind::S3Keys => self.s3.check_changed_keys()?,
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Keeps last good copies of the user, policy and TLS files, so that a proxy can start after a crash
-//! or after hibernation even if one of the files has become invalid.
+//! Keeps last good copies of the user, key, policy and TLS files, so that a proxy can start after a
+//! crash or after hibernation even if one of the files has become invalid.
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
@@ -38,6 +38,7 @@ impl LastGoodFiles {
             &access.acl_file,
             &plan.tiers.policy_file,
             &plan.tls.tls_cert_file,
+            &plan.gateway.s3.s3_keys_file,
         ];
         if files.iter().all(|it| it.is_none()) {
             return Ok(None);
@@ -52,6 +53,7 @@ impl LastGoodFiles {
             access,
             plan.tiers.clone(),
             plan.tls.clone(),
+            plan.gateway.s3.clone(),
             Code::new(plan.data, plan.parity)?,
         )?;
         writer.update();

@@ -20,7 +20,6 @@ use crate::{
     buckets::Buckets,
     call::{Call, Services},
     error::{Result, S3Error},
-    keys::KeyFile,
     multipart::{complete, listing, parts},
     operations::{bucket, copy, delete, get, list, put},
     options::S3Options,
@@ -50,8 +49,8 @@ impl Gateway {
         store: Store,
         origins: Option<Arc<dyn KeyOrigins>>,
     ) -> anyhow::Result<Arc<Self>> {
-        let authenticator = match options.s3_keys_file.clone() {
-            Some(file) => Authenticator::Keys(Arc::new(KeyFile::load(file)?)),
+        let authenticator = match options.load_keys()? {
+            Some(file) => Authenticator::Keys(Arc::new(file)),
             None => Authenticator::LikeCache(Default::default()),
         };
         let hidden = store.with_leader(store.leader().hidden(HiddenDatabase::Uploads));

@@ -6,7 +6,12 @@
 //! ci        b3RoZXI...    build-*:write
 //! ```
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::{Context, bail, ensure};
 use infinicache_host::text;
@@ -69,6 +74,18 @@ impl KeyFile {
         Ok(file)
     }
 
+    /// Starts with the keys in `last_good`, and then reads the file as a reload does.
+    pub(crate) fn restore(path: PathBuf, last_good: &Path) -> anyhow::Result<Self> {
+        let Ok(keys) = read(last_good) else {
+            return Self::load(path);
+        };
+        let keys = keys.into();
+        let file = Self { path, keys };
+        // The next reload reports the error.
+        let _ = file.refresh();
+        Ok(file)
+    }
+
     #[cfg(any(test, fuzzing))]
     pub(crate) fn of_text(text: &str) -> Self {
         let (path, keys) = (PathBuf::new(), parse(text).unwrap().into());
@@ -78,8 +95,7 @@ impl KeyFile {
     /// Reads the file again, and returns whether the keys changed. An empty file revokes all keys,
     /// and an invalid one changes nothing.
     pub(crate) fn refresh(&self) -> anyhow::Result<bool> {
-        let read = || parse(&text::read_utf8(&self.path)?);
-        let keys = read().with_context(|| format!("--s3-keys-file {}", self.path.display()))?;
+        let keys = read(&self.path)?;
         let mut current = self.keys.write();
         let has_changed = *current != keys;
         *current = keys;
@@ -89,6 +105,12 @@ impl KeyFile {
     pub(crate) fn get(&self, id: &str) -> Option<Arc<AccessKey>> {
         self.keys.read().get(id).cloned()
     }
+}
+
+/// Reads a key file, which may be empty.
+pub(crate) fn read(path: &Path) -> anyhow::Result<KeysById> {
+    let read = || parse(&text::read_utf8(path)?);
+    read().with_context(|| format!("--s3-keys-file {}", path.display()))
 }
 
 /// Parses a key file. Errors quote nothing, because any word may be a misplaced secret.
@@ -170,6 +192,18 @@ mod tests {
                 error.starts_with("line 2: ") && !error.contains("hunter2"),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn last_good_keys_apply_only_while_the_file_is_invalid() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, copy] = ["keys", "copy"].map(|it| directory.path().join(it));
+        std::fs::write(&copy, "old secret *:read").unwrap();
+        for (text, has_old) in [("half a", true), ("new secret *:read", false), ("", false)] {
+            std::fs::write(&file, text).unwrap();
+            let keys = KeyFile::restore(file.clone(), &copy).unwrap();
+            assert_eq!(keys.get("old").is_some(), has_old, "{text}");
         }
     }
 

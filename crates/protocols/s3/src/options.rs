@@ -6,7 +6,10 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use infinicache_host::text::excerpt;
 
-use crate::{keys::KeyFile, names::is_valid_name};
+use crate::{
+    keys::{self, KeyFile},
+    names::is_valid_name,
+};
 
 /// The options of the S3 gateway.
 #[derive(Args, Clone, Debug)]
@@ -49,6 +52,10 @@ pub struct S3Options {
     /// Allow S3 clients to create and delete buckets
     #[arg(long, env = "INFINICACHE_S3_CREATE_BUCKETS")]
     pub s3_create_buckets: bool,
+
+    /// The last valid version of the key file, with which a restarted process begins.
+    #[arg(skip)]
+    pub last_good_keys: Option<PathBuf>,
 }
 
 impl S3Options {
@@ -79,15 +86,31 @@ impl S3Options {
             ensure!(!is_repeated, "--bucket {name} is given more than once");
         }
         let is_public = !self.s3_create_buckets && self.buckets().all(|it| it.is_public);
-        match &self.s3_keys_file {
-            Some(file) => drop(KeyFile::load(file.clone())?),
+        match self.load_keys()? {
             None if requires_login && !is_public => bail!(
                 "a cache with a password or users serves S3 only to access keys: set \
                  --s3-keys-file to a file with lines such as \"ID SECRET *:write\""
             ),
-            None => {}
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Validates the key file as a reload does, which accepts an empty one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid.
+    pub fn check_changed_keys(&self) -> anyhow::Result<()> {
+        let mut file = self.s3_keys_file.iter();
+        file.try_for_each(|it| keys::read(it).map(drop))
+    }
+
+    pub(crate) fn load_keys(&self) -> anyhow::Result<Option<KeyFile>> {
+        let load = |file| match &self.last_good_keys {
+            Some(last_good) => KeyFile::restore(file, last_good),
+            None => KeyFile::load(file),
+        };
+        self.s3_keys_file.clone().map(load).transpose()
     }
 
     /// Returns the environment variables that pass these options to another process.
