@@ -26,6 +26,7 @@
 //!   `scripts`, `script_limits`.
 //! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`,
 //!   `other_clients`, `rust_clients` and `s3_clients` (third-party clients and frameworks).
+//! - The mirrors: `mirrors`.
 //! - Attributes, listings and hidden databases: `attributes`.
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
@@ -87,6 +88,7 @@ mod leader_change;
 mod library_failover;
 mod manifest_addresses;
 mod measured;
+mod mirrors;
 mod mixing;
 mod model;
 mod monitoring;

@@ -13,6 +13,7 @@
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
 //! - `client`, `limiter`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
+//! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
 //! - `forward`, `directory_write`: the writes of each kind;
 //! - `signer`, `s3`, `secrets`: signatures and credential files;
@@ -54,6 +55,8 @@ mod store;
 mod store_listing;
 mod template;
 mod web;
+mod web_client;
+mod web_request;
 mod write;
 pub mod xml;
 
@@ -74,6 +77,8 @@ pub use crate::{
     origin::{Download, Origin},
     origins::{KeyOrigins, Origins},
     template::{check_template, redact_url},
+    web_client::{WebClient, WebResponse},
+    web_request::WebRequest,
     write::WriteError,
 };
 #[cfg(fuzzing)]

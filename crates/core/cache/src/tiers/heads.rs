@@ -114,6 +114,11 @@ pub(super) fn retire_abandoned(cache: &Cache) {
         if Arc::strong_count(record) > 1 {
             return false;
         }
+        if record.record.is_supplied() {
+            // It has no head, and each declaration postpones its expiry.
+            let expires_at = record.state().expires_at.unwrap_or(0);
+            return expires_at <= metadata.now_ms() && !metadata.has_pages(record);
+        }
         let Some((source, _)) = metadata.policies.origin(&record.key) else {
             return true;
         };
