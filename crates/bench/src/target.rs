@@ -221,7 +221,7 @@ mod tests {
             "cache",
             "[::1]",
             "a:1,",
-            "http://a:1",
+            "ftp://a:1",
             "redis://",
             "redis://:1",
             "redis://a:1/x",
