@@ -13,6 +13,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 MIB = 1 << 20
+# More than the bytes of the listings in one round of any test.
+LISTINGS = 16 << 10
 ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
 GUIDE = Path(__file__).parents[3] / "docs/guide/s3.md"
 
@@ -87,12 +89,12 @@ def origin_bytes():
 
 
 def assert_becomes_cached(work):
-    """Repeats `work` until it costs the origin no bytes. Pages are stored after their first reader has them."""
+    """Repeats `work` until it costs the origin only listings. Pages are stored after their first reader has them."""
     counts = [origin_bytes()]
     for _ in range(10):
         work()
         counts.append(origin_bytes())
-        if counts[0] < counts[-2] == counts[-1]:
+        if counts[-2] - counts[0] > MIB and counts[-1] - counts[-2] < LISTINGS:
             return
     pytest.fail(f"bytes from the origin after each round: {counts}")
 

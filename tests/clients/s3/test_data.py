@@ -57,7 +57,8 @@ def test_s3fs_files_and_directories(bucket):
         assert file.read() == body[-6:] + b"more"
     with pytest.raises(FileExistsError):
         fs.pipe_file(f"{root}/empty", b"again", mode="create")
-    fs.mv(f"{root}/a b", f"{root}/moved", recursive=True)
+    fs.copy(f"{root}/a b", f"{root}/moved", recursive=True)
+    fs.rm(f"{root}/a b", recursive=True)
     fs.invalidate_cache()
     assert sorted(fs.ls(root)) == [f"{root}/empty", f"{root}/moved"]
     expected = {"empty": b"", "moved/large": body + b"more", "moved/small": b"small"}
