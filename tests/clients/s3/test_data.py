@@ -71,8 +71,11 @@ def test_s3fs_reads_parquet(events):
     assert_equal(pq.read_table("lake/events", filesystem=s3fs.S3FileSystem()), events)
 
 
-def test_pyarrow_reads_an_origin(events):
-    assert_becomes_cached(lambda: assert_equal(pq.read_table("s3://lake/events"), events))
+def test_pyarrow_reads_an_origin(origin, events):
+    pq.write_table(events, "cold.parquet")
+    origin.put("lake", "cold.parquet", Path("cold.parquet").read_bytes())
+    assert_becomes_cached(lambda: assert_equal(pq.read_table("s3://lake/cold.parquet"), events))
+    assert_equal(pq.read_table("s3://lake/events"), events)
     wanted = (ds.field("day") == 1) & (ds.field("id") >= 500_000)
     dataset = ds.dataset("s3://lake/events", partitioning="hive")
     assert_equal(dataset.to_table(["id", "y"], filter=wanted), events.filter(wanted).select(["id", "y"]))

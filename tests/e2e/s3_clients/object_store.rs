@@ -58,7 +58,6 @@ async fn run_suite(gateway: &Gateway, bucket: &str) {
     integration::list_uses_directories_correctly(&store).await;
     integration::list_with_delimiter(&store).await;
     integration::rename_and_copy(&store).await;
-    integration::copy_rename_nonexistent_object(&store).await;
     integration::stream_get(&store).await;
     integration::multipart(&store, &store).await;
     integration::multipart_with_opts(&store, &store).await;
@@ -88,7 +87,9 @@ async fn cache_bucket_passes_the_integration_tests() {
         integration::multipart(&store, &store).await;
     }
     let copying = scratch().with_copy_if_not_exists(S3CopyIfNotExists::Multipart);
-    integration::copy_if_not_exists(&copying.build().unwrap()).await;
+    let copying = copying.build().unwrap();
+    integration::copy_if_not_exists(&copying).await;
+    integration::copy_rename_nonexistent_object(&copying).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
