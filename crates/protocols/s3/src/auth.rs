@@ -47,7 +47,7 @@ const NOT_HEADERS: [&str; 10] = [
 pub(crate) enum Authenticator {
     Keys(Arc<KeyFile>),
     /// Accepts everything while the cache does, which can change at run time. Holds the leader's
-    /// last answer, and when it was requested.
+    /// last answer, and when it arrived.
     LikeCache(Mutex<Option<(bool, Instant)>>),
 }
 
@@ -72,10 +72,9 @@ impl Authenticator {
                 return Err(S3Error::UNAVAILABLE);
             }
             _ => {
-                let (asked, _) = (clock::now(), last.take());
+                *last = None;
                 let is_open = store.connect().await?.allows_anonymous().await?;
-                last.insert((is_open, asked.max(clock::now() - OPEN_CHECK_INTERVAL / 2)))
-                    .0
+                last.insert((is_open, clock::now())).0
             }
         };
         Ok(if is_open {

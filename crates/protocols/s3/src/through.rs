@@ -22,7 +22,7 @@ use crate::{
     call::Call,
     error::{Result, S3Error},
     metadata::Metadata,
-    payload::digest::Content,
+    payload::digest::{Content, PendingDigests},
     response,
     xml::escape,
 };
@@ -276,11 +276,9 @@ impl Through {
 
 /// Returns the bytes of `content`, followed by their checksum as a trailer.
 fn frames(content: Content) -> Frames {
-    fn trailer(
-        content: crate::payload::digest::PendingDigests,
-    ) -> impl Stream<Item = io::Result<Frame<Bytes>>> {
+    fn trailer(digests: PendingDigests) -> impl Stream<Item = io::Result<Frame<Bytes>>> {
         stream::once(async move {
-            let checksum = content.get()?.checksum;
+            let checksum = digests.get()?.checksum;
             let header = checksum.and_then(|it| to_header(&it.algorithm.header(), &it.value));
             Ok(Frame::trailers(header.into_iter().collect()))
         })

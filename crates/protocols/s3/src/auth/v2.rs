@@ -44,6 +44,8 @@ pub(super) fn verify(
         let malformed = S3Error::INVALID_ARGUMENT.because("Authorization must be AWS ID:SIGNATURE");
         let (id, signature) = fields.ok_or(malformed)?;
         let time = header("x-amz-date").or(header("date")).unwrap_or_default();
+        // The day of the week is redundant, and not always right.
+        let time = time.split_once(", ").map_or(time, |it| it.1);
         let time = DateTime::parse_from_rfc2822(time).ok();
         check_time(time.and_then(|it| it.timestamp().try_into().ok()), now)?;
         let date = header("date").filter(|_| header("x-amz-date").is_none());
