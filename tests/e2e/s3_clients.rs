@@ -4,6 +4,7 @@
 //! `docs/guide/s3.md`. Each test here shares one cache between all checks of one file.
 
 mod bench;
+mod features;
 mod gateway;
 mod object_store;
 
@@ -26,6 +27,11 @@ async fn pytest(file: &str) {
 #[tokio::test]
 async fn boto3() {
     pytest("test_boto3.py").await;
+}
+
+#[tokio::test]
+async fn protocol() {
+    pytest("test_protocol.py").await;
 }
 
 #[tokio::test]

@@ -1,0 +1,248 @@
+//! Combines the gateway with other features of the cache, using unsigned requests.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+};
+
+use redis::AsyncCommands;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time,
+};
+
+use crate::{
+    cluster::{Cluster, Options, PATIENCE, until},
+    fronts::Front,
+    processes::ports,
+    scratch::Scratch,
+};
+
+const MIB: usize = 1 << 20;
+
+/// An S3 endpoint.
+#[derive(Clone, Copy)]
+struct S3(SocketAddr);
+
+impl S3 {
+    fn new() -> Self {
+        let [port] = ports();
+        Self((Ipv4Addr::LOCALHOST, port).into())
+    }
+
+    async fn start(buckets: &str, change: impl FnOnce(Options) -> Options) -> (Cluster, Self) {
+        let s3 = Self::new();
+        let cluster = Cluster::start(|up| {
+            let up = up.nodes(6).code(4, 2).env("INFINICACHE_BUCKETS", buckets);
+            change(up.env("INFINICACHE_S3_PORT", s3.0.port()))
+        });
+        (cluster.await, s3)
+    }
+
+    /// Sends a request whose first line starts with `line`. Returns the status and the body.
+    async fn send(self, line: &str, body: &[u8]) -> (u16, Vec<u8>) {
+        let exchange = async {
+            let mut stream = TcpStream::connect(self.0).await?;
+            // With HTTP/1.0, a response is never chunked.
+            let head = format!("{line} HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len());
+            stream.write_all(&[head.as_bytes(), body].concat()).await?;
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await?;
+            std::io::Result::Ok(response)
+        };
+        let response = time::timeout(PATIENCE, exchange).await.unwrap();
+        let response = response.unwrap_or_default();
+        let Some(end) = response.windows(4).position(|it| it == b"\r\n\r\n") else {
+            return (0, Vec::new());
+        };
+        let status = str::from_utf8(&response[9..12]).unwrap().parse().unwrap();
+        (status, response[end + 4..].to_vec())
+    }
+
+    /// Like [`Self::send`], but repeats a request that gets 503, as SDKs do.
+    async fn call(self, line: &str, body: &[u8]) -> (u16, Vec<u8>) {
+        let attempt =
+            async || Some(self.send(line, body).await).filter(|it| !matches!(it.0, 0 | 503));
+        until("the gateway answers", attempt).await
+    }
+
+    async fn status(self, line: &str) -> u16 {
+        self.call(line, b"").await.0
+    }
+
+    /// Returns the text of the elements called `name` in a successful response.
+    async fn texts(self, line: &str, body: &[u8], name: &str) -> Vec<String> {
+        let (status, document) = self.call(line, body).await;
+        let document = String::from_utf8(document).unwrap();
+        assert!(status == 200 && !document.contains("<Error>"), "{document}");
+        let start = format!("<{name}>");
+        let text = |rest: &str| rest.split('<').next().unwrap().to_owned();
+        document.split(&start).skip(1).map(text).collect()
+    }
+
+    /// Uploads `value` in parts of 5 MiB, and returns the upload's URL.
+    async fn upload_parts(self, path: &str, value: &[u8]) -> String {
+        let id = self
+            .texts(&format!("POST {path}?uploads"), b"", "UploadId")
+            .await;
+        let upload = format!("{path}?uploadId={}", id[0]);
+        for (number, part) in (1..).zip(value.chunks(5 * MIB)) {
+            let line = format!("PUT {upload}&partNumber={number}");
+            assert_eq!(self.call(&line, part).await.0, 200);
+        }
+        upload
+    }
+
+    async fn complete(self, upload: &str) {
+        let etags = self.texts(&format!("GET {upload}"), b"", "ETag").await;
+        let part = |(number, etag)| {
+            format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>")
+        };
+        let parts: String = (1..).zip(etags).map(part).collect();
+        let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+        let etag = self
+            .texts(&format!("POST {upload}"), document.as_bytes(), "ETag")
+            .await;
+        assert_eq!(etag.len(), 1);
+    }
+
+    async fn assert_has(self, path: &str, value: &[u8]) {
+        let (status, body) = self.call(&format!("GET {path}"), b"").await;
+        assert!(
+            status == 200 && body == value,
+            "{status}, {} bytes",
+            body.len()
+        );
+    }
+}
+
+fn value(length: usize) -> Vec<u8> {
+    (0..length).map(|at| (at % 251) as u8).collect()
+}
+
+#[tokio::test]
+async fn password_that_is_set_at_run_time_closes_s3() {
+    let (cluster, s3) = S3::start("closed\nopen,public=true", |up| up).await;
+    for line in ["PUT /closed/k", "PUT /open/k"] {
+        assert_eq!(s3.status(line).await, 200);
+    }
+    let mut redis = cluster.redis().await;
+    let mut set = redis::cmd("CONFIG");
+    set.arg(&["SET", "requirepass", "secret"])
+        .exec_async(&mut redis)
+        .await
+        .unwrap();
+    let is_closed = async || (s3.status("GET /closed/k").await == 403).then_some(());
+    until("S3 is closed", is_closed).await;
+    for (line, status) in [("GET /", 403), ("PUT /open/k", 403), ("GET /open/k", 200)] {
+        assert_eq!(s3.status(line).await, status, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn front_and_redis_clients_see_the_same_objects() {
+    let (cluster, s3) = S3::start("b", |up| up).await;
+    let (front, value) = (S3::new(), value(6 * MIB));
+    let port = front.0.port().to_string();
+    let env = [("INFINICACHE_BUCKETS", "b"), ("INFINICACHE_S3_PORT", &port)];
+    let _front = Front::start_with(&cluster, &env).await;
+    front
+        .complete(&front.upload_parts("/b/parts", &value).await)
+        .await;
+    s3.assert_has("/b/parts", &value).await;
+
+    let mut redis = cluster.redis().await;
+    assert!(redis.get::<_, Vec<u8>>("b/parts").await.unwrap() == value);
+    for key in [&b"b/a"[..], b"b/b\xff", b"b/c\xff", b"b2/other"] {
+        let () = redis.set(key, "redis").await.unwrap();
+    }
+    front.assert_has("/b/a", b"redis").await;
+    assert_eq!(front.texts("GET /b", b"", "Key").await, ["a", "parts"]);
+    assert_eq!(
+        front.texts("GET /b?marker=a&max-keys=1", b"", "Key").await,
+        ["parts"]
+    );
+    let before = s3.texts("GET /b?prefix=a", b"", "ETag").await;
+    let () = redis.append("b/a", "!").await.unwrap();
+    assert_ne!(s3.texts("GET /b?prefix=a", b"", "ETag").await, before);
+}
+
+#[tokio::test]
+async fn upload_may_fill_most_of_the_pool_and_a_larger_one_loses_nothing() {
+    // The nodes hold 128 MiB of values.
+    let (_cluster, s3) = S3::start("b", |up| up.memory("32MiB").max_object_bytes("150MiB")).await;
+    let value = value(160 * MIB);
+    s3.complete(&s3.upload_parts("/b/k", &value[..75 * MIB]).await)
+        .await;
+    for (length, expected) in [(160 * MIB, 400), (140 * MIB, 507)] {
+        assert_eq!(s3.call("PUT /b/k", &value[..length]).await.0, expected);
+    }
+    s3.assert_has("/b/k", &value[..75 * MIB]).await;
+}
+
+#[tokio::test]
+async fn created_bucket_and_its_upload_outlive_the_proxy() {
+    let (cluster, s3) = S3::start("b", |up| up.env("INFINICACHE_S3_CREATE_BUCKETS", true)).await;
+    assert_eq!(s3.status("PUT /made").await, 200);
+    let value = value(6 * MIB);
+    let upload = s3.upload_parts("/made/k", &value).await;
+    cluster.restart_proxy().await;
+    assert_eq!(s3.texts("GET /", b"", "Name").await, ["b", "made"]);
+    assert_eq!(s3.texts("GET /made?uploads", b"", "Key").await, ["k"]);
+    s3.complete(&upload).await;
+    s3.assert_has("/made/k", &value).await;
+    for (line, status) in [
+        ("DELETE /made", 409),
+        ("DELETE /made/k", 204),
+        ("DELETE /made", 204),
+        ("PUT /made/k", 404),
+        ("DELETE /b", 403),
+    ] {
+        assert_eq!(s3.status(line).await, status, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn directory_takes_writes_and_multipart_uploads() {
+    let files = Scratch::new("s3-directory");
+    let buckets = format!("b=file://{},write=through,ttl=1h", files.0.display());
+    let (_cluster, s3) = S3::start(&buckets, |up| up).await;
+    assert_eq!(s3.call("PUT /b/d/k", b"old").await.0, 200);
+    s3.assert_has("/b/d/k", b"old").await;
+    let value = value(6 * MIB);
+    s3.complete(&s3.upload_parts("/b/d/k", &value).await).await;
+    assert!(fs::read(files.0.join("d/k")).unwrap() == value);
+    s3.assert_has("/b/d/k", &value).await;
+    for (line, status) in [
+        ("PUT /b/%2E%2E/k", 400),
+        ("DELETE /b/d/k", 204),
+        ("GET /b/d/k", 404),
+    ] {
+        assert_eq!(s3.status(line).await, status, "{line}");
+    }
+    assert!(!files.0.join("d").exists());
+}
+
+#[tokio::test]
+async fn stalled_connections_are_limited_and_then_closed() {
+    let limit = |up: Options| {
+        up.env("INFINICACHE_MAX_CONNECTIONS", 20)
+            .stall_timeout("5s")
+    };
+    let (_cluster, s3) = S3::start("b", limit).await;
+    let mut stalled = Vec::new();
+    until("a connection is rejected", async || {
+        for _ in 0..20 {
+            let mut stream = TcpStream::connect(s3.0).await.unwrap();
+            let _ = stream
+                .write_all(b"PUT /b/k HTTP/1.1\r\ncontent-length: 2\r\n\r\na")
+                .await;
+            stalled.push(stream);
+        }
+        let (status, body) = s3.send("GET /b", b"").await;
+        (status == 503 && body.starts_with(b"too many connections")).then_some(())
+    })
+    .await;
+    assert_eq!(s3.status("GET /b/k").await, 404);
+}
