@@ -11,7 +11,6 @@ use clap::Args;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::{Budget, HotCache};
-use infinicache_proxy::gateway::LEADER_CONNECTIONS;
 use infinicache_remote::{Address, LeaderClient, Login, ParseAddressError, ProxyOptions, ProxySet};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::Secret;
@@ -218,10 +217,11 @@ impl Servers {
         secret: Option<Secret>,
         hot_cache: HotCache,
         failover_wait: Duration,
+        connections: usize,
     ) -> Result<LeaderClient> {
         let tls = at.is_tls().then(|| TlsClient::new(self.ca_file.as_deref()));
         let options = ProxyOptions {
-            connections: LEADER_CONNECTIONS,
+            connections,
             max_backoff: FRONT_PAUSE,
             secret,
             hot_cache: Some(hot_cache),

@@ -27,9 +27,8 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// The maximum number of concurrent requests to the leader. A lookup that waits for a slow origin
-/// occupies one, so this is well above the limit for each bucket.
-pub const LEADER_CONNECTIONS: usize = 256;
+/// The maximum number of concurrent requests to the leader, besides those of configured buckets.
+const LEADER_CONNECTIONS: usize = 256;
 
 /// How often a gateway with requests tells the leader that the cache is in use.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -97,6 +96,12 @@ impl GatewayOptions {
     pub fn check(&self, requires_login: bool) -> anyhow::Result<()> {
         self.s3.check(requires_login)?;
         Ok(self.mirror.check()?)
+    }
+
+    /// Returns the maximum number of connections to the leader. A lookup that waits for a slow
+    /// origin occupies one, so each bucket adds as many as it may use.
+    pub fn leader_connections(&self) -> usize {
+        LEADER_CONNECTIONS + self.s3.buckets().count() * infinicache_s3::MAX_LOOKUPS
     }
 
     /// Binds the enabled ports on `ip`. With `tls`, they also serve HTTPS.

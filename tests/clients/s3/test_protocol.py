@@ -14,7 +14,7 @@ from pathlib import Path
 
 import boto3
 import pytest
-from botocore.auth import SigV4Auth
+from botocore.auth import S3SigV4QueryAuth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.exceptions import ClientError
 from support import ENDPOINT, MIB, data, keys, read, refused, same
@@ -128,6 +128,17 @@ def test_refusal_reaches_a_client_that_sends_its_whole_body_first(key):
     assert status == 403 and b"<Code>AccessDenied</Code>" in body
 
 
+def test_upload_to_an_unknown_virtual_host_is_not_taken_for_create_bucket():
+    assert send("PUT", "/scratch", sign("PUT", "/scratch", host="b.unknown.localdomain"), b"data")[0] == 400
+
+
+def test_checksum_in_a_presigned_url_is_verified(key):
+    for checksum, body, status in (CRC, b"other", 400), (CRC, BODY, 200), ("AAAAAA==", b"other", 200):
+        request = AWSRequest("PUT", f"{ENDPOINT}/scratch/{key}", params={"x-amz-checksum-crc32": checksum})
+        S3SigV4QueryAuth(boto3.Session().get_credentials(), "s3", "us-east-1").add_auth(request)
+        assert send("PUT", request.prepare().url.removeprefix(ENDPOINT), {"host": URL.netloc}, body)[0] == status
+
+
 def test_bucket_may_be_in_the_host(s3, key):
     host = f"scratch.localhost:{URL.port}"
     assert send("PUT", f"/{key}/a", sign("PUT", f"/{key}/a", host=host), b"hosted")[0] == 200
@@ -168,8 +179,11 @@ def test_stalled_clients_do_not_stop_others(s3, key):
     large = data(40 * MIB)
     s3.put_object(Bucket="scratch", Key=key, Body=large)
     path = f"/scratch/{key}"
-    readers = [begin("GET", path, sign("GET", path)) for _ in range(20)]
-    writers = [begin("PUT", f"{path}.cut", {**sign("PUT", f"{path}.cut"), "content-length": MIB}) for _ in range(20)]
+    # Each kind alone could hold more than the gateway's buffers.
+    readers = [begin("GET", path, sign("GET", path)) for _ in range(200)]
+    for reader in readers:
+        assert reader.recv(12, socket.MSG_WAITALL | socket.MSG_PEEK).startswith(b"HTTP/1.1 200")
+    writers = [begin("PUT", f"{path}.cut", {**sign("PUT", f"{path}.cut"), "content-length": MIB}) for _ in range(200)]
     for writer in writers:
         writer.sendall(bytes(999))
     assert same(read(s3, "scratch", key), large)

@@ -61,6 +61,16 @@ pub struct Record {
 }
 
 impl Record {
+    /// The first character of a validator by which separately fetched ranges can be combined.
+    pub const STRONG: char = 'R';
+
+    /// Returns whether separately fetched ranges of the object are known to belong together.
+    pub fn has_ranges(&self) -> bool {
+        self.validator
+            .as_ref()
+            .is_some_and(|it| it.starts_with(Self::STRONG))
+    }
+
     /// Returns whether the sizes are within their limits. The other methods require that.
     pub fn is_valid(&self) -> bool {
         (MIN_PAGE_BYTES..=PAGE_BYTES).contains(&self.page_bytes) && self.size <= MAX_OBJECT_BYTES

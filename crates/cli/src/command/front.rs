@@ -79,6 +79,7 @@ impl Front {
                 secret.clone(),
                 hot_cache,
                 failover_wait,
+                self.gateway.leader_connections(),
             )?;
             let has_secret = secret.is_some();
             if let Some(secret) = secret {

@@ -32,7 +32,7 @@ const MAX_PENDING: usize = 20_000;
 
 /// The first character of a validator: an ETag by which ranges can be combined, another ETag, or
 /// the time of the last change. Only the first kind identifies the bytes.
-const STRONG: char = 'R';
+const STRONG: char = Record::STRONG;
 const WEAK: char = 'E';
 const DATE: char = 'D';
 
@@ -79,14 +79,6 @@ pub(crate) struct OriginSource {
     pending: Arc<Semaphore>,
     /// The Unix time of the last logged failure, in seconds.
     warned: Arc<AtomicU64>,
-}
-
-/// Returns whether separately fetched ranges of `record` are known to belong together.
-pub(crate) fn is_strong(record: &Record) -> bool {
-    record
-        .validator
-        .as_ref()
-        .is_some_and(|it| it.starts_with(STRONG))
 }
 
 fn validator(info: &ObjectInfo) -> Option<String> {
@@ -275,7 +267,8 @@ impl OriginSource {
         range: Option<Range<u64>>,
         intent: Intent,
     ) -> OriginBody {
-        let is_checked = is_strong(record) && !infinicache_host::fail_point("pages_of_one_version");
+        let is_checked =
+            record.has_ranges() && !infinicache_host::fail_point("pages_of_one_version");
         let needs_range = range.as_ref().is_some_and(|it| *it != (0..record.size));
         let request = ReadRequest {
             range: range.unwrap_or(0..u64::MAX),

@@ -28,7 +28,7 @@ use tracing::warn;
 use self::extra::ExtraPolicy;
 use crate::{
     keys::{database::Database, tenant::Prefix},
-    origin_source::{self, FetchError, OriginSource},
+    origin_source::{FetchError, OriginSource},
     tier_options::{LastPolicies, TierOptions},
 };
 
@@ -319,7 +319,7 @@ impl infinicache_pages::Origins for Policies {
     fn open(&self, database: u8, key: &[u8], record: &Record) -> Option<OpenRange> {
         let stored = Database::new(database.into())?.encode(key);
         let (source, name) = self.origin(&stored)?;
-        if record.origin != Some(source.id()) || !origin_source::is_strong(record) {
+        if record.origin != Some(source.id()) || !record.has_ranges() {
             return None;
         }
         let (name, record) = (name.to_vec(), record.clone());

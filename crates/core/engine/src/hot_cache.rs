@@ -154,6 +154,11 @@ impl HotCache {
         self.get_in_stripe(StripeId::new(write, stripe), within)
     }
 
+    /// Returns whether any of a stripe is cached, without counting as an access.
+    pub fn contains(&self, write: WriteId, stripe: u32) -> bool {
+        self.0.entries.contains_key(&StripeId::new(write, stripe))
+    }
+
     /// Inserts a whole value of one stripe that was just written.
     ///
     /// `value` should not be a slice of a much larger buffer, which it would keep alive.

@@ -123,7 +123,18 @@ impl Endpoint {
     /// See [`Connector::open`].
     pub(crate) async fn open(&self, must_reply: bool) -> Result<Connection, Error> {
         let current = self.current.lock().clone();
-        let (leader, mut connection) = self.enter(&current).await?;
+        let (leader, mut connection) = match self.enter(&current).await {
+            // A learned address may belong to another cache by now. If the credentials are really
+            // wrong, the configured address says so too.
+            Err(Error::Refused(reason)) if !self.is_configured(&current) => {
+                self.move_to(
+                    self.configured
+                        .for_replica(self.configured.address().into()),
+                );
+                return Err(Error::Unreachable(reason));
+            }
+            entered => entered?,
+        };
         if let Some(leader) = leader {
             let status = self.status(&current, &mut connection).await?;
             self.learn_from(&leader, &status);

@@ -133,7 +133,8 @@ impl LeaderClient {
         plan
     }
 
-    /// Requests the first units of `range`, if they need no new connection, token or parity.
+    /// Requests the first units of `range`, unless they are in the hot cache, or need a new
+    /// connection, token or parity.
     fn start_early(
         &self,
         plan: &mut Plan,
@@ -150,6 +151,12 @@ impl LeaderClient {
         let links = direct.authorized_links(before.write, chunks)?;
         // A long read needs tokens that last as long as its lease.
         plan.reuses_tokens = geometry.stripes() == 1;
+        if self
+            .hot_cache()
+            .is_some_and(|it| it.contains(before.write, stripe))
+        {
+            return None;
+        }
         let bytes = stripe_memory(geometry);
         *allowance = allowance.checked_sub(bytes)?;
         let memory = self.budget().reserve_spare(bytes)?;

@@ -10,7 +10,8 @@
 //! - `server`: accepts connections and enforces their limits; `transport`: one connection's socket;
 //! - `body`: the bodies of requests and responses;
 //! - `range` and `conditions`: the `Range` and `If-*` headers;
-//! - `store`: finds, writes and deletes values; `object`: reads one, also across a failover;
+//! - `store`: finds, writes and deletes values; `source`: the bytes of a write;
+//! - `object`: reads a value, also across a failover;
 //! - `metrics`: counts connections, requests and bytes.
 #![forbid(unsafe_code)]
 
@@ -20,6 +21,7 @@ mod metrics;
 mod object;
 mod range;
 mod server;
+mod source;
 mod store;
 mod transport;
 

@@ -4,16 +4,19 @@ use std::{io, ops::Range, sync::Arc, time::Duration, vec};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use infinicache_engine::{Error, ReadError, ReadRetry};
+use infinicache_engine::{Error, Pool, ReadError, ReadRetry};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{Found, LeaderClient, LocatedValue, PagedValue, ValueReader};
-use infinicache_wire::control::Located;
+use infinicache_wire::{control::Located, pages::Record};
 use tokio::time;
 
 use crate::body::ByteStream;
 
 /// How long the nodes may send nothing, and how long a paged read waits for a leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of bytes that a download reads at a time while the buffer budget is scarce.
+const WINDOW_BYTES: u64 = 256 << 10;
 
 /// What all reads of one database share.
 #[derive(Debug)]
@@ -86,11 +89,10 @@ impl Object {
     ///
     /// Fails if the first bytes cannot be read.
     pub async fn read(self, range: Range<u64>) -> Result<ByteStream, ReadFailure> {
-        let end = range.end.min(self.located().size);
         let mut download = Download {
-            reader: self.reader(range),
+            rest: range.start..range.end.min(self.located().size),
             object: self,
-            end,
+            reader: None,
             pieces: Vec::new().into_iter(),
         };
         download.refill().await?;
@@ -126,9 +128,10 @@ impl Object {
 
 struct Download {
     object: Object,
-    reader: ValueReader,
-    /// The offset at which the download ends.
-    end: u64,
+    /// The bytes that have not been read yet.
+    rest: Range<u64>,
+    /// The reader of `rest`, if there is one. It holds a part of the buffer budget.
+    reader: Option<ValueReader>,
     pieces: vec::IntoIter<Bytes>,
 }
 
@@ -142,35 +145,66 @@ impl Download {
 
     /// Reads the next pieces, if any are left.
     async fn refill(&mut self) -> Result<(), ReadFailure> {
-        let rest = self.end - self.reader.remaining()..self.end;
         let mut retry = ReadRetry::default();
-        while !rest.is_empty() {
+        while self.pieces.len() == 0 && !self.rest.is_empty() {
             match self.read().await {
                 Ok(pieces) => {
-                    self.pieces = pieces.unwrap_or_default().into_iter();
-                    break;
+                    self.rest.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
+                    self.pieces = pieces.into_iter();
                 }
                 Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
             }
-            self.reader = self.object.reader(rest.clone());
         }
         Ok(())
     }
 
-    async fn read(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        // A slow origin is not an error. Its client detects silence.
-        if self.reader.is_paged() {
-            return self.reader.next().await;
+    async fn read(&mut self) -> Result<Vec<Bytes>, Error> {
+        let reader = self.reader.take();
+        if self.must_release_budget() {
+            drop(reader);
+            return Box::pin(self.read_window()).await;
         }
-        let read = time::timeout(READ_TIMEOUT, self.reader.next()).await;
-        read.map_err(|_| Error::TimedOut("no data received for the value".into()))?
+        let mut reader = reader.unwrap_or_else(|| self.object.reader(self.rest.clone()));
+        let pieces = next_pieces(&mut reader).await?;
+        self.reader = Some(reader);
+        Ok(pieces)
+    }
+
+    /// Returns whether the download must hold none of the budget while it waits for its client.
+    /// Slow clients could otherwise hold all of it, and stop all others.
+    fn must_release_budget(&self) -> bool {
+        let budget = self.object.readers.leader.budget();
+        // An origin without ranges would send the object again for each window.
+        let is_sequential = |it: &Record| it.origin.is_some() && !it.has_ranges();
+        budget.used() > budget.capacity() / 2
+            && !self
+                .object
+                .located()
+                .record
+                .as_deref()
+                .is_some_and(is_sequential)
+    }
+
+    /// Copies the bytes up to the next multiple of [`WINDOW_BYTES`] out of the budget.
+    async fn read_window(&mut self) -> Result<Vec<Bytes>, Error> {
+        let start = self.rest.start;
+        let end = (start + 1)
+            .next_multiple_of(WINDOW_BYTES)
+            .min(self.rest.end);
+        let (mut reader, mut window) = (self.object.reader(start..end), Vec::new());
+        while reader.remaining() > 0 {
+            let pieces = next_pieces(&mut reader).await?;
+            window.reserve_exact((end - start) as usize - window.len());
+            pieces.iter().for_each(|it| window.extend_from_slice(it));
+        }
+        Ok(vec![window.into()])
     }
 
     /// Finds the same version again after reading it has failed.
     async fn relocate(&mut self, error: Error, retry: &mut ReadRetry) -> Result<(), ReadFailure> {
         let is_lost = matches!(error, Error::Lost { .. });
         // A paged reader has done its own retries.
-        if !is_lost && self.reader.is_paged() {
+        if !is_lost && self.object.located().record.is_some() {
             return Err(error.into());
         }
         let object = &self.object;
@@ -190,4 +224,16 @@ impl Download {
         self.object = current;
         Ok(())
     }
+}
+
+/// Returns the next pieces of a reader that has bytes left.
+async fn next_pieces(reader: &mut ValueReader) -> Result<Vec<Bytes>, Error> {
+    // A slow origin is not an error. Its client detects silence.
+    let pieces = if reader.is_paged() {
+        reader.next().await?
+    } else {
+        let read = time::timeout(READ_TIMEOUT, reader.next()).await;
+        read.map_err(|_| Error::TimedOut("no data received for the value".into()))??
+    };
+    pieces.ok_or_else(|| Error::Protocol("the value ended early".into()))
 }

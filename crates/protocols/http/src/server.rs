@@ -26,7 +26,7 @@ pub const MAX_HEADER_BYTES: usize = 32 << 10;
 const MAX_HEADERS: usize = 256;
 
 /// The maximum size of a connection's input buffer, and of the output that it queues.
-const BUFFER_BYTES: usize = 512 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// How long a connection may wait for the complete headers of its next request. Clients usually
 /// close idle connections earlier, so that their next request does not race with this.

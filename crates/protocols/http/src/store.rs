@@ -11,10 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
-use infinicache_engine::{
-    CommitOutcome, Error, Pieces, Pool, Source, Upload, WriteOptions, upload,
-};
+use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOptions, upload};
 use infinicache_host::{backoff::Backoff, clock, random};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
@@ -24,6 +21,7 @@ use tokio::time;
 use crate::{
     body::ByteStream,
     object::{Object, Readers},
+    source::BodySource,
 };
 
 /// The backoff between attempts to reach a cache.
@@ -132,8 +130,9 @@ impl Store {
         body: ByteStream,
     ) -> Result<Uncommitted, Error> {
         let leader = self.connect().await?;
-        let mut source = StreamSource(body, Pieces::default());
-        let upload = Box::pin(upload(leader, key, size.into(), &mut source)).await?;
+        let size = size.into();
+        let mut source = BodySource::new(body, size, leader.budget().clone()).await?;
+        let upload = Box::pin(upload(leader, key, size, &mut source)).await?;
         if !source.read(1).await?.is_empty() {
             let text = "the body is longer than its declared size";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
@@ -197,19 +196,5 @@ impl Uncommitted {
             Resolution::NotStored => Err(Error::NoWrite),
             Resolution::Unknown => Err(error),
         }
-    }
-}
-
-struct StreamSource(ByteStream, Pieces);
-
-impl Source for StreamSource {
-    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
-        let Self(stream, pieces) = self;
-        while pieces.len() < length
-            && let Some(piece) = stream.try_next().await?
-        {
-            pieces.extend([piece]);
-        }
-        Ok(pieces.take(length))
     }
 }

@@ -27,11 +27,9 @@ use crate::{
 /// How long a gateway without keys relies on the answer to whether the cache has a password.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The parameters that start with `x-amz-` but do not stand for a header. Some SDKs put the
-/// checksum of an empty body into each presigned URL.
-const NOT_HEADERS: [&str; 10] = [
+/// The parameters that start with `x-amz-` but do not stand for a header.
+const NOT_HEADERS: [&str; 9] = [
     "x-amz-algorithm",
-    "x-amz-checksum-crc32",
     "x-amz-content-sha256",
     "x-amz-credential",
     "x-amz-date",
@@ -125,7 +123,9 @@ pub(crate) fn verify(
 fn add_query_headers(headers: &mut HeaderMap, query: &Query) -> Result<()> {
     for (name, value) in query.iter() {
         let name = name.to_ascii_lowercase();
-        if name.starts_with("x-amz-") && !NOT_HEADERS.contains(&name.as_str()) {
+        // Some SDKs put the checksum of an empty body into each presigned URL.
+        let is_placeholder = name == "x-amz-checksum-crc32" && value == "AAAAAA==";
+        if name.starts_with("x-amz-") && !is_placeholder && !NOT_HEADERS.contains(&name.as_str()) {
             let name = HeaderName::try_from(name).ok();
             let header = name.zip(HeaderValue::from_bytes(value.as_bytes()).ok());
             let invalid = S3Error::INVALID_ARGUMENT.because("A parameter is not a valid header");

@@ -24,7 +24,7 @@ const CREATED: &str = ".buckets/";
 
 /// The maximum number of one bucket's lookups at the leader. One that waits for a slow origin
 /// occupies a connection, and must leave enough for the other buckets.
-const MAX_LOOKUPS: usize = 48;
+pub const MAX_LOOKUPS: usize = 48;
 
 /// How long a request waits for its turn.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use http::request::Parts;
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Object, Store};
 use infinicache_wire::listing::{ListPage, ListRequest};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     auth::identity::Identity,
@@ -36,10 +36,11 @@ pub(crate) struct Services {
     pub(crate) hidden: Store,
     pub(crate) buckets: Buckets,
     /// The memory for documents, in bytes.
-    documents: Semaphore,
+    documents: Arc<Semaphore>,
     /// Limits concurrent copies. Each needs buffers to read and to write, so with too many of them
-    /// the readers would hold all memory while the writers wait for it.
-    copies: Semaphore,
+    /// the readers would hold all memory while the writers wait for it. Copies from or to an
+    /// origin use the second limit, so that a slow one does not delay the others.
+    copies: [Arc<Semaphore>; 2],
 }
 
 impl Services {
@@ -48,8 +49,8 @@ impl Services {
             objects,
             hidden,
             buckets,
-            documents: Semaphore::new(8 * MAX_DOCUMENT_BYTES as usize),
-            copies: Semaphore::new((budget / BUDGET_PER_COPY).max(1)),
+            documents: Semaphore::new(8 * MAX_DOCUMENT_BYTES as usize).into(),
+            copies: [(); 2].map(|()| Semaphore::new((budget / BUDGET_PER_COPY).max(1)).into()),
         }
     }
 
@@ -96,8 +97,35 @@ impl Services {
     }
 
     /// Waits for a turn to copy an object.
-    pub(crate) async fn copy_turn(&self) -> Result<SemaphorePermit<'_>> {
-        acquire(&self.copies, 1, Duration::from_secs(600)).await
+    pub(crate) async fn copy_turn(&self, involves_origin: bool) -> Result<OwnedSemaphorePermit> {
+        acquire(
+            &self.copies[usize::from(involves_origin)],
+            1,
+            Duration::from_secs(600),
+        )
+        .await
+    }
+
+    /// Reads a document. Keep the permit as long as the document, or anything parsed from it.
+    pub(crate) async fn document(&self, payload: Payload) -> Result<(Bytes, OwnedSemaphorePermit)> {
+        let limit = payload.length.unwrap_or(MAX_DOCUMENT_BYTES.into());
+        let Ok(limit @ ..=MAX_DOCUMENT_BYTES) = u32::try_from(limit) else {
+            return Err(S3Error::MESSAGE_TOO_LONG);
+        };
+        let permits = if limit > SMALL_DOCUMENT_BYTES {
+            limit
+        } else {
+            0
+        };
+        let memory = acquire(&self.documents, permits, Duration::from_secs(30)).await?;
+        let (mut stream, mut bytes) = (payload.verified(0).stream, Vec::new());
+        while let Some(piece) = stream.try_next().await? {
+            if bytes.len() + piece.len() > limit as usize {
+                return Err(S3Error::MESSAGE_TOO_LONG);
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        Ok((bytes.into(), memory))
     }
 }
 
@@ -133,39 +161,13 @@ impl Call {
     pub(crate) fn payload(&self, body: ByteStream) -> Result<Payload> {
         Payload::new(&self.request.headers, &self.identity, body)
     }
-
-    /// Reads a document, and passes it to `parse` while its memory is reserved.
-    pub(crate) async fn document<T>(
-        &self,
-        payload: Payload,
-        parse: impl FnOnce(Bytes) -> Result<T>,
-    ) -> Result<T> {
-        let limit = payload.length.unwrap_or(MAX_DOCUMENT_BYTES.into());
-        let Ok(limit @ ..=MAX_DOCUMENT_BYTES) = u32::try_from(limit) else {
-            return Err(S3Error::MESSAGE_TOO_LONG);
-        };
-        let permits = if limit > SMALL_DOCUMENT_BYTES {
-            limit
-        } else {
-            0
-        };
-        let _memory = acquire(&self.services.documents, permits, Duration::from_secs(30)).await?;
-        let (mut stream, mut bytes) = (payload.verified(0).stream, Vec::new());
-        while let Some(piece) = stream.try_next().await? {
-            if bytes.len() + piece.len() > limit as usize {
-                return Err(S3Error::MESSAGE_TOO_LONG);
-            }
-            bytes.extend_from_slice(&piece);
-        }
-        parse(bytes.into())
-    }
 }
 
 async fn acquire(
-    semaphore: &Semaphore,
+    semaphore: &Arc<Semaphore>,
     permits: u32,
     timeout: Duration,
-) -> Result<SemaphorePermit<'_>> {
-    let permit = clock::within(timeout, semaphore.acquire_many(permits)).await;
+) -> Result<OwnedSemaphorePermit> {
+    let permit = clock::within(timeout, semaphore.clone().acquire_many_owned(permits)).await;
     permit.and_then(Result::ok).ok_or(S3Error::SLOW_DOWN)
 }

@@ -66,7 +66,7 @@ errors! {
     NO_SUCH_UPLOAD = 404 "NoSuchUpload" "The upload does not exist: it was completed or aborted, or has expired or been evicted";
     NOT_IMPLEMENTED = 501 "NotImplemented" "The operation is not supported";
     PRECONDITION_FAILED = 412 "PreconditionFailed" "A condition of the request does not hold";
-    REQUEST_TIMEOUT = 400 "RequestTimeout" "The client stopped sending the body";
+    REQUEST_TIMEOUT = 400 "RequestTimeout" "The client stopped sending the body, or sent it too slowly";
     SHA256_MISMATCH = 400 "XAmzContentSHA256Mismatch" "The body does not match x-amz-content-sha256";
     SIGNATURE_MISMATCH = 403 "SignatureDoesNotMatch" "The signature does not match: check the secret key";
     SLOW_DOWN = 503 "SlowDown" "Too many requests are waiting";

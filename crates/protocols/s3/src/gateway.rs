@@ -23,6 +23,7 @@ use crate::{
     multipart::{complete, listing, parts},
     operations::{bucket, copy, delete, get, list, put},
     options::S3Options,
+    payload::Payload,
     response,
     route::Operation,
     target::Target,
@@ -94,7 +95,10 @@ impl Gateway {
                     .await;
             }
             Operation::CreateBucket => {
-                return bucket::create(services, &identity, name).boxed().await;
+                let payload = Payload::new(&request.headers, &identity, body)?;
+                return bucket::create(services, &identity, name, payload)
+                    .boxed()
+                    .await;
             }
             _ => services.bucket(&identity, operation.access(), name).await?,
         };

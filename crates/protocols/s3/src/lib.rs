@@ -41,6 +41,7 @@ mod xml;
 #[cfg(fuzzing)]
 pub use crate::fuzzing::check_request;
 pub use crate::{
+    buckets::MAX_LOOKUPS,
     gateway::Gateway,
     options::{BucketSpec, InvalidBucket, S3Options},
 };

@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::ports::Ports;
 use crate::{
     config::Config,
-    gateway::{Gateway, GatewayContext, GatewayPorts, LEADER_CONNECTIONS},
+    gateway::{Gateway, GatewayContext, GatewayPorts},
 };
 
 /// The maximum backoff between attempts to reach the leader.
@@ -67,7 +67,7 @@ impl<'a> ProxyGateway<'a> {
             own = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), own.port());
         }
         let options = ProxyOptions {
-            connections: LEADER_CONNECTIONS,
+            connections: config.gateway.leader_connections(),
             max_backoff: MAX_BACKOFF,
             secret: Some(self.secret),
             hot_cache: self.hot_cache,

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     cache::Cache,
     metadata::origin_record::OriginRecord,
-    origin_source::{self, FetchError, OriginBody},
+    origin_source::{FetchError, OriginBody},
 };
 
 /// How long a first page that was not stored stays in memory for the readers that asked for it.
@@ -75,14 +75,14 @@ pub(super) fn request(
 
 /// Returns whether a new download can be shown to have the same bytes as the earlier ones.
 pub(super) fn is_repeatable(record: &OriginRecord) -> bool {
-    let is_identified = record.record.is_supplied() || origin_source::is_strong(&record.record);
+    let is_identified = record.record.is_supplied() || record.record.has_ranges();
     is_identified || record.state().hashes.is_some()
 }
 
 /// Returns the blocks of a response that starts at the first byte. Unless the origin vouches for
 /// the version, a block is returned only if it equals the same block of earlier downloads.
 pub(super) fn verified(record: &Arc<OriginRecord>, body: Body) -> Blocks {
-    if origin_source::is_strong(&record.record) {
+    if record.record.has_ranges() {
         return Blocks::new(body);
     }
     let next = async |(mut blocks, record, number): (Blocks, Arc<OriginRecord>, usize)| {

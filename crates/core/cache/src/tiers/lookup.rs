@@ -14,7 +14,7 @@ use crate::{
     cache::Cache,
     metadata::origin_record::OriginRecord,
     origin_attributes,
-    origin_source::{self, Answer, Found, OriginSource},
+    origin_source::{Answer, Found, OriginSource},
 };
 
 /// A lookup of one key.
@@ -96,7 +96,7 @@ impl Lookup<'_> {
             let record = OriginRecord::new(self.key.clone(), record, is_sized);
             {
                 let mut state = record.state();
-                state.is_sequential = is_sequential || !origin_source::is_strong(&record.record);
+                state.is_sequential = is_sequential || !record.record.has_ranges();
                 state.hashes = Some(Vec::new());
             }
             Ok(metadata.origin_records.add(record))

@@ -27,7 +27,6 @@ use super::{
 use crate::{
     cache::Cache,
     metadata::{catalog::ObjectRef, origin_record::OriginRecord},
-    origin_source,
 };
 
 /// How long the error of a pass is reported to the readers that were waiting for it.
@@ -56,7 +55,7 @@ pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<
 }
 
 fn is_sequential(record: &OriginRecord) -> bool {
-    let has_ranges = record.record.is_supplied() || origin_source::is_strong(&record.record);
+    let has_ranges = record.record.is_supplied() || record.record.has_ranges();
     !has_ranges || record.state().is_sequential
 }
 

@@ -44,14 +44,20 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
     // A checksum in the headers is the object's, not the document's.
     let declared = Checksum::of(&call.request.headers)?;
     payload.expected.checksum.take_if(|_| declared.is_some());
-    let parse =
-        |bytes: &[u8]| Document::parse(bytes, "CompleteMultipartUpload", "Part", MAX_PARTS.into());
+    let (document, memory) = call.services.document(payload).await?;
+    let listed = Document::parse(
+        &document,
+        "CompleteMultipartUpload",
+        "Part",
+        MAX_PARTS.into(),
+    )?
+    .records;
     if let Destination::Bucket(origin) = destination {
-        let document = call.document(payload, |it| parse(&it).map(|_| it)).await?;
-        return response::eventually(Through::new(&call, origin).document(document)).await;
+        let completing = Through::new(&call, origin).document(document);
+        return response::eventually(completing.inspect(|_| drop(memory)).boxed()).await;
     }
-    let listed = call.document(payload, |it| parse(&it)).await?.records;
     let completing = async move {
+        let _memory = memory;
         let digests = match assemble(&call, destination, &listed, declared).await {
             Ok(digests) => digests,
             Err(error) => completed(&call).await?.ok_or(error)?,
@@ -111,8 +117,9 @@ async fn assemble(
         metadata.add(layout::ATTRIBUTE, sizes);
     }
 
-    let _turn = call.services.copy_turn().await?;
-    let frees_parts = matches!(destination, Destination::Cache) && is_tight(hidden, size).await;
+    let is_cache = matches!(destination, Destination::Cache);
+    let _turn = call.services.copy_turn(!is_cache).await?;
+    let frees_parts = is_cache && is_tight(hidden, size).await;
     let content = Content::new(
         concatenate(hidden.clone(), parts, frees_parts),
         Some(size),

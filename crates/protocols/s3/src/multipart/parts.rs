@@ -86,7 +86,8 @@ pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
     }
     let upload = Upload::find(&call).await?;
     payload.expected.require(upload.algorithm())?;
-    let stored = store(&call, &upload, number, payload.verified(MD5_PART_BYTES)).await?;
+    let content = put::verified(&call, payload, MD5_PART_BYTES);
+    let stored = store(&call, &upload, number, content).await?;
     Ok(put::acknowledge(&stored.digests))
 }
 
@@ -107,7 +108,8 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
         return Err(S3Error::ENTITY_TOO_LARGE);
     }
     let copying = async move {
-        let _turn = call.services.copy_turn().await?;
+        let is_local = object.located().record.is_none() && matches!(upload, Keeper::Cache(_));
+        let _turn = call.services.copy_turn(!is_local).await?;
         let stored = match upload {
             Keeper::Cache(upload) => {
                 let content = copy::read(object, range, upload.algorithm(), MD5_PART_BYTES).await?;

@@ -14,6 +14,7 @@ use crate::{
     keys::Access,
     multipart::upload::delete_all,
     names::is_valid_new_name,
+    payload::Payload,
     response,
     route::Operation,
     target::Query,
@@ -25,6 +26,9 @@ const REGION: &str = "us-east-1";
 
 /// The time to live of a created bucket. Without one, the `ttl` of a policy would apply.
 const FOREVER_MS: u64 = 1 << 45;
+
+/// The maximum size of the body of CreateBucket.
+const MAX_CONFIGURATION_BYTES: u64 = 16 << 10;
 
 /// The maximum number of buckets in a page.
 const MAX_BUCKETS: usize = 10_000;
@@ -83,8 +87,22 @@ pub(crate) async fn create(
     services: &Services,
     identity: &Identity,
     name: &str,
+    payload: Payload,
 ) -> Result<Response> {
     services.authorize(identity, Access::Write, name)?;
+    // An upload to an unknown virtual host looks like this request, and must not seem to succeed.
+    let not_a_bucket = || {
+        S3Error::MALFORMED_XML.because(
+        "The body is not a CreateBucketConfiguration. If the host names the bucket, add its domain to --s3-domain",
+    )
+    };
+    if payload.length > Some(MAX_CONFIGURATION_BYTES) {
+        return Err(not_a_bucket());
+    }
+    let (body, _memory) = services.document(payload).await?;
+    if !body.is_empty() && !String::from_utf8_lossy(&body).contains("CreateBucketConfiguration") {
+        return Err(not_a_bucket());
+    }
     if services.buckets.find(name).await?.is_none() {
         if !is_valid_new_name(name) {
             return Err(S3Error::INVALID_BUCKET_NAME);

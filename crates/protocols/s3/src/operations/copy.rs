@@ -128,7 +128,9 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     };
     let algorithm = algorithm.or(Checksum::stored(attributes).map(|it| it.algorithm));
     let copying = async move {
-        let _turn = call.services.copy_turn().await?;
+        let is_local =
+            object.located().record.is_none() && matches!(destination, Destination::Cache);
+        let _turn = call.services.copy_turn(!is_local).await?;
         let whole = 0..object.located().size;
         let content = read(object, whole, algorithm, MD5_OBJECT_BYTES).await?;
         let stored = write::object(&call, destination, content, metadata, Ok).await?;

@@ -68,13 +68,14 @@ fn key_of(entry: &Record) -> Result<&str> {
 /// Answers DeleteObjects.
 pub(crate) async fn objects(call: Call, body: ByteStream) -> Result<Response> {
     Destination::of(&call)?;
-    let parse = |bytes: bytes::Bytes| Document::parse(&bytes, "Delete", "Object", MAX_KEYS);
-    let document = call.document(call.payload(body)?, parse).await?;
+    let (document, memory) = call.services.document(call.payload(body)?).await?;
+    let document = Document::parse(&document, "Delete", "Object", MAX_KEYS)?;
     let is_quiet = document
         .fields
         .get("Quiet")
         .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
     let deleting = async move {
+        let _memory = memory;
         let results = delete_all(&call, &document.records).await?;
         let mut xml = Xml::new("DeleteResult");
         for (entry, result) in document.records.iter().zip(results) {
