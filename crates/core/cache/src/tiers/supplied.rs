@@ -74,8 +74,6 @@ pub(crate) fn discard(cache: &Cache, key: &[u8], id: Version) {
 
 #[cfg(test)]
 mod tests {
-    use infinicache_pages::Lease;
-
     use super::*;
     use crate::{
         cache::fixture::OneNode,
@@ -85,35 +83,44 @@ mod tests {
         },
     };
 
+    /// Puts page `index` of `key` in the catalog, and returns its version.
+    fn store(one: &OneNode, key: &[u8], index: u64, sequence: u64) -> Version {
+        let metadata = one.cache.metadata();
+        let record = metadata.origin_records.current(key).unwrap();
+        record.state().pages.insert(index);
+        let page = one.object_of(&record.page_key(index), sequence, 5);
+        metadata.catalog.insert(page.clone());
+        page.version()
+    }
+
     #[tokio::test]
     async fn declaration_identifies_the_stored_bytes() {
         let one = OneNode::new().await;
         let (cache, metadata) = (&one.cache, one.cache.metadata());
-        let state = || declare(cache, b"key", 1, 5).unwrap();
+        let size = metadata.policies.page_bytes() + 5;
+        let state = || declare(cache, b"key", 1, size).unwrap();
         let first = state();
-        assert_eq!((first.missing, first.newest), (1, None));
-        assert!(declare(cache, b"key", 1, 6).is_err());
+        assert_eq!((first.missing, first.newest), (2, None));
+        assert!(declare(cache, b"key", 1, size + 1).is_err());
 
         let record = metadata.origin_records.current(b"key").unwrap();
-        let mut versions = Vec::new();
-        for _ in 0..2 {
-            let Claim::Granted(lease) = PageLease::claim(cache, &record, 0, 5) else {
-                panic!("no lease");
-            };
-            assert_eq!((state().missing, state().newest), (0, None));
-            assert!(lease.store(vec!["bytes".into()]).await);
-            drop(lease);
-            versions.push(state().newest.unwrap());
-            let page = metadata.catalog.peek(&record.page_key(0)).unwrap();
-            assert!(cache.deletes().discard(&page, "evicted"));
-            assert_eq!(state(), first);
+        let lease = PageLease::claim(cache, &record, 1, size);
+        assert!(matches!(lease, Claim::Granted(_)));
+        store(&one, b"key", 0, 1);
+        assert_eq!((state().missing, state().newest), (0, None));
+        drop(lease);
+        assert_eq!(state().missing, 1);
+        // The second is a page that is fetched again.
+        for (index, sequence) in [(1, 2), (0, 3)] {
+            let version = store(&one, b"key", index, sequence);
+            assert_eq!(state().newest, Some(version));
         }
-        assert!(versions[0] < versions[1]);
 
         discard(cache, b"key", Version::default());
-        assert_eq!(state(), first);
+        assert_eq!(state().record, first.record);
         discard(cache, b"key", first.record.id);
         assert_ne!(state().record.id, first.record.id);
+        assert_eq!(state().missing, 2);
     }
 
     #[tokio::test]
@@ -123,12 +130,7 @@ mod tests {
         for key in [b"empty", b"fresh", b"paged"] {
             declare(cache, key, 1, 5).unwrap();
         }
-        let paged = records.current(b"paged").unwrap();
-        let Claim::Granted(lease) = PageLease::claim(cache, &paged, 0, 5) else {
-            panic!("no lease");
-        };
-        assert!(lease.store(vec!["bytes".into()]).await);
-        drop((lease, paged));
+        store(&one, b"paged", 0, 1);
         for key in [b"empty", b"paged"] {
             records.current(key).unwrap().state().expires_at = Some(0);
         }
