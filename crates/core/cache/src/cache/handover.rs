@@ -114,7 +114,7 @@ async fn adopt(
     let members = holders.into_iter().map(|it| it.or_else(|| others.pop()));
     let members = members.collect::<Option<_>>()?;
     let write = OpenWrite::new(
-        writes.open().next_id(),
+        writes.open().next_id_for(&key),
         key,
         code,
         Some(size),

@@ -95,8 +95,14 @@ impl Writes {
                     Some(placed) => placed,
                     None => Box::pin(self.place(&key, size, class, proposal)).await?,
                 };
-                let write =
-                    OpenWrite::new(self.open.next_id(), key.clone(), code, size, blind, members);
+                let write = OpenWrite::new(
+                    self.open.next_id_for(&key),
+                    key.clone(),
+                    code,
+                    size,
+                    blind,
+                    members,
+                );
                 if let Some((admission, waiting_since)) = admitted.take() {
                     let mut state = write.state();
                     (state.admission, state.waiting_since) = (Some(admission), waiting_since);
@@ -149,7 +155,8 @@ impl Writes {
         if is_optional && code.parity() < self.placement.full_code(&key, size).parity() {
             return Err(Error::Unreachable("too few nodes for full parity".into()));
         }
-        let mut write = OpenWrite::new(self.open.next_id(), key, code, size, false, members);
+        let mut write =
+            OpenWrite::new(self.open.next_id_for(&key), key, code, size, false, members);
         write.migrates = true;
         write.is_optional = is_optional;
         let current = self.deletes.metadata.catalog.peek(&write.key);

@@ -119,7 +119,7 @@ impl Cache {
         };
         let key = Bytes::copy_from_slice(key);
         let writes = &self.shared.writes;
-        let id = writes.open().next_id();
+        let id = writes.open().next_id_for(&key);
         let write = OpenWrite::new(id, key.clone(), code, Some(size), false, members.clone());
         let write = write.with_reserve_mode(ReserveMode::Whole);
         let opened = writes.open_write(write).await?;

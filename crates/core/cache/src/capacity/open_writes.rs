@@ -16,14 +16,18 @@ use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{
     clock,
     hash::{IdDashMap, dash_map},
+    random,
 };
 use infinicache_membership::Epoch;
 use infinicache_pool::Member;
-use infinicache_wire::{Attributes, MemberId, NodeClass, WriteId, footprint};
+use infinicache_wire::{Attributes, HiddenDatabase, MemberId, NodeClass, WriteId, footprint};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::growth::Admission;
-use crate::metadata::{catalog::label_attributes::label_length, parts::Parts, quotas::Incoming};
+use crate::{
+    keys::database::Database,
+    metadata::{catalog::label_attributes::label_length, parts::Parts, quotas::Incoming},
+};
 
 /// A write that is idle for this long is aborted.
 pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
@@ -268,6 +272,16 @@ impl OpenWrites {
             epoch: self.epoch.get(),
             sequence: self.last.fetch_add(1, Relaxed) + 1,
         }
+    }
+
+    /// Returns a new ID for a write of the stored key `key`. The relay reads any chunk for a client
+    /// that knows its ID, so those of the mirrors, which may be private, cannot be guessed.
+    pub(crate) fn next_id_for(&self, key: &[u8]) -> WriteId {
+        let mut id = self.next_id();
+        if Database::of(key) == Database::hidden(HiddenDatabase::Mirrors) {
+            id.sequence = 1 << 63 | random::u64().expect("the system provides random numbers");
+        }
+        id
     }
 
     pub(crate) fn insert(&self, write: Arc<OpenWrite>) {

@@ -74,9 +74,12 @@ pub(crate) fn discard(cache: &Cache, key: &[u8], id: Version) {
 
 #[cfg(test)]
 mod tests {
+    use infinicache_wire::HiddenDatabase;
+
     use super::*;
     use crate::{
         cache::fixture::OneNode,
+        keys::database::Database,
         tiers::{
             heads,
             page_lease::{Claim, PageLease},
@@ -121,6 +124,21 @@ mod tests {
         discard(cache, b"key", first.record.id);
         assert_ne!(state().record.id, first.record.id);
         assert_eq!(state().missing, 2);
+    }
+
+    #[tokio::test]
+    async fn pages_of_mirrors_do_not_get_consecutive_write_ids() {
+        let one = OneNode::new().await;
+        for (database, is_counted) in [
+            (Database::default(), true),
+            (Database::hidden(HiddenDatabase::Mirrors), false),
+        ] {
+            let key = database.encode(b"key");
+            declare(&one.cache, &key, 1, 5).unwrap();
+            let record = one.cache.metadata().origin_records.current(&key).unwrap();
+            let next = || one.cache.writes().open().next_id_for(&record.page_key(0));
+            assert_eq!(next().sequence.abs_diff(next().sequence) == 1, is_counted);
+        }
     }
 
     #[tokio::test]
