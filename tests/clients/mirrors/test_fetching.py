@@ -7,8 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from .cache import mirror_of
 from .case import Case, repeat_after_stall, together
-from .clients import bearer, fetch, hub_client
+from .clients import bearer, fetch, fetch_from_registry, hub_client
 from .hub import Hub, random_model
+from .images import Image
+from .registry import Registry, basic
 from .server import Reply
 from .system import MIB, PATIENCE, until
 
@@ -137,6 +139,23 @@ class Fetching(Case):
 
         until(is_cut, "a page is evicted and fetched again")
         self.assertIn("mirror_digest_mismatch", cache.logged())
+
+    def test_the_end_of_a_corrupt_blob_is_withheld_even_if_the_rest_is_not_cached(self):
+        registry = Registry(self.sandbox)
+        image = registry.push("app", Image("tail", [17 * MIB]))
+        self.start(*mirror_of("oci", registry)).wake()
+        last = len(image.blobs[image.layer]) - 1
+        with registry.corrupt(image.layer, 100):
+            headers = {"Range": f"bytes={last - 9}-{last}"}
+            response = fetch_from_registry(self.cache.url, f"/v2/app/blobs/{image.layer}", headers=headers)
+        self.assertFalse(response.status == 206 and response.is_complete)
+
+    def test_a_name_of_another_registry_does_not_fall_back_to_docker_hub(self):
+        registry = Registry(self.sandbox)
+        self.start(*mirror_of("oci", registry, "namespace=docker.io"))
+        target, headers = "/v2/other.example/app/manifests/latest", {"Authorization": basic("user:password")}
+        requests = registry.requests_during(lambda: self.assertEqual(fetch(self.cache.url, target, headers).status, 404))
+        self.assertEqual(requests, [])
 
     def test_public_repositories_share_a_verified_file(self):
         self.hub.add("acme/copy", self.files)

@@ -37,6 +37,9 @@ const SLOW_FOR: Duration = Duration::from_secs(10);
 /// How long a request waits for the cache while the upstream is down.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The maximum age of an answer that is served because the upstream limits requests.
+const THROTTLED_MAX_AGE: Duration = Duration::from_secs(3600);
+
 /// How long a client that has its own answer waits to learn whether that is public.
 const PUBLIC_WAIT: Duration = Duration::from_secs(1);
 
@@ -138,7 +141,17 @@ impl Answers {
         if let Some(Ok(answer)) = result {
             return Ok(answer);
         }
-        let older = clock::within(STALE_TIMEOUT, self.older(question, caller).boxed());
+        // Clients can cause these two failures, and so could keep a refusal from being seen.
+        let is_throttled = self.upstream.questions(&caller.anonymous()).is_throttled();
+        let max_age = match result {
+            Some(Err(MirrorError::Overloaded)) => spec.auth_ttl,
+            _ if is_throttled => THROTTLED_MAX_AGE,
+            _ => Duration::MAX,
+        };
+        let older = self
+            .older(question, caller)
+            .map(|it| it.filter(|it| it.is_within(max_age)));
+        let older = clock::within(STALE_TIMEOUT, older.boxed());
         let older = match result {
             Some(_) => older.await,
             None => tokio::select! {

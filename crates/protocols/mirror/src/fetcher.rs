@@ -14,7 +14,10 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream, stream::BoxStream};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header::RANGE};
+use http::{
+    HeaderMap, HeaderValue, Method, StatusCode,
+    header::{ACCEPT, RANGE},
+};
 use infinicache_host::{backoff::Backoff, hash::HashMap, task};
 use infinicache_origin::{OriginError, Priority, WebRequest, WebResponse};
 use infinicache_pages::{Body, PageError};
@@ -164,17 +167,20 @@ impl Fetcher {
             request.max_retries = Some(FIRST_RETRIES);
         }
         let is_short = is_part && range.end - range.start <= SHORT_BYTES;
-        let client = if is_short {
+        // Docker Hub limits the downloads of manifests, which must not pause those of blobs.
+        let is_manifest = request.headers.contains_key(ACCEPT);
+        let client = if is_short || is_manifest {
             upstream.questions(caller)
         } else {
-            &upstream.downloads
+            upstream.downloads(caller)
         };
 
         let link = self.link.lock().clone();
         let mut linked = None;
         if let Some(url) = link {
             let max_retries = Some(0);
-            let response = client
+            let response = upstream
+                .links
                 .send(WebRequest {
                     url,
                     max_retries,

@@ -31,7 +31,7 @@ const REJECTED_FOR: Duration = Duration::from_secs(30);
 /// How long a failed read waits until the wrong pages are deleted.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The number of large files that are verified in the background at a time.
+/// The number of large files that are verified at a time, and the number that are sealed.
 const MAX_VERIFYING: usize = 8;
 
 /// What the reads of one upstream's files share.
@@ -42,7 +42,8 @@ pub(crate) struct Files {
     paused: Arc<PausedResponses>,
     pub(crate) verifying: SharedWork<String, ()>,
     pub(crate) sealing: SharedWork<String, bool>,
-    pub(crate) turns: Semaphore,
+    pub(crate) verifying_turns: Semaphore,
+    pub(crate) sealing_turns: Semaphore,
 }
 
 impl Files {
@@ -58,7 +59,8 @@ impl Files {
             paused: Arc::default(),
             verifying: SharedWork::default(),
             sealing: SharedWork::default(),
-            turns: Semaphore::new(MAX_VERIFYING),
+            verifying_turns: Semaphore::new(MAX_VERIFYING),
+            sealing_turns: Semaphore::new(MAX_VERIFYING),
         })
     }
 

@@ -3,9 +3,9 @@
 mod question;
 pub(crate) mod route;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures_util::TryStreamExt;
 use http::{
     HeaderMap, HeaderValue, Method, StatusCode,
@@ -15,9 +15,10 @@ use http::{
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Request, Response};
 use serde_json::json;
+use tokio::sync::Semaphore;
 
 use self::{
-    question::HubQuestion,
+    question::{Form, HubQuestion},
     route::{Operation, Route},
 };
 use crate::{
@@ -33,10 +34,18 @@ use crate::{
 /// The maximum size of a request's body in bytes.
 const MAX_FORM_BYTES: usize = 1 << 20;
 
+/// At most `MAX_LONG_FORMS` bodies above this size are in memory.
+const SHORT_FORM_BYTES: usize = 16 << 10;
+const MAX_LONG_FORMS: usize = 32;
+
+/// How long a request's body may take.
+const FORM_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The mirror of one hub.
 pub(crate) struct Hub {
-    pub(crate) answers: Arc<Answers>,
-    pub(crate) files: Arc<Files>,
+    answers: Arc<Answers>,
+    files: Arc<Files>,
+    long_forms: Arc<Semaphore>,
 }
 
 /// Returns an error in the form that a hub's clients show.
@@ -47,6 +56,15 @@ pub(crate) fn error(status: StatusCode, message: &str) -> Response {
 }
 
 impl Hub {
+    pub(crate) fn new(answers: Arc<Answers>, files: Arc<Files>) -> Self {
+        let long_forms = Arc::new(Semaphore::new(MAX_LONG_FORMS));
+        Self {
+            answers,
+            files,
+            long_forms,
+        }
+    }
+
     pub(crate) async fn handle(&self, request: Request) -> Response {
         let (request, body) = request.into_parts();
         let query = request.uri.query().filter(|it| !it.is_empty());
@@ -59,15 +77,13 @@ impl Hub {
         };
         let form = match (&request.method, route.operation == Operation::PathsInfo) {
             (&Method::GET | &Method::HEAD, false) => None,
-            (&Method::POST, true) => match read_form(&request.headers, body).await {
-                Some(form) => Some(form),
-                None => {
-                    return error(
-                        StatusCode::BAD_REQUEST,
-                        "the body is incomplete or longer than 1 MiB",
-                    );
+            (&Method::POST, true) => {
+                let reading = clock::within(FORM_TIMEOUT, self.read_form(&request.headers, body));
+                match reading.await.unwrap_or(Err(StatusCode::REQUEST_TIMEOUT)) {
+                    Ok(form) => Some(Arc::new(form)),
+                    Err(status) => return error(status, "cannot accept the request's body"),
                 }
-            },
+            }
             _ => return error(StatusCode::METHOD_NOT_ALLOWED, "the mirror is read-only"),
         };
         let question = HubQuestion {
@@ -121,17 +137,28 @@ impl Hub {
         let file = self.files.open(location, digest, answer.is_public);
         reply::of_file(request, &answer, file, began).await
     }
-}
 
-async fn read_form(headers: &HeaderMap, mut body: ByteStream) -> Option<(HeaderValue, Bytes)> {
-    let mut form = BytesMut::new();
-    while let Some(piece) = body.try_next().await.ok()? {
-        form.extend_from_slice(&piece);
-        (form.len() <= MAX_FORM_BYTES).then_some(())?;
+    async fn read_form(
+        &self,
+        headers: &HeaderMap,
+        mut body: ByteStream,
+    ) -> Result<Form, StatusCode> {
+        let (mut bytes, mut permit) = (BytesMut::new(), None);
+        while let Some(piece) = body.try_next().await.map_err(|_| StatusCode::BAD_REQUEST)? {
+            let length = bytes.len() + piece.len();
+            if length > MAX_FORM_BYTES {
+                return Err(StatusCode::PAYLOAD_TOO_LARGE);
+            } else if length > SHORT_FORM_BYTES && permit.is_none() {
+                let acquired = self.long_forms.clone().try_acquire_owned();
+                permit = Some(acquired.map_err(|_| StatusCode::TOO_MANY_REQUESTS)?);
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        let default = HeaderValue::from_static("application/x-www-form-urlencoded");
+        Ok(Form {
+            content_type: headers.get(CONTENT_TYPE).cloned().unwrap_or(default),
+            body: bytes.freeze(),
+            _permit: permit,
+        })
     }
-    let default = HeaderValue::from_static("application/x-www-form-urlencoded");
-    Some((
-        headers.get(CONTENT_TYPE).cloned().unwrap_or(default),
-        form.freeze(),
-    ))
 }

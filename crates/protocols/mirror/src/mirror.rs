@@ -42,7 +42,7 @@ impl Mirror {
             let answers = Answers::new(upstream.clone(), storage.clone(), metrics.clone());
             let files = Files::new(upstream, storage.clone(), metrics.clone());
             match spec.kind {
-                MirrorKind::HuggingFace => hub = Some(Hub { answers, files }),
+                MirrorKind::HuggingFace => hub = Some(Hub::new(answers, files)),
                 MirrorKind::Oci => registries.push(Registry { answers, files }),
             }
         }

@@ -142,13 +142,15 @@ impl Registries {
             return Some((self.named(namespace)?, name));
         }
         // As in an image reference, only a first part with a dot or a port names a registry.
-        if let Some((first, rest)) = name.split_once('/')
-            && first.contains(['.', ':'])
-            && let Some(registry) = self.named(first)
-        {
-            return Some((registry, rest));
-        }
-        Some((self.named(DOCKER_HUB).or(self.0.first())?, name))
+        let default = self.named(DOCKER_HUB).or(self.0.first())?;
+        let Some((first, rest)) = name.split_once('/').filter(|it| it.0.contains(['.', ':']))
+        else {
+            return Some((default, name));
+        };
+        // Otherwise the default registry would get a password that is meant for another.
+        let is_only = self.0.len() == 1 && default.namespace() != DOCKER_HUB;
+        let named = self.named(first).map(|it| (it, rest));
+        named.or(is_only.then_some((default, name)))
     }
 
     async fn pull(&self, request: &Parts, name: &str, resource: &Resource) -> Response {

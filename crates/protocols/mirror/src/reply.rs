@@ -20,11 +20,15 @@ use infinicache_host::clock;
 use infinicache_http::{Body, ByteRange, Conditions, Precondition, Response, content_range};
 
 use crate::{
-    answer::Answer, error::MirrorError, file::File, held_back::HeldBack, verify::CheckedRead,
+    answer::Answer, error::MirrorError, file::File, held_back::HeldBack, options::MirrorKind,
+    verify::CheckedRead,
 };
 
-/// How long after a request its status is sent even if no byte has arrived.
-const STATUS_WAIT: Duration = Duration::from_secs(8);
+/// How long after a request a hub's client gets its status even if no byte has arrived.
+const HUB_WAIT: Duration = Duration::from_secs(8);
+
+/// How long a registry's client waits for the first byte. An error then lets it try another host.
+const REGISTRY_WAIT: Duration = Duration::from_secs(15);
 
 /// Returns a response without headers or a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
@@ -119,7 +123,10 @@ pub(crate) async fn of_file(
     }
 
     let is_resumed = matches!(asked, Some(ByteRange::Span(_, u64::MAX)));
-    let read = Box::new(CheckedRead::new(file.clone(), range, is_resumed));
+    // The end of a hub's file is also read alone, as the footer of a table.
+    let is_registry = file.files.upstream.spec.kind == MirrorKind::Oci;
+    let completes = is_resumed || is_registry && range.end == size;
+    let read = Box::new(CheckedRead::new(file.clone(), range, completes));
     let is_hit = Arc::new(AtomicBool::new(false));
     let next = |(mut read, is_hit): (Box<CheckedRead>, Arc<AtomicBool>)| async move {
         let pieces = read.next().await?;
@@ -130,8 +137,16 @@ pub(crate) async fn of_file(
         stream::try_unfold((read, is_hit.clone()), next).boxed(),
         length,
     );
-    let wait = (began + STATUS_WAIT).saturating_duration_since(clock::now());
-    clock::within(wait, body.ready()).await.transpose()?;
+    let deadline = began + if is_registry { REGISTRY_WAIT } else { HUB_WAIT };
+    let wait = deadline.saturating_duration_since(clock::now());
+    if clock::within(wait, body.ready())
+        .await
+        .transpose()?
+        .is_none()
+        && is_registry
+    {
+        return Err(MirrorError::TimedOut);
+    }
     let is_hit = is_hit.load(Relaxed) || size == 0;
     file.files.metrics.record_read(is_hit);
     set(

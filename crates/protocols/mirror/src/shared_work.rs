@@ -55,6 +55,11 @@ impl<K: Clone + Eq + Hash + Send + 'static, T: Clone + Send + Sync + 'static> Sh
         });
         outcome
     }
+
+    /// Returns whether anybody holds the outcome of the work with this key.
+    pub(crate) fn is_awaited(&self, key: &K) -> bool {
+        self.0.lock().get(key).and_then(Shared::strong_count) > Some(1)
+    }
 }
 
 /// Removes a key when its work ends, even by a panic.

@@ -26,10 +26,11 @@ const QUESTION_RETRIES: u32 = 2;
 pub(crate) struct Upstream {
     pub(crate) spec: MirrorSpec,
     /// Each client has its own limit and pauses, so that neither downloads nor the rate limit of
-    /// anonymous requests hold up the others.
-    pub(crate) downloads: WebClient,
-    anonymous: WebClient,
-    personal: WebClient,
+    /// anonymous requests hold up the others. This one is for links to download hosts.
+    pub(crate) links: WebClient,
+    /// The clients for anonymous callers, and for those with credentials.
+    questions: [WebClient; 2],
+    downloads: [WebClient; 2],
     tokens: Tokens,
     /// True if the last request for a range was answered with one.
     pub(crate) has_ranges: AtomicBool,
@@ -42,9 +43,9 @@ impl Upstream {
         let client = || WebClient::new(&spec.settings, options, metrics.upstream.clone());
         Self {
             spec: spec.clone(),
-            downloads: client(),
-            anonymous: client(),
-            personal: client(),
+            links: client(),
+            questions: [client(), client()],
+            downloads: [client(), client()],
             tokens: Tokens::new(spec.auth_ttl),
             has_ranges: AtomicBool::new(false),
             warned: AtomicU64::new(0),
@@ -86,10 +87,12 @@ impl Upstream {
 
     /// Returns the client for the short requests of `caller`.
     pub(crate) fn questions(&self, caller: &Caller) -> &WebClient {
-        match caller.credentials {
-            Some(_) => &self.personal,
-            None => &self.anonymous,
-        }
+        &self.questions[usize::from(caller.credentials.is_some())]
+    }
+
+    /// Returns the client for the downloads of `caller`.
+    pub(crate) fn downloads(&self, caller: &Caller) -> &WebClient {
+        &self.downloads[usize::from(caller.credentials.is_some())]
     }
 
     /// Sends a request for metadata with the credentials of `caller`.
@@ -136,10 +139,10 @@ impl Upstream {
     }
 }
 
-/// Fails unless `response` is a success, or a refusal by the upstream itself.
+/// Fails unless `response` is a success, a 404, or a refusal by the upstream itself.
 pub(crate) fn check(response: &WebResponse) -> Result<(), MirrorError> {
     let status = response.status();
-    let is_refusal = status.is_client_error() && response.link().is_none();
+    let is_refusal = status.is_client_error() && response.link().is_none() || status == 404;
     if status.is_success() || is_refusal && status != 407 {
         return Ok(());
     }

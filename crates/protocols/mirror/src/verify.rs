@@ -10,7 +10,10 @@ use futures_util::{FutureExt, TryStreamExt};
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_pages::{Chunks, PageError};
 use infinicache_wire::pages::PAGE_BYTES;
-use tokio::{sync::SemaphorePermit, time};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time,
+};
 
 use crate::{
     digest::{Digest, Hasher},
@@ -50,9 +53,9 @@ pub(crate) struct CheckedRead {
 }
 
 impl CheckedRead {
-    pub(crate) fn new(file: Arc<File>, range: Range<u64>, is_resumed: bool) -> Self {
+    pub(crate) fn new(file: Arc<File>, range: Range<u64>, completes: bool) -> Self {
         Self {
-            completes: is_resumed || range == (0..file.size),
+            completes: completes || range == (0..file.size),
             source: Source::new(file.clone(), range.clone()),
             check: Check::Unneeded,
             file,
@@ -117,7 +120,11 @@ impl CheckedRead {
             }
             Check::Deferred { verdict, bypassed } => {
                 match verdict {
-                    Some(verdict) => verdict.await?,
+                    Some(verdict) => match verdict.await {
+                        // This read may have joined a check just as it was abandoned.
+                        Err(MirrorError::Overloaded) => verify(file).await?,
+                        verdict => verdict?,
+                    },
                     None => {
                         // A check in progress may have begun before this read fetched its pages.
                         _ = seal(file).await? || seal(file).await?;
@@ -147,25 +154,31 @@ async fn hash(mut hasher: Hasher, mut chunks: Chunks) -> Result<Digest, PageErro
     Ok(hasher.finish())
 }
 
-/// Waits until a large file may be hashed.
-async fn turn(file: &File) -> Option<SemaphorePermit<'_>> {
+/// Waits for one of `turns` if the file is large.
+async fn turn<'a>(file: &File, turns: &'a Semaphore) -> Option<SemaphorePermit<'a>> {
     if file.size <= PAGE_BYTES {
         return None;
     }
-    file.files.turns.acquire().await.ok()
+    turns.acquire().await.ok()
 }
 
-/// Verifies the whole file, and fetches what is missing for that.
+/// Verifies the whole file, and fetches what is missing for that. It stops once nobody waits for it.
 fn verify(file: &Arc<File>) -> Outcome<()> {
     let (files, key, file) = (&file.files, file.key.clone(), file.clone());
     let work = async move {
-        if seal(&file).await? {
+        let (Some(digest), false) = (&file.digest, seal(&file).await?) else {
             return Ok(());
+        };
+        let _turn = turn(&file, &file.files.verifying_turns).await;
+        let mut read = CheckedRead::new(file.clone(), 0..file.size, true);
+        // Even if the file has been sealed since, because a deferred check would wait for this one.
+        read.check = Check::Inline(Box::new(digest.hasher(file.size)));
+        while file.files.verifying.is_awaited(&file.key) {
+            if read.next().await?.is_none() {
+                return Ok(());
+            }
         }
-        let _turn = turn(&file).await;
-        let mut read = CheckedRead::new(file.clone(), 0..file.size, false);
-        while read.next().await?.is_some() {}
-        Ok(())
+        Err(MirrorError::Overloaded)
     };
     files.verifying.run(key, work.boxed())
 }
@@ -186,7 +199,8 @@ fn seal(file: &Arc<File>) -> Outcome<bool> {
             time::sleep(POLL.wait(polls)).await;
             polls += 1;
         };
-        let (Some(digest), _turn) = (&file.digest, turn(&file).await) else {
+        let (Some(digest), _turn) = (&file.digest, turn(&file, &file.files.sealing_turns).await)
+        else {
             return Ok(false);
         };
         match hash(digest.hasher(file.size), object.read_stored(0..file.size)).await {

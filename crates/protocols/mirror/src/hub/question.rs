@@ -1,9 +1,12 @@
 //! Asks a hub about a repository or a file, and hides Xet and the download hosts from its answer.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderName, HeaderValue, Method, header::CONTENT_TYPE};
 use serde_json::Value;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::route::{Operation, Route};
 use crate::{
@@ -32,8 +35,15 @@ const MAX_ETAG_LEN: usize = 200;
 pub(super) struct HubQuestion {
     pub(super) route: Route,
     pub(super) query: Option<String>,
-    /// The media type and the body of a `POST`.
-    pub(super) form: Option<(HeaderValue, Bytes)>,
+    pub(super) form: Option<Arc<Form>>,
+}
+
+/// The body of a `POST`.
+pub(super) struct Form {
+    pub(super) content_type: HeaderValue,
+    pub(super) body: Bytes,
+    /// Counts a long body for as long as it is in memory.
+    pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
 fn is_commit(revision: &str) -> bool {
@@ -114,9 +124,11 @@ impl HubQuestion {
     async fn call_api(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
         let target = self.target();
         let mut request = upstream.request(Method::GET, &target);
-        if let Some((content_type, body)) = self.form.clone() {
-            (request.method, request.body) = (Method::POST, body);
-            request.headers.insert(CONTENT_TYPE, content_type);
+        if let Some(form) = &self.form {
+            (request.method, request.body) = (Method::POST, form.body.clone());
+            request
+                .headers
+                .insert(CONTENT_TYPE, form.content_type.clone());
         }
         let response = upstream.ask(caller, request).await?;
         upstream::check(&response)?;
@@ -162,7 +174,7 @@ impl Question for HubQuestion {
         let form = self
             .form
             .as_ref()
-            .map(|(kind, body)| name_of([kind.as_bytes(), body]));
+            .map(|it| name_of([it.content_type.as_bytes(), &it.body]));
         format!("{} {}", self.target(), form.unwrap_or_default())
     }
 
