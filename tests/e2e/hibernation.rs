@@ -26,7 +26,7 @@ use crate::{
     values::Value,
 };
 
-fn hibernating(up: Options) -> Options {
+pub(crate) fn hibernating(up: Options) -> Options {
     up.nodes(3)
         .code(2, 1)
         .idle_window("1s")
@@ -199,7 +199,7 @@ async fn connections_are_served_while_falling_asleep() {
 }
 
 /// Waits for longer than an idle cache takes to fall asleep, by starting a slower one.
-async fn until_an_idle_cache_sleeps() {
+pub(crate) async fn until_an_idle_cache_sleeps() {
     let idle = Cluster::start(|up| hibernating(up).proxies(2).hibernate_after("2s")).await;
     idle.until_asleep().await;
 }

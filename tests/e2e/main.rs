@@ -34,7 +34,7 @@
 //! - Tiers: `classes`, `backing_store`, `origin`, `jobs`, `full_store`, `final_backup`,
 //!   `second_cache`.
 //! - Capacity and memory: `eviction`, `room`, `bounded`, `resident`.
-//! - Scaling: `growth`, `scale_to_zero`, `sessions`, `hibernation`.
+//! - Scaling: `growth`, `scale_to_zero`, `sessions`, `hibernation`, `http_ports`.
 //! - Consistency under concurrency and faults: `mixing`, `model`, [`faults`], `feature_pairs`.
 //! - Kubernetes: [`kubernetes`] (against a simulated API), `manifest_addresses`.
 //! - Observability and tools: `pages`, `status_page`, `monitoring`, `traces`, `measured` (`bench`
@@ -81,6 +81,7 @@ mod growth;
 mod half_written;
 mod hibernation;
 mod hot_cache;
+mod http_ports;
 mod jobs;
 mod kubernetes;
 mod last_good_files;

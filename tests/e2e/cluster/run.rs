@@ -49,6 +49,8 @@ impl Cluster {
                 process: of["pid"].as_u64()?,
                 redis: address(&of["redis"])?,
                 admin: address(&of["admin"])?,
+                s3: address(&of["s3"]),
+                mirror: address(&of["mirror"]),
             })
         };
         page.as_array()
@@ -177,6 +179,9 @@ pub(crate) struct Replica {
     pub(crate) process: u64,
     pub(crate) redis: SocketAddr,
     pub(crate) admin: SocketAddr,
+    /// The addresses at which HTTP clients reach only this proxy.
+    pub(crate) s3: Option<SocketAddr>,
+    pub(crate) mirror: Option<SocketAddr>,
 }
 
 impl Replica {
