@@ -34,6 +34,7 @@
 //! - `reconcile`: brings a member that missed changes in line with the metadata;
 //! - `recovered`, `recovered_internal`: adopt the objects that a new leader finds.
 
+mod attributes;
 mod chunk_holders;
 mod commit;
 mod delete;
@@ -406,6 +407,11 @@ impl Cache {
         } else {
             Err(Closed::NoLease)
         }
+    }
+
+    /// Checks that this proxy still leads, so that an answer from its metadata is current.
+    pub(crate) async fn confirm_lease(&self) -> Result<(), Error> {
+        self.shared.quorum.confirm_lease().await
     }
 
     /// Deletes the value of `key`. Returns whether there was one.

@@ -66,11 +66,7 @@ pub(crate) async fn revalidate(
             .ok_or_else(|| OriginError::from_status(StatusCode::NOT_MODIFIED));
     };
     // Some servers ignore conditions.
-    let is_same = is_conditional
-        && info.etag == known.etag
-        && (known.etag.is_some() || info.last_modified == known.last_modified)
-        && !sizes_differ(&info, known);
-    Ok(if is_same {
+    Ok(if info.is_version(known) {
         Revalidation::Unchanged
     } else {
         Revalidation::Changed(info)

@@ -3,15 +3,21 @@
 use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use anyhow::Context;
-use infinicache_socket::{Keepalive, Listener, client_listener::ClientListener, shared};
+use infinicache_socket::{
+    Keepalive, Listener,
+    client_listener::ClientListener,
+    shared::{self, PortRole},
+};
 
-use crate::{certificate::Certificate, config::Config};
+use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 
 /// The bound client and admin ports. They close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Ports {
     /// The listeners for Redis clients: plaintext first, then TLS.
     pub redis: Vec<ClientListener>,
+    /// The listeners for HTTP clients, until the gateway takes them.
+    pub gateway: GatewayPorts,
     /// The listener of the admin port.
     pub admin: Arc<Listener>,
     /// The certificate of the TLS port, if there is one.
@@ -40,7 +46,7 @@ impl NodePort {
 }
 
 impl Ports {
-    /// Binds the ports in `config`. Peers use the plaintext port, even with `--tls-only`.
+    /// Binds the ports in `config`. Peers and the gateway use the plaintext port, even with `--tls-only`.
     ///
     /// # Errors
     ///
@@ -48,19 +54,21 @@ impl Ports {
     pub async fn bind(config: &Config, has_peers: bool) -> anyhow::Result<Self> {
         let tls = config.last_good.tls(&config.tls)?;
         let keepalive = Keepalive::after(config.tcp_keepalive);
-        // The plain port comes first. With --tls-only it is not shared.
-        let mut shared = Vec::new().into_iter();
+        let mut shared = Vec::new();
         if config.listen_shared {
             let stdin = io::stdin().as_fd().try_clone_to_owned()?;
             let received = shared::receive(stdin, keepalive);
-            shared = received
-                .context("--listen-shared: cannot receive listeners on standard input")?
-                .into_iter();
+            shared =
+                received.context("--listen-shared: cannot receive listeners on standard input")?;
         }
+        let shared = |role: PortRole| {
+            let listeners = shared.iter().filter(move |it| it.0 == role);
+            listeners.map(|(_, listener)| listener.clone())
+        };
         let mut redis = Vec::new();
         let is_for_peers = config.tls.tls_only;
-        if has_peers || !is_for_peers {
-            let listener = if !is_for_peers && let Some(listener) = shared.next() {
+        if has_peers || config.gateway.is_enabled() || !is_for_peers {
+            let listener = if let Some(listener) = shared(PortRole::Redis).next() {
                 listener
             } else if config.listen_inherited {
                 let inherited = infinicache_socket::inherit(keepalive);
@@ -79,7 +87,7 @@ impl Ports {
         }
         if let Some(port) = config.tls.tls_port {
             let address = SocketAddr::new(config.listen.ip(), port);
-            let listener = match shared.next() {
+            let listener = match shared(PortRole::RedisTls).next() {
                 Some(listener) => listener,
                 None => Arc::new(bind(address, keepalive).await?).into(),
             };
@@ -88,9 +96,23 @@ impl Ports {
                 ..listener
             });
         }
+        let with_tls = |listener| ClientListener {
+            tls: tls.clone(),
+            ..listener
+        };
+        let mut gateway = GatewayPorts {
+            s3: shared(PortRole::S3).map(with_tls).collect(),
+            mirror: shared(PortRole::Mirror).map(with_tls).collect(),
+        };
+        // A parent shares either all HTTP ports or none.
+        if gateway.s3.is_empty() && gateway.mirror.is_empty() {
+            let ip = config.listen.ip();
+            gateway = config.gateway.bind(ip, keepalive, tls.as_ref()).await?;
+        }
         let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
         Ok(Self {
             redis,
+            gateway,
             admin: Arc::new(admin),
             certificate: tls.map(Certificate::new),
         })
