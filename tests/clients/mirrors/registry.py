@@ -43,12 +43,12 @@ class Registry(Upstream):
         self.auth = Server(sandbox, self.network, self.issue_token)
         self.servers.append(self.auth)
         self.redirects, self.directory = redirects, sandbox.directory()
-        # The user of each USER:PASSWORD and of each valid token, and the readers of each private repository.
+        # The user of each USER:PASSWORD, the grant of each valid token, and the readers of each private repository.
         self.users, self.tokens, self.private = {}, {}, {}
         # All tokens that were ever issued.
         self.issued = []
         self.key, certificate = self.directory / "key.pem", self.directory / "certificate.pem"
-        request = "openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=tokens"
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=tokens"
         sandbox.run([*request.split(), "-keyout", self.key, "-out", certificate])
         self.certificate = "".join(certificate.read_text().splitlines()[1:-1])
         token = {"realm": f"{self.auth.url}/token", "service": SERVICE, "issuer": SERVICE}
@@ -69,7 +69,7 @@ class Registry(Upstream):
     def revoke(self, credentials):
         """Invalidates a password, and the tokens that were issued for it."""
         del self.users[credentials]
-        self.tokens = {token: owner for token, owner in self.tokens.copy().items() if owner != credentials}
+        self.tokens = {token: grant for token, grant in self.tokens.copy().items() if grant[0] != credentials}
 
     def expire_tokens(self):
         self.tokens = {}
@@ -115,10 +115,12 @@ class Registry(Upstream):
         claims = {"iss": SERVICE, "aud": SERVICE, "sub": user, "jti": secrets.token_hex(8)}
         claims |= {"iat": now, "nbf": now - 60, "exp": now + 3600}
         claims["access"] = [{"type": "repository", "name": name, "actions": it} for name, it in access.items()]
-        header = {"typ": "JWT", "alg": "RS256", "x5c": [self.certificate]}
+        header = {"typ": "JWT", "alg": "ES256", "x5c": [self.certificate]}
         text = ".".join(base64url(json.dumps(it).encode()) for it in (header, claims))
-        signature = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", self.key], input=text.encode())
-        return f"{text}.{base64url(signature)}"
+        der = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", self.key], input=text.encode())
+        # A token has the signature's two integers in 32 bytes each, without their DER framing.
+        integers = der[4 : 4 + der[3]], der[6 + der[3] :]
+        return f"{text}.{base64url(b''.join(int.from_bytes(it).to_bytes(32) for it in integers))}"
 
     def issue_token(self, request):
         """Grants the part of the requested scopes that the user may pull, which may be nothing."""
@@ -134,9 +136,12 @@ class Registry(Upstream):
         if form.get("service") != [SERVICE]:
             return json_reply({"details": "unknown service"}, 400)
         names = [scope.split(":")[1] for scopes in form.get("scope", []) for scope in scopes.split()]
-        token = self.sign(user, {name: ["pull"] for name in names if user in self.private.get(name, {user})})
-        self.tokens[token] = credentials
-        self.issued.append(token)
+        grant = credentials, {name: ["pull"] for name in names if user in self.private.get(name, {user})}
+        # Signing starts a process, so a valid token is issued again.
+        if not (token := next((token for token, it in self.tokens.copy().items() if it == grant), None)):
+            token = self.sign(user, grant[1])
+            self.tokens[token] = grant
+            self.issued.append(token)
         return json_reply({"token": token, "access_token": token, "expires_in": 300})
 
     def send(self, method, target, headers, body=None):
