@@ -173,17 +173,7 @@ async fn hot_object_is_served_without_the_nodes() {
     let (cluster, s3) = S3::start("b", |up| up).await;
     let value = value(MIB);
     assert_eq!(s3.call("PUT /b/k", &value).await.0, 200);
-    // Nodes report their counters with their next pong, so a write shows when a report is current.
-    let gets = async || {
-        let puts = async || cluster.total_of_nodes("infinicache_node_puts_total").await;
-        let before = puts().await;
-        assert_eq!(s3.call("PUT /b/marker", &value).await.0, 200);
-        until("the nodes have reported", async || {
-            (puts().await >= before + 6.0).then_some(())
-        })
-        .await;
-        cluster.total_of_nodes("infinicache_node_gets_total").await
-    };
+    let gets = async || cluster.total_of_nodes("gets_total").await;
     until("twenty reads need no node", async || {
         let before = gets().await;
         for _ in 0..20 {
