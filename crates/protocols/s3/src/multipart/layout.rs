@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use infinicache_wire::Attributes;
 
-/// The attribute that holds a layout, as `SIZExCOUNT,SIZExCOUNT...`.
+/// The attribute that holds a layout, such as `8388608x12,1000x1`.
 pub(crate) const ATTRIBUTE: &str = "parts";
 
 /// The maximum length of that attribute. An object whose parts vary more is read as one part.
