@@ -154,8 +154,9 @@ class Fetching(Case):
         registry = Registry(self.sandbox)
         self.start(*mirror_of("oci", registry, "namespace=docker.io"))
         target, headers = "/v2/other.example/app/manifests/latest", {"Authorization": basic("user:password")}
-        requests = registry.requests_during(lambda: self.assertEqual(fetch(self.cache.url, target, headers).status, 404))
-        self.assertEqual(requests, [])
+        before = len(registry.requests())
+        self.assertEqual(fetch(self.cache.url, target, headers).status, 404)
+        self.assertEqual(len(registry.requests()), before)
 
     def test_public_repositories_share_a_verified_file(self):
         self.hub.add("acme/copy", self.files)

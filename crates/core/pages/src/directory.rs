@@ -106,6 +106,12 @@ pub trait Directory: Send + Sync + 'static {
         true
     }
 
+    /// Returns whether read-ahead widens only with the reader's speed. Over a slow link, pages then
+    /// arrive one after another instead of all at the end.
+    fn starts_slowly(&self) -> bool {
+        false
+    }
+
     /// Returns how long a reader retries [`PageError::Interrupted`] without making progress.
     fn patience(&self) -> Duration {
         Duration::from_secs(30)

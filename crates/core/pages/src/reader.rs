@@ -58,6 +58,7 @@ impl Pages {
                 pages: self.clone(),
                 directory,
             },
+            began: (clock::now(), range.start),
             range,
             current: None,
             ahead: BTreeMap::new(),
@@ -69,6 +70,12 @@ impl Pages {
         let next = async |mut reader: Reader| Ok(reader.next().await?.map(|it| (it, reader)));
         stream::try_unfold(reader, next).boxed()
     }
+}
+
+/// Returns the window of a reader that has read `pages` in `elapsed`: what it reads in half a
+/// second. It also grows with the distance, in case the origin limits each connection.
+fn slow_start(pages: u64, elapsed: Duration) -> u64 {
+    1 + pages / 4 + pages * 500 / (elapsed.as_millis() as u64).max(1)
 }
 
 /// The place from which a reader gets its next bytes.
@@ -88,6 +95,8 @@ struct Reader {
     finder: Finder,
     /// The bytes that are left to read.
     range: Range<u64>,
+    /// The time and the offset at which the read began.
+    began: (Instant, u64),
     /// The number of pages to fetch beyond the range.
     beyond: u64,
     current: Option<Segment>,
@@ -205,7 +214,7 @@ impl Reader {
         let record = self.record();
         let (origin, in_range) = (record.origin, record.page_of(self.range.end - 1) + 1);
         let end = record.pages().min(in_range + self.beyond);
-        for index in first.max(self.probed)..end.min(first + self.window) {
+        for index in first.max(self.probed)..end.min(first + self.window()) {
             let intent = if index < in_range {
                 Intent::ReadAhead
             } else {
@@ -230,6 +239,16 @@ impl Reader {
             }
             self.probed = index + 1;
         }
+    }
+
+    /// Returns the number of pages to fetch ahead.
+    fn window(&self) -> u64 {
+        if !self.finder.directory.starts_slowly() {
+            return self.window;
+        }
+        let pages = (self.range.start - self.began.1) / self.record().page_bytes;
+        let earned = slow_start(pages, clock::now() - self.began.0);
+        self.window.min(earned.max(self.beyond))
     }
 
     /// Reads the first bytes of page `index` if it is stored, so that the nodes never fall idle.
@@ -306,5 +325,17 @@ impl Finder {
             },
         };
         Ok(Some(Segment { supply, end }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_start_widens_with_speed_and_with_distance() {
+        let window = |pages, millis| slow_start(pages, Duration::from_millis(millis));
+        assert_eq!([window(0, 0), window(3, 2_000)], [1, 1]);
+        assert!(window(3, 100) >= WINDOW && window(60, 600_000) >= WINDOW);
     }
 }

@@ -210,6 +210,10 @@ impl Directory for SuppliedPages {
         self.supplier.as_ref().is_some_and(|it| it.has_ranges())
     }
 
+    fn starts_slowly(&self) -> bool {
+        true
+    }
+
     fn patience(&self) -> Duration {
         PATIENCE
     }
