@@ -34,7 +34,7 @@ async fn s3fs_pyarrow_polars_and_duckdb() {
 }
 
 #[tokio::test]
-async fn aws_cli_rclone_s5cmd_and_sccache() {
+async fn copy_tools_and_sccache() {
     pytest("test_tools.py").await;
 }
 

@@ -1,4 +1,4 @@
-"""The AWS CLI, rclone and s5cmd copying directory trees, and sccache caching a compilation."""
+"""The AWS CLI, rclone, s5cmd and mc copying files, and sccache caching a compilation."""
 
 import json
 import os
@@ -73,6 +73,17 @@ def test_rclone_keeps_times_and_hashes(s3, tree):
 def test_s5cmd_streams(tree):
     tool("s5cmd pipe --part-size 5 s3://scratch/piped <tree/large.bin")
     tool("s5cmd cat --part-size 5 s3://scratch/piped | cmp - tree/large.bin")
+
+
+@pytest.mark.parametrize("bucket", ["scratch", "results"])
+@pytest.mark.parametrize(
+    ("flags", "kind"), [("", "AWS4-HMAC-SHA256-PAYLOAD"), ("--checksum CRC32C", "UNSIGNED-PAYLOAD-TRAILER")]
+)
+def test_minio_client_sends_chunks(s3, tree, bucket, flags, kind):
+    alias = 'export MC_HOST_cache="http://$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY@${AWS_ENDPOINT_URL#http://}"'
+    requests = shell(f"{alias}; mc --debug cp {flags} tree/large.bin cache/{bucket}/{kind} 2>&1")
+    assert f"STREAMING-{kind}" in requests.split()
+    assert same(read(s3, bucket, kind), TREE["large.bin"])
 
 
 def test_aws_over_https(tree):

@@ -66,7 +66,8 @@ async fn run_suite(gateway: &Gateway, bucket: &str) {
     integration::multipart_out_of_order(&store).await;
     integration::put_get_attributes(&store).await;
     integration::list_paginated(&store, &store).await;
-    integration::put_opts(&store, true).await;
+    // An origin decides on conditions, and MinIO ignores `If-Match` if the object does not exist.
+    integration::put_opts(&store, bucket == "scratch").await;
     let absent = store.get(&"absent".into()).await;
     assert!(matches!(absent, Err(Error::NotFound { .. })), "{absent:?}");
 }
