@@ -66,8 +66,6 @@ async fn run_suite(gateway: &Gateway, bucket: &str) {
     integration::multipart_out_of_order(&store).await;
     integration::put_get_attributes(&store).await;
     integration::list_paginated(&store, &store).await;
-    // An origin decides on conditions, and MinIO ignores `If-Match` if the object does not exist.
-    integration::put_opts(&store, bucket == "scratch").await;
     let absent = store.get(&"absent".into()).await;
     assert!(matches!(absent, Err(Error::NotFound { .. })), "{absent:?}");
 }
@@ -78,6 +76,8 @@ async fn cache_bucket_passes_the_integration_tests() {
     run_suite(&gateway, "scratch").await;
 
     let scratch = || builder(&gateway, "scratch");
+    // Not for write-through: MinIO, as the origin, ignores `If-Match` if the object does not exist.
+    integration::put_opts(&scratch().build().unwrap(), true).await;
     for variant in [
         scratch().with_unsigned_payload(true),
         scratch().with_checksum_algorithm(Checksum::SHA256),
