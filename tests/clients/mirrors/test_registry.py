@@ -7,7 +7,7 @@ from .case import Case, repeat_after_stall, together
 from .clients import Containerd, Skopeo, fetch_from_registry
 from .images import DOCKER, Image
 from .registry import Registry
-from .server import OUTAGES, Network, Server
+from .server import OUTAGES, Network, Reply, Server
 from .system import MIB, until
 
 PLATFORMS = ("amd64", "arm64")
@@ -156,6 +156,15 @@ class RegistryMirror(Case):
                     self.assert_image(containerd.pull(name, cache.url, fallback=True), image)
                     self.assert_image(self.skopeo.pull(name, mirror=cache.address), image)
         self.assertTrue(self.direct_requests(self.registry))
+
+    def test_a_blob_that_is_throttled_after_its_head_gets_an_error_status(self):
+        """A runtime does not fall back once a reply has begun."""
+        image = self.registry.push("app", Image("limited", SMALL))
+        self.registry.redirects = True
+        self.registry.downloads.answer = lambda _: Reply(429, {"Retry-After": 25})
+        self.mirror()
+        self.assertEqual(self.get(f"app/blobs/{image.layer}", method="HEAD").status, 200)
+        self.assertIn(self.get(f"app/blobs/{image.layer}").status, (429, 504))
 
     def test_containerd_falls_back_for_a_registry_without_a_mirror(self):
         other = Registry(self.sandbox)
