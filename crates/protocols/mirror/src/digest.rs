@@ -123,7 +123,7 @@ mod tests {
         ] {
             let digest = Digest::of_etag(etag).unwrap();
             let mut hasher = digest.hasher(6);
-            hasher.update(&["hel", "lo\n"]);
+            hasher.update(&["he", "llo\n"]);
             assert_eq!(hasher.finish(), digest);
             assert_eq!(Digest::of_etag(&etag.to_uppercase()), None);
         }
