@@ -137,7 +137,7 @@ pub enum Command {
     ///
     /// Applications connect to it with any Redis client. It transfers large values directly to and
     /// from the nodes, and asks the proxy only where they are.
-    Front(front::Front),
+    Front(Box<front::Front>),
 
     /// Print a shell completion script
     Completions(completions::Completions),

@@ -185,7 +185,7 @@ impl Response<'_> {
         let mut text = Vec::new();
         let keep = |piece: &[u8]| match text.len() {
             0 => text.extend_from_slice(piece.trim_ascii_start()),
-            ..MAX_DOCUMENT => text.extend_from_slice(piece),
+            1..MAX_DOCUMENT => text.extend_from_slice(piece),
             _ => {}
         };
         self.stream(keep).await?;

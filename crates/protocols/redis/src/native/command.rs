@@ -36,7 +36,7 @@ pub(crate) async fn run(
             *terms = with_absolute_expiry(*terms, keyspace.now())?;
         }
         ControlCommand::Select(database) => {
-            *keyspace = keyspace.select(Database::hidden(*database))
+            *keyspace = keyspace.select(Database::hidden(*database));
         }
         ControlCommand::Nodes => {
             let allows_anonymous = accounts.default_account().is_unrestricted();

@@ -75,7 +75,7 @@ impl<'a> Listing<'a> {
 
     pub(crate) fn add_prefix(&self, xml: &mut Xml, prefix: &str) {
         xml.element("CommonPrefixes", |xml| {
-            _ = xml.text("Prefix", self.encode(prefix))
+            xml.text("Prefix", self.encode(prefix));
         });
     }
 }
