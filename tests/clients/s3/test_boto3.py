@@ -35,6 +35,11 @@ def client(request):
     return boto3.client("s3", endpoint_url=ENDPOINT.replace("http", request.param))
 
 
+def without_retries(client):
+    """boto3 repeats a request that gets BadDigest, which takes seconds."""
+    return boto3.client("s3", endpoint_url=client.meta.endpoint_url, config=Config(retries={"total_max_attempts": 1}))
+
+
 @pytest.fixture
 def key():
     return uuid.uuid4().hex
@@ -172,7 +177,7 @@ def test_checksum_is_stored_and_verified(client, key, algorithm):
     got = client.get_object(**at, ChecksumMode="ENABLED")
     assert got[field] == checksum and same(got["Body"].read(), body)
     with refused(400):
-        client.put_object(**at, Body=body[::-1], **{field: checksum})
+        without_retries(client).put_object(**at, Body=body[::-1], **{field: checksum})
     assert same(read(client, "scratch", key), body)
 
 
@@ -180,7 +185,7 @@ def test_default_checksum_and_content_md5(client, key):
     at = {"Bucket": "scratch", "Key": key}
     md5 = base64.b64encode(hashlib.md5(b"right").digest()).decode()
     with refused(400, "BadDigest"):
-        client.put_object(**at, Body=b"wrong", ContentMD5=md5)
+        without_retries(client).put_object(**at, Body=b"wrong", ContentMD5=md5)
     assert keys(client, "scratch", key) == []
     client.put_object(**at, Body=b"right", ContentMD5=md5)
     checksum = client.head_object(**at, ChecksumMode="ENABLED")["ChecksumCRC32"]

@@ -35,11 +35,18 @@ def sha256(body):
     return hashlib.sha256(body).hexdigest()
 
 
+class Signer(SigV4Auth):
+    """Signs the path as S3 does, and leaves `x-amz-content-sha256` alone."""
+
+    def _normalize_url_path(self, path):
+        return path
+
+
 def sign(method, path, headers=None, host=URL.netloc):
     """Returns the headers with botocore's signature."""
     headers = {"host": host, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", **(headers or {})}
     request = AWSRequest(method, f"http://{host}{path}", headers)
-    SigV4Auth(boto3.Session().get_credentials(), "s3", "us-east-1").add_auth(request)
+    Signer(boto3.Session().get_credentials(), "s3", "us-east-1").add_auth(request)
     return dict(request.headers)
 
 

@@ -128,8 +128,8 @@ async fn password_that_is_set_at_run_time_closes_s3() {
         assert_eq!(s3.status(line).await, 200);
     }
     let mut redis = cluster.redis().await;
-    let mut set = redis::cmd("CONFIG");
-    set.arg(&["SET", "requirepass", "secret"])
+    let mut set = redis::cmd("ACL");
+    set.arg(&["SETUSER", "default", ">secret"])
         .exec_async(&mut redis)
         .await
         .unwrap();
@@ -195,6 +195,14 @@ async fn upload_may_fill_most_of_the_pool_and_a_larger_one_loses_nothing() {
         assert_eq!(s3.call("PUT /b/k", &value[..length]).await.0, expected);
     }
     s3.assert_has("/b/k", &value[..75 * MIB]).await;
+}
+
+#[tokio::test]
+async fn upload_may_fill_most_of_a_quota() {
+    let (_cluster, s3) = S3::start("b,quota=32MiB", |up| up).await;
+    let value = value(20 * MIB);
+    s3.complete(&s3.upload_parts("/b/k", &value).await).await;
+    s3.assert_has("/b/k", &value).await;
 }
 
 #[tokio::test]

@@ -34,6 +34,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Bucket {
     pub(crate) name: String,
     pub(crate) writes_through: bool,
+    /// The quota in its `--bucket`, in bytes.
+    pub(crate) quota: Option<u64>,
     is_public: bool,
     lookups: Semaphore,
 }
@@ -43,6 +45,7 @@ impl Bucket {
         Self {
             name: name.to_owned(),
             writes_through: false,
+            quota: None,
             is_public: false,
             lookups: Semaphore::new(MAX_LOOKUPS),
         }
@@ -89,6 +92,7 @@ impl Buckets {
         for spec in options.buckets() {
             let bucket = Bucket {
                 writes_through: spec.writes_through,
+                quota: spec.quota(),
                 is_public: spec.is_public,
                 ..Bucket::new(&spec.name)
             };

@@ -42,13 +42,13 @@ errors! {
     ENTITY_TOO_LARGE = 400 "EntityTooLarge" "A request can upload at most 5 GiB";
     ENTITY_TOO_SMALL = 400 "EntityTooSmall" "Each part except the last must have at least 5 MiB";
     INCOMPLETE_BODY = 400 "IncompleteBody" "The body does not have its declared length";
-    INSUFFICIENT_STORAGE = 507 "InsufficientStorage" "The object does not fit into the cache";
+    INSUFFICIENT_STORAGE = 507 "InsufficientStorage" "The object does not fit into the cache or its quota";
     INTERNAL = 500 "InternalError" "Internal error";
     INVALID_ACCESS_KEY = 403 "InvalidAccessKeyId" "The access key does not exist";
     INVALID_ARGUMENT = 400 "InvalidArgument" "Invalid argument";
     INVALID_BUCKET_NAME = 400 "InvalidBucketName" "A bucket's name must have 3 to 63 lower-case letters, digits, dots and hyphens";
     INVALID_DIGEST = 400 "InvalidDigest" "Content-MD5 must be 16 bytes in Base64";
-    INVALID_PART = 400 "InvalidPart" "A part was not uploaded, has been evicted, or has another ETag or checksum";
+    INVALID_PART = 400 "InvalidPart" "A part was not uploaded, has another ETag or checksum, or was evicted because the cache or its quota is full";
     INVALID_PART_ORDER = 400 "InvalidPartOrder" "The parts must be in ascending order";
     INVALID_RANGE = 416 "InvalidRange" "The requested range is not satisfiable";
     INVALID_REQUEST = 400 "InvalidRequest" "Invalid request";
@@ -63,7 +63,7 @@ errors! {
     MISSING_LENGTH = 411 "MissingContentLength" "The request requires Content-Length";
     NO_SUCH_BUCKET = 404 "NoSuchBucket" "The bucket does not exist";
     NO_SUCH_KEY = 404 "NoSuchKey" "The key does not exist";
-    NO_SUCH_UPLOAD = 404 "NoSuchUpload" "The upload does not exist: it was completed or aborted, or has expired or been evicted";
+    NO_SUCH_UPLOAD = 404 "NoSuchUpload" "The upload does not exist: it has ended or expired, or was evicted because the cache or its quota is full";
     NOT_IMPLEMENTED = 501 "NotImplemented" "The operation is not supported";
     PRECONDITION_FAILED = 412 "PreconditionFailed" "A condition of the request does not hold";
     REQUEST_TIMEOUT = 400 "RequestTimeout" "The client stopped sending the body, or sent it too slowly";
@@ -129,9 +129,8 @@ impl From<Error> for S3Error {
             Error::OutOfMemory(reason) => Self::SLOW_DOWN.because(reason),
             Error::Protocol(_) => Self::INTERNAL.because(error.to_string()),
             Error::Connection { .. } | Error::NoWrite => Self::UNAVAILABLE,
-            Error::TimedOut(_) | Error::Unreachable(_) => {
-                Self::UNAVAILABLE.because(error.to_string())
-            }
+            Error::TimedOut(_) => Self::UNAVAILABLE.because(error.to_string()),
+            Error::Unreachable(reason) => Self::UNAVAILABLE.because(reason),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::{ffi::OsString, fmt, path::PathBuf, str::FromStr};
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use infinicache_daemon::ByteSize;
 use infinicache_host::text::excerpt;
 
 use crate::{
@@ -175,6 +176,15 @@ impl BucketSpec {
             settings.insert(0, format!("origin={origin}"));
         }
         (!settings.is_empty()).then(|| format!("{}/* {}", self.name, settings.join(" ")))
+    }
+
+    /// Returns the bucket's quota in bytes, if it has a valid one.
+    pub(crate) fn quota(&self) -> Option<u64> {
+        let quota = self
+            .settings
+            .iter()
+            .find_map(|it| it.strip_prefix("quota="))?;
+        quota.parse::<ByteSize>().ok().map(|it| it.0)
     }
 
     fn set(&mut self, setting: &str) -> Result<(), String> {

@@ -119,7 +119,7 @@ async fn assemble(
 
     let is_cache = matches!(destination, Destination::Cache);
     let _turn = call.services.copy_turn(!is_cache).await?;
-    let frees_parts = is_cache && is_tight(hidden, size).await;
+    let frees_parts = is_cache && is_tight(call, size).await;
     let content = Content::new(
         concatenate(hidden.clone(), parts, frees_parts),
         Some(size),
@@ -216,13 +216,15 @@ fn multipart_etag(parts: &[ListEntry]) -> String {
     format!("\"{}-{}\"", hex(&md5.finalize()), parts.len())
 }
 
-/// Returns whether the pool may not hold both the parts and an object of `size` bytes. Parts are then
+/// Returns whether the pool or quota may not hold both the parts and an object of `size` bytes. Parts are then
 /// freed as they are copied, at the price that a completion which fails cannot be retried.
-async fn is_tight(store: &Store, size: u64) -> bool {
-    if size <= LARGE_BYTES {
+async fn is_tight(call: &Call, size: u64) -> bool {
+    if call.bucket.quota.is_some_and(|quota| size > quota / 3) {
+        return true;
+    } else if size <= LARGE_BYTES {
         return false;
     }
-    let status = store.leader().fetch_status().await;
+    let status = call.services.hidden.leader().fetch_status().await;
     status.is_ok_and(|it| size > it.nodes.iter().map(|node| node.capacity).sum::<u64>() / 3)
 }
 
