@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure: measure-valkey measure-origin measure-s3
+measure: measure-valkey measure-origin measure-s3 measure-mirrors
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -60,6 +60,13 @@ measure-s3 *ARGUMENTS: tools
     [ -x target/nginx/usr/sbin/nginx ] || (mkdir -p target/nginx && cd target/nginx && apt-get download nginx && dpkg -x nginx_*.deb .)
     cargo build --release --locked
     tests/measure/s3 target/release/infinicache {{ARGUMENTS}}
+
+# Measure the mirrors with huggingface_hub and skopeo
+measure-mirrors *ARGUMENTS: tools
+    cargo build --release --locked
+    mkdir -p target/measured
+    target/tools/venv/bin/python tests/measure/mirrors {{ARGUMENTS}} >target/measured/mirrors.md
+    @cat target/measured/mirrors.md
 
 # Upgrade the proxies from COMMIT to this tree under load; needs root
 rolling-update COMMIT:
