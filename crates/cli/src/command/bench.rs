@@ -32,7 +32,7 @@ const EXAMPLES: &str = "  \
   infinicache bench --size 100KiB --working-set 1GiB --batch 64 --versus redis-cluster://127.0.0.1:7000
   infinicache bench --size 1MiB --mix set --versus 'redis://127.0.0.1:6379?wait=2'
   infinicache bench s3://127.0.0.1:9000/scratch --size 128MiB --range 8MiB --mix get -c 8
-  infinicache bench s3://scratch --size 1GiB --part-size 8MiB --mix set --timeout 1m";
+  infinicache bench s3://127.0.0.1:9000/scratch --size 1GiB --part-size 8MiB --mix set --timeout 1m";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
