@@ -199,8 +199,8 @@ async fn upload_may_fill_most_of_the_pool_and_a_larger_one_loses_nothing() {
 
 #[tokio::test]
 async fn upload_may_fill_most_of_a_quota() {
-    let (_cluster, s3) = S3::start("b,quota=32MiB", |up| up).await;
-    let value = value(20 * MIB);
+    let (_cluster, s3) = S3::start("b,quota=100MiB", |up| up).await;
+    let value = value(70 * MIB);
     s3.complete(&s3.upload_parts("/b/k", &value).await).await;
     s3.assert_has("/b/k", &value).await;
 }
