@@ -15,7 +15,7 @@ use crate::{
     },
     payload::{
         checksum::{self, Algorithm, COMPOSITE, FULL_OBJECT},
-        digest::{Content, MAX_UPLOAD_BYTES, MD5_PART_BYTES},
+        digest::{Content, MAX_UPLOAD_BYTES, MD5_BYTES},
     },
     response,
     through::Through,
@@ -86,7 +86,7 @@ pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
     }
     let upload = Upload::find(&call).await?;
     payload.expected.require(upload.algorithm())?;
-    let content = put::verified(&call, payload, MD5_PART_BYTES);
+    let content = put::verified(&call, payload);
     let stored = store(&call, &upload, number, content).await?;
     Ok(put::acknowledge(&stored.digests))
 }
@@ -112,7 +112,7 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
         let _turn = call.services.copy_turn(!is_local).await?;
         let stored = match upload {
             Keeper::Cache(upload) => {
-                let content = copy::read(object, range, upload.algorithm(), MD5_PART_BYTES).await?;
+                let content = copy::read(object, range, upload.algorithm(), MD5_BYTES).await?;
                 store(&call, &upload, number, content).await?
             }
             Keeper::Origin(origin) => {

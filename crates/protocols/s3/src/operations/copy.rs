@@ -14,7 +14,7 @@ use crate::{
     metadata::{self, Metadata},
     payload::{
         checksum::{self, Algorithm, Checksum},
-        digest::{Content, Expected, MD5_OBJECT_BYTES},
+        digest::{Content, Expected, MD5_BYTES},
     },
     response,
     route::COPY_SOURCE,
@@ -132,7 +132,7 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
             object.located().record.is_none() && matches!(destination, Destination::Cache);
         let _turn = call.services.copy_turn(!is_local).await?;
         let whole = 0..object.located().size;
-        let content = read(object, whole, algorithm, MD5_OBJECT_BYTES).await?;
+        let content = read(object, whole, algorithm, MD5_BYTES).await?;
         let stored = write::object(&call, destination, content, metadata, Ok).await?;
         Ok(stored.to_xml("CopyObjectResult").finish())
     };

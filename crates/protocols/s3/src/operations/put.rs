@@ -9,7 +9,7 @@ use crate::{
     metadata::Metadata,
     payload::{
         Payload,
-        digest::{Content, Digests, MAX_UPLOAD_BYTES, MD5_OBJECT_BYTES},
+        digest::{Content, Digests, MAX_UPLOAD_BYTES, MD5_BYTES},
     },
     response,
     through::Through,
@@ -23,7 +23,7 @@ pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
         return Through::new(&call, origin).put(payload.verified(0)).await;
     }
     let metadata = write::metadata(&call)?;
-    let content = verified(&call, payload, MD5_OBJECT_BYTES);
+    let content = verified(&call, payload);
     let stored = write::object(&call, destination, content, metadata, Ok).await?;
     Ok(acknowledge(&stored.digests))
 }
@@ -41,14 +41,14 @@ pub(crate) fn upload(call: &Call, body: ByteStream) -> Result<Payload> {
     Ok(payload)
 }
 
-/// Returns the bytes of an upload, whose ETag is their MD5 if there are at most `md5_up_to`, or if
+/// Returns the bytes of an upload, whose ETag is their MD5 if they are short, or if
 /// the client insists on it: the Java SDK does, unless it sends another checksum.
-pub(crate) fn verified(call: &Call, payload: Payload, md5_up_to: u64) -> Content {
+pub(crate) fn verified(call: &Call, payload: Payload) -> Content {
     let is_java = call
         .header("user-agent")
         .is_some_and(|it| it.contains("aws-sdk-java/"));
     let needs_md5 = is_java && payload.expected.checksum.is_none();
-    payload.verified(if needs_md5 { u64::MAX } else { md5_up_to })
+    payload.verified(if needs_md5 { u64::MAX } else { MD5_BYTES })
 }
 
 /// Returns the response to PutObject or UploadPart.

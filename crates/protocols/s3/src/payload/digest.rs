@@ -14,12 +14,9 @@ use crate::{
     error::{Result, S3Error},
 };
 
-/// The size up to which an object's ETag is its MD5. MD5 costs more than storing the bytes does.
-/// This is the size above which Amazon's tools upload in parts, whose ETag is no MD5 in S3 either.
-pub(crate) const MD5_OBJECT_BYTES: u64 = 8 << 20;
-
-/// The size up to which a part's ETag is its MD5.
-pub(crate) const MD5_PART_BYTES: u64 = 1 << 20;
+/// The size up to which the ETag of an object or part is its MD5, which costs more than storing the
+/// bytes does.
+pub(crate) const MD5_BYTES: u64 = 512 << 10;
 
 /// The maximum size of an object or part in one request.
 pub(crate) const MAX_UPLOAD_BYTES: u64 = 5 << 30;
