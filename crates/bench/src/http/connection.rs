@@ -49,6 +49,7 @@ impl Server {
         let io: Box<dyn Io> = match &self.tls {
             None => Box::new(tcp),
             Some(tls) => {
+                #[allow(clippy::useless_conversion, reason = "the simulation has another type")]
                 let halves = tls.connect(tcp.into(), host).await;
                 let (reader, writer) = halves.map_err(|it| Failure::Setup(format!("TLS: {it}")))?;
                 Box::new(tokio::io::join(reader, writer))
