@@ -18,7 +18,7 @@ const READ_BUFFER: usize = 256 << 10;
 /// Maximum number of bytes kept of an XML document.
 const MAX_DOCUMENT: usize = 64 << 10;
 
-/// What all connections to an endpoint share.
+/// An endpoint and its TLS client, shared by all connections to it.
 #[derive(Debug)]
 pub struct Server {
     pub(super) endpoint: Endpoint,

@@ -33,7 +33,7 @@ pub struct Endpoint {
     pub(super) ca_file: Option<PathBuf>,
 }
 
-/// What a signature is made from.
+/// The credentials with which requests are signed.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) key_id: String,

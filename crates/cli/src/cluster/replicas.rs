@@ -24,7 +24,7 @@ pub(super) struct Replica {
     pub(super) tls: Option<SocketAddr>,
     /// The address at which S3 clients reach only this proxy, if there are buckets.
     pub(super) s3: Option<SocketAddr>,
-    /// The same for the mirrors.
+    /// The address at which mirror clients reach only this proxy, if there are mirrors.
     pub(super) mirror: Option<SocketAddr>,
     /// The address for health checks and metrics.
     pub(super) admin: SocketAddr,

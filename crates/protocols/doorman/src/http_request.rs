@@ -13,8 +13,8 @@ const MAX_HEADERS: usize = 100;
 /// How long a request waits for the cache. Many clients time out after 30 s.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The same for a container runtime, which can fall back to the registry. It may be pulling the
-/// image of the proxy that it waits for.
+/// How long a registry request is held. The runtime can fall back to the registry, and may be
+/// pulling the image of the proxy that it waits for.
 const REGISTRY_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const PROBE_RESPONSE: &[u8] =

@@ -18,7 +18,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that a download reads at a time while the buffer budget is scarce.
 const WINDOW_BYTES: u64 = 256 << 10;
 
-/// What all reads of one database share.
+/// The leader, origins and page fetches that all reads of one database use.
 #[derive(Debug)]
 pub(crate) struct Readers {
     pub(crate) leader: LeaderClient,

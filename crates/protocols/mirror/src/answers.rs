@@ -30,7 +30,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a request waits for the upstream if it can get an older answer instead.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
-/// The same within `SLOW_FOR` after the upstream was too slow.
+/// The wait that replaces `STALE_AFTER` for `SLOW_FOR` after the upstream was too slow.
 const STALE_AFTER_SLOW: Duration = Duration::from_millis(250);
 const SLOW_FOR: Duration = Duration::from_secs(10);
 
