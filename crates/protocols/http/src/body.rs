@@ -3,6 +3,10 @@
 use std::{
     fmt, io, mem,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -117,7 +121,13 @@ impl fmt::Debug for Body {
 
 /// Returns the bytes of a request. The stream fails with [`io::ErrorKind::TimedOut`] if the client
 /// sends nothing for `timeout`, and with [`io::ErrorKind::UnexpectedEof`] if the body is incomplete.
-pub(crate) fn of_request(body: Incoming, timeout: Duration, received: Counter) -> ByteStream {
+/// It sets `polled` when it is read, unless it is empty.
+pub(crate) fn of_request(
+    body: Incoming,
+    timeout: Duration,
+    received: Counter,
+    polled: Option<Arc<AtomicBool>>,
+) -> ByteStream {
     if body.is_end_stream() {
         return stream::empty().boxed();
     }
@@ -134,5 +144,9 @@ pub(crate) fn of_request(body: Incoming, timeout: Duration, received: Counter) -
             }
         }
     };
-    stream::try_unfold((body, received), next).fuse().boxed()
+    let read = move |state| {
+        polled.iter().for_each(|it| it.store(true, Relaxed));
+        next(state)
+    };
+    stream::try_unfold((body, received), read).fuse().boxed()
 }

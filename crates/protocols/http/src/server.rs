@@ -1,9 +1,18 @@
 //! Accepts HTTP/1.1 connections, and passes their requests to a [`Handler`].
 
-use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures_util::future::{BoxFuture, join_all};
-use http::header::{AUTHORIZATION, USER_AGENT};
+use http::header::{AUTHORIZATION, CONNECTION, EXPECT, HeaderValue, USER_AGENT};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use infinicache_host::task;
@@ -201,10 +210,19 @@ impl Server {
         }
         let (active, method) = (self.metrics.begin(), request.method().clone());
         let (timeout, received) = (self.options.stall_timeout, self.metrics.received.clone());
-        let mut request = request.map(|it| body::of_request(it, timeout, received));
+        let expects = request.headers().contains_key(EXPECT);
+        let was_invited = expects.then(Arc::<AtomicBool>::default);
+        let polled = was_invited.clone();
+        let mut request = request.map(|it| body::of_request(it, timeout, received, polled));
         let scheme = if is_tls { Scheme::HTTPS } else { Scheme::HTTP };
         request.extensions_mut().insert(scheme);
         let mut response = self.handler.clone().handle(request).await;
+        // hyper sends no `100 Continue` for a body that is empty or unread. After that, some versions
+        // of botocore misread the next response on the connection.
+        if was_invited.is_some_and(|it| !it.load(Relaxed)) {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
         self.metrics.record(&method, response.status());
         response.body_mut().count_as(active);
         Ok(response)
