@@ -37,6 +37,7 @@ impl Minio {
             ])
             .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)])
             .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")])
+            .env("MINIO_KMS_SECRET_KEY", format!("tests:{}=", "A".repeat(43)))
             .current_dir(&files.0)
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -8,12 +8,12 @@ mod features;
 mod gateway;
 mod object_store;
 
-use std::fs;
+use std::{fs, net::TcpListener, os::fd::OwnedFd};
 
 use rustix::process::Signal;
 
-use crate::{cluster::until, processes::kill, replicas::roles};
-use gateway::{Gateway, scripts};
+use crate::{cluster::until, processes::kill, replicas::roles, scratch::Scratch};
+use gateway::{BUCKETS, Gateway, scripts};
 
 /// Runs the checks in one file against a new cache.
 async fn pytest(file: &str) {
@@ -42,6 +42,42 @@ async fn s3fs_pyarrow_polars_and_duckdb() {
 #[tokio::test]
 async fn copy_tools_and_sccache() {
     pytest("test_tools.py").await;
+}
+
+#[tokio::test]
+async fn etags_and_what_origins_support() {
+    // The checks serve origins on this socket, which is their standard input.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let directory = Scratch::new("s3-origins");
+    let (files, store) = (
+        directory.0.display(),
+        format!("origin-endpoint={url},origin-anonymous=true"),
+    );
+    let buckets = format!(
+        "{BUCKETS}
+        x-md5,etag=md5
+        x-files=file://{files},write=through
+        x-files-md5=file://{files},write=through,etag=md5
+        x-minio=s3://bucket/other,write=through
+        x-web={url}/web
+        x-azure=az://store,{store}
+        x-google=gs://store,{store}
+        x-s3=s3://store,{store},write=through"
+    );
+    let gateway = Gateway::start(|up| {
+        let up = up.env("INFINICACHE_BUCKETS", buckets);
+        up.env("AZURE_STORAGE_ACCOUNT_NAME", "tests")
+    })
+    .await;
+    let mut pytest = gateway.client("python");
+    pytest
+        .args("-m pytest --quiet --tb=short -p no:cacheprovider --capture=sys".split(' '))
+        .args(["test_etags.py", "test_origin_features.py"].map(|it| scripts().join(it)))
+        .env("ORIGIN_DIRECTORY", &directory.0)
+        .env("REDIS_PORT", gateway.cluster.address().port().to_string())
+        .stdin(OwnedFd::from(listener));
+    assert!(pytest.status().await.unwrap().success());
 }
 
 #[tokio::test]

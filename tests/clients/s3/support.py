@@ -50,7 +50,7 @@ def refused(status, code=None):
 class Origin:
     """Direct access to MinIO, by the bucket names and keys of the cache."""
 
-    PREFIXES = {"lake": "", "models": "models/", "results": "results/"}
+    PREFIXES = {"lake": "", "models": "models/", "results": "results/", "x-minio": "other/"}
 
     def __init__(self):
         self.s3 = boto3.client(

@@ -21,6 +21,7 @@ from support import ENDPOINT, MIB, assert_becomes_cached, data, keys, read, refu
 # Three parts at boto3's default of 8 MiB, the last one short.
 LARGE = data(17 * MIB + 3)
 ODD_NAMES = ["a b", "a+b", "a%20b", "a&b<c>\"d'", "a=b?c#d", "a~*(b)!", "back\\slash", "tab\there", "é", "日本語", "😀"]
+ALGORITHMS = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256", "SHA512", "XXHASH64", "XXHASH3", "XXHASH128"]
 HEADERS = {
     "ContentType": "text/csv; charset=utf-8",
     "CacheControl": "max-age=60",
@@ -169,7 +170,7 @@ def test_one_of_concurrent_creators_wins(s3, key):
     assert same(read(s3, "scratch", key), data(200_000, winner))
 
 
-@pytest.mark.parametrize("algorithm", ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"])
+@pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_checksum_is_stored_and_verified(client, key, algorithm):
     at, body, field = {"Bucket": "scratch", "Key": key}, data(MIB + 9), f"Checksum{algorithm}"
     checksum = client.put_object(**at, Body=body, ChecksumAlgorithm=algorithm)[field]
@@ -190,6 +191,14 @@ def test_default_checksum_and_content_md5(client, key):
     client.put_object(**at, Body=b"right", ContentMD5=md5)
     checksum = client.head_object(**at, ChecksumMode="ENABLED")["ChecksumCRC32"]
     assert base64.b64decode(checksum) == zlib.crc32(b"right").to_bytes(4)
+
+
+def test_md5_may_be_the_checksum(s3, key):
+    at, body = {"Bucket": "scratch", "Key": key}, data(MIB)
+    md5 = hashlib.md5(body)
+    checksum = base64.b64encode(md5.digest()).decode()
+    assert s3.put_object(**at, Body=body, ChecksumMD5=checksum)["ETag"] == f'"{md5.hexdigest()}"'
+    assert s3.head_object(**at, ChecksumMode="ENABLED")["ChecksumMD5"] == checksum
 
 
 def test_copy_keeps_or_replaces_headers(s3, origin, key):

@@ -130,6 +130,43 @@ def test_continue_is_sent_only_if_the_body_is_wanted(key):
             assert connection.recv(12, socket.MSG_WAITALL) == expected
 
 
+@pytest.mark.parametrize(("bucket", "length", "status"), [("scratch", 0, 200), ("results", 0, 200), ("private", 5, 403)])
+def test_connection_ends_with_a_response_that_replaces_continue(key, bucket, length, status):
+    path = f"/{bucket}/{key}"
+    with begin("PUT", path, {**sign("PUT", path), "content-length": length, "expect": "100-continue"}) as connection:
+        response = http.client.HTTPResponse(connection)
+        response.begin()
+        assert (response.status, response.getheader("connection")) == (status, "close")
+
+
+def test_object_above_the_limit_is_not_invited(key):
+    path = f"/scratch/{key}"
+    headers = {**sign("PUT", path), "content-length": 1024 * MIB + 1, "expect": "100-continue"}
+    with begin("PUT", path, headers) as connection:
+        assert connection.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 400"
+
+
+@pytest.mark.parametrize(
+    ("signed", "sent", "status"),
+    [
+        ({"host": "s3.example:443"}, {"host": "s3.example"}, 200),
+        ({"host": "s3.example"}, {"host": "s3.example:80"}, 200),
+        ({"host": "s3.example:8443"}, {"host": "s3.example", "x-forwarded-port": "8443"}, 200),
+        ({"host": "s3.example:8443"}, {"host": "s3.example", "x-forwarded-host": "s3.example:8443"}, 200),
+        ({"host": "s3.example"}, {"host": "other.example", "x-forwarded-host": "s3.example"}, 403),
+    ],
+)
+def test_reverse_proxy_may_change_the_port_but_not_the_host(key, signed, sent, status):
+    path = f"/scratch/{key}"
+    assert send("PUT", path, sign("PUT", path, signed) | sent, b"a")[0] == status
+
+
+def test_endpoint_may_end_with_a_slash(s3, key):
+    path = f"//scratch/{key}"
+    assert send("PUT", path, sign("PUT", path), b"a")[0] == 200
+    assert read(s3, "scratch", key) == b"a"
+
+
 def test_refusal_reaches_a_client_that_sends_its_whole_body_first(key):
     status, body = send("PUT", f"/private/{key}", sign("PUT", f"/private/{key}"), bytes(16 * MIB))
     assert status == 403 and b"<Code>AccessDenied</Code>" in body

@@ -21,7 +21,7 @@ pub(super) const KEY_ID: &str = "writer";
 pub(super) const SECRET: &str = "a/secret+only-for-tests";
 const READER_SECRET: &str = "another-secret-only-for-tests";
 
-const BUCKETS: &str = "scratch
+pub(super) const BUCKETS: &str = "scratch
 private
 public,public=true
 lake=s3://bucket,ttl=1h
@@ -52,8 +52,9 @@ impl Gateway {
         let [port] = ports();
         let files = Scratch::new(&format!("s3-{port}"));
         let keys = files.0.join("keys");
-        let grants = "scratch:write public:write lake:write models:read results:write";
-        let lines = format!("{KEY_ID} {SECRET} {grants}\nreader {READER_SECRET} scratch:read\n");
+        let grants = "scratch:write public:write lake:write models:read results:write x-*:write";
+        let lines =
+            format!("{KEY_ID} {SECRET} {grants}\nreader {READER_SECRET} scratch:read x-*:read\n");
         fs::write(&keys, lines).unwrap();
         let certificates = Certificates::new(&files.0);
         let minio = Minio::start().await;
@@ -62,6 +63,7 @@ impl Gateway {
             let up = up.nodes(6).code(4, 2).memory("256MiB");
             let up = up
                 .buffer_bytes("512MiB")
+                .max_object_bytes("1GiB")
                 .env("AWS_EC2_METADATA_DISABLED", true)
                 .env("INFINICACHE_BUCKETS", BUCKETS)
                 .env("INFINICACHE_S3_PORT", port)

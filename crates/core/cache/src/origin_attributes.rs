@@ -14,7 +14,7 @@ use infinicache_wire::{
 /// dropped from the end.
 pub(crate) fn of_object(info: &ObjectInfo, record: &Record) -> Attributes {
     let Record { id, size, .. } = record;
-    // Clients take 32 hex digits for an MD5 digest, and a dash for a multipart upload.
+    // The S3 gateway converts these, like an origin's own, to a form that its clients accept.
     let etag = match (&info.etag, info.last_modified) {
         (Some(etag), _) => quoted(etag),
         (None, Some(seconds)) => format!("\"t{seconds:x}.{size:x}\"").into(),
@@ -31,12 +31,13 @@ pub(crate) fn of_object(info: &ObjectInfo, record: &Record) -> Attributes {
     fitting(standard.into_iter().chain(stored))
 }
 
-/// Returns the [summary](Attributes::summary) of a listed object's attributes.
+/// Returns those of an object's attributes that a listing has.
 pub(crate) fn of_listed(object: &ListedObject) -> Attributes {
     let time = object.last_modified.map(|it| it.to_string());
     let pairs = [
         (ETAG, object.etag.as_deref()),
         (LAST_MODIFIED, time.as_deref()),
+        ("x-amz-storage-class", object.storage_class.as_deref()),
     ];
     fitting(pairs.into_iter())
 }

@@ -8,7 +8,7 @@ use crate::{
     error::OriginError,
     hosts::HostPattern,
     http::Proxy,
-    template::{parse_url, redact_url},
+    template::{parse_endpoint, redact_url},
 };
 
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -63,11 +63,10 @@ impl OriginSettings {
         }
         match name {
             "origin-endpoint" => {
-                let url = parse_url(value)?;
-                if !matches!(url.scheme(), "http" | "https") || value.contains(['?', '#']) {
-                    return invalid("expected an http:// or https:// URL without a query");
-                }
-                self.endpoint = Some(value.to_owned());
+                // An origin's cached objects are found by this text, so a valid URL stays as it is.
+                let url = parse_endpoint(value)?;
+                let has_scheme = value.contains("://");
+                self.endpoint = Some(if has_scheme { value.to_owned() } else { url });
             }
             "origin-region" => {
                 let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);

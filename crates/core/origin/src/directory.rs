@@ -21,6 +21,7 @@ use infinicache_host::{clock, task};
 use tokio::{sync::Semaphore, time};
 
 use crate::{
+    directory_attributes::{MARKER_ETAG, is_marker},
     error::OriginError,
     source::{ByteStream, Request, Response, Source},
 };
@@ -65,6 +66,19 @@ impl Directory {
             .await
     }
 
+    /// Returns the metadata of the directory `name`, if that is an object.
+    async fn marker(&self, name: &str) -> Result<Metadata, OriginError> {
+        let (root, path) = (self.root.clone(), self.root.join(name));
+        let find = move || {
+            if !is_marker(&path)? {
+                return Err(ErrorKind::NotFound.into());
+            }
+            fs::metadata(&path)
+        };
+        self.blocking(move || find().map_err(|error| classify(error, &root)))
+            .await
+    }
+
     fn stream(&self, file: OpenFile, range: Range<u64>) -> ByteStream {
         let state = (self.clone(), Arc::new(file), range);
         let pieces = stream::try_unfold(state, |(directory, file, range)| async move {
@@ -84,6 +98,11 @@ impl Directory {
 #[async_trait]
 impl Source for Directory {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        if request.name.ends_with('/') {
+            let directory = self.marker(&request.name).await?;
+            let response = request.respond(MARKER_ETAG, 0, |_| stream::empty().boxed());
+            return Ok(with_date(response, last_modified(&directory)));
+        }
         let mut file = self.open(&request.name).await?;
         if let Some(wait) = file.time_to_settle() {
             time::sleep(wait).await;
@@ -94,14 +113,18 @@ impl Source for Directory {
             }
         }
         let (etag, size) = (etag(&file.opened), file.opened.len());
-        let modified = last_modified(&file.opened).map(|it| UNIX_EPOCH + Duration::from_secs(it));
-        let modified = modified.map(httpdate::fmt_http_date);
-        let mut response = request.respond(&etag, size, |range| self.stream(file, range));
-        if let Some(date) = modified.and_then(|it| HeaderValue::try_from(it).ok()) {
-            response.headers_mut().insert(LAST_MODIFIED, date);
-        }
-        Ok(response)
+        let modified = last_modified(&file.opened);
+        let response = request.respond(&etag, size, |range| self.stream(file, range));
+        Ok(with_date(response, modified))
     }
+}
+
+fn with_date(mut response: Response, modified: Option<u64>) -> Response {
+    let date = modified.map(|it| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(it)));
+    if let Some(date) = date.and_then(|it| HeaderValue::try_from(it).ok()) {
+        response.headers_mut().insert(LAST_MODIFIED, date);
+    }
+    response
 }
 
 pub(crate) fn classify(error: io::Error, root: &Path) -> OriginError {

@@ -14,6 +14,7 @@ use infinicache_host::clock;
 
 use crate::{
     directory::{classify, etag, last_modified},
+    directory_attributes::{MARKER_ETAG, is_marker},
     error::OriginError,
     listing::{ListedObject, PageBuilder},
     template::Naming,
@@ -45,10 +46,23 @@ impl Walk<'_> {
     /// Adds what is below `directory`, which is empty or ends with `/`.
     fn visit(&mut self, directory: &str, ancestors: &mut Vec<(u64, u64)>) -> io::Result<()> {
         let path = self.root.join(directory);
-        let id = fs::metadata(&path).map(|it| (it.dev(), it.ino()))?;
+        let metadata = fs::metadata(&path)?;
+        let id = (metadata.dev(), metadata.ino());
         // A loop of links has no end.
         if ancestors.contains(&id) {
             return Ok(());
+        }
+        if self.page.wants(directory) && self.naming.is_valid(directory) && is_marker(&path)? {
+            self.page.add(ListedObject {
+                key: directory.to_owned(),
+                size: 0,
+                etag: Some(MARKER_ETAG.to_owned()),
+                last_modified: last_modified(&metadata),
+                storage_class: None,
+            });
+            if !self.page.wants_below(directory) {
+                return Ok(());
+            }
         }
         // A heap, because a page needs only the first few of what may be millions of names.
         let mut names = BinaryHeap::new();
@@ -117,6 +131,7 @@ impl Walk<'_> {
                 size: file.len(),
                 etag: Some(etag(&file)),
                 last_modified: last_modified(&file),
+                storage_class: None,
             });
         }
         Ok(())

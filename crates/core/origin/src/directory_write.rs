@@ -15,10 +15,10 @@ use hyper::body::Frame;
 use infinicache_host::{clock, random};
 
 use crate::{
-    directory::{Directory, classify, etag, last_modified},
+    directory::{Directory, classify},
+    directory_attributes::{FileVersion, is_marked, is_marker, mark, record_md5, unmark},
     error::OriginError,
     forward::COMMIT_TIMEOUTS,
-    object::{Access, ObjectInfo},
     template::TEMPORARY_PREFIX,
     write::{CheckedBody, WriteError},
 };
@@ -63,18 +63,23 @@ impl Writer<'_> {
         condition: WriteCondition,
         length: u64,
         frames: impl Stream<Item = Result<Frame<Bytes>, E>>,
-    ) -> Result<ObjectInfo, WriteError<E>> {
+        md5: impl FnOnce() -> Option<u128>,
+    ) -> Result<FileVersion, WriteError<E>> {
         let frames = pin!(frames);
         let mut body = CheckedBody::new(frames, length);
-        let path = self.directory.root.join(name);
+        let root = self.directory.root.clone();
+        let path = root.join(name);
         if name.ends_with('/') {
             if length > 0 {
                 return Err(WriteError::InvalidKey);
             }
             body.next().await?;
             let create = move || {
+                check(&path, &condition)?;
+                keep_marker_above(&root, &path);
                 fs::create_dir_all(&path)?;
-                Ok(info(&fs::metadata(path)?, 0))
+                mark(&path);
+                Ok(FileVersion::of_marker())
             };
             return self.locked(create).await;
         }
@@ -82,6 +87,7 @@ impl Writer<'_> {
         // Checked now as well, so that a client is not kept uploading in vain.
         let creating = self.locked(move || {
             check(&target, &expected)?;
+            keep_marker_above(&root, &target);
             Ok(Temporary::near(&target)?)
         });
         let mut file = creating.await?;
@@ -100,21 +106,30 @@ impl Writer<'_> {
             });
             file = writing.await?;
         }
+        let md5 = md5();
         let commit = move || {
             check(&path, &condition)?;
             let parent = path.parent().unwrap_or(&path);
             fs::create_dir_all(parent)?;
-            // An empty directory is not an object, so it must not be in the way.
-            let _ = fs::remove_dir(&path);
+            // An empty directory gives way, unless a client has created it.
+            if !is_marked(&path) {
+                let _ = fs::remove_dir(&path);
+            }
+            // Before the rename, so that nobody sees the file without its MD5, and again after it,
+            // because the rename changes the file's time.
+            let record = |at| md5.map_or(Ok(()), |it| record_md5(at, &file.file, it));
+            record(&file.path)?;
             fs::rename(&file.path, &path)?;
+            record(&path)?;
             // Some file systems cannot sync a directory.
             let _ = File::open(parent).and_then(|it| it.sync_all());
-            Ok(info(&file.file.metadata()?, length))
+            Ok(FileVersion::of_file(&path, &file.file.metadata()?))
         };
         self.locked(commit).await
     }
 
-    /// Deletes a file, and the directories that become empty. Succeeds if there is no such file.
+    /// Deletes a file or a marker, and the unmarked directories that become empty. Succeeds if there
+    /// is no such object.
     pub(crate) async fn delete<E>(
         &self,
         name: &str,
@@ -123,23 +138,39 @@ impl Writer<'_> {
         let (root, name) = (self.directory.root.clone(), name.to_owned());
         let delete = move || {
             let path = root.join(&name);
-            if name.ends_with('/') {
-                let _ = fs::remove_dir(&path);
-            } else if file_at(&path)?.is_some() {
-                check(&path, &condition)?;
-                fs::remove_file(&path)?;
-            } else {
+            if version_at(&path)?.is_none() {
                 return Ok(());
+            }
+            check(&path, &condition)?;
+            if name.ends_with('/') {
+                unmark(&path)?;
+                let _ = fs::remove_dir(&path);
+            } else {
+                fs::remove_file(&path)?;
             }
             let parents = Path::new(&name).ancestors().skip(1);
             for parent in parents.filter(|it| !it.as_os_str().is_empty()) {
-                if fs::remove_dir(root.join(parent)).is_err() {
+                let parent = root.join(parent);
+                if is_marked(&parent) || fs::remove_dir(parent).is_err() {
                     break;
                 }
             }
             Ok(())
         };
         self.locked(delete).await
+    }
+
+    /// Returns the versions of `names`.
+    pub(crate) async fn versions<E>(
+        &self,
+        names: Vec<Option<String>>,
+    ) -> Result<Vec<Option<FileVersion>>, WriteError<E>> {
+        let reading = self.blocking(move |root, _| {
+            let version = |name: Option<String>| version_at(&root.join(name?)).transpose();
+            let versions = names.into_iter().map(|it| version(it).transpose());
+            Ok(versions.collect::<io::Result<_>>()?)
+        });
+        reading.await
     }
 
     /// Runs `work` while no other process of the cache changes names in the directory.
@@ -191,34 +222,40 @@ impl Writer<'_> {
     }
 }
 
-fn info(file: &fs::Metadata, size: u64) -> ObjectInfo {
-    ObjectInfo {
-        size: Some(size),
-        etag: Some(etag(file)),
-        last_modified: last_modified(file),
-        access: Access::Ranges,
-        ..ObjectInfo::default()
+/// Marks the closest existing directory above `path` if it is empty. It is an object now, and would
+/// otherwise stop being one with its first entry.
+fn keep_marker_above(root: &Path, path: &Path) {
+    if let Some(directory) = path.ancestors().skip(1).find(|it| it.is_dir())
+        && directory != root
+        && is_marker(directory).unwrap_or(false)
+    {
+        mark(directory);
     }
 }
 
-fn file_at(path: &Path) -> io::Result<Option<fs::Metadata>> {
+/// Returns the version of the file at `path`, or of the marker if `path` ends with `/`.
+fn version_at(path: &Path) -> io::Result<Option<FileVersion>> {
     use ErrorKind::{InvalidFilename, NotADirectory, NotFound};
-    match fs::metadata(path) {
-        Ok(file) => Ok(file.is_file().then_some(file)),
+    let version = if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        is_marker(path).map(|it| it.then(FileVersion::of_marker))
+    } else {
+        fs::metadata(path).map(|it| it.is_file().then(|| FileVersion::of_file(path, &it)))
+    };
+    match version {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory | InvalidFilename) => {
             Ok(None)
         }
-        Err(error) => Err(error),
+        version => version,
     }
 }
 
 fn check(path: &Path, condition: &WriteCondition) -> Result<(), Failure> {
     let holds = match condition {
         WriteCondition::Always => true,
-        WriteCondition::IfAbsent => file_at(path)?.is_none(),
+        WriteCondition::IfAbsent => version_at(path)?.is_none(),
         WriteCondition::IfMatch(wanted) => {
-            let file = file_at(path)?.ok_or(Failure::Io(ErrorKind::NotFound.into()))?;
-            wanted == "*" || wanted.trim_matches('"') == etag(&file).trim_matches('"')
+            let file = version_at(path)?.ok_or(Failure::Io(ErrorKind::NotFound.into()))?;
+            wanted == "*" || wanted.trim_matches('"') == file.etag.trim_matches('"')
         }
     };
     holds.then_some(()).ok_or(Failure::Condition)

@@ -41,7 +41,7 @@ const TRAILER: HeaderName = HeaderName::from_static("x-amz-trailer");
 
 /// The headers that are passed on. One that ends with `-` is a prefix. Others would let a client
 /// use the cache's rights to read other objects, grant access or lock objects.
-const HEADERS: [&str; 19] = [
+const HEADERS: [&str; 27] = [
     "cache-control",
     "content-disposition",
     "content-language",
@@ -53,40 +53,57 @@ const HEADERS: [&str; 19] = [
     "x-amz-checksum-",
     "x-amz-copy-source-if-",
     "x-amz-copy-source-range",
+    "x-amz-expected-bucket-owner",
     "x-amz-if-match-",
+    "x-amz-max-parts",
     "x-amz-meta-",
     "x-amz-metadata-directive",
     "x-amz-mp-object-size",
+    "x-amz-object-attributes",
+    "x-amz-part-number-marker",
     "x-amz-sdk-checksum-algorithm",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+    "x-amz-server-side-encryption-context",
     "x-amz-storage-class",
     "x-amz-tagging",
     "x-amz-tagging-directive",
 ];
 
-/// The query parameters that are passed on. Others select operations such as `?acl`.
-const PARAMETERS: [&str; 5] = [
-    "max-parts",
-    "part-number-marker",
-    "partNumber",
-    "uploadId",
-    "uploads",
-];
-
-/// A request for one object: a put, copy or delete, or a step of a multipart upload.
+/// A request for one object: a put, copy or delete, a step of a multipart upload, or one about its
+/// tags or attributes.
 #[derive(Clone, Debug, Default)]
 pub struct ForwardRequest {
     /// The method.
     pub method: Method,
-    /// The decoded query. Any parameter other than `uploads`, `uploadId`, `partNumber`,
-    /// `max-parts`, `part-number-marker` and the ignored `x-id` is unsupported.
+    /// The decoded query. Any parameter other than [`Self::PARAMETERS`] and the ignored `x-id` is
+    /// unsupported.
     pub query: Vec<(String, String)>,
-    /// The client's headers. Only metadata, conditions, checksums, tags and the storage class are
-    /// passed on. With `x-amz-trailer`, the body must end with that trailer.
+    /// The client's headers. Only metadata, conditions, checksums, tags, the storage class, the
+    /// choice of encryption and [`Self::OWNER_ACL`] are passed on. With `x-amz-trailer`, the body
+    /// must end with that trailer.
     pub headers: HeaderMap,
     /// The key to copy from, at the same origin.
     pub copy_source: Option<Vec<u8>>,
     /// The length of the body in bytes, without any `aws-chunked` framing.
     pub length: u64,
+}
+
+impl ForwardRequest {
+    /// The query parameters that are passed on. Others select operations such as `?acl`.
+    pub const PARAMETERS: [&str; 7] = [
+        "attributes",
+        "max-parts",
+        "part-number-marker",
+        "partNumber",
+        "tagging",
+        "uploadId",
+        "uploads",
+    ];
+
+    /// The only `x-amz-acl` that is passed on. It grants nothing to anyone but the bucket's owner.
+    pub const OWNER_ACL: &str = "bucket-owner-full-control";
 }
 
 /// Sends `request` once for the object `name`, and returns the complete response.
@@ -100,7 +117,7 @@ pub(crate) async fn forward<E>(
 ) -> Result<Response<Bytes>, WriteError<E>> {
     let mut query = Vec::new();
     for (name, value) in request.query.iter().filter(|it| it.0 != "x-id") {
-        if !PARAMETERS.contains(&name.as_str()) {
+        if !ForwardRequest::PARAMETERS.contains(&name.as_str()) {
             return Err(WriteError::Unsupported);
         }
         query.push((name.as_str(), value.as_str()));
@@ -125,7 +142,7 @@ pub(crate) async fn forward<E>(
         }
         let starts_upload = query.iter().any(|it| it.0 == "uploads");
         if starts_upload || request.method == Method::PUT && query.is_empty() {
-            headers.extend(bucket.encryption.clone());
+            bucket.add_encryption(&mut headers);
         }
         let (method, path) = (request.method.clone(), store.path(name));
         let signed = bucket.request(method, &path, &query, headers).await;
@@ -223,9 +240,11 @@ impl Framing {
             let name = HeaderName::from_bytes(name.as_bytes().trim_ascii()).ok()?;
             let base64_length = match name.as_str().strip_prefix("x-amz-checksum-")? {
                 "crc32" | "crc32c" => 8,
-                "crc64nvme" => 12,
+                "crc64nvme" | "xxhash3" | "xxhash64" => 12,
+                "md5" | "xxhash128" => 24,
                 "sha1" => 28,
                 "sha256" => 44,
+                "sha512" => 88,
                 _ => return None,
             };
             trailer = Some((name, base64_length));
@@ -243,7 +262,9 @@ impl Framing {
             let matches = |it: &&str| name == *it || it.ends_with('-') && name.starts_with(it);
             HEADERS.iter().any(matches)
         };
-        let passed = client.iter().filter(|it| is_passed(it.0.as_str()));
+        let passed = client.iter().filter(|(name, value)| {
+            is_passed(name.as_str()) || *name == "x-amz-acl" && *value == ForwardRequest::OWNER_ACL
+        });
         let mut headers: HeaderMap = passed.map(|it| (it.0.clone(), it.1.clone())).collect();
         let codings = client.get_all(CONTENT_ENCODING).into_iter();
         let mut codings: Vec<&[u8]> = codings

@@ -9,9 +9,8 @@ use std::{
 use hyper::{
     HeaderMap, StatusCode,
     header::{
-        ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
-        CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG, EXPIRES, HeaderName,
-        LAST_MODIFIED, RETRY_AFTER, TRANSFER_ENCODING,
+        ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG,
+        HeaderName, LAST_MODIFIED, RETRY_AFTER, TRANSFER_ENCODING,
     },
 };
 use infinicache_host::clock;
@@ -23,6 +22,26 @@ use crate::{
 
 /// Longer headers are ignored.
 const MAX_HEADER_LEN: usize = 256;
+
+/// The headers of a store's object that are kept under their own names.
+const STORED: [&str; 16] = [
+    "cache-control",
+    "content-disposition",
+    "content-language",
+    "expires",
+    "x-amz-expiration",
+    "x-amz-object-lock-legal-hold",
+    "x-amz-object-lock-mode",
+    "x-amz-object-lock-retain-until-date",
+    "x-amz-restore",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+    "x-amz-storage-class",
+    "x-amz-tagging-count",
+    "x-amz-website-redirect-location",
+    "x-goog-encryption-kms-key-name",
+];
 
 /// What a successful response says about its object and its body.
 #[derive(Debug)]
@@ -84,28 +103,23 @@ impl Head {
     }
 }
 
-/// Returns the headers that a store keeps with an object, by their names in S3.
+/// Returns the headers that a store keeps with an object, by their names in S3. User metadata is
+/// last, because callers that lack room drop the end.
 fn stored_headers(headers: &HeaderMap) -> Vec<(String, String)> {
     let stored = |name: &HeaderName| {
         let prefixes = ["x-amz-meta-", "x-goog-meta-", "x-ms-meta-"];
         let own = prefixes
             .iter()
             .find_map(|it| name.as_str().strip_prefix(it));
-        let is_standard = [
-            CACHE_CONTROL,
-            CONTENT_DISPOSITION,
-            CONTENT_LANGUAGE,
-            EXPIRES,
-        ]
-        .contains(name);
+        let is_standard = STORED.contains(&name.as_str());
         let own = own.map(|it| format!("x-amz-meta-{it}"));
         let renamed = own.or_else(|| is_standard.then(|| name.to_string()))?;
         let values = headers.get_all(name).into_iter();
         let value = Vec::from_iter(values.map(|it| it.as_bytes())).join(&b',');
-        Some((renamed, String::from_utf8(value).ok()?))
+        Some(((!is_standard, renamed), String::from_utf8(value).ok()?))
     };
     let sorted = BTreeMap::from_iter(headers.keys().filter_map(stored));
-    sorted.into_iter().collect()
+    sorted.into_iter().map(|it| (it.0.1, it.1)).collect()
 }
 
 fn is_gzip(headers: &HeaderMap) -> Result<bool, OriginError> {

@@ -16,7 +16,8 @@
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
 //! - `forward`, `directory_write`: the writes of each kind;
-//! - `signer`, `s3`, `secrets`: signatures and credential files;
+//! - `directory_attributes`: the MD5s and directory markers that writes leave in a directory;
+//! - `signer`, `s3`, `secrets`, `credentials_file`: signatures and credential files;
 //! - [`http`]: connections and HTTP proxies.
 //!
 //! This crate knows nothing about the cache. Its errors and logs never contain keys, URLs or
@@ -26,7 +27,9 @@
 mod body;
 mod client;
 mod config;
+mod credentials_file;
 mod directory;
+mod directory_attributes;
 mod directory_listing;
 mod directory_write;
 mod error;
@@ -65,6 +68,7 @@ pub use hyper::StatusCode;
 pub use crate::{
     body::Body,
     config::{OriginConfig, OriginSettings},
+    directory_attributes::FileVersion,
     directory_write::WriteCondition,
     error::OriginError,
     forward::ForwardRequest,
@@ -82,4 +86,7 @@ pub use crate::{
     write::WriteError,
 };
 #[cfg(fuzzing)]
-pub use crate::{head::check_response_headers, list_document::check_list_document};
+pub use crate::{
+    credentials_file::check_credentials_file, head::check_response_headers,
+    list_document::check_list_document,
+};

@@ -32,6 +32,7 @@ pub(crate) fn objects(document: &str) -> Option<Batch> {
             size: xml::text(entry, "Size")?.trim().parse().ok()?,
             etag: etag(entry, "ETag"),
             last_modified: date(entry, "LastModified"),
+            storage_class: storage_class(entry),
         })
     };
     let token = nonempty(result, "NextContinuationToken");
@@ -61,6 +62,7 @@ fn blobs(result: &str) -> Option<Batch> {
             size: xml::text(entry, "Content-Length")?.trim().parse().ok()?,
             etag: etag(entry, "Etag"),
             last_modified: date(entry, "Last-Modified"),
+            storage_class: None,
         })
     };
     let is_file = |entry: &&str| nonempty(entry, "ResourceType").is_none_or(|it| it == "file");
@@ -82,6 +84,7 @@ pub(crate) fn uploads(document: &str) -> Option<UploadPage> {
             key: names.get(entry, "Key")?,
             upload_id: xml::text(entry, "UploadId")?,
             initiated: date(entry, "Initiated"),
+            storage_class: storage_class(entry),
         })
     };
     let uploads = xml::elements(result, "Upload").map(upload);
@@ -133,6 +136,10 @@ fn is_truncated(result: &str) -> bool {
 
 fn nonempty(entry: &str, element: &str) -> Option<String> {
     xml::text(entry, element).filter(|it| !it.is_empty())
+}
+
+fn storage_class(entry: &str) -> Option<String> {
+    nonempty(entry, "StorageClass").filter(|it| it != "STANDARD")
 }
 
 /// Returns an ETag with the quotes that it has in a header. Azure omits them in listings.
@@ -197,6 +204,7 @@ mod tests {
             size: 3,
             etag: Some("\"0x8D\"".into()),
             last_modified: Some(60),
+            storage_class: None,
         };
         let batch = batch.unwrap();
         assert_eq!((batch.objects, batch.token), (vec![expected], None));

@@ -27,6 +27,8 @@ pub struct ListedObject {
     pub etag: Option<String>,
     /// The time of the last change, in Unix seconds.
     pub last_modified: Option<u64>,
+    /// The storage class in S3, unless it is `STANDARD`.
+    pub storage_class: Option<String>,
 }
 
 /// A page of a listing, in byte order.
@@ -49,6 +51,8 @@ pub struct ListedUpload {
     pub upload_id: String,
     /// The time of its start, in Unix seconds.
     pub initiated: Option<u64>,
+    /// The storage class, unless it is `STANDARD`.
+    pub storage_class: Option<String>,
 }
 
 /// A page of a listing of multipart uploads.

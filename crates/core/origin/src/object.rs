@@ -17,8 +17,8 @@ pub struct ObjectInfo {
     /// The `Content-Encoding` with which an object store holds the bytes, which are not decoded.
     /// Always `None` for a web server, whose responses are decoded.
     pub content_encoding: Option<String>,
-    /// The other headers that an object store keeps with the object: `cache-control`,
-    /// `content-disposition`, `content-language`, `expires`, and then `x-amz-meta-*` by name.
+    /// The other headers that an object store keeps with the object, such as `cache-control` and
+    /// its encryption and storage class, and then `x-amz-meta-*` by name.
     pub headers: Vec<(String, String)>,
     /// How the object can be read.
     pub access: Access,

@@ -138,6 +138,16 @@ impl Origin {
         matches!(self.backend, Backend::Store(_))
     }
 
+    /// Returns whether an ETag of 32 hexadecimal digits can be an MD5, as in S3. That of a web server
+    /// or S3 Express only looks like one.
+    pub fn has_md5_etags(&self) -> bool {
+        match &self.backend {
+            Backend::Store(store) => !store.is_express(),
+            Backend::Directory(_) => true,
+            Backend::Other => false,
+        }
+    }
+
     async fn start_read(
         &self,
         name: String,

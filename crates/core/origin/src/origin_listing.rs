@@ -41,8 +41,7 @@ impl Origin {
         Ok(Some(objects.map(|it| (it.key, it.size)).collect()))
     }
 
-    /// Returns one page of the keys that can be read, or `None` for a web server. An empty
-    /// directory is not a common prefix.
+    /// Returns one page of the keys that can be read, or `None` for a web server.
     ///
     /// # Errors
     ///

@@ -10,9 +10,9 @@ use futures_util::Stream;
 use hyper::{Response, body::Frame};
 
 use crate::{
+    directory_attributes::FileVersion,
     directory_write::{WriteCondition, Writer},
     forward::{self, ForwardRequest},
-    object::ObjectInfo,
     origin::{Backend, Origin},
     write::WriteError,
 };
@@ -21,7 +21,12 @@ impl Origin {
     /// Returns whether the origin supports either [`forward`](Self::forward), or
     /// [`put`](Self::put) and [`delete`](Self::delete).
     pub fn supports_writes(&self) -> bool {
-        self.supports_forwarding() || matches!(self.backend, Backend::Directory(_))
+        self.supports_forwarding() || self.is_directory()
+    }
+
+    /// Returns whether the origin is a directory.
+    pub fn is_directory(&self) -> bool {
+        matches!(self.backend, Backend::Directory(_))
     }
 
     /// Returns whether the origin is an S3 bucket that supports [`forward`](Self::forward).
@@ -54,8 +59,9 @@ impl Origin {
         self.record_write(forward::forward(&self.client, store, &name, source, request, body).await)
     }
 
-    /// Writes a file of `length` bytes to a directory origin, and returns its metadata. An empty
-    /// object whose key ends with `/` creates a directory.
+    /// Writes a file of `length` bytes to a directory origin, and returns its version. An empty
+    /// object whose key ends with `/` creates a directory. `md5` is called at the end of `body`, and
+    /// its result is recorded with the file.
     ///
     /// # Errors
     ///
@@ -67,14 +73,15 @@ impl Origin {
         condition: WriteCondition,
         length: u64,
         body: impl Stream<Item = Result<Frame<Bytes>, E>>,
-    ) -> Result<ObjectInfo, WriteError<E>> {
+        md5: impl FnOnce() -> Option<u128>,
+    ) -> Result<FileVersion, WriteError<E>> {
         let writer = self.writer().ok_or(WriteError::Unsupported)?;
-        let name = self.file_or_directory(key).ok_or(WriteError::InvalidKey)?;
-        self.record_write(writer.put(&name, condition, length, body).await)
+        let name = self.naming.name(key).ok_or(WriteError::InvalidKey)?;
+        self.record_write(writer.put(&name, condition, length, body, md5).await)
     }
 
-    /// Deletes a file of a directory origin, and the directories that become empty. Succeeds if
-    /// there is no such file.
+    /// Deletes an object of a directory origin, and the directories that become empty, except
+    /// markers. Succeeds if there is no such object.
     ///
     /// # Errors
     ///
@@ -85,16 +92,25 @@ impl Origin {
         condition: WriteCondition,
     ) -> Result<(), WriteError<Infallible>> {
         let writer = self.writer().ok_or(WriteError::Unsupported)?;
-        match self.file_or_directory(key) {
+        match self.naming.name(key) {
             Some(name) => self.record_write(writer.delete(&name, condition).await),
             None => Ok(()),
         }
     }
 
-    fn file_or_directory(&self, key: &[u8]) -> Option<String> {
-        let is_directory = key.ends_with(b"/") && !self.naming.has_suffix();
-        let directory = || self.naming.prefix(key).filter(|_| is_directory);
-        self.naming.name(key).or_else(directory)
+    /// Returns the current version of each of `keys` in a directory origin, or `None` for one that
+    /// does not exist. Reads no content.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file system does.
+    pub async fn file_versions(
+        &self,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<FileVersion>>, WriteError<Infallible>> {
+        let writer = self.writer().ok_or(WriteError::Unsupported)?;
+        let names = keys.iter().map(|it| self.naming.name(it)).collect();
+        self.record_write(writer.versions(names).await)
     }
 
     fn writer(&self) -> Option<Writer<'_>> {

@@ -54,7 +54,7 @@ pub(crate) struct S3Bucket {
     credentials: Option<AwsCredentialProvider>,
     is_requester_pays: bool,
     /// The headers for requests that create an object.
-    pub(crate) encryption: HeaderMap,
+    encryption: HeaderMap,
 }
 
 impl S3Bucket {
@@ -89,6 +89,17 @@ impl S3Bucket {
             is_requester_pays: is_set("aws_request_payer"),
             encryption: ENCRYPTION.into_iter().filter_map(header).collect(),
         })
+    }
+
+    /// Completes the headers of a request that creates an object with the configured encryption,
+    /// unless they ask for another kind.
+    pub(crate) fn add_encryption(&self, headers: &mut HeaderMap) {
+        let kind = ENCRYPTION[0].1;
+        if !headers.contains_key(kind) || headers.get(kind) == self.encryption.get(kind) {
+            for (name, value) in &self.encryption {
+                headers.entry(name).or_insert_with(|| value.clone());
+            }
+        }
     }
 
     /// Returns the `x-amz-copy-source` of the object at `path`.

@@ -1,6 +1,6 @@
 //! Configures `object_store` with an origin's credentials, and intercepts the requests that it signs.
 
-use std::{io, str::FromStr, sync::Arc};
+use std::{env, io, str::FromStr, sync::Arc};
 
 use async_trait::async_trait;
 use http_body_util::BodyExt;
@@ -18,7 +18,15 @@ use object_store::{
 use parking_lot::Mutex;
 use url::Url;
 
-use crate::{config::OriginSettings, error::OriginError, http::HttpPool, s3::S3Bucket, secrets};
+use crate::{
+    config::OriginSettings,
+    credentials_file::{self, Variable, invalid_line},
+    error::OriginError,
+    http::HttpPool,
+    s3::S3Bucket,
+    secrets::plain_value,
+    template::parse_endpoint,
+};
 
 /// A store that signs the requests which are marked with [`Signed`], and does not send them.
 #[derive(Clone)]
@@ -47,21 +55,26 @@ pub(crate) fn build(
     pool: &HttpPool,
 ) -> Result<Signer, OriginError> {
     macro_rules! configure {
-        ($builder:ty, inherit: $inherited:expr, endpoint: $endpoint:expr, anonymous: $anonymous:expr) => {{
-            let mut builder = <$builder>::from_env();
+        ($environment:expr, inherit: $inherited:expr, endpoint: $endpoint:expr, anonymous: $anonymous:expr) => {{
+            let mut builder = $environment;
             if let Some(text) = credentials {
                 let environment = std::mem::take(&mut builder);
-                for key in $inherited {
-                    if let Some(value) = environment.get_config_value(&key) {
-                        builder = builder.with_config(key, value);
-                    }
-                }
                 for (key, value) in variables(text)? {
                     builder = builder.with_config(key, value);
                 }
+                // Each group is one setting, so the file overrides all of its variables.
+                for keys in $inherited {
+                    if keys.iter().all(|it| builder.get_config_value(it).is_none()) {
+                        for key in keys {
+                            if let Some(value) = environment.get_config_value(key) {
+                                builder = builder.with_config(*key, value);
+                            }
+                        }
+                    }
+                }
             }
             if let Some(endpoint) = &settings.endpoint {
-                builder = builder.with_config($endpoint, endpoint);
+                builder = builder.with_config($endpoint, parse_endpoint(endpoint)?);
             }
             if settings.is_anonymous {
                 builder = builder.with_config($anonymous, "true");
@@ -77,9 +90,9 @@ pub(crate) fn build(
     let built = match url.scheme() {
         "s3" => {
             use AmazonS3ConfigKey as Key;
-            let mut builder = configure!(AmazonS3Builder,
-                inherit: [Key::Region, Key::Endpoint, Key::S3Endpoint, Key::VirtualHostedStyleRequest,
-                    Key::WebIdentityTokenFile, Key::StsEndpoint],
+            let mut builder = configure!(s3_environment(),
+                inherit: [&[Key::Region][..], &[Key::Endpoint, Key::S3Endpoint],
+                    &[Key::VirtualHostedStyleRequest], &[Key::WebIdentityTokenFile], &[Key::StsEndpoint]],
                 endpoint: Key::S3Endpoint, anonymous: Key::SkipSignature);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_role = has(Key::RoleArn) && has(Key::WebIdentityTokenFile);
@@ -88,6 +101,12 @@ pub(crate) fn build(
                 return Err(OriginError::config(
                     "origin-credentials-file: expected AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
                 ));
+            }
+            let endpoint = [Key::S3Endpoint, Key::Endpoint].map(|it| builder.get_config_value(&it));
+            if let Some(endpoint) = endpoint.into_iter().flatten().next() {
+                let invalid = |error| OriginError::config(format!("AWS_ENDPOINT_URL: {error}"));
+                let endpoint = parse_endpoint(&endpoint).map_err(invalid)?;
+                builder = builder.with_config(Key::S3Endpoint, endpoint);
             }
             if let Some(region) = &settings.region {
                 builder = builder.with_region(region);
@@ -99,14 +118,14 @@ pub(crate) fn build(
         }
         "gs" => {
             use GoogleConfigKey as Key;
-            let builder = configure!(GoogleCloudStorageBuilder, inherit: [Key::BaseUrl],
+            let builder = configure!(GoogleCloudStorageBuilder::from_env(), inherit: [&[Key::BaseUrl]],
                 endpoint: Key::BaseUrl, anonymous: Key::SkipSignature);
             builder.build().map(|it| Signer::new(it, None))
         }
         _ => {
             use AzureConfigKey as Key;
-            let builder = configure!(MicrosoftAzureBuilder,
-                inherit: [Key::AccountName, Key::Endpoint],
+            let builder = configure!(MicrosoftAzureBuilder::from_env(),
+                inherit: [&[Key::AccountName], &[Key::Endpoint]],
                 endpoint: Key::Endpoint, anonymous: Key::SkipSignature);
             builder.build().map(|it| Signer::new(it, None))
         }
@@ -120,26 +139,65 @@ pub(crate) fn build(
     })
 }
 
-/// Parses `NAME=VALUE` lines, as in an environment file or an AWS credentials file with one
-/// profile. A JSON document is the key of a Google service account.
+/// Returns a variable of the environment, without the quotes and line ends that environment files
+/// and mounted secrets leave in it. An empty one is not set.
+fn environment_variable(name: &str) -> Option<String> {
+    let value = env::var(name).ok()?;
+    Some(plain_value(&value, &[]).to_owned()).filter(|it| !it.is_empty())
+}
+
+fn s3_environment() -> AmazonS3Builder {
+    let names = env::vars_os().filter_map(|it| it.0.into_string().ok());
+    let names = names.filter(|it| it.starts_with("AWS_"));
+    names.fold(AmazonS3Builder::new(), |builder, name| {
+        let key = name.to_ascii_lowercase().parse().ok();
+        match key.zip(environment_variable(&name)) {
+            Some((key, value)) => builder.with_config(key, value),
+            None => builder,
+        }
+    })
+}
+
+/// Returns the store's variables in a credentials file, and ignores others. A JSON document is the
+/// key of a Google service account.
 fn variables<K: FromStr + AsRef<str>>(text: &str) -> Result<Vec<(K, &str)>, OriginError> {
     if text.trim_start().starts_with('{')
         && let Ok(key) = "google_service_account_key".parse()
     {
         return Ok(vec![(key, text)]);
     }
-    let mut lines = secrets::lines(text).peekable();
-    lines.next_if(|(_, line)| line.starts_with('['));
-    let parse = |(number, line)| {
-        let reason = match variable::<K>(line) {
-            Some((key, value)) if !exposes_file(key.as_ref()) => return Ok((key, value)),
-            Some(_) => "set this variable in the environment instead",
-            None => "expected NAME=VALUE with one of the store's variables",
-        };
-        let message = format!("origin-credentials-file: line {number}: {reason}");
-        Err(OriginError::config(message))
-    };
-    lines.map(parse).collect()
+    let profile =
+        environment_variable("AWS_PROFILE").or_else(|| environment_variable("AWS_DEFAULT_PROFILE"));
+    let (mut known, mut first_unknown) = (Vec::new(), None);
+    for Variable { line, name, value } in credentials_file::parse(text, profile.as_deref())? {
+        match name.parse::<K>() {
+            Ok(key) if exposes_file(key.as_ref()) => {
+                let reason = "set this variable in the environment instead";
+                return Err(invalid_line(line, reason));
+            }
+            Ok(key) => known.push((key, value)),
+            // Without it, requests would have another identity than the file describes.
+            Err(_) if matches!(&*name, "source_profile" | "credential_source") => {
+                let reason = "a role cannot be assumed with other credentials: use its own keys";
+                return Err(invalid_line(line, reason));
+            }
+            Err(_) => first_unknown = first_unknown.or(Some(line)),
+        }
+    }
+    // A misspelled name must not select the machine's own identity.
+    match first_unknown {
+        Some(line) if !known.iter().any(|it| is_credential(it.0.as_ref())) => Err(invalid_line(
+            line,
+            "unknown variable, and no credentials: expected the store's variables, such as \
+             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        )),
+        _ => Ok(known),
+    }
+}
+
+fn is_credential(name: &str) -> bool {
+    let endings = ["_key", "_token", "_secret", "_id", "_arn"];
+    endings.iter().any(|it| name.ends_with(it))
 }
 
 /// Returns whether a variable names a file, or the server that its content is sent to. Whoever
@@ -152,15 +210,6 @@ fn exposes_file(name: &str) -> bool {
         "application_credentials",
     ];
     endings.iter().any(|it| name.ends_with(it))
-}
-
-fn variable<K: FromStr>(line: &str) -> Option<(K, &str)> {
-    let line = line.strip_prefix("export ").unwrap_or(line);
-    let (name, value) = line.split_once('=')?;
-    let key = name.trim().to_ascii_lowercase().parse().ok()?;
-    let value = value.trim().trim_matches(['"', '\'']);
-    // `object_store` panics if it cannot put a key or token into a header.
-    (!value.contains(char::is_control)).then_some((key, value))
 }
 
 /// The extension that marks a request as one to sign, and receives the result.

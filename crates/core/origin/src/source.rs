@@ -40,7 +40,7 @@ pub type Listing = Vec<(String, u64)>;
 #[derive(Clone, Debug, Default)]
 pub struct Request {
     /// The object's path below the origin's directory. It has no `.` or `..` segment, and only in S3
-    /// an empty one.
+    /// an empty one. In a directory it may end with `/`.
     pub name: String,
     /// Whether only the headers are wanted.
     pub is_head: bool,

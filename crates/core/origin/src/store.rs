@@ -82,6 +82,11 @@ impl Store {
         self.signer.lock().0.s3.is_some()
     }
 
+    /// Returns whether this is a directory bucket of S3 Express, for whose names S3 reserves a suffix.
+    pub(crate) fn is_express(&self) -> bool {
+        self.url.host_str().is_some_and(|it| it.ends_with("--x-s3"))
+    }
+
     /// Returns the S3 bucket with its current credentials.
     pub(crate) async fn s3(&self) -> Result<Option<Arc<S3Bucket>>, OriginError> {
         Ok(self.signer().await?.s3)

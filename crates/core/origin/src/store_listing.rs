@@ -17,6 +17,10 @@ use crate::{
 /// The maximum size of one response in bytes. A page of the longest encoded keys has 4 MiB.
 const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 
+/// The maximum number of entries in a listing of S3 Express. That is unsorted and cannot start after
+/// a key, so each page needs all of it.
+const MAX_UNSORTED: usize = 100_000;
+
 /// The listings of one store, in terms of names below the origin's directory.
 pub(crate) struct StoreListing<'a> {
     pub(crate) client: &'a Client,
@@ -27,22 +31,26 @@ pub(crate) struct StoreListing<'a> {
 impl StoreListing<'_> {
     /// Fills `page`. That takes one request, unless the store sends less than it is asked for.
     pub(crate) async fn fill(&self, page: &mut PageBuilder) -> Result<(), OriginError> {
+        if self.store.is_express() {
+            let ListQuery {
+                prefix, delimiter, ..
+            } = page.query();
+            let delimiter = if delimiter == "/" { "/" } else { "" };
+            let batch = self.whole(prefix, delimiter, MAX_UNSORTED).await?;
+            if batch.token.is_some() {
+                return Err(OriginError::InvalidResponse(format!(
+                    "S3 Express has more than {MAX_UNSORTED} entries here: list a subdirectory"
+                )));
+            }
+            add_sorted(page, batch.objects, batch.prefixes);
+            return Ok(());
+        }
         let (mut query, mut token) = (page.query().clone(), None);
         // Stores may repeat the key or the common prefix at `after`.
         query.limit = MAX_PAGE.min(query.limit + usize::from(!query.after.is_empty()));
         loop {
             let batch = self.batch(&query, token.as_deref()).await?;
-            let objects = batch.objects.into_iter();
-            let objects = objects.map(|it| (it.key.clone(), Some(it)));
-            let prefixes = batch.prefixes.into_iter().map(|it| (it, None));
-            let mut entries = Vec::from_iter(objects.chain(prefixes));
-            entries.sort_by(|a, b| a.0.cmp(&b.0));
-            for (name, object) in entries {
-                match object {
-                    Some(object) => page.add(object),
-                    None => page.add_prefix(&name),
-                }
-            }
+            add_sorted(page, batch.objects, batch.prefixes);
             token = batch.token;
             if token.is_none() {
                 return Ok(());
@@ -59,18 +67,34 @@ impl StoreListing<'_> {
         prefix: String,
         limit: usize,
     ) -> Result<Vec<ListedObject>, OriginError> {
+        Ok(self.whole(&prefix, "", limit).await?.objects)
+    }
+
+    /// Joins the responses of a listing. The result has a token if it ends early, after `limit`
+    /// entries. From S3 Express it has all entries of the prefix's directory.
+    async fn whole(
+        &self,
+        mut prefix: &str,
+        delimiter: &str,
+        limit: usize,
+    ) -> Result<Batch, OriginError> {
+        if self.store.is_express() {
+            prefix = &prefix[..prefix.rfind('/').map_or(0, |it| it + 1)];
+        }
         let query = ListQuery {
-            prefix,
+            prefix: prefix.to_owned(),
+            delimiter: delimiter.to_owned(),
             limit: MAX_PAGE,
             ..ListQuery::default()
         };
-        let (mut objects, mut token) = (Vec::new(), None);
+        let mut all = Batch::default();
         loop {
-            let batch = self.batch(&query, token.as_deref()).await?;
-            objects.extend(batch.objects);
-            token = batch.token;
-            if token.is_none() || objects.len() > limit {
-                return Ok(objects);
+            let batch = self.batch(&query, all.token.as_deref()).await?;
+            all.objects.extend(batch.objects);
+            all.prefixes.extend(batch.prefixes);
+            all.token = batch.token;
+            if all.token.is_none() || all.objects.len() + all.prefixes.len() > limit {
+                return Ok(all);
             }
         }
     }
@@ -105,6 +129,10 @@ impl StoreListing<'_> {
         let (store, naming) = (self.store, self.naming);
         let is_object = |it: &mut String| store.strip_root(it) && naming.is_valid(it);
         batch.objects.retain_mut(|it| is_object(&mut it.key));
+        // Other stores name their classes differently, and not in the headers of a read.
+        if !store.is_s3() && !store.is_express() {
+            (batch.objects.iter_mut()).for_each(|it| it.storage_class = None);
+        }
         let is_prefix = |it: &mut String| store.strip_root(it) && naming.is_valid_start(it);
         batch.prefixes.retain_mut(is_prefix);
         Ok(batch)
@@ -140,6 +168,18 @@ impl StoreListing<'_> {
             OriginError::NotFound => invalid(),
             error => error,
         })
+    }
+}
+
+fn add_sorted(page: &mut PageBuilder, objects: Vec<ListedObject>, prefixes: Vec<String>) {
+    let objects = objects.into_iter().map(|it| (it.key.clone(), Some(it)));
+    let mut entries = Vec::from_iter(objects.chain(prefixes.into_iter().map(|it| (it, None))));
+    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    for (name, object) in entries {
+        match object {
+            Some(object) => page.add(object),
+            None => page.add_prefix(&name),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! URL templates, and the names that keys have in them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
 use crate::error::OriginError;
@@ -56,6 +56,8 @@ pub(crate) struct Naming {
     allows_empty_segments: bool,
     /// True for a directory, whose unfinished writes are not objects.
     hides_temporary: bool,
+    /// True if `a/` names the marker of the directory `a`.
+    has_markers: bool,
 }
 
 impl Naming {
@@ -94,9 +96,10 @@ impl Naming {
             "." | ".." => false,
             _ => !(self.hides_temporary && segment.starts_with(TEMPORARY_PREFIX)),
         };
+        let directory = name.strip_suffix('/').filter(|_| self.has_markers);
         (1..=MAX_NAME_LEN).contains(&name.len())
             && !name.contains('\0')
-            && name.split(['/', '\\']).all(is_allowed)
+            && directory.unwrap_or(name).split(['/', '\\']).all(is_allowed)
     }
 
     /// Returns whether a valid name can start with `start`.
@@ -108,10 +111,16 @@ impl Naming {
 /// Parses a template such as `s3://bucket/{key}` or `https://host/{key}.tar?version=2`.
 pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
     let invalid = |message: &str| Err(OriginError::config(message));
-    let Some((before, after)) = template.split_once(KEY) else {
-        return invalid("an origin must contain {key}");
+    let lower = template.to_ascii_lowercase();
+    let Some(at) = template.find(KEY).or(lower.find(KEY)) else {
+        return invalid("an origin must contain {key}, as in s3://bucket/{key}");
     };
-    let scheme = before.split_once("://").unwrap_or_default().0;
+    let (before, after) = (&template[..at], &template[at + KEY.len()..]);
+    let scheme = match lower[..at].split_once("://").unwrap_or_default().0 {
+        // Hadoop's name.
+        "s3a" => "s3",
+        scheme => scheme,
+    };
     let is_web = matches!(scheme, "http" | "https");
     if template.contains('#') {
         return invalid("an origin must not have a fragment");
@@ -133,8 +142,8 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
             start: parse_url(&format!("{folder}/"))?,
             end: query.to_owned(),
         }),
-        "s3" | "gs" | "az" => Location::Store(parse_url(folder)?),
-        "file" => Location::Directory(path.into()),
+        "s3" | "gs" | "az" => Location::Store(parse_url(&format!("{scheme}://{path}"))?),
+        "file" => Location::Directory(directory(path)),
         _ => {
             return invalid(
                 "unsupported scheme: expected s3://, gs://, az://, file://, http:// or https://",
@@ -146,8 +155,43 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
         end: after.to_owned(),
         allows_empty_segments: scheme == "s3",
         hides_temporary: scheme == "file",
+        has_markers: scheme == "file" && after.is_empty(),
     };
     Ok((location, naming))
+}
+
+/// Returns the directory that follows `file://`. Unless that exists as it is written, it is read as
+/// a URL, which may name `localhost` and have escapes such as `%20`.
+fn directory(text: &str) -> PathBuf {
+    if Path::new(text).is_dir() {
+        return text.into();
+    }
+    let path = text.strip_prefix("localhost");
+    let path = path.filter(|it| it.starts_with('/')).unwrap_or(text);
+    percent_decode_str(path).decode_utf8_lossy().as_ref().into()
+}
+
+/// Returns the URL of an object store, with its scheme in lower case and no slash at its end. A
+/// domain without a scheme uses HTTPS, unless it has another port than 443.
+pub(crate) fn parse_endpoint(text: &str) -> Result<String, OriginError> {
+    let host = text.split('/').next().unwrap_or_default();
+    let host = host.strip_suffix(":443").unwrap_or(host);
+    let is_domain = host.contains('.') && !host.contains(':');
+    let url = match text.contains("://") {
+        true => parse_url(text)?,
+        false if is_domain => parse_url(&format!("https://{text}"))?,
+        false => {
+            return Err(OriginError::config(
+                "start the URL with http:// or https://",
+            ));
+        }
+    };
+    if !matches!(url.scheme(), "http" | "https") || text.contains(['?', '#']) {
+        return Err(OriginError::config(
+            "expected an http:// or https:// URL without a query",
+        ));
+    }
+    Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
 /// Checks the syntax of an origin's template, without opening the origin.
@@ -242,6 +286,43 @@ mod tests {
             ("http://h?n={key}&b", "http://h/?n=a/%26%3F%23%40%25&b"),
         ] {
             assert_eq!(url(template, "a/&?#@%").unwrap().as_str(), expected);
+        }
+    }
+
+    #[test]
+    fn templates_are_read_as_people_write_them() {
+        let expected = "https://h/A/k";
+        assert_eq!(
+            url("HTTPS://H:443/A/{KEY}", "k").unwrap().as_str(),
+            expected
+        );
+        for template in ["S3://b/A/{key}", "s3a://b/A/{Key}"] {
+            let Ok((Location::Store(url), naming)) = parse(template) else {
+                panic!("{template}");
+            };
+            assert!(url.as_str() == "s3://b/A" && naming.is_valid("a//b"));
+        }
+        for template in ["FILE:///no such/{key}", "file://localhost/no%20such/{key}"] {
+            let Ok((Location::Directory(path), _)) = parse(template) else {
+                panic!("{template}");
+            };
+            assert_eq!(path, Path::new("/no such"));
+        }
+    }
+
+    #[test]
+    fn endpoint_needs_a_scheme_unless_it_is_a_domain() {
+        for (text, expected) in [
+            ("HTTP://MinIO:9000/", Some("http://minio:9000")),
+            ("https://s3.example:443/S3//", Some("https://s3.example/S3")),
+            ("s3.example/", Some("https://s3.example")),
+            ("s3.example:443", Some("https://s3.example")),
+            ("minio:9000", None),
+            ("127.0.0.1:9000", None),
+            ("s3://bucket", None),
+            ("http://h?a", None),
+        ] {
+            assert_eq!(parse_endpoint(text).ok().as_deref(), expected, "{text}");
         }
     }
 

@@ -32,6 +32,8 @@ pub struct Object {
     readers: Arc<Readers>,
     key: Bytes,
     found: LocatedValue,
+    /// Replaces the description in `found` for callers.
+    described: Option<Arc<Located>>,
 }
 
 /// The reason why a version cannot be read.
@@ -71,6 +73,7 @@ impl Object {
                 readers: readers.clone(),
                 key: key.clone(),
                 found,
+                described: None,
             }),
             Some(Found::Value(_)) => unreachable!("the lookup asked for a location"),
             None => None,
@@ -79,7 +82,17 @@ impl Object {
 
     /// Returns the leader's description: the size, version and attributes.
     pub fn located(&self) -> &Located {
-        self.found.located()
+        self.described.as_deref().unwrap_or(self.found.located())
+    }
+
+    /// Returns this object with other attributes in its description. The stored ones do not change.
+    #[must_use]
+    pub fn with_attributes(mut self, attributes: infinicache_wire::Attributes) -> Self {
+        self.described = Some(Arc::new(Located {
+            attributes: Some(attributes),
+            ..self.located().clone()
+        }));
+        self
     }
 
     /// Returns the bytes of `range`, which is clamped to the size. The first of them have arrived,

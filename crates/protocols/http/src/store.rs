@@ -5,7 +5,7 @@ use std::{
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -36,6 +36,8 @@ pub struct Store {
     readers: Arc<Readers>,
     failover_wait: Duration,
     has_connected: Arc<AtomicBool>,
+    /// The leader's limit when it was last asked, or 0.
+    max_object_bytes: Arc<AtomicU64>,
 }
 
 impl Store {
@@ -55,6 +57,7 @@ impl Store {
             }),
             failover_wait,
             has_connected: Arc::default(),
+            max_object_bytes: Arc::default(),
         }
     }
 
@@ -104,6 +107,22 @@ impl Store {
         }
         self.has_connected.store(true, Relaxed);
         Ok(())
+    }
+
+    /// Returns the maximum size of a value, if `size` exceeds it. Asks the leader only if `size` exceeds
+    /// the last known limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does.
+    pub async fn exceeded_limit(&self, size: u64) -> Result<Option<u64>, Error> {
+        if size <= self.max_object_bytes.load(Relaxed) {
+            return Ok(None);
+        }
+        let status = Box::pin(self.connect().await?.fetch_status()).await?;
+        let limit = status.max_object_bytes;
+        self.max_object_bytes.store(limit, Relaxed);
+        Ok((size > limit).then_some(limit))
     }
 
     /// Returns the current value of `key`, of which the caller expects to read `expected`. An empty

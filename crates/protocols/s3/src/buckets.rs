@@ -14,9 +14,12 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     error::{Result, S3Error},
+    md5s::Md5s,
     metadata,
     names::is_valid_name,
-    options::S3Options,
+    options::{MD5_REQUIREMENT, S3Options},
+    origin_checksums::OriginChecksums,
+    payload::digest::MD5_BYTES,
 };
 
 /// The prefix of the keys of created buckets. No bucket's name starts with a dot.
@@ -34,6 +37,10 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Bucket {
     pub(crate) name: String,
     pub(crate) writes_through: bool,
+    /// True with `etag=md5`.
+    pub(crate) has_md5_etags: bool,
+    pub(crate) md5s: Arc<Md5s>,
+    pub(crate) checksums: OriginChecksums,
     /// The quota in its `--bucket`, in bytes.
     pub(crate) quota: Option<u64>,
     is_public: bool,
@@ -45,6 +52,9 @@ impl Bucket {
         Self {
             name: name.to_owned(),
             writes_through: false,
+            has_md5_etags: false,
+            md5s: Md5s::new(),
+            checksums: OriginChecksums::default(),
             quota: None,
             is_public: false,
             lookups: Semaphore::new(MAX_LOOKUPS),
@@ -54,6 +64,15 @@ impl Bucket {
     /// Returns the cache's key for an object's key, or for a prefix of keys.
     pub(crate) fn stored_key(&self, key: &str) -> Bytes {
         [&self.name, "/", key].concat().into()
+    }
+
+    /// Returns the size up to which the MD5 of a write is computed.
+    pub(crate) fn md5_up_to(&self) -> u64 {
+        if self.has_md5_etags {
+            u64::MAX
+        } else {
+            MD5_BYTES
+        }
     }
 
     /// Waits for a turn to make a request that the leader may pass to the bucket's origin.
@@ -92,11 +111,18 @@ impl Buckets {
         for spec in options.buckets() {
             let bucket = Bucket {
                 writes_through: spec.writes_through,
+                has_md5_etags: spec.has_md5_etags,
                 quota: spec.quota(),
                 is_public: spec.is_public,
                 ..Bucket::new(&spec.name)
             };
             let origin = buckets.origin(&bucket.stored_key(""));
+            // The policy file can give a bucket an origin too.
+            ensure!(
+                !spec.has_md5_etags || origin.as_ref().is_none_or(|it| it.0.is_directory()),
+                "--bucket {}: {MD5_REQUIREMENT}",
+                spec.name
+            );
             ensure!(
                 !spec.writes_through || origin.is_some_and(|it| it.0.supports_writes()),
                 "--bucket {}: write=through requires an s3:// or file:// origin",

@@ -7,15 +7,17 @@ use futures_util::TryStreamExt;
 use http::request::Parts;
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Object, Store};
-use infinicache_wire::listing::{ListPage, ListRequest};
+use infinicache_wire::listing::{ListEntry, ListPage, ListRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     auth::identity::Identity,
     buckets::{Bucket, Buckets},
     error::{Result, S3Error},
+    etag,
     keys::Access,
-    payload::Payload,
+    md5s::{self, Subject},
+    payload::{Payload, checksum},
     target::Target,
 };
 
@@ -86,14 +88,51 @@ impl Services {
         key: &str,
         expected: Range<u64>,
     ) -> Result<Option<Object>> {
-        let _turn = bucket.turn().await?;
-        Ok(self.objects.find(&bucket.stored_key(key), expected).await?)
+        let (turn, key) = (bucket.turn().await?, bucket.stored_key(key));
+        let Some(object) = self.objects.find(&key, expected).await? else {
+            return Ok(None);
+        };
+        drop(turn);
+        self.with_correct_etag(bucket, &key, object).await.map(Some)
+    }
+
+    /// Returns `object` with the ETag that clients see among its attributes.
+    pub(crate) async fn with_correct_etag(
+        &self,
+        bucket: &Bucket,
+        key: &Bytes,
+        object: Object,
+    ) -> Result<Object> {
+        let located = object.located();
+        let (attributes, version) = (located.attributes.as_ref(), located.version);
+        let subject = [Subject::new(self, key, attributes, version)];
+        let mut etags = md5s::corrections(&self.objects, bucket, &subject).await?;
+        let replace = |it: String| etag::replace(attributes, version, &it);
+        Ok(match etags.pop().flatten().map(replace) {
+            Some(attributes) => object.with_attributes(attributes),
+            None => object,
+        })
     }
 
     /// Returns a page of the stored keys of `bucket`.
     pub(crate) async fn list(&self, bucket: &Bucket, request: &ListRequest) -> Result<ListPage> {
-        let _turn = bucket.turn().await?;
-        Ok(self.objects.connect().await?.list_keys(request).await?)
+        let turn = bucket.turn().await?;
+        let mut page = self.objects.connect().await?.list_keys(request).await?;
+        drop(turn);
+        let subject =
+            |it: &ListEntry| Subject::new(self, &it.key, it.attributes.as_ref(), it.version);
+        let subjects = Vec::from_iter(page.entries.iter().map(subject));
+        let etags = md5s::corrections(&self.objects, bucket, &subjects).await?;
+        for (entry, etag) in page.entries.iter_mut().zip(etags) {
+            if let Some(etag) = etag {
+                entry.attributes = Some(etag::replace(
+                    entry.attributes.as_ref(),
+                    entry.version,
+                    &etag,
+                ));
+            }
+        }
+        Ok(page)
     }
 
     /// Waits for a turn to copy an object.
@@ -144,6 +183,18 @@ impl Call {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let value = self.request.headers.get(name);
         value.map(|it| it.to_str().unwrap_or_default())
+    }
+
+    /// Returns whether the request asks for its object's checksum.
+    pub(crate) fn wants_checksum(&self) -> bool {
+        let mode = self.header(checksum::MODE);
+        mode.is_some_and(|it| it.eq_ignore_ascii_case("enabled"))
+    }
+
+    /// Returns whether the sender is the Java SDK, which takes the ETag of an upload for its MD5.
+    pub(crate) fn is_from_java(&self) -> bool {
+        let agent = self.header("user-agent");
+        agent.is_some_and(|it| it.contains("aws-sdk-java/"))
     }
 
     /// Returns the cache's key for the request's object.

@@ -68,7 +68,7 @@ errors! {
     PRECONDITION_FAILED = 412 "PreconditionFailed" "A condition of the request does not hold";
     REQUEST_TIMEOUT = 400 "RequestTimeout" "The client stopped sending the body, or sent it too slowly";
     SHA256_MISMATCH = 400 "XAmzContentSHA256Mismatch" "The body does not match x-amz-content-sha256";
-    SIGNATURE_MISMATCH = 403 "SignatureDoesNotMatch" "The signature does not match: check the secret key";
+    SIGNATURE_MISMATCH = 403 "SignatureDoesNotMatch" "The signature does not match: check the secret key, and that no proxy changes the Host header or the path";
     SLOW_DOWN = 503 "SlowDown" "Too many requests are waiting";
     TIME_TOO_SKEWED = 403 "RequestTimeTooSkewed" "The request's time differs from the server's by more than 15 minutes";
     UNAVAILABLE = 503 "ServiceUnavailable" "The cache is unavailable";

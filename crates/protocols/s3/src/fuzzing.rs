@@ -7,6 +7,7 @@ use infinicache_http::{ByteRange, Conditions};
 use crate::{
     auth::{self, identity::Identity},
     document::Document,
+    etag,
     keys::{self, KeyFile},
     metadata::Metadata,
     options::BucketSpec,
@@ -26,6 +27,7 @@ pub fn check_request(bytes: &[u8]) {
     let (head, body) = split.map_or((bytes, &[][..]), |at| (&bytes[..at], &bytes[at + 2..]));
     let head = String::from_utf8_lossy(head);
     let _ = (keys::parse(&head), head.parse::<BucketSpec>());
+    assert!(etag::is_valid(&etag::shown(&head)));
     let mut lines = head.lines();
     let (method, uri) = lines
         .next()

@@ -21,7 +21,7 @@ use crate::{
     call::{Call, Services},
     error::{Result, S3Error},
     multipart::{complete, listing, parts},
-    operations::{bucket, copy, delete, get, list, put},
+    operations::{bucket, copy, delete, get, list, put, tags},
     options::S3Options,
     payload::Payload,
     response,
@@ -57,15 +57,9 @@ impl Gateway {
         let hidden = store.with_leader(store.leader().hidden(HiddenDatabase::Uploads));
         let buckets = Buckets::new(options, origins, hidden.clone())?;
         let budget = store.leader().budget().capacity();
-        let domains = options
-            .s3_domains
-            .iter()
-            .map(String::as_str)
-            .chain(["localhost"]);
-        let domains = domains.filter_map(|it| it.trim().trim_matches(['*', '.']).split(':').next());
         Ok(Arc::new(Self {
             authenticator,
-            domains: domains.map(str::to_ascii_lowercase).collect(),
+            domains: options.domains().chain(["localhost".into()]).collect(),
             services: Arc::new(Services::new(store, hidden, buckets, budget)),
             next_request_id: AtomicU64::new(random::u64().unwrap_or(0)),
         }))
@@ -124,7 +118,9 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         }
         ListObjects | ListObjectsV2 | ListObjectVersions => list::objects(call, operation).boxed(),
         GetObject | HeadObject => get::object(call).boxed(),
-        GetObjectTagging => get::tagging(call).boxed(),
+        GetObjectTagging => tags::get(call).boxed(),
+        PutObjectTagging | DeleteObjectTagging => tags::set(call, body).boxed(),
+        GetObjectAttributes => tags::attributes(call).boxed(),
         PutObject => put::object(call, body).boxed(),
         CopyObject => copy::object(call).boxed(),
         DeleteObject => delete::object(call).boxed(),

@@ -116,15 +116,19 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<KeysById> {
 /// Parses a key file. Errors quote nothing, because any word may be a misplaced secret.
 pub(crate) fn parse(text: &str) -> anyhow::Result<KeysById> {
     let mut keys = KeysById::new();
+    let is_no_comment = |word: &&str| !word.starts_with(['#', ';']);
     for (number, line) in (1..).zip(text.lines()) {
         let mut words = line.split_whitespace();
-        let Some(id) = words.next().filter(|it| !it.starts_with('#')) else {
+        let Some(id) = words.next().filter(is_no_comment).map(unquoted) else {
             continue;
         };
-        let secret = words.next().unwrap_or_default().to_owned();
-        let grants = words.take_while(|it| !it.starts_with('#')).map(parse_grant);
+        let secret = unquoted(words.next().unwrap_or_default()).to_owned();
+        let grants = words.take_while(is_no_comment).flat_map(|it| it.split(','));
+        let grants = grants.filter(|it| !it.is_empty()).map(parse_grant);
         let grants = grants.collect::<Option<Vec<_>>>();
-        let Some(grants) = grants.filter(|it| !it.is_empty()) else {
+        let Some(grants) =
+            grants.filter(|it| !it.is_empty() && !id.is_empty() && !secret.is_empty())
+        else {
             bail!(
                 "line {number}: expected ID, SECRET, and BUCKET:read or BUCKET:write for each bucket"
             );
@@ -140,8 +144,18 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<KeysById> {
     Ok(keys)
 }
 
+/// Returns `text` without the white space and the pair of quotes around it.
+pub(crate) fn unquoted(text: &str) -> &str {
+    let text = text.trim();
+    let inside = |quote| {
+        let inside = text.strip_prefix(quote)?.strip_suffix(quote)?;
+        (!inside.contains(quote)).then_some(inside)
+    };
+    inside('"').or(inside('\'')).unwrap_or(text)
+}
+
 fn parse_grant(word: &str) -> Option<(String, Access)> {
-    let word = word.trim_end_matches(',').to_ascii_lowercase();
+    let word = word.trim_matches(['"', '\'']).to_ascii_lowercase();
     let (pattern, access) = match word.split_once(':')? {
         (pattern, "read") => (pattern, Access::Read),
         (pattern, "write") => (pattern, Access::Write),
@@ -178,10 +192,20 @@ mod tests {
     }
 
     #[test]
+    fn quotes_commas_and_semicolon_comments_are_accepted() {
+        let text = "; keys\r\n'ci'\t\"s3cret\" a:read,\"B:Write\" ; c:write\r\n";
+        assert_eq!(
+            parse(text).unwrap(),
+            parse("ci s3cret a:read b:write").unwrap()
+        );
+    }
+
+    #[test]
     fn errors_name_the_line_and_no_secret() {
         for line in [
             "id hunter2",
             "id x hunter2",
+            "id '' a:read",
             "id hunter2 a:rw",
             "a hunter2 b:read",
         ] {

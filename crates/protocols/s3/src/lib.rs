@@ -1,6 +1,6 @@
 //! The S3 gateway, which serves the keys under a prefix as a bucket.
 //!
-//! It keeps no state besides its configuration, so any number of processes can run it. It reaches
+//! It keeps no state that it cannot compute again, so any number of processes can run it. It reaches
 //! the cache through [`infinicache_http::Store`], and knows nothing about nodes or codes.
 //!
 //! In reading order:
@@ -11,6 +11,8 @@
 //! - `auth`: signatures, and who may do what;
 //! - `payload`: decodes and verifies a request's body;
 //! - `buckets`: the buckets that exist; `metadata`: the headers that are stored with an object;
+//! - `etag`: the ETags that clients see; `md5s`, `origin_checksums` and `memo`: hashes that are not
+//!   stored with an object;
 //! - `operations` and `multipart`: the operations;
 //! - `write`: stores an object; `through`: passes a write to an origin;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
@@ -21,15 +23,19 @@ mod buckets;
 mod call;
 mod document;
 mod error;
+mod etag;
 #[cfg(any(test, fuzzing))]
 mod fuzzing;
 mod gateway;
 mod keys;
+mod md5s;
+mod memo;
 mod metadata;
 mod multipart;
 mod names;
 mod operations;
 mod options;
+mod origin_checksums;
 mod payload;
 mod response;
 mod route;

@@ -8,6 +8,7 @@ use infinicache_wire::{
 
 use crate::{
     error::{Result, S3Error},
+    etag,
     payload::digest::Digests,
 };
 
@@ -20,6 +21,8 @@ pub(crate) const CONTENT_HEADERS: [&str; 6] = [
     "content-type",
     "expires",
 ];
+
+pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
 
 const USER_PREFIX: &str = "x-amz-meta-";
 
@@ -73,7 +76,7 @@ impl Metadata {
 
     /// Returns the stored headers among a value's attributes.
     pub(crate) fn stored(attributes: Option<&Attributes>) -> Self {
-        let pairs = stored_headers(attributes);
+        let pairs = pairs(attributes).filter(|it| is_stored(it.0));
         Self(
             pairs
                 .map(|(name, value)| (name.into(), value.into()))
@@ -106,21 +109,41 @@ fn is_stored(name: &str) -> bool {
     CONTENT_HEADERS.contains(&name) || name.starts_with(USER_PREFIX)
 }
 
-/// Returns the attributes that are sent as headers.
-pub(crate) fn stored_headers(
-    attributes: Option<&Attributes>,
-) -> impl Iterator<Item = (&str, &str)> {
-    let pairs = attributes.into_iter().flat_map(Attributes::iter);
-    pairs.filter(|(name, _)| is_stored(name))
+fn pairs(attributes: Option<&Attributes>) -> impl Iterator<Item = (&str, &str)> {
+    attributes.into_iter().flat_map(Attributes::iter)
 }
 
-/// Returns a value's ETag. A value that a Redis client has written has none stored, so it gets its
-/// version, with a suffix that tells clients that this is not an MD5.
+/// Returns the attributes that are sent as headers. Besides the stored ones, those are what an S3
+/// origin says about its object, such as its encryption. A copy does not inherit that.
+pub(crate) fn sent_headers(attributes: Option<&Attributes>) -> impl Iterator<Item = (&str, &str)> {
+    pairs(attributes).filter(|(name, _)| {
+        is_stored(name) || name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-")
+    })
+}
+
+/// Returns `first`, and as many of the other `attributes` as fit.
+pub(crate) fn with_first(first: &[(&str, &str)], attributes: Option<&Attributes>) -> Attributes {
+    let others = pairs(attributes).filter(|(name, _)| first.iter().all(|it| it.0 != *name));
+    let mut all = Vec::from_iter(first.iter().copied().chain(others));
+    loop {
+        match Attributes::new(all.iter().copied()) {
+            Ok(attributes) => return attributes,
+            Err(_) => all.pop(),
+        };
+    }
+}
+
+/// Returns the ETag that clients see of a value.
 pub(crate) fn etag(attributes: Option<&Attributes>, version: Version) -> String {
     match attributes.and_then(|it| it.get(ETAG)) {
-        Some(etag) => etag.to_owned(),
-        None => format!("\"{:016x}{:016x}-1\"", version.epoch, version.counter),
+        Some(stored) => etag::shown(stored),
+        None => etag::stored(attributes, version),
     }
+}
+
+pub(crate) fn storage_class(attributes: Option<&Attributes>) -> &str {
+    let class = attributes.and_then(|it| it.get(STORAGE_CLASS));
+    class.unwrap_or("STANDARD")
 }
 
 /// Returns when a value was written, in Unix seconds.

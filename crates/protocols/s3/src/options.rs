@@ -8,16 +8,20 @@ use infinicache_daemon::ByteSize;
 use infinicache_host::text::excerpt;
 
 use crate::{
-    keys::{self, KeyFile},
+    keys::{self, KeyFile, unquoted},
     names::is_valid_name,
 };
+
+/// Why a bucket cannot have `etag=md5`.
+pub(crate) const MD5_REQUIREMENT: &str = "etag=md5 requires a cache bucket or a file:// origin, \
+    because other origins choose their own ETags";
 
 /// The options of the S3 gateway.
 #[derive(Args, Clone, Debug)]
 pub struct S3Options {
     /// Bucket to serve to S3 clients: NAME for a bucket in the cache, or NAME=URL for a cached view
-    /// of an origin, such as models=s3://my-models. Append ,write=through or ,public=true or any
-    /// policy setting, such as ,ttl=1h. Repeat it, or separate buckets with newlines
+    /// of an origin, such as models=s3://my-models. Append ,write=through or ,public=true or
+    /// ,etag=md5 or any policy setting, such as ,ttl=1h. Repeat it, or separate buckets with newlines
     #[arg(
         long = "bucket",
         env = "INFINICACHE_BUCKETS",
@@ -68,6 +72,16 @@ impl S3Options {
     /// Returns whether the S3 port is opened.
     pub fn is_enabled(&self) -> bool {
         self.s3_create_buckets || self.buckets().next().is_some()
+    }
+
+    /// Returns the names in `--s3-domain`, in lower case. Each may be written as a URL or a wildcard.
+    pub(crate) fn domains(&self) -> impl Iterator<Item = String> {
+        let words = self.s3_domains.iter().flat_map(|it| it.split_whitespace());
+        words.filter_map(|word| {
+            let host = word.rsplit("://").next()?.split([':', '/']).next()?;
+            let name = host.trim_matches(['*', '.', '"', '\'', '\u{feff}']);
+            (!name.is_empty()).then(|| name.to_ascii_lowercase())
+        })
     }
 
     /// Returns the lines that the buckets add to the cache's policies.
@@ -142,10 +156,18 @@ impl FromStr for BucketList {
     type Err = InvalidBucket;
 
     fn from_str(text: &str) -> Result<Self, InvalidBucket> {
-        let lines = text.trim_start_matches('\u{feff}').lines();
-        let lines = lines.filter(|line| !line.trim().is_empty());
+        let text = text.replace('\u{feff}', "");
+        let lines = unquoted(&text).split(['\n', '\r']).map(without_comment);
+        let lines = lines.map(unquoted).filter(|line| !line.is_empty());
         lines.map(str::parse).collect::<Result<_, _>>().map(Self)
     }
+}
+
+/// Removes a comment, which is a word that starts with `#` and the rest of the line.
+fn without_comment(line: &str) -> &str {
+    let starts_word = |at: &usize| *at == 0 || line[..*at].ends_with(char::is_whitespace);
+    let start = line.match_indices('#').map(|it| it.0).find(starts_word);
+    &line[..start.unwrap_or(line.len())]
 }
 
 /// The value of `--bucket`: `NAME[=URL][,SETTING=VALUE...]`.
@@ -159,6 +181,8 @@ pub struct BucketSpec {
     pub writes_through: bool,
     /// True if anyone may read it.
     pub is_public: bool,
+    /// True if every ETag is the object's MD5.
+    pub has_md5_etags: bool,
     /// Its policy settings, as `name=value`.
     pub settings: Vec<String>,
 }
@@ -192,12 +216,22 @@ impl BucketSpec {
             let setting = excerpt(setting);
             return Err(format!("{setting}: expected SETTING=VALUE, such as ttl=1h"));
         };
-        let name = name.to_ascii_lowercase();
+        let (name, value) = (name.to_ascii_lowercase(), unquoted(value));
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
             ("write", "through") => self.writes_through = true,
             ("write", _) => return Err("the only value of write is \"through\"".into()),
             ("public", value @ ("true" | "false")) => self.is_public = value == "true",
             ("public", _) => return Err("public must be true or false".into()),
+            ("etag", "md5")
+                if self
+                    .origin
+                    .as_ref()
+                    .is_some_and(|it| !it.starts_with("file://")) =>
+            {
+                return Err(MD5_REQUIREMENT.into());
+            }
+            ("etag", "md5") => self.has_md5_etags = true,
+            ("etag", _) => return Err("the only value of etag is \"md5\"".into()),
             ("origin", _) => return Err("write the origin as NAME=URL".into()),
             ("db", _) => return Err("buckets are always in database 0".into()),
             _ => self.settings.push(format!("{name}={value}")),
@@ -213,7 +247,7 @@ impl FromStr for BucketSpec {
         let mut fields = fields(text).into_iter();
         let first = fields.next().unwrap_or_default();
         let (name, url) = match first.split_once('=') {
-            Some((name, url)) => (name, Some(url)),
+            Some((name, url)) => (name, Some(unquoted(url))),
             None => (&first[..], None),
         };
         if name.contains("://") {
@@ -225,7 +259,7 @@ impl FromStr for BucketSpec {
                  hyphens, with a letter or digit at each end",
                 excerpt(name)
             )));
-        } else if url.is_some_and(|url| !url.contains("://")) {
+        } else if url.is_some_and(|url| !url.contains("://") && !url.starts_with('/')) {
             let text = "the origin must be a URL, such as s3://my-models or file:///srv/models";
             return Err(InvalidBucket(text.into()));
         }
@@ -234,6 +268,7 @@ impl FromStr for BucketSpec {
             origin: url.map(template),
             writes_through: false,
             is_public: false,
+            has_md5_etags: false,
             settings: Vec::new(),
         };
         fields
@@ -253,6 +288,7 @@ impl fmt::Display for BucketSpec {
         let flags = [
             self.writes_through.then_some("write=through"),
             self.is_public.then_some("public=true"),
+            self.has_md5_etags.then_some("etag=md5"),
         ];
         let settings = self.settings.iter().map(String::as_str);
         let mut settings = flags.into_iter().flatten().chain(settings);
@@ -267,7 +303,8 @@ impl fmt::Debug for BucketSpec {
     }
 }
 
-/// Splits at spaces and commas. A comma in a URL splits only if a setting follows it.
+/// Splits at spaces and commas, except around `=`. A comma in a URL splits only if a setting follows
+/// it.
 fn fields(text: &str) -> Vec<String> {
     let is_setting = |part: &str| {
         let name = part.split_once('=').map_or("", |(name, _)| name);
@@ -275,6 +312,10 @@ fn fields(text: &str) -> Vec<String> {
             && name
                 .bytes()
                 .all(|it| it.is_ascii_alphabetic() || it == b'-')
+    };
+    let continues = |field: &str, part: &str| match field.split_once('=') {
+        Some((_, value)) => value.is_empty(),
+        None => part.starts_with('='),
     };
     let mut fields = Vec::<String>::new();
     for word in text.split_whitespace() {
@@ -284,6 +325,7 @@ fn fields(text: &str) -> Vec<String> {
                 Some(url) if index > 0 && url.contains("://") && !is_setting(part) => {
                     url.extend([",", part]);
                 }
+                Some(name) if index == 0 && continues(name, part) => name.push_str(part),
                 _ => fields.push(part.to_owned()),
             }
         }
@@ -291,10 +333,14 @@ fn fields(text: &str) -> Vec<String> {
     fields
 }
 
-/// Adds `/{key}` to the path of `url`, unless it has a `{key}`.
+/// Adds `/{key}` to a URL or an absolute path, unless it has a `{key}`.
 fn template(url: &str) -> String {
+    let url = match url.split_once("://").filter(|_| !url.starts_with('/')) {
+        Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+        None => format!("file://{url}"),
+    };
     if url.to_ascii_lowercase().contains("{key}") {
-        return url.to_owned();
+        return url;
     }
     let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let separator = if path.ends_with('/') { "" } else { "/" };
@@ -317,6 +363,18 @@ mod tests {
                 "m=s3://b/a,b/,write=through,ttl=5",
                 Some("m/* origin=s3://b/a,b/{key} ttl=5"),
             ),
+            (
+                "m = S3://b/ , TTL = '1h'",
+                Some("m/* origin=s3://b/{key} ttl=1h"),
+            ),
+            (
+                "m=\"/srv/A\",ETag=MD5",
+                Some("m/* origin=file:///srv/A/{key}"),
+            ),
+            (
+                "m=http://h?t=a= ttl=1",
+                Some("m/* origin=http://h/{key}?t=a= ttl=1"),
+            ),
             ("m=http://h/d?t=1", Some("m/* origin=http://h/d/{key}?t=1")),
             ("m=http://h/{key}.gz", Some("m/* origin=http://h/{key}.gz")),
         ] {
@@ -337,20 +395,42 @@ mod tests {
             "a,b",
             "a,write=back",
             "a,db=1",
+            "a,etag=sha1",
+            "a=s3://b,etag=md5",
+            "a=https://h,etag=md5",
         ] {
             assert!(spec.parse::<BucketSpec>().is_err(), "{spec}");
         }
     }
 
     #[test]
-    fn list_may_have_a_bom_and_blank_lines() {
-        let list: BucketList = "\u{feff}a\r\n\r\nb=s3://b\r\n".parse().unwrap();
-        assert_eq!(list.0, ["a".parse().unwrap(), "b=s3://b".parse().unwrap()]);
+    fn list_may_have_a_bom_comments_quotes_and_blank_lines() {
+        for text in [
+            "\u{feff}a\r\n\r\nb=s3://b\r\n",
+            "# ours\n  a # for builds\n#c\n\u{feff}'b=s3://b'",
+            "\"a\nb=s3://b\"\n",
+            "\"a\"\r\"b=s3://b\"",
+        ] {
+            let list: BucketList = text.parse().unwrap();
+            assert_eq!(list.0, ["a".parse().unwrap(), "b=s3://b".parse().unwrap()]);
+        }
+    }
+
+    #[test]
+    fn domain_may_be_a_url_or_a_wildcard() {
+        let command = S3Options::augment_args(clap::Command::new("test"));
+        let flag = "--s3-domain=HTTPS://A.example:443/, *.b.example\r\nc.example.,";
+        let matches = command.get_matches_from(["test", flag]);
+        let options = <S3Options as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+        assert_eq!(
+            Vec::from_iter(options.domains()),
+            ["a.example", "b.example", "c.example"]
+        );
     }
 
     proptest! {
         #[test]
-        fn bucket_survives_the_environment(text in "[a-b]{1,2}(=s3://[a,/?]{1,4})?([, ](ttl=1|write=through|public=true)){0,3}") {
+        fn bucket_survives_the_environment(text in "[a-b]{1,2}(=s3://[a,/?]{1,4})?([, ](ttl=1|write=through|public=true|etag=md5)){0,3}") {
             if let Ok(spec) = text.parse::<BucketSpec>() {
                 prop_assert_eq!(spec.to_string().parse::<BucketSpec>().unwrap(), spec);
             }

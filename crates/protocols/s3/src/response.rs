@@ -16,6 +16,9 @@ use crate::{
 /// How long a client waits for a byte during a long operation.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The result of an operation. Its body is the root element of a document, or empty.
+pub(crate) type Outcome = http::Response<String>;
+
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::default();
     *response.status_mut() = status;
@@ -26,8 +29,20 @@ pub(crate) fn document(xml: Xml) -> Response {
     root_element(&xml.finish())
 }
 
+/// Returns a response with the status, headers and document of `outcome`.
+pub(crate) fn of_outcome(outcome: Outcome) -> Response {
+    let (head, root) = outcome.into_parts();
+    let mut response = match &root[..] {
+        "" => Response::default(),
+        root => root_element(root),
+    };
+    *response.status_mut() = head.status;
+    response.headers_mut().extend(head.headers);
+    response
+}
+
 /// Returns a response with the document that has this root element.
-pub(crate) fn root_element(text: &str) -> Response {
+fn root_element(text: &str) -> Response {
     with_xml_type([DECLARATION, text].concat().into())
 }
 
@@ -44,19 +59,20 @@ pub(crate) fn set(response: &mut Response, name: impl TryInto<HeaderName>, value
     }
 }
 
-/// Returns the root element that `operation` produces. If that takes long, the response starts with
-/// spaces that keep the client from timing out. As in S3, an error then has the status 200.
+/// Returns the outcome of `operation`. If that takes long, the response lacks its headers, and starts
+/// with spaces that keep the client from timing out. As in S3, an error then has the status 200.
 pub(crate) async fn eventually(
-    mut operation: BoxFuture<'static, Result<String>>,
+    mut operation: BoxFuture<'static, Result<Outcome>>,
 ) -> Result<Response> {
     if let Ok(result) = time::timeout(KEEP_ALIVE_INTERVAL, &mut operation).await {
-        return Ok(root_element(&result?));
+        return Ok(of_outcome(result?));
     }
     let rest = stream::unfold(Some(operation), async |operation| {
         let mut operation = operation?;
         Some(
             match time::timeout(KEEP_ALIVE_INTERVAL, &mut operation).await {
-                Ok(result) => (result.unwrap_or_else(|it| it.to_xml().finish()), None),
+                Ok(Ok(outcome)) => (outcome.into_body(), None),
+                Ok(Err(error)) => (error.to_xml().finish(), None),
                 Err(_) => (" ".into(), Some(operation)),
             },
         )

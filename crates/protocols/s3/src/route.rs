@@ -13,6 +13,9 @@ use crate::{
 
 pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 
+/// The start of the headers that choose an object's encryption.
+pub(crate) const ENCRYPTION: &str = "x-amz-server-side-encryption";
+
 /// The starts of the headers that ask for something which would silently not happen.
 const UNSUPPORTED_HEADERS: [&str; 8] = [
     "x-amz-copy-source-server-side-encryption",
@@ -20,7 +23,7 @@ const UNSUPPORTED_HEADERS: [&str; 8] = [
     "x-amz-if-match-",
     "x-amz-object-lock-",
     "x-amz-rename-source",
-    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-customer-",
     "x-amz-website-redirect-location",
     "x-amz-write-offset-bytes",
 ];
@@ -67,7 +70,10 @@ pub(crate) enum Operation {
     DeleteObjects,
     GetObject,
     HeadObject,
+    GetObjectAttributes,
     GetObjectTagging,
+    PutObjectTagging,
+    DeleteObjectTagging,
     PutObject,
     CopyObject,
     DeleteObject,
@@ -96,6 +102,7 @@ impl Operation {
         for (name, value) in headers {
             let name = name.as_str();
             if UNSUPPORTED_HEADERS.iter().any(|it| name.starts_with(it))
+                || name.starts_with(ENCRYPTION) && !operation.stores_bytes()
                 || name == "x-amz-bucket-object-lock-enabled" && value != "false"
             {
                 let message = format!("The header {name} is not supported");
@@ -129,6 +136,9 @@ impl Operation {
             ("POST", _, false) if has("delete") => Self::DeleteObjects,
             ("GET", _, true) if has("uploadId") => Self::ListParts,
             ("GET", _, true) if has("tagging") => Self::GetObjectTagging,
+            ("GET", _, true) if has("attributes") => Self::GetObjectAttributes,
+            ("PUT", _, true) if has("tagging") => Self::PutObjectTagging,
+            ("DELETE", _, true) if has("tagging") => Self::DeleteObjectTagging,
             ("GET", _, true) => Self::GetObject,
             ("HEAD", _, true) => Self::HeadObject,
             ("PUT", _, true) if is_part && is_copy => Self::UploadPartCopy,
@@ -157,7 +167,8 @@ impl Operation {
             ],
             Self::DeleteObjects => &["delete"],
             Self::GetObject | Self::HeadObject => &["partNumber", "versionId"],
-            Self::GetObjectTagging => &["tagging", "versionId"],
+            Self::GetObjectAttributes => &["attributes", "versionId"],
+            Self::GetObjectTagging | Self::PutObjectTagging | Self::DeleteObjectTagging => &["tagging", "versionId"],
             Self::DeleteObject => &["versionId"],
             Self::CreateMultipartUpload => &["uploads"],
             Self::UploadPart | Self::UploadPartCopy => &["partNumber", "uploadId"],
@@ -165,6 +176,19 @@ impl Operation {
             Self::ListParts => &["encoding-type", "max-parts", "part-number-marker", "uploadId"],
             Self::CreateBucket | Self::DeleteBucket | Self::HeadBucket | Self::PutObject | Self::CopyObject => &[],
         }
+    }
+
+    fn stores_bytes(self) -> bool {
+        use Operation::*;
+        matches!(
+            self,
+            PutObject
+                | CopyObject
+                | CreateMultipartUpload
+                | UploadPart
+                | UploadPartCopy
+                | CompleteMultipartUpload
+        )
     }
 
     /// Returns the access to the bucket that the operation needs.
@@ -179,6 +203,7 @@ impl Operation {
             | Self::ListObjectVersions
             | Self::GetObject
             | Self::HeadObject
+            | Self::GetObjectAttributes
             | Self::GetObjectTagging => Access::Read,
             _ => Access::Write,
         }
@@ -208,13 +233,22 @@ mod tests {
             ("PUT /b/k?partNumber=1", None, Ok(UploadPart)),
             ("GET /b/k?cache-buster=1", None, Ok(GetObject)),
             ("GET /b?prefix=&list-type=2", None, Ok(ListObjectsV2)),
-            ("PUT /b/k?tagging", None, Err(501)),
+            ("PUT /b/k?tagging", None, Ok(PutObjectTagging)),
+            ("PUT /b/k?tagging&uploadId=1", None, Err(501)),
+            ("GET /b/k?attributes", None, Ok(GetObjectAttributes)),
             ("PUT /b/k?future=1", None, Err(501)),
             ("PUT /b/k?versionId=null", None, Err(501)),
             ("PUT /b?versioning", None, Err(501)),
             ("PUT /b/k", Some("x-amz-write-offset-bytes"), Err(501)),
-            ("PUT /b/k", Some("x-amz-server-side-encryption"), Err(501)),
-            ("DELETE /b/k?tagging", None, Err(501)),
+            ("PUT /b/k", Some(ENCRYPTION), Ok(PutObject)),
+            ("GET /b/k", Some(ENCRYPTION), Err(501)),
+            (
+                "PUT /b/k",
+                Some("x-amz-server-side-encryption-customer-key"),
+                Err(501),
+            ),
+            ("DELETE /b/k?tagging", None, Ok(DeleteObjectTagging)),
+            ("DELETE /b?tagging", None, Err(501)),
             ("DELETE /b?policy", None, Err(501)),
             ("DELETE /b/k?versionId=1", None, Err(400)),
             ("GET /b/k?acl=1", None, Err(501)),

@@ -41,11 +41,12 @@ impl Target {
         let hosted = host.and_then(|it| bucket_in_host(it.to_str().ok()?, domains));
         let (bucket, key) = match &hosted {
             Some(bucket) => (&bucket[..], &path[..]),
-            None => path.split_once('/').unwrap_or((&path, "")),
+            None => {
+                // Some clients keep the slash at the end of their endpoint.
+                let path = path.trim_start_matches('/');
+                path.split_once('/').unwrap_or((path, ""))
+            }
         };
-        if bucket.is_empty() && !path.is_empty() {
-            return Err(S3Error::INVALID_BUCKET_NAME);
-        }
         Ok(Self {
             bucket: bucket.to_owned(),
             key: check_key(key)?.to_owned(),
@@ -174,6 +175,7 @@ mod tests {
             ("notlocalhost", "/b/k", ("b", "k")),
             ("A.b.Cache.svc.:9000", "//k", ("a.b", "/k")),
             ("b.svc", "/", ("b", "")),
+            ("localhost", "//b//k", ("b", "/k")),
         ] {
             let target = target(host, uri).unwrap();
             assert_eq!((&target.bucket[..], &target.key[..]), expected, "{host}");
@@ -183,7 +185,7 @@ mod tests {
     #[test]
     fn invalid_urls_are_refused() {
         let long = format!("/b/{}", "k".repeat(1025));
-        for uri in ["/b/%ff", "/b/%00", "/b?prefix=%ff", "//k", &long] {
+        for uri in ["/b/%ff", "/b/%00", "/b?prefix=%ff", &long] {
             assert_eq!(target("localhost", uri).unwrap_err().status(), 400, "{uri}");
         }
     }

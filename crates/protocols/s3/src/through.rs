@@ -1,4 +1,4 @@
-//! Passes writes to the origin of a bucket with `write=through`.
+//! Passes requests to a bucket's origin: writes with `write=through`, and those about tags.
 //!
 //! An S3 origin gets the client's request, so it decides about conditions and keeps multipart
 //! uploads itself. The cached object is dropped before and after each write: before, in case this
@@ -15,25 +15,43 @@ use futures_util::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::Frame;
 use infinicache_host::task;
-use infinicache_http::{Response, Store};
-use infinicache_origin::{ForwardRequest, Origin, WriteCondition, xml};
+use infinicache_http::{Response, Store, etag_matches};
+use infinicache_origin::{ForwardRequest, Origin, OriginError, WriteCondition, xml};
 
 use crate::{
-    call::Call,
+    buckets::Bucket,
+    call::{Call, Services},
     error::{Result, S3Error},
-    metadata::Metadata,
-    payload::digest::{Content, PendingDigests},
-    response,
+    etag,
+    metadata::{Metadata, STORAGE_CLASS},
+    payload::{
+        checksum::Algorithm,
+        digest::{Content, PendingDigests},
+    },
+    response::{self, Outcome},
+    route::ENCRYPTION,
+    write::Stored,
     xml::escape,
 };
 
-/// The parameters of a request that the origin gets.
-const PARAMETERS: [&str; 5] = [
-    "max-parts",
-    "part-number-marker",
-    "partNumber",
-    "uploadId",
-    "uploads",
+/// The starts of the names of the origin's response headers that the client gets.
+const RESPONSE_HEADERS: [&str; 6] = [
+    "etag",
+    "last-modified",
+    "x-amz-abort-",
+    "x-amz-checksum-",
+    "x-amz-expiration",
+    ENCRYPTION,
+];
+
+/// The starts of the names of a copy's headers that also apply to an upload of its bytes.
+const COPY_HEADERS: [&str; 6] = [
+    "if-match",
+    "if-none-match",
+    "x-amz-acl",
+    "x-amz-expected-bucket-owner",
+    ENCRYPTION,
+    STORAGE_CLASS,
 ];
 
 type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
@@ -44,13 +62,13 @@ pub(crate) struct OriginKey {
     pub(crate) origin: Arc<Origin>,
     /// The key at the origin.
     pub(crate) name: Bytes,
-    stored_key: Bytes,
+    pub(crate) stored_key: Bytes,
 }
 
 impl OriginKey {
     /// Returns the origin of a stored key or prefix, if it has one.
-    pub(crate) fn of(call: &Call, stored_key: Bytes) -> Option<Self> {
-        let (origin, name) = call.services.buckets.origin(&stored_key)?;
+    pub(crate) fn of(services: &Services, stored_key: Bytes) -> Option<Self> {
+        let (origin, name) = services.buckets.origin(&stored_key)?;
         Some(Self {
             origin,
             name,
@@ -58,20 +76,27 @@ impl OriginKey {
         })
     }
 
+    /// Like [`Self::of`], but only for an S3 origin that takes clients' requests.
+    pub(crate) fn in_s3(services: &Services, stored_key: Bytes) -> Option<Self> {
+        Self::of(services, stored_key).filter(|it| it.origin.supports_forwarding())
+    }
+
     /// Returns the name of another stored key, if that has the same origin.
     pub(crate) fn key_of(&self, call: &Call, stored_key: &Bytes) -> Option<Bytes> {
-        let other = Self::of(call, stored_key.clone())?;
+        let other = Self::of(&call.services, stored_key.clone())?;
         Arc::ptr_eq(&self.origin, &other.origin).then_some(other.name)
     }
 }
 
 /// A client's request on its way to an origin.
+#[derive(Clone)]
 pub(crate) struct Through {
     key: OriginKey,
     store: Store,
     request: ForwardRequest,
-    /// The bucket and key that the client has named.
-    names: (String, String),
+    bucket: Arc<Bucket>,
+    /// The key that the client has named.
+    client_key: String,
 }
 
 impl Through {
@@ -80,7 +105,7 @@ impl Through {
             .target
             .query
             .iter()
-            .filter(|it| PARAMETERS.contains(&it.0));
+            .filter(|it| ForwardRequest::PARAMETERS.contains(&it.0));
         Self {
             key,
             store: call.services.objects.clone(),
@@ -92,8 +117,31 @@ impl Through {
                 headers: call.request.headers.clone(),
                 ..ForwardRequest::default()
             },
-            names: (call.bucket.name.clone(), call.target.key.clone()),
+            bucket: call.bucket.clone(),
+            client_key: call.target.key.clone(),
         }
+    }
+
+    /// Drops all parameters except the one that selects the operation.
+    pub(crate) fn about(mut self, parameter: &str) -> Self {
+        self.request.query.retain(|it| it.0 == parameter);
+        self
+    }
+
+    /// Replaces the client's request by one without headers.
+    pub(crate) fn replace(mut self, method: Method, query: &[(&str, &str)]) -> Self {
+        self.request = ForwardRequest {
+            method,
+            query: query.iter().map(|it| (it.0.into(), it.1.into())).collect(),
+            ..ForwardRequest::default()
+        };
+        self
+    }
+
+    /// Sets a header.
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
+        set(&mut self.request.headers, name, value);
+        self
     }
 
     /// Sends a request without a body, and returns the origin's response.
@@ -107,46 +155,51 @@ impl Through {
         self.respond(frames(content)).await
     }
 
-    /// Sends the bytes of a copy as PutObject or UploadPart, and returns their ETag.
-    pub(crate) async fn put_as(mut self, content: Content, metadata: &Metadata) -> Result<String> {
-        let mut headers = HeaderMap::new();
-        for name in [
-            header::IF_MATCH,
-            header::IF_NONE_MATCH,
-            HeaderName::from_static("x-amz-storage-class"),
-        ] {
-            headers.extend(self.request.headers.remove(&name).map(|it| (name, it)));
+    /// Sends the bytes of a copy as PutObject or UploadPart.
+    pub(crate) async fn put_as(mut self, content: Content, metadata: &Metadata) -> Result<Stored> {
+        let stored = metadata.iter().filter_map(|it| to_header(it.0, it.1));
+        self.request.headers = only(&self.request.headers, &COPY_HEADERS);
+        self.request.headers.extend(stored);
+        if let Some(algorithm) = content.algorithm {
+            self = self.with("x-amz-trailer", &algorithm.header());
         }
-        headers.extend(
-            metadata
-                .iter()
-                .filter_map(|(name, value)| to_header(name, value)),
-        );
-        self.request.headers = headers;
-        let response = self.put(content).await?;
-        let etag = response
-            .headers()
-            .get(header::ETAG)
-            .and_then(|it| it.to_str().ok());
-        Ok(etag.unwrap_or_default().to_owned())
+        let mut headers = self.put(content).await?.into_parts().0.headers;
+        let etag = headers.remove(header::ETAG);
+        let etag = etag.as_ref().and_then(|it| it.to_str().ok());
+        Ok(Stored::at_origin(etag.unwrap_or_default().into(), headers))
     }
 
-    /// Sends CopyObject or UploadPartCopy within the origin, and returns the result's root element.
-    pub(crate) fn copy(mut self, source: Bytes) -> BoxFuture<'static, Result<String>> {
+    /// Returns the checksum algorithm of the request's upload, if the origin names one. If it fails
+    /// to, it reports the cause for the part.
+    pub(crate) async fn upload_algorithm(&self) -> Option<Algorithm> {
+        let (_, id) = self.request.query.iter().find(|it| it.0 == "uploadId")?;
+        let query = [("uploadId", &id[..]), ("max-parts", "1")];
+        let parts = self.clone().replace(Method::GET, &query).exchange().await;
+        Algorithm::parse(&xml::text(parts.ok()?.body(), "ChecksumAlgorithm")?).ok()
+    }
+
+    /// Sends CopyObject or UploadPartCopy within the origin.
+    pub(crate) fn copy(mut self, source: Bytes) -> BoxFuture<'static, Result<Outcome>> {
         self.request.copy_source = Some(source.into());
+        self.exchange()
+    }
+
+    /// Sends a request without a body.
+    pub(crate) fn exchange(self) -> BoxFuture<'static, Result<Outcome>> {
         self.document(Bytes::new())
     }
 
-    /// Sends a request with a short body, and returns the result's root element.
-    pub(crate) fn document(mut self, body: Bytes) -> BoxFuture<'static, Result<String>> {
+    /// Sends a request with a short body.
+    pub(crate) fn document(mut self, body: Bytes) -> BoxFuture<'static, Result<Outcome>> {
         self.request.length = body.len() as u64;
         self.request.headers.remove("x-amz-trailer");
         let frames = stream::iter([Ok(Frame::data(body))]).boxed();
-        async { Ok(self.forward(frames).await?.into_body()) }.boxed()
+        self.forward(frames).boxed()
     }
 
-    /// Writes a file, and returns its ETag.
-    pub(crate) async fn put_file(self, content: Content) -> Result<String> {
+    /// Writes a file, and returns its ETag. Unless the caller `needs_md5`, that is the MD5 only if
+    /// the file system has recorded it, so that reads report the same.
+    pub(crate) async fn put_file(self, content: Content, needs_md5: bool) -> Result<String> {
         let text = |name| {
             self.request
                 .headers
@@ -154,8 +207,7 @@ impl Through {
                 .map(|it| it.to_str().unwrap_or_default())
         };
         let condition = match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
-            (None, None) => WriteCondition::Always,
-            (Some(etag), None) => WriteCondition::IfMatch(etag.into()),
+            (if_match, None) => self.file_condition(if_match).await?,
             (None, Some("*")) => WriteCondition::IfAbsent,
             _ => {
                 return Err(
@@ -166,15 +218,23 @@ impl Through {
         let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
         let OriginKey { origin, name, .. } = self.key.clone();
         let writing = async move {
-            Ok(origin
-                .put(&name, condition, length, frames(content))
-                .await?)
+            let digests = content.digests.clone();
+            let md5 = || etag::to_md5(&digests.get().ok()?.etag);
+            let file = origin
+                .put(&name, condition, length, frames(content), md5)
+                .await?;
+            let md5 = file.md5.or(md5().filter(|_| needs_md5));
+            Ok(md5.map_or_else(|| etag::shown(&file.etag), etag::of_md5))
         };
-        Ok(self
-            .invalidating(writing.boxed())
-            .await?
-            .etag
-            .unwrap_or_default())
+        self.invalidating(writing.boxed()).await
+    }
+
+    async fn file_condition(&self, if_match: Option<&str>) -> Result<WriteCondition> {
+        let Some(list) = if_match else {
+            return Ok(WriteCondition::Always);
+        };
+        let etag = self.bucket.md5s.file_etag(&self.key, list).await?;
+        Ok(WriteCondition::IfMatch(etag))
     }
 
     /// Deletes the key, unless it has another ETag than `if_match`.
@@ -182,64 +242,96 @@ impl Through {
         if self.key.origin.supports_forwarding() {
             let condition =
                 if_match.map(|it| to_header("if-match", it).ok_or(S3Error::INVALID_ARGUMENT));
-            self.request = ForwardRequest {
-                method: Method::DELETE,
-                headers: condition.transpose()?.into_iter().collect(),
-                ..ForwardRequest::default()
-            };
+            self = self.replace(Method::DELETE, &[]);
+            self.request.headers.extend(condition.transpose()?);
             return self.send().await.map(drop);
         }
-        let condition = if_match.map_or(WriteCondition::Always, |it| {
-            WriteCondition::IfMatch(it.into())
-        });
+        let condition = self.file_condition(if_match).await?;
         let OriginKey { origin, name, .. } = self.key.clone();
         let deleting = async move { Ok(origin.delete(&name, condition).await?) };
         self.invalidating(deleting.boxed()).await
     }
 
     async fn respond(self, frames: Frames) -> Result<Response> {
-        let (head, root) = self.forward(frames).await?.into_parts();
-        let mut response = match &root[..] {
-            "" => response::empty(head.status),
-            root => response::root_element(root),
-        };
-        for (name, value) in &head.headers {
-            if name == header::ETAG || name.as_str().starts_with("x-amz-checksum-") {
-                response.headers_mut().insert(name, value.clone());
-            }
-        }
-        Ok(response)
+        self.forward(frames).await.map(response::of_outcome)
     }
 
-    /// Sends the request. The body of the result is the root element of the origin's document.
-    async fn forward(self, frames: Frames) -> Result<http::Response<String>> {
+    /// Replaces an opaque ETag in the request's conditions by the origin's own, if it is current.
+    async fn translate_conditions(&mut self) -> Result<()> {
+        let source = self.request.copy_source.as_deref();
+        for (name, key) in [
+            ("if-match", Some(&self.key.name[..])),
+            ("if-none-match", Some(&self.key.name[..])),
+            ("x-amz-copy-source-if-match", source),
+            ("x-amz-copy-source-if-none-match", source),
+        ] {
+            let list = self.request.headers.get(name);
+            let list = list.and_then(|it| it.to_str().ok());
+            let Some((list, key)) = list.filter(|it| etag::has_opaque(it)).zip(key) else {
+                continue;
+            };
+            let current = match self.key.origin.stat(key).await {
+                Err(OriginError::NotFound) => None,
+                info => info?.etag,
+            };
+            if let Some(current) = current.filter(|it| etag_matches(list, &etag::opaque(it))) {
+                set(&mut self.request.headers, name, &current);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the request, and returns the origin's response in the terms of the client's bucket.
+    async fn forward(mut self, frames: Frames) -> Result<Outcome> {
+        self.translate_conditions().boxed().await?;
         let (key, request) = (self.key.clone(), self.request.clone());
         let has = |name| request.query.iter().any(|it| it.0 == name);
-        let is_completion = request.method == Method::POST && has("uploadId");
-        let changes_object = is_completion || !has("uploadId") && !has("uploads");
+        let is_about_parts = has("uploads") || has("uploadId") && request.method != Method::POST;
+        let (is_write, is_about_tags) = (!request.method.is_safe(), has("tagging"));
         let sending =
             async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
-        let response = if changes_object {
+        let response = if is_write && !is_about_parts && !is_about_tags {
             self.invalidating(sending).await?
         } else {
             sending.await?
         };
-        let (head, body) = response.into_parts();
+        let (mut head, body) = response.into_parts();
         let text = String::from_utf8_lossy(&body);
         let root = text.split_once("?>").map_or(&text[..], |it| it.1).trim();
         if !head.status.is_success() || root.starts_with("<Error") {
             return Err(self.error(head.status, root));
         }
-        let (bucket, key) = &self.names;
+        // The bytes are the same, so the cached pages stay. Only the number of tags is outdated.
+        if is_write && is_about_tags {
+            let leader = self.store.connect().await?;
+            leader.revalidate(&self.key.stored_key).await?;
+        }
+        let (bucket, key) = (&self.bucket.name, &self.client_key);
         let mut root = root.to_owned();
         for (name, text) in [
             ("Bucket", bucket),
             ("Key", key),
             ("Location", &format!("/{bucket}/{key}")),
         ] {
-            replace_text(&mut root, name, text);
+            // A tag has a `Key` too.
+            if !is_about_tags {
+                replace_text(&mut root, name, text);
+            }
         }
-        Ok(http::Response::from_parts(head, root))
+        head.headers = only(&head.headers, &RESPONSE_HEADERS);
+        // The origin gets the ETags of parts back from the client, so those stay its own.
+        if !is_about_parts {
+            if let Some(etag) = xml::text(&root, "ETag").filter(|it| !etag::is_valid(it)) {
+                replace_text(&mut root, "ETag", &etag::opaque(&etag));
+            }
+            let etag = head.headers.get(header::ETAG);
+            if let Some(etag) = etag.and_then(|it| it.to_str().ok()).map(etag::shown) {
+                set(&mut head.headers, "etag", &etag);
+            }
+        }
+        let mut outcome = Outcome::new(root);
+        (*outcome.status_mut(), *outcome.headers_mut()) = (head.status, head.headers);
+        Ok(outcome)
     }
 
     /// Converts an origin's error, and drops what would describe the origin or its credentials.
@@ -288,6 +380,20 @@ fn frames(content: Content) -> Frames {
         .map_ok(Frame::data)
         .chain(trailer(content.digests))
         .boxed()
+}
+
+/// Returns the headers whose names start with one of `starts`.
+fn only(headers: &HeaderMap, starts: &[&str]) -> HeaderMap {
+    let is_wanted = |name: &HeaderName| starts.iter().any(|it| name.as_str().starts_with(it));
+    let wanted = headers.iter().filter(|it| is_wanted(it.0));
+    wanted.map(|it| (it.0.clone(), it.1.clone())).collect()
+}
+
+/// Replaces a header, unless its name or value is not valid in HTTP.
+fn set(headers: &mut HeaderMap, name: &str, value: &str) {
+    if let Some((name, value)) = to_header(name, value) {
+        headers.insert(name, value);
+    }
 }
 
 fn to_header(name: &str, value: &str) -> Option<(HeaderName, HeaderValue)> {

@@ -1,15 +1,23 @@
 //! Stores an object in the cache or at its bucket's origin, if the request's conditions hold.
 
 use bytes::Bytes;
+use http::HeaderMap;
 use infinicache_engine::{Condition, Error, WriteOptions};
 use infinicache_host::clock;
 use infinicache_http::{Conditions, Store, etag_matches};
+use infinicache_origin::ForwardRequest;
 
 use crate::{
     call::Call,
     error::{Result, S3Error},
     metadata::{self, Metadata},
-    payload::digest::{Content, Digests},
+    operations::tags::{self, TAGGING},
+    payload::{
+        checksum::Checksum,
+        digest::{Content, Digests},
+    },
+    response::Outcome,
+    route::ENCRYPTION,
     through::{OriginKey, Through},
     xml::Xml,
 };
@@ -30,8 +38,8 @@ impl Destination {
     }
 
     pub(crate) fn of_key(call: &Call, key: &str) -> Result<Self> {
-        match (
-            OriginKey::of(call, call.bucket.stored_key(key)),
+        let destination = match (
+            OriginKey::of(&call.services, call.bucket.stored_key(key)),
             call.bucket.writes_through,
         ) {
             (None, false) => Ok(Self::Cache),
@@ -43,8 +51,29 @@ impl Destination {
             (Some(_), false) => Err(S3Error::ACCESS_DENIED.because(
                 "The bucket is a read-only view of an origin: add write=through to its --bucket",
             )),
-        }
+        }?;
+        check_headers(call, &destination)?;
+        Ok(destination)
     }
+}
+
+/// Refuses the headers that ask for what `destination` would not do.
+fn check_headers(call: &Call, destination: &Destination) -> Result<()> {
+    let mut names = call.request.headers.keys();
+    let message = match (destination, call.header("x-amz-acl")) {
+        (Destination::Bucket(_), None | Some("" | "private" | ForwardRequest::OWNER_ACL)) => {
+            return Ok(());
+        }
+        // The client would publish the object with the cache's rights.
+        (Destination::Bucket(_), Some(_)) => {
+            "For an S3 origin, x-amz-acl must be private or bucket-owner-full-control"
+        }
+        _ if names.any(|it| it.as_str().starts_with(ENCRYPTION)) => {
+            "Server-side encryption requires a bucket with an S3 origin"
+        }
+        _ => return Ok(()),
+    };
+    Err(S3Error::NOT_IMPLEMENTED.because(message))
 }
 
 /// An object or part that has been stored.
@@ -52,25 +81,32 @@ pub(crate) struct Stored {
     pub(crate) digests: Digests,
     /// In Unix seconds.
     modified: u64,
+    /// What an S3 origin has said about it, such as its encryption.
+    headers: HeaderMap,
 }
 
 impl Stored {
     /// Returns the result of a copy.
-    pub(crate) fn to_xml(&self, root: &'static str) -> Xml {
+    pub(crate) fn into_outcome(self, root: &'static str) -> Outcome {
         let mut xml = Xml::new(root);
         xml.time("LastModified", self.modified)
             .text("ETag", &self.digests.etag);
         if let Some(checksum) = &self.digests.checksum {
             xml.text(&checksum.algorithm.element(), &checksum.value);
         }
-        xml
+        let mut outcome = Outcome::new(xml.finish());
+        *outcome.headers_mut() = self.headers;
+        outcome
     }
 
-    /// Returns the result of a write to an origin.
-    pub(crate) fn at_origin(etag: String) -> Self {
-        let (checksum, modified) = (None, clock::unix_seconds());
-        let digests = Digests { etag, checksum };
-        Self { digests, modified }
+    /// Returns the result of a write to an origin, which has replied with `headers`.
+    pub(crate) fn at_origin(etag: String, headers: HeaderMap) -> Self {
+        let checksum = Checksum::of(&headers).unwrap_or_default();
+        Self {
+            digests: Digests { etag, checksum },
+            modified: clock::unix_seconds(),
+            headers,
+        }
     }
 }
 
@@ -81,9 +117,9 @@ pub(crate) fn metadata(call: &Call) -> Result<Metadata> {
 }
 
 pub(crate) fn refuse_tags(call: &Call) -> Result<()> {
-    match call.header("x-amz-tagging") {
+    match call.header(TAGGING) {
         None | Some("") => Ok(()),
-        Some(_) => Err(S3Error::NOT_IMPLEMENTED.because("Tags are not supported")),
+        Some(_) => Err(tags::unsupported()),
     }
 }
 
@@ -95,23 +131,23 @@ pub(crate) async fn object(
     metadata: Metadata,
     finish: impl FnOnce(Digests) -> Result<Digests>,
 ) -> Result<Stored> {
-    let etag = match destination {
+    match destination {
         Destination::Cache => {
             let (store, terms) = (&call.services.objects, terms(call).await?);
             let key = call.stored_key();
             let stored = value(store, &key, content, metadata, finish, &terms);
-            return stored.await?.ok_or_else(|| condition_failed(call));
+            stored.await?.ok_or_else(|| condition_failed(call))
         }
-        Destination::Bucket(key) => Through::new(call, key).put_as(content, &metadata).await?,
+        Destination::Bucket(key) => Through::new(call, key).put_as(content, &metadata).await,
         Destination::Directory(key) => {
-            let written = Through::new(call, key).put_file(content).await;
-            written.map_err(|error| match error {
-                error if error == S3Error::PRECONDITION_FAILED => condition_failed(call),
-                error => error,
-            })?
+            let needs_md5 = call.bucket.has_md5_etags || call.is_from_java();
+            match Through::new(call, key).put_file(content, needs_md5).await {
+                Ok(etag) => Ok(Stored::at_origin(etag, HeaderMap::new())),
+                Err(error) if error == S3Error::PRECONDITION_FAILED => Err(condition_failed(call)),
+                Err(error) => Err(error),
+            }
         }
-    };
-    Ok(Stored::at_origin(etag))
+    }
 }
 
 /// Stores a value with its digests as attributes. Returns `None` if `terms` are not met.
@@ -123,6 +159,10 @@ pub(crate) async fn value(
     finish: impl FnOnce(Digests) -> Result<Digests>,
     terms: &WriteOptions,
 ) -> Result<Option<Stored>> {
+    // Before the body is read, which invites the client to send it.
+    if let Some(limit) = store.exceeded_limit(content.length.unwrap_or(0)).await? {
+        return Err(too_large(limit));
+    }
     let uncommitted = match store.upload(key, content.length, content.stream).await {
         Ok(uncommitted) => uncommitted,
         Err(error) => return Err(explain(store, content.length, error).await),
@@ -133,9 +173,15 @@ pub(crate) async fn value(
         Ok(version) => Ok(version.map(|version| Stored {
             digests,
             modified: metadata::modified(None, version),
+            headers: HeaderMap::new(),
         })),
         Err(error) => Err(explain(store, content.length, error).await),
     }
+}
+
+fn too_large(limit: u64) -> S3Error {
+    let message = format!("An object can have at most {limit} bytes (--max-object-bytes)");
+    S3Error::ENTITY_TOO_LARGE.because(message)
 }
 
 /// Converts the error of a write of `length` bytes.
@@ -144,9 +190,7 @@ async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
         && let Ok(status) = store.leader().fetch_status().await
         && length > Some(status.max_object_bytes)
     {
-        let limit = status.max_object_bytes;
-        let message = format!("An object can have at most {limit} bytes (--max-object-bytes)");
-        return S3Error::ENTITY_TOO_LARGE.because(message);
+        return too_large(status.max_object_bytes);
     }
     match error {
         Error::OutOfMemory(_) => S3Error::INSUFFICIENT_STORAGE,

@@ -39,6 +39,8 @@ async fn directory_is_listed_like_a_bucket() {
         }
         let inside = root.join(format!("{start}a"));
         fs::create_dir_all(inside.join("empty/inside")).unwrap();
+        // An empty directory is an object, unless names continue after their key.
+        let marker = end.is_empty().then_some("a/empty/inside/");
         fs::write(inside.join(".infinicache-upload-1"), "").unwrap();
         for (link, target) in [("loop", ".."), ("broken", "none"), ("self", "self")] {
             symlink(target, inside.join(link)).unwrap();
@@ -47,7 +49,7 @@ async fn directory_is_listed_like_a_bucket() {
         for prefix in ["", "a", "a/b", "b/", "none/", "../"] {
             for delimiter in ["", "/", "-", "/b"] {
                 for (after, limit) in [("", 1), ("", 1000), ("a/", 2), ("a/b/c", 1), ("z", 1)] {
-                    let listed = keys.iter().filter_map(|key| {
+                    let listed = keys.iter().chain(&marker).filter_map(|key| {
                         let rest = key.strip_prefix(prefix)?;
                         let at = rest.find(delimiter).filter(|_| !delimiter.is_empty());
                         Some(at.map_or(*key, |it| &key[..prefix.len() + it + delimiter.len()]))
@@ -119,6 +121,33 @@ async fn store_is_asked_until_the_page_is_full() {
     };
     let origin = open_store(&address.await, "s3://bucket/r/{key}");
     assert_eq!(pages(&origin, query).await, ["b", "c +"]);
+}
+
+#[tokio::test]
+async fn s3_express_is_listed_in_order_from_any_key() {
+    let address = serve(|_, request| {
+        let object = |key| format!("<Contents><Key>{key}</Key><Size>1</Size></Contents>");
+        let content = if request.contains("start-after") || !request.contains("prefix=d%2f ") {
+            return reply(400, "", b"");
+        } else if request.contains("continuation-token=t") {
+            ["d/a3", "d/a1"].map(object).concat()
+        } else {
+            ["d/a4", "d/b", "d/a2"].map(object).concat()
+                + "<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>"
+        };
+        let document = format!("<ListBucketResult>{content}</ListBucketResult>");
+        reply(200, "", document.as_bytes())
+    });
+    let query = ListQuery {
+        prefix: "d/a".into(),
+        limit: 3,
+        ..ListQuery::default()
+    };
+    let origin = open_store(&address.await, "s3://b--usw2-az1--x-s3/{key}");
+    assert_eq!(
+        pages(&origin, query).await,
+        ["d/a1", "d/a2", "d/a3", "d/a4"]
+    );
 }
 
 #[tokio::test]

@@ -390,6 +390,67 @@ async fn signed_link_is_reused_until_it_expires() {
     }
 }
 
+#[tokio::test]
+async fn credentials_file_is_read_however_it_was_saved() {
+    let endpoint = serve(
+        |_, it| match it.contains("credential=mine/") && it.contains("/eu-9/") {
+            true => ranged(it, ETAG),
+            false => reply(403, "", b""),
+        },
+    )
+    .await;
+    let config = format!(
+        "; ours\n[default]\noutput = json\naws_access_key_id = mine # read only\n\
+         aws_secret_access_key = s\nregion = eu-9\ns3 =\n  endpoint_url = http://{endpoint}/\n\n"
+    );
+    let variables = format!(
+        "export AWS_ACCESS_KEY_ID=\"mine\"\nAWS_SECRET_ACCESS_KEY='s'\nAWS_SESSION_TOKEN=\n\
+         AWS_CREDENTIAL_EXPIRATION=2099-01-01T00:00:00Z\nAWS_DEFAULT_REGION=eu-9\n\
+         AWS_ENDPOINT_URL=http://{endpoint}"
+    );
+    for text in [config, variables] {
+        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+        for bytes in [
+            text.to_uppercase().into(),
+            text.into(),
+            windows.into(),
+            utf16,
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(&file, bytes).unwrap();
+            let path = file.path().display();
+            let origin = open(&format!("S3://b/{{key}} origin-credentials-file={path}"));
+            assert_eq!(read(&origin, 2..4, None).await.unwrap(), b"23");
+        }
+    }
+}
+
+#[test]
+fn credentials_file_never_falls_back_on_another_identity() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().display();
+    for (scheme, text, expected) in [
+        ("s3", "region=a\ncredential_process=b", "line 2: unknown"),
+        ("s3", "role_arn=a\nsource_profile=b", "line 2: a role"),
+        ("s3", "[a]\n[b]\naws_access_key_id=a", "no profile"),
+        ("gs", "GOOGLE_SERVICE_ACCOUNT_KYE=a", "line 1: unknown"),
+        (
+            "az",
+            "AZURE_STORAGE_ACCOUNT_NAME=a\nKEY=b",
+            "line 2: unknown",
+        ),
+    ] {
+        fs::write(&file, text).unwrap();
+        let config = format!(
+            "{scheme}://b/{{key}} origin-endpoint=http://127.0.0.1:1 origin-credentials-file={path}"
+        );
+        let opened = Origins::default().open(&config.parse().unwrap());
+        let error = opened.expect_err(text).to_string();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
 #[test]
 fn credentials_file_cannot_name_another_file() {
     let keys = "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b";

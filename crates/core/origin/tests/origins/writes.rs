@@ -29,8 +29,8 @@ async fn put(
     key: &str,
     condition: WriteCondition,
 ) -> Result<String, WriteError<()>> {
-    let written = origin.put(key.as_bytes(), condition, 3, body(&["a", "bc"]));
-    Ok(written.await?.etag.unwrap())
+    let written = origin.put(key.as_bytes(), condition, 3, body(&["a", "bc"]), || Some(7));
+    Ok(written.await?.etag)
 }
 
 #[tokio::test]
@@ -55,12 +55,77 @@ async fn directory_is_written_under_conditions() {
     }
     let refused = origin.delete(b"d/e/f", IfMatch(first)).await;
     assert_eq!(refused, Err(WriteError::ConditionFailed));
-    origin.put(b"m/", Always, 0, body(&[])).await.unwrap();
+    origin
+        .put(b"m/", Always, 0, body(&[]), || None)
+        .await
+        .unwrap();
     assert!(directory.path().join("m").is_dir());
     for key in ["d/e/f", "d/e/f", "m/"] {
         origin.delete(key.as_bytes(), Always).await.unwrap();
     }
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn marker_is_an_object_until_it_is_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let origin = open(&format!("file://{}/{{key}}", directory.path().display()));
+    let keys = async || {
+        let listed = origin.list(b"").await.unwrap().unwrap();
+        Vec::from_iter(listed.into_iter().map(|it| it.0))
+    };
+    let create = async || origin.put(b"a/m/", IfAbsent, 0, body(&[]), || None).await;
+    let marker = create().await.unwrap();
+    assert_eq!(create().await, Err(WriteError::ConditionFailed));
+    assert_eq!(
+        put(&origin, "a/m", Always).await,
+        Err(WriteError::InvalidKey)
+    );
+    fs::create_dir(directory.path().join("empty")).unwrap();
+    for key in ["a/m/d/f", "empty/f"] {
+        put(&origin, key, Always).await.unwrap();
+    }
+    assert_eq!(keys().await, ["a/m/", "a/m/d/f", "empty/", "empty/f"]);
+    assert_eq!(origin.stat(b"a/m/").await.unwrap().etag, Some(marker.etag));
+    for key in ["a/", "a/m", "a/m//", "a/m/d/f/", "/"] {
+        assert_eq!(
+            origin.stat(key.as_bytes()).await,
+            Err(OriginError::NotFound)
+        );
+    }
+    for key in ["a/m/d/f", "empty/"] {
+        origin.delete(key.as_bytes(), Always).await.unwrap();
+    }
+    assert_eq!(keys().await, ["a/m/", "empty/f"]);
+    for key in ["a/m/", "empty/f"] {
+        origin.delete(key.as_bytes(), Always).await.unwrap();
+    }
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn recorded_md5_ends_with_any_change_of_its_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let origin = open(&format!("file://{}/{{key}}", directory.path().display()));
+    let md5 = async || {
+        let mut files = origin.file_versions(&["f".into()]).await.unwrap();
+        files.remove(0).unwrap().md5
+    };
+    put(&origin, "f", Always).await.unwrap();
+    assert_eq!(md5().await, Some(7));
+    // The record allows for the time that writing it takes, so the earliest changes can be missed.
+    let path = directory.path().join("f");
+    let modified = fs::metadata(&path).unwrap().modified().unwrap();
+    for _ in 0..100 {
+        fs::write(&path, "xyz").unwrap();
+        let file = fs::File::open(&path).unwrap();
+        file.set_modified(modified).unwrap();
+        if md5().await.is_none() {
+            return;
+        }
+        time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    panic!("a file with its old size and time keeps its MD5");
 }
 
 #[tokio::test]
@@ -89,7 +154,7 @@ async fn failed_body_leaves_no_file() {
         (&["abc", "d"], WriteError::IncompleteBody),
     ] {
         assert_eq!(
-            origin.put(b"d/f", Always, 3, body(pieces)).await,
+            origin.put(b"d/f", Always, 3, body(pieces), || None).await,
             Err(error)
         );
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);

@@ -112,9 +112,9 @@ impl<'a> Claim<'a> {
             request.headers.insert(CONTENT_SHA256, empty);
         }
         let mut signer = Signer::new(&key.secret, &self.time, scope);
-        let mut verify = |path: &str| {
+        let mut verify = |path: &str, host: Option<&str>| {
             let hash = hex(&Sha256::digest(
-                self.canonical_request(request, path, query),
+                self.canonical_request(request, path, host, query),
             ));
             signer.verify("", &hash, self.signature)
         };
@@ -122,7 +122,12 @@ impl<'a> Claim<'a> {
         let sent = request.uri.path();
         let decoded: Cow<[u8]> = percent_decode_str(sent).into();
         let canonical: Cow<str> = percent_encode(&decoded, IN_PATH).into();
-        verify(&canonical).or_else(|_| verify(sent))?;
+        let mut verify =
+            |host: Option<&str>| verify(&canonical, host).or_else(|_| verify(sent, host));
+        verify(None).or_else(|error| {
+            let mut hosts = other_hosts(&request.headers).into_iter();
+            hosts.find_map(|it| verify(Some(&it)).ok()).ok_or(error)
+        })?;
         Ok(Identity::Key(key, Some(signer)))
     }
 
@@ -146,7 +151,14 @@ impl<'a> Claim<'a> {
         Ok(())
     }
 
-    fn canonical_request(&self, request: &Parts, path: &str, query: &Query) -> Vec<u8> {
+    /// Returns the text that is signed. `host` replaces the header.
+    fn canonical_request(
+        &self,
+        request: &Parts,
+        path: &str,
+        host: Option<&str>,
+        query: &Query,
+    ) -> Vec<u8> {
         let encode = |text| utf8_percent_encode(text, IN_QUERY).to_string();
         let parameters = query.iter().filter(|it| it.0 != "X-Amz-Signature");
         let mut parameters: Vec<_> = parameters.map(|it| [encode(it.0), encode(it.1)]).collect();
@@ -159,7 +171,16 @@ impl<'a> Claim<'a> {
             text.push(b':');
             // `get_all` ignores case, so one header could otherwise be named many times.
             let is_lower_case = !name.bytes().any(|it| it.is_ascii_uppercase());
-            let values = headers.get_all(name).iter().filter(|_| is_lower_case);
+            let replacement = match name {
+                "host" => host,
+                // A reverse proxy consumes these.
+                "expect" if !headers.contains_key(name) => Some("100-continue"),
+                "transfer-encoding" if !headers.contains_key(name) => Some("chunked"),
+                _ => None,
+            };
+            text.extend_from_slice(replacement.unwrap_or_default().as_bytes());
+            let values = headers.get_all(name).iter();
+            let values = values.filter(|_| is_lower_case && replacement.is_none());
             for (index, value) in values.enumerate() {
                 text.extend((index > 0).then_some(b','));
                 let words = value.as_bytes().split(u8::is_ascii_whitespace);
@@ -175,6 +196,29 @@ impl<'a> Claim<'a> {
         let payload = payload.map_or(UNSIGNED_PAYLOAD.as_bytes(), |it| it.as_bytes());
         text.extend([b"\n", self.signed_headers.as_bytes(), b"\n", payload].concat());
         text
+    }
+}
+
+/// Returns the request's host with the other ports that a client may have signed. HTTP libraries
+/// drop a default port, and reverse proxies any. The name must be the same, because it can be a
+/// bucket's.
+fn other_hosts(headers: &HeaderMap) -> Vec<String> {
+    fn split(host: &str) -> (&str, Option<&str>) {
+        let parts = host
+            .rsplit_once(':')
+            .filter(|it| it.1.parse::<u16>().is_ok());
+        parts.map_or((host, None), |(name, port)| (name, Some(port)))
+    }
+    let text = |name| headers.get(name).and_then(|it| it.to_str().ok());
+    match split(text("host").unwrap_or_default()) {
+        (name, Some("80" | "443")) => vec![name.to_owned()],
+        (_, Some(_)) => Vec::new(),
+        (name, None) => {
+            let forwarded = text("x-forwarded-host").and_then(|it| split(it).1);
+            let ports = [Some("80"), Some("443"), forwarded, text("x-forwarded-port")];
+            let ports = ports.into_iter().flatten();
+            ports.map(|port| format!("{name}:{port}")).collect()
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
         checksum::{self, Algorithm, COMPOSITE, Checksum},
         digest::{Content, Digests, Expected},
     },
-    response,
+    response::{self, Outcome},
     through::Through,
     write::{self, Destination},
     xml::Xml,
@@ -72,7 +72,7 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
             xml.text(&checksum.algorithm.element(), &checksum.value)
                 .text("ChecksumType", checksum.kind());
         }
-        Ok(xml.finish())
+        Ok(Outcome::new(xml.finish()))
     };
     response::eventually(completing.boxed()).await
 }
@@ -120,14 +120,16 @@ async fn assemble(
     let is_cache = matches!(destination, Destination::Cache);
     let _turn = call.services.copy_turn(!is_cache).await?;
     let frees_parts = is_cache && is_tight(call, size).await;
+    let has_md5 = call.bucket.has_md5_etags;
     let content = Content::new(
         concatenate(hidden.clone(), parts, frees_parts),
         Some(size),
         expected,
-        0,
+        if has_md5 { u64::MAX } else { 0 },
     );
     let finish = |digests: Digests| {
         let checksum = composite.or(digests.checksum);
+        let etag = if has_md5 { digests.etag } else { etag };
         Ok(Digests { etag, checksum })
     };
     let stored = write::object(call, destination, content, metadata, finish).await?;

@@ -96,7 +96,10 @@ pub(crate) async fn uploads(call: Call) -> Result<Response> {
                 .text("UploadId", &upload.upload_id)
                 .owner("Initiator")
                 .owner("Owner")
-                .text("StorageClass", "STANDARD")
+                .text(
+                    "StorageClass",
+                    upload.storage_class.as_deref().unwrap_or("STANDARD"),
+                )
                 .time("Initiated", upload.initiated.unwrap_or(0));
         });
     }
@@ -129,6 +132,7 @@ async fn cached_uploads(
             key,
             upload_id,
             initiated,
+            storage_class: None,
         }
     });
     Ok(UploadPage {

@@ -15,7 +15,7 @@ use crate::{
     },
     payload::{
         checksum::{self, Algorithm, COMPOSITE, FULL_OBJECT},
-        digest::{Content, MAX_UPLOAD_BYTES, MD5_BYTES},
+        digest::{Content, MAX_UPLOAD_BYTES},
     },
     response,
     through::Through,
@@ -112,15 +112,17 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
         let _turn = call.services.copy_turn(!is_local).await?;
         let stored = match upload {
             Keeper::Cache(upload) => {
-                let content = copy::read(object, range, upload.algorithm(), MD5_BYTES).await?;
+                let content =
+                    copy::read(object, range, upload.algorithm(), call.bucket.md5_up_to()).await?;
                 store(&call, &upload, number, content).await?
             }
             Keeper::Origin(origin) => {
-                let content = copy::read(object, range, None, 0).await?;
-                Stored::at_origin(origin.put_as(content, &Metadata::default()).await?)
+                let algorithm = origin.upload_algorithm().await;
+                let content = copy::read(object, range, algorithm, 0).await?;
+                origin.put_as(content, &Metadata::default()).await?
             }
         };
-        Ok(stored.to_xml("CopyPartResult").finish())
+        Ok(stored.into_outcome("CopyPartResult"))
     };
     response::eventually(copying.boxed()).await
 }

@@ -6,20 +6,24 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use infinicache_http::{ByteRange, Conditions, Object, Precondition, Response};
 
-use super::get;
+use super::{
+    get,
+    tags::{self, TAGGING},
+};
 use crate::{
     call::Call,
     error::{Result, S3Error},
+    etag,
     keys::Access,
-    metadata::{self, Metadata},
+    metadata::{self, Metadata, STORAGE_CLASS},
     payload::{
         checksum::{self, Algorithm, Checksum},
-        digest::{Content, Expected, MD5_BYTES},
+        digest::{Content, Digests, Expected, MD5_BYTES},
     },
     response,
     route::COPY_SOURCE,
     target::Target,
-    through::Through,
+    through::{OriginKey, Through},
     write::{self, Destination},
 };
 
@@ -54,7 +58,7 @@ impl Source {
             object.located().attributes.as_ref(),
             object.located().version,
         );
-        let etag = metadata::etag(attributes, version);
+        let etag = etag::compared(attributes, version, &conditions);
         match conditions.evaluate(&etag, metadata::modified(attributes, version)) {
             Precondition::Met => Ok(object),
             _ => Err(S3Error::PRECONDITION_FAILED),
@@ -106,35 +110,72 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
         .header(checksum::ALGORITHM)
         .map(Algorithm::parse)
         .transpose()?;
-    let is_change = algorithm.is_some() || call.header("x-amz-storage-class").is_some();
-    let metadata = match call
+    let is_change = algorithm.is_some() || call.header(STORAGE_CLASS).is_some();
+    let mut metadata = match call
         .header("x-amz-metadata-directive")
         .map(str::to_ascii_uppercase)
         .as_deref()
     {
-        Some("REPLACE") => write::metadata(&call)?,
+        Some("REPLACE") => Metadata::of(&call.request.headers)?,
         None | Some("COPY") if source.stored_key == call.stored_key() && !is_change => {
             let message = "Copying an object to itself requires x-amz-metadata-directive: REPLACE";
             return Err(S3Error::INVALID_REQUEST.because(message));
         }
-        None | Some("COPY") => {
-            write::refuse_tags(&call)?;
-            Metadata::stored(attributes)
-        }
+        None | Some("COPY") => Metadata::stored(attributes),
         Some(_) => {
             let message = "x-amz-metadata-directive must be COPY or REPLACE";
             return Err(S3Error::INVALID_ARGUMENT.because(message));
         }
     };
-    let algorithm = algorithm.or(Checksum::stored(attributes).map(|it| it.algorithm));
+    let algorithm = if matches!(destination, Destination::Bucket(_)) {
+        let tags = tags_of_copy(&call, &source, &object).await?;
+        if !tags.is_empty() {
+            metadata.add(TAGGING, tags);
+        }
+        // Not every S3 server takes a checksum, so it gets one only on request.
+        algorithm
+    } else {
+        write::refuse_tags(&call)?;
+        algorithm.or(Checksum::stored(attributes).map(|it| it.algorithm))
+    };
     let copying = async move {
-        let is_local =
-            object.located().record.is_none() && matches!(destination, Destination::Cache);
+        let located = object.located();
+        let is_local = located.record.is_none() && matches!(destination, Destination::Cache);
         let _turn = call.services.copy_turn(!is_local).await?;
-        let whole = 0..object.located().size;
-        let content = read(object, whole, algorithm, MD5_BYTES).await?;
-        let stored = write::object(&call, destination, content, metadata, Ok).await?;
-        Ok(stored.to_xml("CopyObjectResult").finish())
+        let (size, etag) = (
+            located.size,
+            metadata::etag(located.attributes.as_ref(), located.version),
+        );
+        // An origin's ETag may only look like an MD5, so that is computed again.
+        let md5_up_to = match (&destination, etag::to_md5(&etag)) {
+            (Destination::Bucket(_), _) => 0,
+            (_, None) => call.bucket.md5_up_to(),
+            (Destination::Cache, Some(_)) if is_local => MD5_BYTES,
+            (_, Some(_)) => u64::MAX,
+        };
+        let finish = |digests: Digests| match is_local && size > md5_up_to {
+            true => Ok(Digests { etag, ..digests }),
+            false => Ok(digests),
+        };
+        let content = read(object, 0..size, algorithm, md5_up_to).await?;
+        let stored = write::object(&call, destination, content, metadata, finish).await?;
+        Ok(stored.into_outcome("CopyObjectResult"))
     };
     response::eventually(copying.boxed()).await
+}
+
+/// Returns the tags that an S3 origin gets with a copy of `object`.
+async fn tags_of_copy(call: &Call, source: &Source, object: &Object) -> Result<String> {
+    let directive = call.header("x-amz-tagging-directive");
+    match directive.map(str::to_ascii_uppercase).as_deref() {
+        Some("REPLACE") => Ok(call.header(TAGGING).unwrap_or_default().to_owned()),
+        None | Some("COPY") => match OriginKey::in_s3(&call.services, source.stored_key.clone()) {
+            Some(key) => tags::of_source(call, key, object).await,
+            None => Ok(String::new()),
+        },
+        Some(_) => {
+            let message = "x-amz-tagging-directive must be COPY or REPLACE";
+            Err(S3Error::INVALID_ARGUMENT.because(message))
+        }
+    }
 }

@@ -8,7 +8,8 @@ use crate::{
     call::Call,
     document::{Document, Record},
     error::{Result, S3Error},
-    metadata, response,
+    metadata,
+    response::{self, Outcome},
     target::{check_key, check_version},
     through::Through,
     write::Destination,
@@ -87,7 +88,7 @@ pub(crate) async fn objects(call: Call, body: ByteStream) -> Result<Response> {
                 });
             }
         }
-        Ok(xml.finish())
+        Ok(Outcome::new(xml.finish()))
     };
     response::eventually(deleting.boxed()).await
 }

@@ -13,11 +13,12 @@ use crate::{
     buckets::Bucket,
     call::{Call, Services},
     error::{Result, S3Error},
+    etag,
     metadata::{self, CONTENT_HEADERS},
     multipart::{layout::Layout, upload::part_number},
+    origin_checksums,
     payload::checksum::{self, Checksum},
     response,
-    xml::Xml,
 };
 
 /// The element of an `InvalidRange` error that has the object's size.
@@ -42,6 +43,7 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     loop {
         let (bucket, key) = (&call.bucket, &call.target.key);
         let object = find(&call.services, bucket, key, expected.clone(), &conditions).await?;
+        let object = origin_checksums::add(&call, object).await;
         let (mut response, range) = head(&call, &object, &conditions, range)?;
         if is_head || range.is_empty() {
             return Ok(response);
@@ -106,7 +108,8 @@ fn head(
     response
         .headers_mut()
         .insert(header::LAST_MODIFIED, http_date(modified));
-    match conditions.evaluate(&etag, modified) {
+    let compared = etag::compared(attributes, located.version, conditions);
+    match conditions.evaluate(&compared, modified) {
         Precondition::Met => {}
         Precondition::NotModified => {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -124,7 +127,8 @@ fn head(
             return Err(S3Error::INVALID_REQUEST.because(message));
         }
         (Some(number), None) => {
-            let layout = Layout::stored(attributes);
+            // Clients would compare a part with the MD5 of the whole.
+            let layout = Layout::stored(attributes).filter(|_| etag::to_md5(&etag).is_none());
             if let Some(layout) = &layout {
                 response
                     .headers_mut()
@@ -153,14 +157,12 @@ fn head(
         .insert(header::CONTENT_LENGTH, (range.end - range.start).into());
     response::set(&mut response, header::ACCEPT_RANGES, "bytes");
     response::set(&mut response, header::CONTENT_TYPE, "binary/octet-stream");
-    for (name, value) in metadata::stored_headers(attributes) {
+    for (name, value) in metadata::sent_headers(attributes) {
         response::set(&mut response, name, value);
     }
     // Clients compare the checksum with the bytes that they get.
     if range == (0..size)
-        && call
-            .header("x-amz-checksum-mode")
-            .is_some_and(|it| it.eq_ignore_ascii_case("enabled"))
+        && call.wants_checksum()
         && let Some(checksum) = Checksum::stored(attributes)
     {
         response::set(&mut response, checksum.algorithm.header(), &checksum.value);
@@ -187,12 +189,4 @@ fn override_headers(call: &Call, response: &mut Response) -> Result<()> {
         response.headers_mut().insert(name, value);
     }
     Ok(())
-}
-
-/// Answers GetObjectTagging. Objects have no tags, but tools ask for them before they copy one.
-pub(crate) async fn tagging(call: Call) -> Result<Response> {
-    call.find(0..0).await?.ok_or(S3Error::NO_SUCH_KEY)?;
-    let mut xml = Xml::new("Tagging");
-    xml.text("TagSet", "");
-    Ok(response::document(xml))
 }

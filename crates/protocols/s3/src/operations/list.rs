@@ -161,7 +161,7 @@ pub(crate) async fn objects(call: Call, operation: Operation) -> Result<Response
             xml.time("LastModified", metadata::modified(attributes, version))
                 .text("ETag", metadata::etag(attributes, version))
                 .text("Size", entry.size)
-                .text("StorageClass", "STANDARD");
+                .text("StorageClass", metadata::storage_class(attributes));
             if has_owner {
                 xml.owner("Owner");
             }

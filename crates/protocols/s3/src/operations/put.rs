@@ -9,7 +9,7 @@ use crate::{
     metadata::Metadata,
     payload::{
         Payload,
-        digest::{Content, Digests, MAX_UPLOAD_BYTES, MD5_BYTES},
+        digest::{Content, Digests, MAX_UPLOAD_BYTES},
     },
     response,
     through::Through,
@@ -41,14 +41,15 @@ pub(crate) fn upload(call: &Call, body: ByteStream) -> Result<Payload> {
     Ok(payload)
 }
 
-/// Returns the bytes of an upload, whose ETag is their MD5 if they are short, or if
+/// Returns the bytes of an upload, whose ETag is their MD5 if they are short, or if the bucket or
 /// the client insists on it: the Java SDK does, unless it sends another checksum.
 pub(crate) fn verified(call: &Call, payload: Payload) -> Content {
-    let is_java = call
-        .header("user-agent")
-        .is_some_and(|it| it.contains("aws-sdk-java/"));
-    let needs_md5 = is_java && payload.expected.checksum.is_none();
-    payload.verified(if needs_md5 { u64::MAX } else { MD5_BYTES })
+    let needs_md5 = call.is_from_java() && payload.expected.checksum.is_none();
+    payload.verified(if needs_md5 {
+        u64::MAX
+    } else {
+        call.bucket.md5_up_to()
+    })
 }
 
 /// Returns the response to PutObject or UploadPart.

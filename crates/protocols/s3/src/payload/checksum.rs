@@ -1,11 +1,15 @@
 //! The checksums that clients can store with an object.
 
+use std::hash::Hasher as _;
+
 use base64::{Engine, prelude::BASE64_STANDARD};
 use crc_fast::CrcAlgorithm;
 use http::HeaderMap;
 use infinicache_wire::Attributes;
+use md5::Md5;
 use sha1::Sha1;
-use sha2::{Digest, Sha256};
+use sha2::{Digest, Sha256, Sha512};
+use twox_hash::{XxHash3_64, XxHash3_128, XxHash64};
 
 use crate::error::{Result, S3Error};
 
@@ -13,6 +17,9 @@ const HEADER_PREFIX: &str = "x-amz-checksum-";
 
 /// The header that chooses the algorithm of a copy or a multipart upload.
 pub(crate) const ALGORITHM: &str = "x-amz-checksum-algorithm";
+
+/// The header with which a read asks for the checksum.
+pub(crate) const MODE: &str = "x-amz-checksum-mode";
 
 /// The header that says whether a checksum is [`COMPOSITE`] or [`FULL_OBJECT`].
 pub(crate) const TYPE: &str = "x-amz-checksum-type";
@@ -30,15 +37,25 @@ pub(crate) enum Algorithm {
     Crc64Nvme,
     Sha1,
     Sha256,
+    Sha512,
+    Md5,
+    XxHash64,
+    XxHash3,
+    XxHash128,
 }
 
 impl Algorithm {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Crc32,
         Self::Crc32c,
         Self::Crc64Nvme,
         Self::Sha1,
         Self::Sha256,
+        Self::Sha512,
+        Self::Md5,
+        Self::XxHash64,
+        Self::XxHash3,
+        Self::XxHash128,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -48,14 +65,22 @@ impl Algorithm {
             Self::Crc64Nvme => "CRC64NVME",
             Self::Sha1 => "SHA1",
             Self::Sha256 => "SHA256",
+            Self::Sha512 => "SHA512",
+            Self::Md5 => "MD5",
+            Self::XxHash64 => "XXHASH64",
+            Self::XxHash3 => "XXHASH3",
+            Self::XxHash128 => "XXHASH128",
         }
     }
 
     pub(crate) fn parse(name: &str) -> Result<Self> {
         let mut all = Self::ALL.into_iter();
-        let message = "The checksum algorithm must be CRC32, CRC32C, CRC64NVME, SHA1 or SHA256";
         let found = all.find(|it| it.name().eq_ignore_ascii_case(name.trim()));
-        found.ok_or(S3Error::INVALID_REQUEST.because(message))
+        found.ok_or_else(|| {
+            let names = Self::ALL.map(Self::name).join(", ");
+            S3Error::INVALID_REQUEST
+                .because(format!("The checksum algorithm must be one of {names}"))
+        })
     }
 
     /// Returns the algorithm of a header such as `x-amz-checksum-crc32`.
@@ -82,6 +107,11 @@ impl Algorithm {
             Self::Crc64Nvme => crc(CrcAlgorithm::Crc64Nvme, 8),
             Self::Sha1 => Hasher::Sha1(Sha1::new()),
             Self::Sha256 => Hasher::Sha256(Sha256::new()),
+            Self::Sha512 => Hasher::Sha512(Sha512::new()),
+            Self::Md5 => Hasher::Md5(Md5::new()),
+            Self::XxHash64 => Hasher::XxHash64(XxHash64::with_seed(0)),
+            Self::XxHash3 => Hasher::XxHash3(Box::default()),
+            Self::XxHash128 => Hasher::XxHash128(Box::default()),
         }
     }
 }
@@ -92,6 +122,11 @@ pub(crate) enum Hasher {
     Crc(Box<crc_fast::Digest>, usize),
     Sha1(Sha1),
     Sha256(Sha256),
+    Sha512(Sha512),
+    Md5(Md5),
+    XxHash64(XxHash64),
+    XxHash3(Box<XxHash3_64>),
+    XxHash128(Box<XxHash3_128>),
 }
 
 impl Hasher {
@@ -100,6 +135,11 @@ impl Hasher {
             Self::Crc(crc, _) => crc_fast::Digest::update(crc, bytes),
             Self::Sha1(hash) => hash.update(bytes),
             Self::Sha256(hash) => hash.update(bytes),
+            Self::Sha512(hash) => hash.update(bytes),
+            Self::Md5(hash) => hash.update(bytes),
+            Self::XxHash64(hash) => hash.write(bytes),
+            Self::XxHash3(hash) => hash.write(bytes),
+            Self::XxHash128(hash) => hash.write(bytes),
         }
     }
 
@@ -112,6 +152,11 @@ impl Hasher {
             }
             Self::Sha1(hash) => BASE64_STANDARD.encode(hash.finalize()),
             Self::Sha256(hash) => BASE64_STANDARD.encode(hash.finalize()),
+            Self::Sha512(hash) => BASE64_STANDARD.encode(hash.finalize()),
+            Self::Md5(hash) => BASE64_STANDARD.encode(hash.finalize()),
+            Self::XxHash64(hash) => BASE64_STANDARD.encode(hash.finish().to_be_bytes()),
+            Self::XxHash3(hash) => BASE64_STANDARD.encode(hash.finish().to_be_bytes()),
+            Self::XxHash128(hash) => BASE64_STANDARD.encode(hash.finish_128().to_be_bytes()),
         }
     }
 }

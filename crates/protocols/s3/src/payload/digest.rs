@@ -57,6 +57,8 @@ pub(crate) struct Digests {
 /// Bytes to store.
 pub(crate) struct Content {
     pub(crate) length: Option<u64>,
+    /// The algorithm of the checksum in `digests`.
+    pub(crate) algorithm: Option<Algorithm>,
     /// Fails at its end, or earlier, unless it has the length and the expected hashes.
     pub(crate) stream: ByteStream,
     pub(crate) digests: PendingDigests,
@@ -81,7 +83,10 @@ impl Content {
         md5_up_to: u64,
     ) -> Self {
         let digests = PendingDigests::default();
-        let has_md5 = expected.md5.is_some() || length.is_none_or(|it| it <= md5_up_to);
+        let algorithm = expected.checksum.as_ref().map(|it| it.0);
+        let has_md5 = expected.md5.is_some()
+            || algorithm == Some(Algorithm::Md5)
+            || length.is_none_or(|it| it <= md5_up_to);
         let digester = Box::new(Digester {
             received: 0,
             length,
@@ -105,6 +110,7 @@ impl Content {
         };
         Self {
             length,
+            algorithm,
             stream: stream::try_unfold((stream, digester), next).fuse().boxed(),
             digests,
         }

@@ -1,0 +1,72 @@
+//! The tags and attributes of an object, which only an S3 origin has.
+
+use http::Method;
+use infinicache_http::{ByteStream, Object, Response};
+use infinicache_origin::xml;
+use percent_encoding::utf8_percent_encode;
+
+use crate::{
+    call::Call,
+    error::{Result, S3Error},
+    response,
+    target::IN_QUERY,
+    through::{OriginKey, Through},
+    write::Destination,
+    xml::Xml,
+};
+
+/// The header with the tags of a new object.
+pub(crate) const TAGGING: &str = "x-amz-tagging";
+
+pub(crate) fn unsupported() -> S3Error {
+    S3Error::NOT_IMPLEMENTED.because("Tags require a bucket with an S3 origin")
+}
+
+/// Answers GetObjectTagging. Other objects have no tags, but tools ask for them before a copy.
+pub(crate) async fn get(call: Call) -> Result<Response> {
+    if let Some(key) = OriginKey::in_s3(&call.services, call.stored_key()) {
+        return Through::new(&call, key).about("tagging").send().await;
+    }
+    call.find(0..0).await?.ok_or(S3Error::NO_SUCH_KEY)?;
+    let mut xml = Xml::new("Tagging");
+    xml.text("TagSet", "");
+    Ok(response::document(xml))
+}
+
+/// Answers PutObjectTagging or DeleteObjectTagging.
+pub(crate) async fn set(call: Call, body: ByteStream) -> Result<Response> {
+    let Destination::Bucket(key) = Destination::of(&call)? else {
+        return Err(unsupported());
+    };
+    let (document, _memory) = call.services.document(call.payload(body)?).await?;
+    let request = Through::new(&call, key).about("tagging");
+    Ok(response::of_outcome(request.document(document).await?))
+}
+
+/// Answers GetObjectAttributes.
+pub(crate) async fn attributes(call: Call) -> Result<Response> {
+    let message = "GetObjectAttributes requires a bucket with an S3 origin: use HeadObject";
+    let key = OriginKey::in_s3(&call.services, call.stored_key());
+    let key = key.ok_or(S3Error::NOT_IMPLEMENTED.because(message))?;
+    Through::new(&call, key).about("attributes").send().await
+}
+
+/// Returns the tags that `object` has at its origin `key`, as the value of [`TAGGING`].
+pub(crate) async fn of_source(call: &Call, key: OriginKey, object: &Object) -> Result<String> {
+    let attributes = object.located().attributes.as_ref();
+    let count = attributes.and_then(|it| it.get("x-amz-tagging-count"));
+    let request = Through::new(call, key).replace(Method::GET, &[("tagging", "")]);
+    let document = match request.exchange().await {
+        // The origin has no tags, or shows them to nobody with the cache's rights.
+        Err(error) if count.is_none() && matches!(error.status().as_u16(), 400..=405 | 501) => {
+            return Ok(String::new());
+        }
+        response => response?.into_body(),
+    };
+    let pair = |tag| {
+        let text = |name| xml::text(tag, name).unwrap_or_default();
+        let encoded = |name| utf8_percent_encode(&text(name), IN_QUERY).to_string();
+        ["Key", "Value"].map(encoded).join("=")
+    };
+    Ok(Vec::from_iter(xml::elements(&document, "Tag").map(pair)).join("&"))
+}
