@@ -53,7 +53,7 @@ fn spellings(argument: &Arg) -> Vec<String> {
 fn usages(argument: &Arg) -> Vec<String> {
     let count = argument.get_num_args().expect("the command is built");
     let is_repeatable = matches!(argument.get_action(), ArgAction::Append | ArgAction::Count);
-    let delimiter = argument.get_value_delimiter();
+    let delimiter = argument.get_value_delimiter().map(char::escape_default);
     let mut usages = Vec::new();
     usages.extend((count.min_values() == 0).then(String::new));
     usages.extend(count.takes_values().then(|| " VALUE".to_owned()));

@@ -21,5 +21,7 @@ mod variables;
 // The compiler checks these: one module for each release.
 #[path = "0.1.0/client_api.rs"]
 mod client_api_0_1_0;
+#[path = "0.2.0/client_api.rs"]
+mod client_api_0_2_0;
 #[path = "ef2c92a/client_api.rs"]
 mod client_api_ef2c92a;

@@ -7,7 +7,7 @@ use std::{
 };
 
 /// Every release, oldest first. Each has a directory of this name.
-const VERSIONS: &[&str] = &["ef2c92a", "0.1.0"];
+const VERSIONS: &[&str] = &["ef2c92a", "0.1.0", "0.2.0"];
 
 /// The lists that a release does not have. `ef2c92a` had no operator, chart or backing store, and
 /// the syntax of its values is in the command lines of 0.1.0.

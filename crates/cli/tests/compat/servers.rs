@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use axum::http::StatusCode;
+use axum::{Router, http::StatusCode, routing::any};
 use futures_util::future::join_all;
 use infinicache_doorman::Lobby;
 use infinicache_operator::{
@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use crate::{
     harness::{self, Cache, MockServer, PROGRAM, poll, request},
+    processes::ports,
     release::{self, Items},
 };
 
@@ -43,9 +44,25 @@ impl Servers {
         let directory = TempDir::new().unwrap();
         let users = directory.path().join("users");
         fs::write(&users, USERS).unwrap();
-        let start = async |proxies: &str| {
+        let keys = directory.path().join("keys");
+        fs::write(&keys, "key secret-only-for-tests *:write\n").unwrap();
+        let [s3, mirror] = ports().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let upstream = start_upstream().await;
+        let gateway = [
+            format!(
+                "--bucket=files=file://{},public=true",
+                directory.path().display()
+            ),
+            format!("--s3-port={}", s3.port()),
+            format!("--s3-keys-file={}", keys.display()),
+            format!("--mirror=huggingface=http://{upstream}"),
+            format!("--mirror=oci=http://{upstream}"),
+            format!("--mirror-port={}", mirror.port()),
+        ];
+        let start = async |proxies: &str, flags: &[String]| {
             let cache = Cache::start(PROGRAM, |up| {
                 up.args(["--faults", "--proxies", proxies])
+                    .args(flags)
                     .env("INFINICACHE_STORE", directory.path().join(proxies))
                     .env("INFINICACHE_ACL_FILE", &users)
             })
@@ -58,7 +75,12 @@ impl Servers {
             let () = redis.ping().await.unwrap();
             cache
         };
-        let (single, replicated) = tokio::join!(start("1"), start("2"));
+        let (single, replicated) = tokio::join!(start("1", &gateway), start("2", &[]));
+        // Gives the metrics of the gateway, origins and mirrors their first samples.
+        let (status, _) = request(s3, "GET", "/files/users").await;
+        assert_eq!(status, StatusCode::OK);
+        let (status, _) = request(mirror, "GET", "/api/models/acme/model").await;
+        assert_eq!(status, StatusCode::FORBIDDEN);
         let (leader, follower) = leader_and_follower(&replicated).await;
         let node = address(&single.status("/").await["nodes"][0]["processes"][0]["address"]);
         Self {
@@ -67,9 +89,11 @@ impl Servers {
                 ("doorman", start_doorman().await),
                 ("follower", follower),
                 ("leader", leader),
+                ("mirror", mirror),
                 ("node", node),
                 ("operator", start_operator().await),
                 ("proxy", single.admin),
+                ("s3", s3),
             ]),
             caches: [single, replicated],
             _directory: directory,
@@ -117,6 +141,12 @@ async fn start_operator() -> SocketAddr {
     let registry = OperatorMetrics::default();
     registry.set_conditions("default", "cache", Some(&[condition]));
     harness::serve(metrics::routes(Arc::new(registry))).await
+}
+
+/// Serves a hub and a registry that deny everything, so that only an unknown route gets 404.
+async fn start_upstream() -> SocketAddr {
+    let routes = Router::new().route("/no-such-route", any(StatusCode::NOT_FOUND));
+    harness::serve(routes.fallback(StatusCode::FORBIDDEN)).await
 }
 
 /// Runs the doorman in this process.
@@ -168,7 +198,9 @@ async fn released_routes_respond() {
     let servers = Servers::start().await;
     // The check below would pass trivially for a server that accepts every path.
     for (server, address) in &servers.addresses {
-        let (status, _) = request(*address, "GET", "/no-such-route").await;
+        // Without a key, S3 denies access to all but public buckets.
+        let bucket = if *server == "s3" { "/files" } else { "" };
+        let (status, _) = request(*address, "GET", &format!("{bucket}/no-such-route")).await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{server}");
     }
     let mut routes = Vec::from_iter(release::released("routes.txt"));

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The value is `value(seed, size)`, and `expires` is the reply to `PEXPIRETIME`. Only the Rust
-//! client reports versions, so only keys of database 0 have one.
+//! client reports versions, so only keys of database 0 have one. The line of an object that was
+//! written through S3 ends with `attributes=JSON`.
 
 mod record;
 
@@ -78,6 +79,13 @@ async fn contents(cache: &Cache) -> Items {
             if database == 0 {
                 let metadata = within_deadline("stat", client.stat(&key)).await.unwrap();
                 line += &format!(" version={}", metadata.version);
+            }
+            let mut locate = redis::cmd("IC.LOCATE");
+            let locating = locate.arg(&key).arg("PEEK").query_async(&mut redis);
+            let located: String = locating.await.unwrap();
+            let located: serde_json::Value = serde_json::from_str(&located).unwrap();
+            if let Some(attributes) = located.get("attributes") {
+                line += &format!(" attributes={attributes}");
             }
             if bytes != value(seed, size) {
                 line += " corrupt";

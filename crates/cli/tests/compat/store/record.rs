@@ -1,13 +1,21 @@
 //! Makes the program of a release write the backing store that later versions must open.
 
-use std::{collections::BTreeMap, env, fs, path::Path};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+};
 
+use axum::{body::Body, extract::Request};
+use infinicache::http;
 use redis::{AsyncCommands, Cmd, cmd};
 use tempfile::TempDir;
 
 use super::{LIST, contents, copy_directory, subject, value};
 use crate::{
     harness::{self, Cache, poll, request},
+    processes::ports,
     release::Release,
 };
 
@@ -29,8 +37,11 @@ pub(super) async fn record(release: Release) {
     assert_eq!(version.trim(), format!("infinicache {}", release.version()));
 
     let store = TempDir::new().unwrap();
+    let [s3] = ports().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let start = async |checkpoint_every| start(&program, store.path(), checkpoint_every, s3).await;
     let mut writer = Writer {
-        cache: start(&program, store.path(), "1").await,
+        cache: start("1").await,
+        s3,
         keys: BTreeMap::new(),
         seed: 0,
     };
@@ -44,7 +55,7 @@ pub(super) async fn record(release: Release) {
     writer.cache.stop().await;
 
     // The second run writes no checkpoint, so its changes stay in the log.
-    writer.cache = start(&program, store.path(), "1000000").await;
+    writer.cache = start("1000000").await;
     writer.write_changes("log").await;
     writer.set(0, b"overwritten-after-checkpoint", 11).await;
     writer.delete(0, "deleted-after-checkpoint").await;
@@ -58,7 +69,7 @@ pub(super) async fn record(release: Release) {
 
     // The list is what the release itself reads from the store, provided that this matches what
     // was written.
-    let reader = start(&program, store.path(), "1000000").await;
+    let reader = start("1000000").await;
     let mut items = contents(&reader).await;
     let live = writer.keys.values().flatten().count();
     assert_eq!(items.len(), live, "{items:#?}");
@@ -74,10 +85,11 @@ pub(super) async fn record(release: Release) {
     release.write(LIST, &items);
 }
 
-async fn start(program: &str, store: &Path, checkpoint_every: &str) -> Cache {
+async fn start(program: &str, store: &Path, checkpoint_every: &str, s3: SocketAddr) -> Cache {
     Cache::start(program, |up| {
         up.args(["--checkpoint-every", checkpoint_every])
             .args(["--backup-after", "1ms", "--park-after", "1ms"])
+            .args(["--bucket", "bucket", "--s3-port", &s3.port().to_string()])
             .arg("--store")
             .arg(store)
     })
@@ -87,6 +99,7 @@ async fn start(program: &str, store: &Path, checkpoint_every: &str) -> Cache {
 /// Changes a cache, and tracks what it should contain.
 struct Writer {
     cache: Cache,
+    s3: SocketAddr,
     /// The seed and size of the value of each [`subject`], or `None` if the key was removed.
     keys: BTreeMap<String, Option<(u8, usize)>>,
     seed: u8,
@@ -144,6 +157,9 @@ impl Writer {
         ] {
             self.set(0, key(name).as_bytes(), 100).await;
         }
+        self.put_object(&key("object"), 100).await;
+        self.put_object(&key("large-object"), 100_000).await;
+        self.append(&key("appended")).await;
         self.set(5, key("flushed").as_bytes(), 100).await;
         for name in ["ttl", "ttl-changed", "ttl-removed"] {
             self.expire_at(&key(name), FAR_FUTURE).await;
@@ -174,6 +190,32 @@ impl Writer {
         let mut redis = self.cache.connect(database).await;
         let () = redis.set(key, value(seed, size)).await.unwrap();
         self.keys.insert(subject(database, key), Some((seed, size)));
+    }
+
+    /// Writes a value with attributes, which needs the log's extension record.
+    async fn put_object(&mut self, name: &str, size: usize) {
+        self.seed += 1;
+        let request = Request::put(format!("/bucket/{name}"))
+            .header("host", self.s3.to_string())
+            .header("content-type", "application/x-test")
+            .header("x-amz-meta-name", name)
+            .body(Body::from(value(self.seed, size)));
+        let stream = http::connect(self.s3).await.unwrap();
+        let response = http::exchange(stream, request.unwrap()).await.unwrap();
+        assert!(response.status().is_success(), "{}", response.status());
+        let subject = subject(0, format!("bucket/{name}").as_bytes());
+        self.keys.insert(subject, Some((self.seed, size)));
+    }
+
+    /// Writes a value in two pieces.
+    async fn append(&mut self, key: &str) {
+        let size = 300_000;
+        self.seed += 1;
+        for piece in value(self.seed, size).chunks(size - 1000) {
+            self.run(0, cmd("APPEND").arg(key).arg(piece)).await;
+        }
+        let subject = subject(0, key.as_bytes());
+        self.keys.insert(subject, Some((self.seed, size)));
     }
 
     async fn delete(&mut self, database: u8, key: &str) {
