@@ -404,7 +404,7 @@ impl Keyspace {
     /// Deletes `key`. Returns whether it existed.
     pub async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         let key = self.keys.encode(key);
-        self.tiers.fills.revoke(&key);
+        self.tiers.invalidate(&self.cache, &key);
         self.cache.delete(&key).await
     }
 

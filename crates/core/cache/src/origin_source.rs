@@ -1,30 +1,37 @@
 //! An origin as the cache uses it: in terms of records, whose validators name its versions.
 
+pub(crate) mod busy_keys;
+pub(crate) mod listing;
+mod outage;
+
 use std::{
     ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream::BoxStream};
 use infinicache_host::clock;
 use infinicache_origin::{
-    Access, Download, ListQuery, ObjectInfo, ObjectPage, Origin, OriginError, Priority,
-    ReadRequest, Revalidation,
+    Access, Download, ListingCache, ObjectInfo, Origin, OriginError, Priority, ReadRequest,
+    Revalidation,
 };
 use infinicache_pages::PageError;
+use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     Attributes,
     pages::{Intent, Record},
 };
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 use twox_hash::XxHash3_64;
 
+use self::busy_keys::{BusyKeys, Change};
 use crate::{keys::page_key::MAX_VALIDATOR_LEN, origin_attributes};
 
 /// The maximum number of keys that are looked up at one origin or wait for their turn.
@@ -70,15 +77,31 @@ pub(crate) struct Found {
     pub(crate) is_whole: bool,
 }
 
-/// The origin of one policy. Clones share their limits.
+/// The origin of one policy. Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct OriginSource {
+pub(crate) struct OriginSource(Arc<SourceState>);
+
+/// The settings and the state of an [`OriginSource`].
+#[derive(Debug)]
+struct SourceState {
     origin: Arc<Origin>,
     id: u64,
+    revalidate_after: Duration,
     stale_if_error: Duration,
+    /// How long a listing may be served while the origin is unavailable.
+    max_listing_age: Duration,
     pending: Arc<Semaphore>,
     /// The Unix time of the last logged failure, in seconds.
-    warned: Arc<AtomicU64>,
+    warned: AtomicU64,
+    /// When a read last waited in vain for the origin.
+    found_down: Mutex<Option<Instant>>,
+    listings: Mutex<ListingCache>,
+    busy_keys: Mutex<BusyKeys>,
+}
+
+/// Returns the error for a request that [`OriginSource::begin_lookup`] does not admit.
+pub(crate) fn too_many_requests() -> PageError {
+    PageError::Unavailable("too many requests to the origin are pending".into())
 }
 
 fn validator(info: &ObjectInfo) -> Option<String> {
@@ -108,18 +131,24 @@ pub(crate) fn implied_attributes(record: &Record) -> Attributes {
 }
 
 impl OriginSource {
-    pub(crate) fn new(origin: Arc<Origin>, stale_if_error: Option<Duration>) -> Self {
+    pub(crate) fn new(origin: Arc<Origin>, policy: &KeyPolicy, revalidate_after: Duration) -> Self {
         // A signature in the query may be renewed without changing the objects.
         let config = origin.config();
         let url = infinicache_origin::redact_url(&config.template);
         let endpoint = config.settings.endpoint.as_deref().unwrap_or_default();
-        Self {
+        let stale_if_error = policy.stale_if_error.unwrap_or_default();
+        Self(Arc::new(SourceState {
             id: XxHash3_64::oneshot(format!("{url} {endpoint}").as_bytes()),
             origin,
-            stale_if_error: stale_if_error.unwrap_or_default(),
+            revalidate_after,
+            stale_if_error,
+            max_listing_age: stale_if_error.saturating_add(policy.ttl.unwrap_or_default()),
             pending: Arc::new(Semaphore::new(MAX_PENDING)),
-            warned: Arc::default(),
-        }
+            warned: AtomicU64::new(0),
+            found_down: Mutex::default(),
+            listings: Mutex::default(),
+            busy_keys: Mutex::default(),
+        }))
     }
 
     #[cfg(test)]
@@ -130,27 +159,46 @@ impl OriginSource {
             infinicache_origin::Origins::default()
                 .open(&config)
                 .unwrap(),
-            None,
+            &KeyPolicy::default(),
+            Duration::MAX,
         )
     }
 
     pub(crate) fn origin(&self) -> &Arc<Origin> {
-        &self.origin
+        &self.0.origin
     }
 
     /// Returns a number that is the same in all processes that have the same origin.
     pub(crate) fn id(&self) -> u64 {
-        self.id
+        self.0.id
     }
 
     /// Returns how long an expired object may be served while the origin is unavailable.
     pub(crate) fn stale_if_error(&self) -> Duration {
-        self.stale_if_error
+        self.0.stale_if_error
+    }
+
+    /// Returns the age at which a read checks an object again. [`Duration::MAX`] means never.
+    pub(crate) fn revalidate_after(&self) -> Duration {
+        self.0.revalidate_after
+    }
+
+    /// Records that the object `name` has changed, or may have.
+    pub(crate) fn record_change(&self, name: &[u8], change: Change) {
+        self.0.busy_keys.lock().record(name, change, clock::now());
+    }
+
+    /// See [`BusyKeys::is_busy`].
+    pub(crate) fn is_busy(&self, name: &[u8], wants_all: bool) -> bool {
+        self.0
+            .busy_keys
+            .lock()
+            .is_busy(name, wants_all, clock::now())
     }
 
     /// Returns `None` if too many lookups are pending.
     pub(crate) fn begin_lookup(&self) -> Option<PendingLookup> {
-        self.pending.clone().try_acquire_owned().ok()
+        self.0.pending.clone().try_acquire_owned().ok()
     }
 
     /// Checks whether `known` is still the current version of the object `name`, or describes that
@@ -196,9 +244,9 @@ impl OriginSource {
         has_metadata: bool,
     ) -> Result<(bool, Option<ObjectInfo>), OriginError> {
         // A 304 has no metadata, and a store's object can get other metadata under the same ETag.
-        let (is_store, mut described) = (self.origin.is_store(), None);
+        let (is_store, mut described) = (self.0.origin.is_store(), None);
         if is_store || !has_metadata {
-            let info = self.origin.stat(name).await?;
+            let info = self.0.origin.stat(name).await?;
             let is_current = info.is_version(&known);
             if is_current || is_store {
                 return Ok((is_current, Some(info)));
@@ -206,7 +254,7 @@ impl OriginSource {
             // A web server may answer `HEAD` with other validators than `GET`.
             described = Some(info);
         }
-        Ok(match self.origin.revalidate(name, &known).await? {
+        Ok(match self.0.origin.revalidate(name, &known).await? {
             Revalidation::Unchanged => {
                 let content_type = |it: ObjectInfo| ObjectInfo {
                     content_type: it.content_type,
@@ -231,7 +279,7 @@ impl OriginSource {
                     (false, info) => info,
                 }
             }
-            (None, None) => Some(self.origin.stat(name).await?),
+            (None, None) => Some(self.0.origin.stat(name).await?),
             (None, Some(_)) => None,
         };
         let (info, body) = match described {
@@ -241,7 +289,7 @@ impl OriginSource {
                     range: 0..first_bytes.unwrap_or(u64::MAX),
                     ..ReadRequest::default()
                 };
-                match self.origin.read(name, request).await? {
+                match self.0.origin.read(name, request).await? {
                     Download::Range(info, _) if first_bytes.is_none() => (info, None),
                     Download::Range(info, body) | Download::Whole(info, body) => (info, Some(body)),
                 }
@@ -280,7 +328,7 @@ impl OriginSource {
         };
         let (source, name, size) = (self.clone(), name.to_vec(), record.size);
         let opening = async move {
-            let download = source.origin.read(&name, request).await;
+            let download = source.0.origin.read(&name, request).await;
             let failed = move |error| FetchError::Page(source.failed(error));
             match download.map_err(&failed)? {
                 Download::Whole(..) if needs_range => Err(FetchError::NoRanges),
@@ -295,34 +343,14 @@ impl OriginSource {
         opening.try_flatten_stream().boxed()
     }
 
-    /// See [`Origin::list`].
-    pub(crate) async fn list(
-        &self,
-        prefix: &[u8],
-    ) -> Result<Option<Vec<(String, u64)>>, PageError> {
-        self.origin
-            .list(prefix)
-            .await
-            .map_err(|error| self.failed(error))
-    }
-
-    /// See [`Origin::list_page`].
-    pub(crate) async fn list_page(
-        &self,
-        query: &ListQuery,
-    ) -> Result<Option<ObjectPage>, PageError> {
-        let page = self.origin.list_page(query).await;
-        page.map_err(|error| self.failed(error))
-    }
-
     /// Converts an error, and logs at most one per second.
     fn failed(&self, error: OriginError) -> PageError {
         if matches!(error, OriginError::NotFound | OriginError::Changed) {
             return PageError::Changed;
         }
         let second = clock::unix_seconds();
-        if self.warned.swap(second, Relaxed) != second {
-            warn!(event = "origin_failed", origin = %self.origin.config(), %error, "a request to an origin failed");
+        if self.0.warned.swap(second, Relaxed) != second {
+            warn!(event = "origin_failed", origin = %self.0.origin.config(), %error, "a request to an origin failed");
         }
         if error.is_transient() {
             PageError::Unavailable(error.to_string())

@@ -32,6 +32,9 @@ use crate::{
     tier_options::{LastPolicies, TierOptions},
 };
 
+/// The default `revalidate-after` in a bucket, whose clients download an object in many requests.
+const BUCKET_REVALIDATE_AFTER: Duration = Duration::from_secs(2);
+
 /// The policies and their origins, in matching order.
 type Table = Vec<(KeyPolicy, Option<OriginSource>)>;
 
@@ -40,6 +43,7 @@ type Table = Vec<(KeyPolicy, Option<OriginSource>)>;
 pub struct Policies {
     file: Option<PathBuf>,
     extra: Vec<ExtraPolicy>,
+    bucket_prefixes: Vec<String>,
     has_store: bool,
     /// The pool's erasure code.
     code: Option<Code>,
@@ -69,6 +73,7 @@ impl Policies {
         let policies = Self {
             file: options.policy_file.clone(),
             extra: ExtraPolicy::parse_all(&options.extra_policies)?,
+            bucket_prefixes: options.bucket_prefixes.clone(),
             has_store: options.has_store(),
             code: Some(code),
             unit_min: Some(options.unit_min),
@@ -198,7 +203,22 @@ impl Policies {
     fn new_origin(&self, policy: &KeyPolicy) -> anyhow::Result<Option<OriginSource>> {
         let origin = policy.origin_config().map(|it| self.origins.open(&it));
         let origin = origin.transpose().context("origin")?;
-        Ok(origin.map(|it| OriginSource::new(it, policy.stale_if_error)))
+        Ok(origin.map(|it| OriginSource::new(it, policy, self.revalidate_after(policy))))
+    }
+
+    /// Returns the policy's `revalidate-after`, or its default.
+    fn revalidate_after(&self, policy: &KeyPolicy) -> Duration {
+        let overlaps = |bucket: &String| {
+            policy.prefix.starts_with(bucket) || bucket.starts_with(&policy.prefix)
+        };
+        let serves_s3 =
+            policy.database.is_none_or(|it| it == 0) && self.bucket_prefixes.iter().any(overlaps);
+        let default = if serves_s3 {
+            BUCKET_REVALIDATE_AFTER
+        } else {
+            Duration::MAX
+        };
+        policy.revalidate_after.unwrap_or(default)
     }
 
     /// Replaces the table by the file's policies and the extra ones, and returns whether it changed.
@@ -366,6 +386,26 @@ mod tests {
             assert_eq!(loaded.ok().map(|it| it.all().len()), count);
         }
         fs::remove_file(file).unwrap();
+    }
+
+    #[test]
+    fn only_buckets_are_revalidated_by_default() {
+        let policies = Policies {
+            bucket_prefixes: vec!["lake/".into()],
+            ..Policies::default()
+        };
+        for (line, expected) in [
+            ("lake/*", BUCKET_REVALIDATE_AFTER),
+            ("lake/raw/*", BUCKET_REVALIDATE_AFTER),
+            ("*", BUCKET_REVALIDATE_AFTER),
+            ("lake/* revalidate-after=never", Duration::MAX),
+            ("lake/* db=1", Duration::MAX),
+            ("files/*", Duration::MAX),
+            ("files/* revalidate-after=0s", Duration::ZERO),
+        ] {
+            let policy = KeyPolicy::parse(&format!("{line} origin=http://h/{{key}}")).unwrap();
+            assert_eq!(policies.revalidate_after(&policy), expected, "{line}");
+        }
     }
 
     #[test]

@@ -84,6 +84,10 @@ pub struct TierOptions {
     #[arg(skip)]
     pub extra_policies: Vec<String>,
 
+    /// The prefixes of the keys that S3 clients read. Their origins are revalidated by default.
+    #[arg(skip)]
+    pub bucket_prefixes: Vec<String>,
+
     /// Options for all origins.
     #[command(flatten)]
     pub origins: OriginOptions,

@@ -60,14 +60,13 @@ use self::{
     origin_pages::{OriginPages, missing_bytes},
     page_lease::RemoteLeases,
     restore::Restores,
+    revalidation::Freshness,
 };
 use crate::{
     cache::Cache,
     metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+    origin_source::busy_keys::Change,
 };
-
-/// A lookup also fetches the first page if the read starts before this offset.
-const NEAR_START: i64 = 1 << 20;
 
 /// The number of keys that `resolve_all` resolves concurrently.
 const RESOLVE_BATCH: usize = 16;
@@ -92,7 +91,8 @@ impl Tiers {
     }
 
     /// Turns the catalog's result for `key` into one that a client may see: waits until the store's
-    /// log agrees with it, and fills a miss from the key's origin. The caller will read `offsets`.
+    /// log agrees with it, fills a miss from the key's origin, and revalidates an object of that
+    /// origin if that is due. The caller will read `offsets`.
     ///
     /// # Errors
     ///
@@ -108,13 +108,37 @@ impl Tiers {
             cache.metadata().until_logged(key).await?;
         }
         let found = found.filter(|it| fill::is_usable(cache, it));
-        if found.is_none()
-            && let Some((source, _)) = cache.metadata().policies.origin(key)
+        if found
+            .as_ref()
+            .is_some_and(|it| it.0.origin_record().is_none())
         {
-            let wants_start = (0..NEAR_START).contains(&offsets.0);
-            return Box::pin(self.fills.read_through(cache, &source, key, wants_start)).await;
+            return Ok(found);
         }
-        Ok(found)
+        let Some((source, _)) = cache.metadata().policies.origin(key) else {
+            return Ok(found);
+        };
+        let freshness = Freshness::of(&source);
+        if let Some(found) = found
+            && (revalidation::is_recent(&found, freshness)
+                || Box::pin(revalidation::confirm(cache, &source, &found, freshness)).await)
+        {
+            return Ok(Some(found));
+        }
+        Box::pin(
+            self.fills
+                .read_through(cache, &source, key, offsets, freshness),
+        )
+        .await
+    }
+
+    /// Forgets what is known about a key at its origin, apart from its value. The caller must
+    /// delete that next.
+    pub(crate) fn invalidate(&self, cache: &Cache, key: &[u8]) {
+        self.fills.revoke(key);
+        if let Some((source, name)) = cache.metadata().policies.origin(key) {
+            source.record_change(name, Change::Invalidated);
+            source.invalidate_listings(name);
+        }
     }
 
     /// Calls [`Self::resolve`] for each key, in concurrent batches, and updates `values` in place.

@@ -1,7 +1,10 @@
 //! Sends a request until the origin answers it, within the limits of that origin.
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -54,6 +57,8 @@ pub(crate) struct Client {
     pub(crate) timeout: Duration,
     /// When a request last gave up.
     gave_up: Mutex<Option<Instant>>,
+    /// True if the last request got no response, or one that is worth a retry.
+    pub(crate) is_failing: AtomicBool,
 }
 
 /// The failures of one operation since it last made progress.
@@ -111,6 +116,7 @@ impl Client {
             limiter: Limiter::new(concurrency, timeout),
             timeout,
             gave_up: Mutex::default(),
+            is_failing: AtomicBool::new(false),
         }
     }
 
@@ -138,6 +144,12 @@ impl Client {
                 .as_ref()
                 .map(|it| it.as_ref().map(|it| it.status()));
             self.metrics.record_request(result_label(status));
+            let is_failing = status.is_none_or(|it| {
+                it.map_or_else(OriginError::is_transient, |it| {
+                    it == 429 || is_temporary(it)
+                })
+            });
+            self.is_failing.store(is_failing, Relaxed);
             let error = match response {
                 None => {
                     // If other requests progress, only this connection may be dead.

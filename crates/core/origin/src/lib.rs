@@ -9,6 +9,7 @@
 //! - `config`, `options`, `template`, `hosts`: what an operator configures;
 //! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
 //! - `origins`, `origin`, `origin_listing`, `origin_write`: the operations;
+//! - `listing_cache`: answers listings from earlier ones;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
 //! - `client`, `limiter`: retries, timeouts and the concurrency limit;
@@ -38,6 +39,7 @@ pub mod http;
 mod limiter;
 mod list_document;
 mod listing;
+mod listing_cache;
 mod metrics;
 mod negotiate;
 mod object;
@@ -71,6 +73,7 @@ pub use crate::{
     hosts::HostPattern,
     http::Proxy,
     listing::{ListQuery, ListedObject, ListedUpload, ObjectPage, UploadPage},
+    listing_cache::{ListingCache, ListingTicket},
     metrics::OriginMetrics,
     object::{Access, ObjectInfo, Priority, ReadRequest, Revalidation},
     options::OriginOptions,

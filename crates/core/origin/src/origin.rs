@@ -1,6 +1,9 @@
 //! The operations on one origin.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use crate::{
     body::{Body, Transfer},
@@ -96,6 +99,11 @@ impl Origin {
     /// Returns the configuration from which this client was built.
     pub fn config(&self) -> &OriginConfig {
         &self.config
+    }
+
+    /// Returns whether the last attempt to read or list failed, timed out or was throttled.
+    pub fn is_failing(&self) -> bool {
+        self.client.is_failing.load(Relaxed)
     }
 
     /// Starts reading an object. A well-behaved origin gets one request, so there is no need to

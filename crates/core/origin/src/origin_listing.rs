@@ -28,17 +28,29 @@ impl Origin {
         !matches!(self.backend, Backend::Other)
     }
 
-    /// Returns the keys that start with `prefix` and their sizes, or `None` for a web server.
+    /// Returns the objects whose keys start with `prefix`, or `None` for a web server.
     ///
     /// # Errors
     ///
     /// Fails if the origin does, if it takes over 50 s, or if more than 100,000 objects match.
-    pub async fn list(&self, prefix: &[u8]) -> Result<Option<Listing>, OriginError> {
+    pub async fn list_objects(
+        &self,
+        prefix: &[u8],
+    ) -> Result<Option<Vec<ListedObject>>, OriginError> {
         if !self.has_listing() {
             return Ok(None);
         }
-        let objects = self.limited(self.all(prefix)).await?.into_iter();
-        Ok(Some(objects.map(|it| (it.key, it.size)).collect()))
+        self.limited(self.all(prefix)).await.map(Some)
+    }
+
+    /// Like [`Self::list_objects`], but returns only the keys and sizes.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::list_objects`].
+    pub async fn list(&self, prefix: &[u8]) -> Result<Option<Listing>, OriginError> {
+        let objects = self.list_objects(prefix).await?;
+        Ok(objects.map(|it| it.into_iter().map(|it| (it.key, it.size)).collect()))
     }
 
     /// Returns one page of the keys that can be read, or `None` for a web server. An empty

@@ -116,14 +116,6 @@ impl Object {
         };
         ValueReader::of_pages(value, &readers.pages, range)
     }
-
-    /// Returns whether both have the same bytes. An origin's object gets a new version each time it
-    /// is revalidated, but keeps its record.
-    fn is_same(&self, other: &Self) -> bool {
-        let (one, other) = (self.located(), other.located());
-        let has_origin = one.record.as_ref().is_some_and(|it| it.origin.is_some());
-        one.version == other.version || has_origin && one.record == other.record
-    }
 }
 
 struct Download {
@@ -209,7 +201,7 @@ impl Download {
         }
         let object = &self.object;
         let current = Object::find(&object.readers, &object.key, 0..0).await?;
-        let current = current.filter(|it| it.is_same(object));
+        let current = current.filter(|it| it.located().version == object.located().version);
         let current = current.ok_or(ReadFailure::Replaced)?;
         let (before, now) = (object.located(), current.located());
         let failure = if !is_lost {

@@ -75,6 +75,14 @@ impl S3Options {
         self.buckets().filter_map(BucketSpec::policy).collect()
     }
 
+    /// Returns the prefixes of the cache's keys that S3 clients can read.
+    pub fn key_prefixes(&self) -> Vec<String> {
+        if self.s3_create_buckets {
+            return vec![String::new()];
+        }
+        self.buckets().map(|it| format!("{}/", it.name)).collect()
+    }
+
     /// Validates the options and the key file, for a cache that has a password or users if
     /// `requires_login`.
     ///

@@ -56,7 +56,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             has_hot_cache: true,
             ..Swarm::directed((4, 2, 1), Size::Medium)
         },
-        Directed::Pieces | Directed::ChangingOrigin => small((5, 2, 1)),
+        Directed::Pieces | Directed::ChangingOrigin | Directed::BusyOrigin => small((5, 2, 1)),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -141,6 +141,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::ParkedExpiry => store::parked_expiry(world).await,
         Directed::Pieces => internal_objects::pieces(world).await,
         Directed::ChangingOrigin => origins::changing(world).await,
+        Directed::BusyOrigin => origins::busy(world).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,
     }

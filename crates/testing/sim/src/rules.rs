@@ -123,6 +123,16 @@ pub const RULES: &[Rule] = &[
         "log compaction never deletes the batch with which a leader opened the log",
     ),
     rule(
+        "fills_are_ordered",
+        Directed::BusyOrigin,
+        "a fill asks the origin only after the key's previous fill has ended",
+    ),
+    rule(
+        "fills_persist",
+        Directed::BusyOrigin,
+        "a read whose fill was revoked gets the result of its next one, even if that is revoked too",
+    ),
+    rule(
         "first_view_committed",
         Directed::UnheardView,
         "a new leader commits its own view before it frees chunks or serves requests",
@@ -276,6 +286,11 @@ pub const RULES: &[Rule] = &[
         "readmitted_after_removal",
         Directed::BackTooSoon,
         "a removed member is reconciled and readmitted only after its removal is committed",
+    ),
+    rule(
+        "reads_are_revalidated",
+        Directed::BusyOrigin,
+        "a read gets only a version that the origin had at most revalidate-after earlier",
     ),
     rule(
         "reads_wait_for_the_log",

@@ -225,6 +225,8 @@ pub enum Directed {
     Flush,
     /// An origin's objects change while they are read through both proxies.
     ChangingOrigin,
+    /// An origin's object is replaced continuously, with and without invalidations.
+    BusyOrigin,
     /// A parked value is deleted while the store is full, and everything is killed.
     FullStore,
 }
@@ -279,6 +281,7 @@ impl Directed {
         Self::Pieces,
         Self::Flush,
         Self::ChangingOrigin,
+        Self::BusyOrigin,
         Self::FullStore,
     ];
 
@@ -294,6 +297,7 @@ impl Directed {
             | Self::InMinority
             | Self::Unanswered
             | Self::ChangingOrigin
+            | Self::BusyOrigin
             | Self::WithoutWitness
             | Self::HotReads
             | Self::Uncommitted => 2,
@@ -320,6 +324,7 @@ impl Directed {
             | Self::InMinority
             | Self::Unanswered
             | Self::ChangingOrigin
+            | Self::BusyOrigin
             | Self::HotReads
             | Self::Pieces
             | Self::Flush

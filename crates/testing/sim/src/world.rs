@@ -117,8 +117,11 @@ impl World {
             bucket: swarm
                 .store
                 .map(|it| SimulatedBucket::new(it.faults, log.clone())),
-            origin: (scenario.directed == Some(Directed::ChangingOrigin))
-                .then(|| Arc::new(SimulatedOrigin::new())),
+            origin: match scenario.directed {
+                Some(Directed::ChangingOrigin) => Some(Arc::new(SimulatedOrigin::unreliable())),
+                Some(Directed::BusyOrigin) => Some(Arc::new(SimulatedOrigin::reliable())),
+                _ => None,
+            },
             swarm,
             replicas: scenario.replicas,
             has_attributes: scenario.has_attributes,

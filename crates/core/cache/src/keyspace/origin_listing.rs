@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_origin::ListQuery;
+use infinicache_origin::{ListQuery, ListedObject};
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes, Version,
@@ -15,7 +15,7 @@ use infinicache_wire::{
 };
 
 use super::Keyspace;
-use crate::{origin_attributes, tiers::revalidation};
+use crate::{origin_attributes, origin_source::listing::Listed, tiers::revalidation};
 
 impl Keyspace {
     /// Lists the objects whose keys start with `prefix` at its origin. Returns the rest of each key
@@ -29,7 +29,7 @@ impl Keyspace {
         let origin = self.cache.metadata().policies.origin(&stored);
         let no_origin = || Error::Refused("no policy gives this prefix an origin".into());
         let (source, name) = origin.ok_or_else(no_origin)?;
-        let rest = |(key, size): (String, u64)| Some((key.get(name.len()..)?.to_owned(), size));
+        let rest = |it: ListedObject| Some((it.key.get(name.len()..)?.to_owned(), it.size));
         let objects = source.list(name).await?;
         Ok(objects.map(|it| it.into_iter().filter_map(rest).collect()))
     }
@@ -47,9 +47,8 @@ impl Keyspace {
         let Some(query) = query(request, name) else {
             return Ok(Some(ListPage::default()));
         };
-        let Some(found) = source.list_page(&query).await? else {
-            return Ok(None);
-        };
+        let listed = source.list_page(&query).await?;
+        let (Listed::Current(found) | Listed::Stale(found)) = &listed;
         let key = |it: &str| Bytes::from([prefix, &it.as_bytes()[name.len()..]].concat());
         let mut page = ListPage {
             entries: Vec::new(),
@@ -64,11 +63,17 @@ impl Keyspace {
                 attributes: origin_attributes::of_listed(object).non_empty(),
             };
             if self.has_origin(&entry.key) {
-                self.compare_record(&mut entry).await;
+                match listed {
+                    Listed::Current(_) => self.compare_record(&mut entry).await,
+                    Listed::Stale(_) => self.prefer_record(&mut entry),
+                }
                 page.entries.push(entry);
             }
         }
-        self.expire_unlisted(request, &page).await;
+        match listed {
+            Listed::Current(_) => self.expire_unlisted(request, &page).await,
+            Listed::Stale(_) => _ = self.cache.metrics().origins.stale_reads.inc(),
+        }
         Ok(Some(page))
     }
 
@@ -90,6 +95,20 @@ impl Keyspace {
             entry.version = record.record.id;
         } else {
             revalidation::expire(&self.cache, &key, record.record.id).await;
+        }
+    }
+
+    /// Makes an entry of a stale listing describe the cached version, which a read would get.
+    fn prefer_record(&self, entry: &mut ListEntry) {
+        let key = self.keys.encode(&entry.key);
+        let Some(record) = self.cache.metadata().origin_records.current(&key) else {
+            return;
+        };
+        let state = record.state();
+        if state.is_confirmed {
+            entry.size = record.record.size;
+            entry.version = record.record.id;
+            entry.attributes = state.attributes.as_ref().and_then(Attributes::summary);
         }
     }
 

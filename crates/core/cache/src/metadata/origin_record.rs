@@ -7,17 +7,22 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
 use bytes::Bytes;
+use infinicache_host::clock;
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes,
     pages::{MAX_OBJECT_BYTES, Record},
 };
 use parking_lot::{Mutex, MutexGuard};
+use tokio_util::sync::CancellationToken;
 
 use crate::keys::page_key::{self, UNKNOWN_SIZE};
 
@@ -52,6 +57,8 @@ pub(crate) struct RecordState {
     pub(crate) is_sequential: bool,
     /// The next page of the sequential download that is running.
     pub(crate) pass: Option<u64>,
+    /// True if readers must wait for that download, because the version will not last.
+    pub(crate) is_pass_exclusive: bool,
     /// The error that ended the last such download, and its time.
     pub(crate) pass_error: Option<(PageError, Instant)>,
     /// The hashes of the blocks that were downloaded so far, if the origin cannot confirm the
@@ -63,8 +70,36 @@ pub(crate) struct RecordState {
     pub(crate) is_confirmed: bool,
     /// The attributes that each new head gets. `None` if no head of it was recovered.
     pub(crate) attributes: Option<Attributes>,
-    /// True while the origin fails to revalidate it.
-    pub(crate) is_origin_failing: bool,
+    /// When the last request began whose response showed that the origin has this version.
+    pub(crate) confirmed_at: Option<Instant>,
+    /// The last check that a read has started.
+    pub(crate) check: Option<Arc<Check>>,
+}
+
+impl RecordState {
+    /// Returns whether missing pages come from a download that starts at the first byte.
+    pub(crate) fn is_in_one_pass(&self) -> bool {
+        self.is_sequential || self.is_pass_exclusive
+    }
+}
+
+/// A request that asks the origin whether a version is current. Concurrent reads share it.
+#[derive(Debug)]
+pub(crate) struct Check {
+    pub(crate) began: Instant,
+    pub(crate) ended: CancellationToken,
+    /// Not set if the origin failed.
+    pub(crate) is_current: OnceLock<bool>,
+}
+
+impl Check {
+    pub(crate) fn new() -> Self {
+        Self {
+            began: clock::now(),
+            ended: CancellationToken::new(),
+            is_current: OnceLock::new(),
+        }
+    }
 }
 
 /// The current lease on a page.
@@ -126,6 +161,12 @@ impl OriginRecord {
     /// Records that the origin has another version. Returns `false` if that was known.
     pub(crate) fn mark_changed(&self) -> bool {
         !self.has_changed.swap(true, Relaxed)
+    }
+
+    /// Records that the origin had this version at `at` or later.
+    pub(crate) fn confirm(&self, at: Instant) {
+        let mut state = self.state();
+        state.confirmed_at = state.confirmed_at.max(Some(at));
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, RecordState> {

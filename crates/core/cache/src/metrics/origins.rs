@@ -44,8 +44,8 @@ impl OriginMetrics {
             bytes: "read_through" in Bytes, "Bytes that those reads requested, by whether they were cached";
             fetched_bytes: "read_through_fetched" in Bytes, "Bytes that all proxies and fronts received from origins";
             errors: "read_through_errors", "Fetches from origins that failed after all retries";
-            revalidations: "read_through_revalidations", "Expired objects that their origin confirmed to be unchanged";
-            stale_reads: "read_through_stale", "Lookups that returned an expired object because its origin was unavailable";
+            revalidations: "read_through_revalidations", "Cached objects that their origin confirmed to be unchanged";
+            stale_reads: "read_through_stale", "Lookups and listings that were answered without revalidation because the origin was unavailable";
         }
     }
 

@@ -195,7 +195,7 @@ impl Pass {
                 skip(blocks, record.page(index), record.block_bytes()).await?;
                 continue;
             };
-            if self.record.state().is_sequential {
+            if self.record.state().is_in_one_pass() {
                 filling.reserve().await?;
             } else if let Some(reserved) = clock::within(MEMORY_WAIT, filling.reserve()).await {
                 reserved?;
@@ -274,6 +274,8 @@ impl Pass {
 
 impl Drop for Pass {
     fn drop(&mut self) {
-        self.record.state().pass = None;
+        let mut state = self.record.state();
+        state.pass = None;
+        state.is_pass_exclusive = false;
     }
 }

@@ -4,28 +4,42 @@
 //! A fill commits only while it holds the key's fill token, which a delete revokes (the leases of
 //! Nishtala et al., "Scaling Memcache at Facebook", 2013). A version that was looked up before a
 //! delete is therefore never cached after it.
+//!
+//! A revoked fill normally ends, and its readers start another one. That one is *persistent*: if it
+//! is revoked too, its readers still get its result, which is not cached. They began before the
+//! delete, so that is linearizable, provided that the next fill cannot see an older version. The
+//! fills of a key therefore run one at a time.
 
 use std::{
     collections::BTreeMap,
+    pin::pin,
     slice,
-    sync::{Arc, OnceLock},
-    time::Duration,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_host::{clock, task};
+use infinicache_host::{clock, fail_point, task};
 use infinicache_pages::{PageError, Pages};
+use infinicache_wire::pages::Offsets;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug_span};
 
-use super::{heads, lookup::Lookup};
+use super::{
+    heads,
+    lookup::Lookup,
+    revalidation::{self, Freshness},
+};
 use crate::{
     cache::Cache,
-    metadata::{catalog::ObjectRef, origin_record::OriginRecord},
-    origin_source::{OriginSource, PendingLookup},
+    metadata::catalog::ObjectRef,
+    origin_source::{self, OriginSource, PendingLookup},
 };
 
 /// The maximum number of misses that are cached.
@@ -33,9 +47,6 @@ const MAX_MISSES: usize = 10_000;
 
 /// How long a miss at the origin is cached.
 const NEGATIVE_TTL: Duration = Duration::from_secs(3);
-
-/// How long a read waits for a revalidation if its policy allows a stale value instead.
-const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// The maximum number of fills that a client waits for, since each one can be revoked.
 const ATTEMPTS: usize = 8;
@@ -46,15 +57,29 @@ pub(crate) struct Fills {
     tokens: Mutex<BTreeMap<Bytes, Arc<FillToken>>>,
 }
 
-#[derive(Default)]
 struct FillToken {
+    created: Instant,
     /// Canceled when the token is revoked.
     revoked: CancellationToken,
     ended: CancellationToken,
     /// True if the command that started the fill holds the key's lock.
     is_held: bool,
-    /// The key's value, or `None` if the origin does not have it. Not set if the fill was revoked.
+    /// True while it waits for the key's previous fill. A delete need not revoke it then.
+    is_queued: AtomicBool,
+    /// True if its lookup continues after a revocation.
+    is_persistent: AtomicBool,
+    /// The key's value, or `None` if the origin does not have it. Not set if the lookup was ended.
     result: OnceLock<Result<Option<ObjectRef>, PageError>>,
+}
+
+/// A read of a key that has no head.
+#[derive(Clone, Copy)]
+struct Miss<'a> {
+    cache: &'a Cache,
+    source: &'a OriginSource,
+    key: &'a [u8],
+    offsets: Offsets,
+    freshness: Freshness,
 }
 
 /// Returns whether `found` may be served, as opposed to being the head of a version that is gone
@@ -80,48 +105,63 @@ impl Fills {
         }
     }
 
-    /// Fills a key after a miss, and returns its value. With `wants_start`, the lookup also fetches
-    /// the first page. The origin client's timeouts bound the wait.
+    /// Fills a key after a miss, and returns its value, of which the caller will read `offsets`.
+    /// The origin client's timeouts bound the wait.
     pub(super) async fn read_through(
         self: &Arc<Self>,
         cache: &Cache,
         source: &OriginSource,
         key: &[u8],
-        wants_start: bool,
+        offsets: Offsets,
+        freshness: Freshness,
     ) -> Result<Option<ObjectRef>, Error> {
         // An event loop polls this future once, in case the result is ready. Yield first, or the
         // fill would be spawned on that event loop.
         tokio::task::yield_now().await;
-        for _ in 0..ATTEMPTS {
-            let token = self.join(cache, source, key, wants_start)?;
+        let miss = Miss {
+            cache,
+            source,
+            key,
+            offsets,
+            freshness,
+        };
+        for attempt in 0..ATTEMPTS {
+            let token = self.join(miss)?;
             // A fill that uses a command's locks must end with that command.
             let _own = cache
                 .held_locks()
                 .contains(key)
                 .then(|| token.revoked.drop_guard_ref());
-            if let Some(stale) = stale(cache, source, key) {
-                let is_failing = stale.state().is_origin_failing;
-                let wait = if is_failing {
-                    Duration::ZERO
-                } else {
-                    STALE_AFTER
-                };
-                let is_late = clock::within(wait, token.ended.cancelled()).await.is_none();
-                let has_failed = matches!(token.result.get(), Some(Err(PageError::Unavailable(_))));
-                if (is_late || has_failed) && !token.revoked.is_cancelled() {
-                    stale.state().is_origin_failing = true;
-                    cache.metrics().origins.stale_reads.inc();
-                    return Ok(Some(heads::detached(cache, &stale)));
-                }
+            if attempt > 0 && !token.is_held && !fail_point("fills_persist") {
+                token.is_persistent.store(true, SeqCst);
+            }
+            let fall_back = || miss.fall_back().filter(|_| !token.revoked.is_cancelled());
+            if !source.stale_if_error().is_zero()
+                && source
+                    .unless_down(token.created, token.ended.cancelled())
+                    .await
+                    .is_none()
+                && let Some(stale) = fall_back()
+            {
+                cache.metrics().origins.stale_reads.inc();
+                return Ok(stale);
             }
             token.ended.cancelled().await;
             match token.result.get() {
-                None | Some(Err(PageError::Changed)) => {
-                    if let Some(found) = usable(cache, key) {
+                Some(Ok(found)) if freshness.accepts(token.created) => return Ok(found.clone()),
+                None | Some(Ok(_) | Err(PageError::Changed)) => {
+                    if let Some(found) = usable(cache, key)
+                        && revalidation::confirm(cache, source, &found, freshness).await
+                    {
                         return Ok(Some(found));
                     }
                 }
-                Some(result) => return Ok(result.clone()?),
+                Some(Err(PageError::Unavailable(_))) if let Some(stale) = fall_back() => {
+                    source.record_outage();
+                    cache.metrics().origins.stale_reads.inc();
+                    return Ok(stale);
+                }
+                Some(Err(error)) => return Err(error.clone().into()),
             }
         }
         Err(Error::Unreachable(
@@ -130,9 +170,11 @@ impl Fills {
     }
 
     /// Revokes a key's token. The caller must take the key's lock next: once it has the lock, the
-    /// fill has either committed or never will.
-    pub(crate) fn revoke(&self, key: &[u8]) {
-        if let Some(token) = self.tokens().get(key) {
+    /// fill has committed, or never will, or has not asked the origin before this call.
+    pub(super) fn revoke(&self, key: &[u8]) {
+        if let Some(token) = self.tokens().get(key)
+            && !token.is_queued.load(SeqCst)
+        {
             token.revoked.cancel();
         }
     }
@@ -163,41 +205,52 @@ impl Fills {
         }
     }
 
-    fn join(
-        self: &Arc<Self>,
-        cache: &Cache,
-        source: &OriginSource,
-        key: &[u8],
-        wants_start: bool,
-    ) -> Result<Arc<FillToken>, Error> {
-        let (mut tokens, is_held) = (self.tokens(), cache.held_locks().contains(key));
-        match tokens.get(key).filter(|it| !it.revoked.is_cancelled()) {
-            // Another command's fill would wait for the lock that this command holds.
-            Some(token) if is_held && !token.is_held && !token.ended.is_cancelled() => {
-                token.revoked.cancel();
+    fn join(self: &Arc<Self>, miss: Miss<'_>) -> Result<Arc<FillToken>, Error> {
+        let Miss { cache, key, .. } = miss;
+        let is_held = cache.held_locks().contains(key);
+        let mut tokens = self.tokens();
+        if let Some(token) = tokens.get(key).filter(|it| !it.revoked.is_cancelled()) {
+            let is_unusable = if token.ended.is_cancelled() {
+                !miss.freshness.accepts(token.created)
+            } else {
+                // Another command's fill would wait for the lock that this command holds.
+                is_held && !token.is_held
+            };
+            if !is_unusable {
+                return Ok(token.clone());
             }
-            Some(token) => return Ok(token.clone()),
-            None => {}
+            token.revoked.cancel();
         }
-        let pending = source.begin_lookup().ok_or_else(|| {
-            Error::Unreachable("too many requests to the origin are pending".into())
-        })?;
-        let (key, token) = (
-            Bytes::copy_from_slice(key),
-            Arc::new(FillToken {
-                is_held,
-                ..FillToken::default()
-            }),
-        );
+        let pending = miss.source.begin_lookup();
+        let pending = pending.ok_or_else(origin_source::too_many_requests)?;
+        let previous = tokens.get(key).filter(|it| !it.ended.is_cancelled());
+        let previous = previous
+            .filter(|_| !fail_point("fills_are_ordered"))
+            .cloned();
+        let token = Arc::new(FillToken {
+            created: clock::now(),
+            revoked: CancellationToken::new(),
+            ended: CancellationToken::new(),
+            is_held,
+            is_queued: AtomicBool::new(previous.is_some()),
+            is_persistent: AtomicBool::new(false),
+            result: OnceLock::new(),
+        });
+        let key = Bytes::copy_from_slice(key);
         tokens.insert(key.clone(), token.clone());
         let cache = if is_held {
             cache.clone()
         } else {
             cache.without_locks()
         };
-        let run = self
-            .clone()
-            .run(cache, key, token.clone(), wants_start, pending);
+        let (fills, own, offsets) = (self.clone(), token.clone(), miss.offsets);
+        let run = async move {
+            if let Some(previous) = previous {
+                previous.ended.cancelled().await;
+                own.is_queued.store(false, SeqCst);
+            }
+            fills.run(cache, key, own, offsets, pending).await;
+        };
         task::spawn(run.instrument(debug_span!("fill")));
         Ok(token)
     }
@@ -207,10 +260,10 @@ impl Fills {
         cache: Cache,
         key: Bytes,
         token: Arc<FillToken>,
-        wants_start: bool,
+        offsets: Offsets,
         pending: PendingLookup,
     ) {
-        let result = self.fill(cache, &key, &token, wants_start).await;
+        let result = self.fill(cache, &key, &token, offsets).await;
         drop(pending);
         if let Some(result) = result
             && matches!(token.result.get_or_init(|| result), Ok(None))
@@ -226,13 +279,13 @@ impl Fills {
         token.ended.cancel();
     }
 
-    /// Returns `None` if the token is revoked before the fill has committed, or is not needed.
+    /// Returns `None` if the token is revoked and not persistent, or is not needed.
     async fn fill(
         &self,
         cache: Cache,
         key: &Bytes,
         token: &FillToken,
-        wants_start: bool,
+        offsets: Offsets,
     ) -> Option<Result<Option<ObjectRef>, PageError>> {
         // A previous fill may have finished between the miss and the creation of this token.
         // Its head is not the result: a delete may have begun in between, and end before a reader
@@ -244,18 +297,25 @@ impl Fills {
             cache: &cache,
             pages: &self.pages,
             key,
-            wants_start,
+            offsets,
         };
-        let record = match token.revoked.run_until_cancelled(lookup.run()).await? {
+        let is_persistent = || token.is_persistent.load(SeqCst);
+        let mut lookup = pin!(lookup.run());
+        let found = match token.revoked.run_until_cancelled(&mut lookup).await {
+            Some(found) => found,
+            None if is_persistent() => lookup.await,
+            None => return None,
+        };
+        let record = match found {
             Ok(Some(record)) => record,
             Ok(None) => return Some(Ok(None)),
             Err(error) => return Some(Err(error)),
         };
         let locking = cache.lock(slice::from_ref(key));
-        let held = token.revoked.run_until_cancelled(locking).await?;
-        if token.revoked.is_cancelled() {
-            return None;
-        }
+        let held = token.revoked.run_until_cancelled(locking).await;
+        let Some(held) = held.filter(|_| !token.revoked.is_cancelled()) else {
+            return is_persistent().then(|| Ok(Some(heads::detached(&cache, &record))));
+        };
         // While older values of the key cannot be deleted, the object is served without a head.
         let head = match held.deletes().until_cleared(key).await {
             Ok(()) => heads::insert(&held, &record),
@@ -269,26 +329,33 @@ impl Fills {
     }
 }
 
-/// Returns the expired version of a key, if its policy allows it while the origin is unavailable.
-fn stale(cache: &Cache, source: &OriginSource, key: &[u8]) -> Option<Arc<OriginRecord>> {
-    let (metadata, allowed) = (cache.metadata(), source.stale_if_error());
-    let record = metadata
-        .origin_records
-        .current(key)
-        .filter(|_| !allowed.is_zero())?;
-    let (expires_at, is_confirmed) = {
-        let state = record.state();
-        (state.expires_at.unwrap_or(u64::MAX), state.is_confirmed)
-    };
-    let expired_for = Duration::from_millis(metadata.now_ms().saturating_sub(expires_at));
-    let is_allowed = is_confirmed && expired_for < allowed && record.may_be_current_at(source.id());
-    (is_allowed && metadata.has_pages(&record)).then_some(record)
+impl Miss<'_> {
+    /// Returns the result that the policy allows while the origin is unavailable, if it has one:
+    /// the expired version, or a miss if a listing lacked the key.
+    fn fall_back(self) -> Option<Option<ObjectRef>> {
+        let (metadata, allowed) = (self.cache.metadata(), self.source.stale_if_error());
+        if allowed.is_zero() {
+            return None;
+        }
+        let Some(record) = metadata.origin_records.current(self.key) else {
+            // An origin that is only slow may have got the object since.
+            let (source, name) = metadata.policies.origin(self.key)?;
+            return (source.origin().is_failing() && source.was_absent(name)).then_some(None);
+        };
+        let (expires_at, is_confirmed) = {
+            let state = record.state();
+            (state.expires_at.unwrap_or(u64::MAX), state.is_confirmed)
+        };
+        let expired_for = Duration::from_millis(metadata.now_ms().saturating_sub(expires_at));
+        let is_allowed =
+            is_confirmed && expired_for < allowed && record.may_be_current_at(self.source.id());
+        (is_allowed && metadata.has_pages(&record))
+            .then(|| Some(heads::detached(self.cache, &record)))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use futures_util::poll;
     use infinicache_engine::Pool;
 
@@ -300,7 +367,9 @@ mod tests {
         let one = OneNode::new().await;
         let fills = Arc::new(Fills::new(Pages::new(one.cache.budget().clone())));
         let source = OriginSource::of_directory(&std::env::temp_dir());
-        let mut reading = pin!(fills.read_through(&one.cache, &source, b"key", true));
+        let freshness = Freshness::of(&source);
+        let reading = fills.read_through(&one.cache, &source, b"key", Offsets::ALL, freshness);
+        let mut reading = pin!(reading);
         assert!(poll!(&mut reading).is_pending());
         assert_eq!(fills.tokens().len(), 0);
         assert!(poll!(&mut reading).is_pending());

@@ -16,6 +16,7 @@ use crate::{
         catalog::{Catalog, Object, ObjectRef, expiration::Expiration, object::Content},
         origin_record::OriginRecord,
     },
+    origin_source::busy_keys::Change,
 };
 
 /// The idle time after which a key without pages is dropped from the catalog.
@@ -81,6 +82,9 @@ pub(super) fn store(cache: &Cache, record: &Arc<OriginRecord>) {
 pub(super) fn remove_changed(cache: &Cache, record: &Arc<OriginRecord>) {
     if !record.mark_changed() {
         return;
+    }
+    if let Some((source, name)) = cache.metadata().policies.origin(&record.key) {
+        source.record_change(name, Change::BrokeRead);
     }
     let records = &cache.metadata().origin_records;
     records.retire_if(&record.key, |it| Arc::ptr_eq(it, record));

@@ -5,9 +5,10 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use infinicache_host::clock;
 use infinicache_origin::ObjectInfo;
 use infinicache_pages::{PageError, Pages};
-use infinicache_wire::pages::{MAX_OBJECT_BYTES, Record};
+use infinicache_wire::pages::{MAX_OBJECT_BYTES, Offsets, Record};
 
 use super::download::{self, Pass};
 use crate::{
@@ -17,13 +18,16 @@ use crate::{
     origin_source::{Answer, Found, OriginSource},
 };
 
+/// A lookup also fetches the first page if the read starts before this offset.
+const NEAR_START: i64 = 1 << 20;
+
 /// A lookup of one key.
 pub(super) struct Lookup<'a> {
     pub(super) cache: &'a Cache,
     pub(super) pages: &'a Pages,
     pub(super) key: &'a Bytes,
-    /// True if the caller will read the start of the object.
-    pub(super) wants_start: bool,
+    /// The bytes that the caller will read.
+    pub(super) offsets: Offsets,
 }
 
 impl Lookup<'_> {
@@ -33,6 +37,8 @@ impl Lookup<'_> {
         let Some((source, name)) = metadata.policies.origin(self.key) else {
             return Ok(None);
         };
+        let began = clock::now();
+        let is_busy = source.is_busy(name, matches!(self.offsets, Offsets(0, -1 | i64::MAX)));
         let cached = metadata.origin_records.current(self.key);
         let cached = cached.filter(|it| it.may_be_current_at(source.id()));
         // A confirmation is of no use if missing pages cannot be fetched afterwards.
@@ -41,14 +47,16 @@ impl Lookup<'_> {
                 let mut pages = 0..it.record.pages();
                 pages.all(|index| metadata.catalog.peek(&it.page_key(index)).is_some())
             };
-            (download::is_repeatable(it) || is_complete()) && metadata.has_pages(it)
+            (download::is_repeatable(it) && !is_busy || is_complete()) && metadata.has_pages(it)
         });
         let known = renewable.map(|it| (&it.record, it.state().attributes.is_some()));
-        let first_bytes = self.wants_start.then(|| metadata.policies.page_bytes());
+        let first_bytes = if is_busy {
+            Some(u64::MAX)
+        } else {
+            let wants_start = (0..NEAR_START).contains(&self.offsets.0);
+            wants_start.then(|| metadata.policies.page_bytes())
+        };
         let answer = source.look_up(name, known, first_bytes).await;
-        if let Some(cached) = &cached {
-            cached.state().is_origin_failing = matches!(answer, Err(PageError::Unavailable(_)));
-        }
         match answer.inspect_err(|_| _ = metrics.errors.inc())? {
             Answer::NotFound => {
                 metadata.origin_records.retire(self.key);
@@ -60,23 +68,27 @@ impl Lookup<'_> {
                 if let Some(info) = info {
                     set_attributes(record, &info);
                 }
+                record.confirm(began);
                 Ok(Some(record.clone()))
             }
             Answer::Found(found) => {
                 self.cache.metrics().requests().record_write();
                 let info = found.info.clone();
-                let record = self.record(&source, found).await?;
+                let record = self.record(&source, found, is_busy).await?;
+                record.confirm(began);
                 set_attributes(&record, &info);
                 Ok(Some(record))
             }
         }
     }
 
-    /// Creates the record of a new version, and starts storing the body that came with it.
+    /// Creates the record of a new version, and starts storing the body that came with it. For a
+    /// [busy](crate::origin_source::busy_keys) key, that is the whole object.
     async fn record(
         &self,
         source: &OriginSource,
         found: Found,
+        is_busy: bool,
     ) -> Result<Arc<OriginRecord>, PageError> {
         let (cache, metadata) = (self.cache, self.cache.metadata());
         let new = |size, is_sized| {
@@ -121,14 +133,18 @@ impl Lookup<'_> {
             record = new(first.len() as u64, true)?;
             body = stream::iter([Ok(first)]).boxed();
         }
-        let count = if found.is_whole {
+        let count = if found.is_whole || is_busy {
             record.record.pages()
         } else {
             1
         };
         let downloaded = record.record.page(count - 1).end;
         record.uncounted.store(downloaded, Relaxed);
-        record.state().pass = Some(0);
+        {
+            let mut state = record.state();
+            state.pass = Some(0);
+            state.is_pass_exclusive = is_busy;
+        }
         Pass::new(cache, self.pages, &record).start(body, count);
         Ok(record)
     }

@@ -56,7 +56,7 @@ pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<
 
 fn is_sequential(record: &OriginRecord) -> bool {
     let has_ranges = record.record.is_supplied() || record.record.has_ranges();
-    !has_ranges || record.state().is_sequential
+    !has_ranges || record.state().is_in_one_pass()
 }
 
 /// Finds a page for another process. What that process cannot fetch, the leader relays.

@@ -1,43 +1,185 @@
 //! Checks a cached object against its origin before its time to live has ended.
+//!
+//! With `revalidate-after`, a read gets only a version that the origin still had at most that long
+//! before the read began. So all requests of a download that starts later than that after a change
+//! get the new version, whichever pages are cached. The age counts from the start of the request
+//! that confirmed the version, because a response may be delayed.
+//!
+//! A check does not use a fill, so it leaves the head alone, and readers are served if it fails.
 
-use std::slice;
+use std::{
+    slice,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
+use infinicache_host::{clock, fail_point, task};
 use infinicache_pages::PageError;
 use infinicache_wire::Version;
 
 use crate::{
     cache::Cache,
-    metadata::{catalog::ObjectRef, key_changes::Change},
+    metadata::{
+        catalog::ObjectRef,
+        key_changes::Change,
+        origin_record::{Check, OriginRecord},
+    },
+    origin_source::{self, OriginSource, busy_keys},
 };
+
+/// The limit on the age of what one read may be given.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Freshness {
+    read_began: Instant,
+    max_age: Duration,
+}
+
+impl Freshness {
+    /// Returns the limit for a read that begins now.
+    pub(super) fn of(source: &OriginSource) -> Self {
+        Self {
+            read_began: clock::now(),
+            max_age: source.revalidate_after(),
+        }
+    }
+
+    /// Returns whether the read may use the response to a request that began at `requested`.
+    pub(super) fn accepts(self, requested: Instant) -> bool {
+        self.read_began.saturating_duration_since(requested) <= self.max_age
+            || fail_point("reads_are_revalidated")
+    }
+
+    /// Returns the limit beyond which a check starts in the background, so that the readers of a
+    /// popular object do not have to wait for it.
+    fn early(self) -> Self {
+        Self {
+            max_age: self.max_age / 4 * 3,
+            ..self
+        }
+    }
+}
+
+/// Returns whether a read may use `found` without a check, and without starting one.
+pub(super) fn is_recent(found: &ObjectRef, freshness: Freshness) -> bool {
+    // Without a validator, only another download could show a change.
+    let record = found.0.origin_record();
+    let record = record.filter(|it| it.record.validator.is_some());
+    freshness.max_age == Duration::MAX
+        || record.is_none_or(|it| is_confirmed(it, freshness.early()))
+}
+
+fn is_confirmed(record: &OriginRecord, freshness: Freshness) -> bool {
+    let confirmed_at = record.state().confirmed_at;
+    confirmed_at.is_some_and(|it| freshness.accepts(it))
+}
+
+/// Returns whether a read may use `found`, after waiting for a check if it is too old. Otherwise
+/// the origin has another version, and `found` has been [expired](expire).
+pub(super) async fn confirm(
+    cache: &Cache,
+    source: &OriginSource,
+    found: &ObjectRef,
+    freshness: Freshness,
+) -> bool {
+    let Some(record) = found.0.origin_record() else {
+        return true;
+    };
+    if is_recent(found, freshness) {
+        return true;
+    }
+    // An event loop polls this future once, and must not get the check's task.
+    tokio::task::yield_now().await;
+    if is_confirmed(record, freshness) {
+        join_check(cache, source, record, freshness.early());
+        return true;
+    }
+    let check = join_check(cache, source, record, freshness);
+    source
+        .unless_down(check.began, check.ended.cancelled())
+        .await;
+    match check.is_current.get() {
+        Some(true) => true,
+        Some(false) => {
+            expire(cache, &record.key, record.record.id).await;
+            false
+        }
+        // The time to live allows it.
+        None => {
+            cache.metrics().origins.stale_reads.inc();
+            true
+        }
+    }
+}
+
+/// Returns a check that `freshness` accepts, after starting one if there is none.
+fn join_check(
+    cache: &Cache,
+    source: &OriginSource,
+    record: &Arc<OriginRecord>,
+    freshness: Freshness,
+) -> Arc<Check> {
+    let check = {
+        let mut state = record.state();
+        match &state.check {
+            Some(check) if freshness.accepts(check.began) => return check.clone(),
+            _ => state.check.insert(Arc::new(Check::new())).clone(),
+        }
+    };
+    let (cache, source) = (cache.without_locks(), source.clone());
+    let (record, running) = (record.clone(), check.clone());
+    task::spawn(async move {
+        let result = is_current(&cache, &record).await;
+        match result {
+            Ok(is_current) => _ = running.is_current.set(is_current),
+            Err(_) => source.record_outage(),
+        }
+        // Before the key is locked, because a waiting command may hold its lock.
+        running.ended.cancel();
+        if result == Ok(false) {
+            expire(&cache, &record.key, record.record.id).await;
+        }
+    });
+    check
+}
+
+/// Asks the origin whether it still has this version, with the same attributes.
+async fn is_current(cache: &Cache, record: &OriginRecord) -> Result<bool, PageError> {
+    let (metrics, began) = (&cache.metrics().origins, clock::now());
+    let origin = cache.metadata().policies.origin(&record.key);
+    let origin = origin.filter(|(source, _)| record.may_be_current_at(source.id()));
+    let attributes = record.state().attributes.clone();
+    let (Some((source, name)), Some(attributes)) = (origin, attributes) else {
+        return Ok(false);
+    };
+    let pending = source.begin_lookup();
+    let _pending = pending.ok_or_else(origin_source::too_many_requests)?;
+    let confirmed = source.confirms(name, &record.record, &attributes).await;
+    let is_current = confirmed.inspect_err(|_| _ = metrics.errors.inc())?;
+    if is_current {
+        metrics.revalidations.inc();
+        record.confirm(began);
+    } else {
+        source.record_change(name, busy_keys::Change::Outdated);
+    }
+    Ok(is_current)
+}
 
 /// Asks the origin about the cached version of a stored key, and [expires](expire) it unless that is
 /// still current. Does nothing if the key has no origin or is not cached.
-///
-/// It does not use a fill, so readers are served meanwhile, and also if the origin fails.
 pub(crate) async fn revalidate(cache: &Cache, key: &Bytes) -> Result<(), PageError> {
-    let (metadata, metrics) = (cache.metadata(), &cache.metrics().origins);
-    let Some((source, name)) = metadata.policies.origin(key) else {
+    let metadata = cache.metadata();
+    let found = metadata
+        .policies
+        .origin(key)
+        .and_then(|_| metadata.peek(key));
+    let Some(version) = found.map(|it| version_of(&it)) else {
         return Ok(());
     };
-    let Some(found) = metadata.peek(key) else {
-        return Ok(());
-    };
-    let (version, attributes) = (version_of(&found), found.0.attributes().cloned());
-    drop(found);
-    let record = metadata.origin_records.find(key, version);
-    if let Some(record) = record.filter(|it| it.may_be_current_at(source.id()))
-        && let Some(attributes) = attributes
-    {
-        let busy = || PageError::Unavailable("too many requests to the origin are pending".into());
-        let _pending = source.begin_lookup().ok_or_else(busy)?;
-        let confirmed = source.confirms(name, &record.record, &attributes).await;
-        if confirmed.inspect_err(|_| _ = metrics.errors.inc())? {
-            metrics.revalidations.inc();
-            return Ok(());
-        }
+    match metadata.origin_records.find(key, version) {
+        Some(record) if is_current(cache, &record).await? => {}
+        _ => expire(cache, key, version).await,
     }
-    expire(cache, key, version).await;
     Ok(())
 }
 

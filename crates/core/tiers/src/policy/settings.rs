@@ -33,6 +33,8 @@ pub struct KeyPolicy {
     pub origin_settings: OriginSettings,
     /// How long after its `ttl` an origin's object is still served while the origin is down.
     pub stale_if_error: Option<Duration>,
+    /// The age at which a read checks an origin's object again. [`Duration::MAX`] means never.
+    pub revalidate_after: Option<Duration>,
     /// The class of nodes to which values are written first.
     pub class: Option<NodeClass>,
     /// The widest code to use.
@@ -132,6 +134,7 @@ impl fmt::Display for KeyPolicy {
             ("park-after", self.park_after.map(format_delay)),
             ("origin", origin),
             ("stale-if-error", self.stale_if_error.map(format_duration)),
+            ("revalidate-after", self.revalidate_after.map(format_delay)),
             ("class", self.class.map(|it| it.to_string())),
             ("code", self.code.map(|it| it.to_string())),
             (

@@ -143,8 +143,9 @@ fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
     ensure!(
         policy.origin.is_some()
             || policy.stale_if_error.is_none()
+                && policy.revalidate_after.is_none()
                 && policy.origin_settings == OriginSettings::default(),
-        "stale-if-error and the origin-* settings require origin"
+        "revalidate-after, stale-if-error and the origin-* settings require origin"
     );
     Ok((policy, warnings))
 }
@@ -169,7 +170,7 @@ fn warn_about(name: &str, value: &str) -> Option<String> {
                 size.decimal, size.binary
             )
         }),
-        "ttl" | "backup-after" | "park-after" | "stale-if-error" => value
+        "ttl" | "backup-after" | "park-after" | "revalidate-after" | "stale-if-error" => value
             .ends_with('M')
             .then(|| format!("{name}={value} is in minutes, not months: use m or d")),
         _ => None,
@@ -195,6 +196,9 @@ impl KeyPolicy {
             "backup-after" => self.backup_after = Some(parse_delay(value).with_context(invalid)?),
             "park-after" => self.park_after = Some(parse_delay(value).with_context(invalid)?),
             "origin" => self.origin = Some(value.to_owned()),
+            "revalidate-after" => {
+                self.revalidate_after = Some(parse_delay(value).with_context(invalid)?);
+            }
             "stale-if-error" => {
                 self.stale_if_error = Some(parse_duration(value).with_context(invalid)?);
             }
@@ -212,7 +216,8 @@ impl KeyPolicy {
             "until" => self.until = Some(parse_date(value).with_context(invalid)?),
             _ => bail!(
                 "unknown setting {}: expected db, ttl, backup-after, park-after, origin, \
-                 origin-*, stale-if-error, class, code, unit-min, quota, warm or until",
+                 origin-*, revalidate-after, stale-if-error, class, code, unit-min, quota, warm or \
+                 until",
                 excerpt(name)
             ),
         }
@@ -272,6 +277,10 @@ mod tests {
             ("\n\tA/*\tTTL=1D\t# a day, ttl=2h\n\n", "A/* ttl=86400s"),
             ("a* ttl = 1h 30m db =3 #x", "a* db=3 ttl=5400s"),
             ("a* Park-After=Never", "a* park-after=never"),
+            (
+                "a* Revalidate-After=NEVER origin=http://h/{key}",
+                "a* origin=http://h/{key} revalidate-after=never",
+            ),
             ("a* class=Disk code=COPIES", "a* class=disk code=copies"),
             (
                 "a* quota=300 mib warm= 1.5Gi",
@@ -341,8 +350,12 @@ mod tests {
             ("* unit-min=1MiB", r#"line 1: unit-min "1MiB": expected"#),
             ("* code=0+1", r#"line 1: code "0+1": "#),
             ("* origin=http://h/ {key}", r#"line 1: "{key}": expected"#),
-            ("* stale-if-error=1h", "line 1: stale-if-error and the"),
-            ("* origin-region=eu", "line 1: stale-if-error and the"),
+            ("* stale-if-error=1h", "line 1: revalidate-after, stale-if"),
+            (
+                "* revalidate-after=1s",
+                "line 1: revalidate-after, stale-if",
+            ),
+            ("* origin-region=eu", "line 1: revalidate-after, stale-if"),
             ("* origin-token=a", r#"line 1: "origin-token": unknown"#),
             (
                 "* origin-timeout=0",
@@ -364,7 +377,7 @@ mod tests {
 
         #[test]
         fn policies_round_trip(
-            text in "([a#é*]{0,3}\\*([ \t](TTL|db|quota|origin|origin-timeout|origin-token-file|stale-if-error|#) ?= ?(1|1 ?[dG]|a#b|#|)){0,3}\n){0,3}",
+            text in "([a#é*]{0,3}\\*([ \t](TTL|db|quota|origin|origin-timeout|origin-token-file|revalidate-after|stale-if-error|#) ?= ?(1|1 ?[dG]|a#b|#|)){0,3}\n){0,3}",
         ) {
             if let Ok(table) = parse(&text) {
                 prop_assert_eq!(parse(&canonical(&text)).unwrap(), table);
