@@ -223,6 +223,7 @@ mod tests {
                 size: 1,
                 etag: None,
                 last_modified: None,
+                storage_class: None,
             });
         }
         page.finish()

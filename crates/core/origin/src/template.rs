@@ -345,7 +345,7 @@ mod tests {
             if let Some(url) = url("http://host/files/{key}?v=1", &key) {
                 prop_assert_eq!(url.authority(), "host");
                 prop_assert_eq!((url.query(), url.fragment()), (Some("v=1"), None));
-                let path = percent_encoding::percent_decode_str(url.path()).decode_utf8_lossy();
+                let path = percent_decode_str(url.path()).decode_utf8_lossy();
                 prop_assert_eq!(path, format!("/files/{key}"));
             }
         }

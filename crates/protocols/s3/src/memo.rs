@@ -17,6 +17,11 @@ impl VersionId {
         let text = [key, b"\0", version.as_bytes()].concat();
         Self(XxHash3_128::oneshot(&text))
     }
+
+    /// Returns a number below `count`, which is the same for equal IDs.
+    pub(crate) fn slot(self, count: usize) -> usize {
+        (self.0 % count as u128) as usize
+    }
 }
 
 /// The facts that were used most recently, as a current and a previous generation.

@@ -26,10 +26,15 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an origin is not asked after it has been silent.
 const PAUSE: Duration = Duration::from_secs(30);
 
+/// The number of versions that are asked about concurrently.
+const SLOTS: usize = 32;
+
 /// The checksums of one bucket's objects.
 #[derive(Debug, Default)]
 pub(crate) struct OriginChecksums {
     known: Memo<Option<Checksum>>,
+    /// Makes concurrent readers of a version share one request.
+    slots: [tokio::sync::Mutex<()>; SLOTS],
     paused_until: Mutex<Option<Instant>>,
 }
 
@@ -48,11 +53,17 @@ pub(crate) async fn add(call: &Call, object: Object) -> Object {
     let modified = metadata::modified(attributes, located.version);
     let id = VersionId::new(&key.stored_key, &format!("{etag} {modified}"));
     let is_paused = *checksums.paused_until.lock() > Some(clock::now());
-    if !is_paused && checksums.known.get(id).is_none() {
-        match clock::within(TIMEOUT, Box::pin(fetch(call, key, &etag))).await {
-            Some(Ok(checksum)) => checksums.known.insert(id, checksum),
-            Some(Err(_)) => {}
-            None => *checksums.paused_until.lock() = Some(clock::now() + PAUSE),
+    if !is_paused && !key.origin.is_failing() && checksums.known.get(id).is_none() {
+        let asking = Box::pin(async {
+            let _slot = checksums.slots[id.slot(SLOTS)].lock().await;
+            if checksums.known.get(id).is_none()
+                && let Ok(checksum) = fetch(call, key, &etag).await
+            {
+                checksums.known.insert(id, checksum);
+            }
+        });
+        if clock::within(TIMEOUT, asking).await.is_none() {
+            *checksums.paused_until.lock() = Some(clock::now() + PAUSE);
         }
     }
     let Some(Checksum { algorithm, value }) = checksums.known.get(id).flatten() else {

@@ -1,6 +1,6 @@
 //! The tags and attributes of an object, which only an S3 origin has.
 
-use http::Method;
+use http::{Method, StatusCode};
 use infinicache_http::{ByteStream, Object, Response};
 use infinicache_origin::xml;
 use percent_encoding::utf8_percent_encode;
@@ -25,7 +25,10 @@ pub(crate) fn unsupported() -> S3Error {
 /// Answers GetObjectTagging. Other objects have no tags, but tools ask for them before a copy.
 pub(crate) async fn get(call: Call) -> Result<Response> {
     if let Some(key) = OriginKey::in_s3(&call.services, call.stored_key()) {
-        return Through::new(&call, key).about("tagging").send().await;
+        match Through::new(&call, key).about("tagging").send().await {
+            Err(error) if error.status() == StatusCode::NOT_IMPLEMENTED => {}
+            response => return response,
+        }
     }
     call.find(0..0).await?.ok_or(S3Error::NO_SUCH_KEY)?;
     let mut xml = Xml::new("Tagging");
