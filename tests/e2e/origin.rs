@@ -77,7 +77,8 @@ async fn respond(
             .body(Body::empty()),
         ("long", None) => tagged.body(long.bytes().into()),
         ("long", Some((first, last))) => {
-            let part = long.part(first.parse().unwrap(), last.parse::<u64>().unwrap() + 1);
+            let last = last.parse().unwrap_or(LARGE).min(LARGE - 1);
+            let part = long.part(first.parse().unwrap(), last + 1);
             tagged
                 .status(206)
                 .header("content-range", format!("bytes {first}-{last}/{LARGE}"))

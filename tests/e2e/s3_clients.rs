@@ -4,6 +4,7 @@
 //! `docs/guide/s3.md`. Each test here shares one cache between all checks of one file.
 
 mod bench;
+mod changes;
 mod features;
 mod gateway;
 mod object_store;
