@@ -293,7 +293,10 @@ mod tests {
             }
             assert!(cache.pages.len().max(cache.pending.len()) <= MAX_PAGES);
             assert!((1..=MAX_BYTES).contains(&cache.bytes));
-            assert_eq!(cache.bytes, cache.pages.values().map(|it| it.bytes).sum());
+            assert_eq!(
+                cache.bytes,
+                cache.pages.values().map(|it| it.bytes).sum::<usize>()
+            );
         }
     }
 
