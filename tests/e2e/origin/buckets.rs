@@ -130,7 +130,9 @@ async fn listing_head_and_get_agree_and_follow_the_origin() {
             fs::write(file, text).unwrap();
         } else {
             s3.curl(&path, &["--fail", "--request", "DELETE"]).await;
-            fs::remove_file(file).unwrap();
+            fs::remove_file(&file).unwrap();
+            // An empty directory would be an object.
+            let _ = fs::remove_dir(file.parent().unwrap());
         }
     };
     let names = ["a +%?#&<é\u{1}", "a-b", "a/b", "a/c/d", "a0", "gone/a", "z"];

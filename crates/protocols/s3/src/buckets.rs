@@ -8,7 +8,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_http::Store;
-use infinicache_origin::{KeyOrigins, Origin};
+use infinicache_origin::KeyOrigins;
 use infinicache_wire::listing::ListRequest;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -19,6 +19,7 @@ use crate::{
     names::is_valid_name,
     options::{MD5_REQUIREMENT, S3Options},
     origin_checksums::OriginChecksums,
+    origin_key::OriginKey,
     payload::digest::MD5_BYTES,
 };
 
@@ -119,12 +120,12 @@ impl Buckets {
             let origin = buckets.origin(&bucket.stored_key(""));
             // The policy file can give a bucket an origin too.
             ensure!(
-                !spec.has_md5_etags || origin.as_ref().is_none_or(|it| it.0.is_directory()),
+                !spec.has_md5_etags || origin.as_ref().is_none_or(|it| it.origin.is_directory()),
                 "--bucket {}: {MD5_REQUIREMENT}",
                 spec.name
             );
             ensure!(
-                !spec.writes_through || origin.is_some_and(|it| it.0.supports_writes()),
+                !spec.writes_through || origin.is_some_and(|it| it.origin.supports_writes()),
                 "--bucket {}: write=through requires an s3:// or file:// origin",
                 spec.name
             );
@@ -141,10 +142,14 @@ impl Buckets {
         self.configured.get(name).is_some_and(|it| it.is_public)
     }
 
-    /// Returns the origin of a stored key or prefix, and the key there.
-    pub(crate) fn origin(&self, key: &Bytes) -> Option<(Arc<Origin>, Bytes)> {
+    /// Returns the origin of a stored key or prefix, if it has one.
+    pub(crate) fn origin(&self, key: &Bytes) -> Option<OriginKey> {
         let (origin, name) = self.origins.as_ref()?.origin_of(key)?;
-        Some((origin, Bytes::copy_from_slice(name)))
+        Some(OriginKey {
+            origin,
+            name: Bytes::copy_from_slice(name),
+            stored_key: key.clone(),
+        })
     }
 
     /// Returns the bucket called `name`, if there is one.

@@ -14,9 +14,10 @@ use crate::{
     auth::identity::Identity,
     buckets::{Bucket, Buckets},
     error::{Result, S3Error},
-    etag,
     keys::Access,
-    md5s::{self, Subject},
+    md5s::Subject,
+    metadata,
+    origin_key::OriginKey,
     payload::{Payload, checksum},
     target::Target,
 };
@@ -105,9 +106,17 @@ impl Services {
     ) -> Result<Object> {
         let located = object.located();
         let (attributes, version) = (located.attributes.as_ref(), located.version);
-        let subject = [Subject::new(self, key, attributes, version)];
-        let mut etags = md5s::corrections(&self.objects, bucket, &subject).await?;
-        let replace = |it: String| etag::replace(attributes, version, &it);
+        let subject = [Subject::new(
+            key,
+            self.buckets.origin(key),
+            attributes,
+            version,
+        )];
+        let mut etags = bucket
+            .md5s
+            .corrections(&self.objects, bucket.has_md5_etags, &subject)
+            .await?;
+        let replace = |it: String| metadata::with_etag(attributes, version, &it);
         Ok(match etags.pop().flatten().map(replace) {
             Some(attributes) => object.with_attributes(attributes),
             None => object,
@@ -119,13 +128,22 @@ impl Services {
         let turn = bucket.turn().await?;
         let mut page = self.objects.connect().await?.list_keys(request).await?;
         drop(turn);
-        let subject =
-            |it: &ListEntry| Subject::new(self, &it.key, it.attributes.as_ref(), it.version);
+        let subject = |it: &ListEntry| {
+            Subject::new(
+                &it.key,
+                self.buckets.origin(&it.key),
+                it.attributes.as_ref(),
+                it.version,
+            )
+        };
         let subjects = Vec::from_iter(page.entries.iter().map(subject));
-        let etags = md5s::corrections(&self.objects, bucket, &subjects).await?;
+        let etags = bucket
+            .md5s
+            .corrections(&self.objects, bucket.has_md5_etags, &subjects)
+            .await?;
         for (entry, etag) in page.entries.iter_mut().zip(etags) {
             if let Some(etag) = etag {
-                entry.attributes = Some(etag::replace(
+                entry.attributes = Some(metadata::with_etag(
                     entry.attributes.as_ref(),
                     entry.version,
                     &etag,
@@ -200,6 +218,12 @@ impl Call {
     /// Returns the cache's key for the request's object.
     pub(crate) fn stored_key(&self) -> Bytes {
         self.bucket.stored_key(&self.target.key)
+    }
+
+    /// Returns the request's key at its origin, if that is an S3 origin which takes clients' requests.
+    pub(crate) fn key_in_s3(&self) -> Option<OriginKey> {
+        let key = self.services.buckets.origin(&self.stored_key());
+        key.filter(|it| it.origin.supports_forwarding())
     }
 
     /// Returns the request's object, if it exists.

@@ -64,6 +64,7 @@ errors! {
     NO_SUCH_BUCKET = 404 "NoSuchBucket" "The bucket does not exist";
     NO_SUCH_KEY = 404 "NoSuchKey" "The key does not exist";
     NO_SUCH_UPLOAD = 404 "NoSuchUpload" "The upload does not exist: it has ended or expired, or was evicted because the cache or its quota is full";
+    NO_TAGS = 501 "NotImplemented" "Tags require a bucket with an S3 origin";
     NOT_IMPLEMENTED = 501 "NotImplemented" "The operation is not supported";
     PRECONDITION_FAILED = 412 "PreconditionFailed" "A condition of the request does not hold";
     REQUEST_TIMEOUT = 400 "RequestTimeout" "The client stopped sending the body, or sent it too slowly";

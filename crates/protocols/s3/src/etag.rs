@@ -4,17 +4,14 @@
 //! An origin's ETag of another form is therefore replaced by a hash of it, called opaque. The cache
 //! keeps the origin's own, because origins evaluate conditions on that.
 
-use infinicache_http::{Conditions, etag_matches};
 use infinicache_wire::{Attributes, Version, attributes::ETAG};
 use md5::{Digest, Md5};
-
-use crate::metadata;
 
 /// The start of an opaque ETag, by which it is told from that of a multipart upload.
 const OPAQUE_START: &str = "00000000";
 
-/// The attribute that has the stored ETag after [`replace`].
-const STORED: &str = "stored-etag";
+/// The attribute that has the stored ETag once another has replaced it.
+pub(crate) const STORED: &str = "stored-etag";
 
 /// Returns the MD5 that `etag` looks like.
 pub(crate) fn to_md5(etag: &str) -> Option<u128> {
@@ -64,33 +61,8 @@ pub(crate) fn stored(attributes: Option<&Attributes>, version: Version) -> Strin
     }
 }
 
-/// Returns `attributes` with `etag` in the place of the stored one.
-pub(crate) fn replace(attributes: Option<&Attributes>, version: Version, etag: &str) -> Attributes {
-    let stored = stored(attributes, version);
-    metadata::with_first(&[(ETAG, etag), (STORED, &stored)], attributes)
-}
-
-/// Returns the ETag with which to evaluate `conditions`. A client may know a version by its stored
-/// ETag, from an older gateway, or by its opaque one, from when the MD5 was not known.
-pub(crate) fn compared(
-    attributes: Option<&Attributes>,
-    version: Version,
-    conditions: &Conditions<'_>,
-) -> String {
-    let etag = metadata::etag(attributes, version);
-    let list = conditions.if_match.or(conditions.if_none_match);
-    let Some(list) = list.filter(|it| !etag_matches(it, &etag)) else {
-        return etag;
-    };
-    let stored = stored(attributes, version);
-    let mut others = [opaque(&stored), stored].into_iter();
-    others.find(|it| etag_matches(list, it)).unwrap_or(etag)
-}
-
 #[cfg(test)]
 mod tests {
-    use http::HeaderMap;
-    use infinicache_http::Precondition;
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
@@ -112,27 +84,6 @@ mod tests {
             "",
         ] {
             assert_eq!(shown(etag), opaque(etag));
-        }
-    }
-
-    #[test]
-    fn condition_may_name_any_etag_of_the_version() {
-        let (stored, version) = (
-            Attributes::new([(ETAG, "\"a.b\"")]).ok(),
-            Version::default(),
-        );
-        let attributes = replace(stored.as_ref(), version, MD5);
-        assert_eq!(metadata::etag(Some(&attributes), version), MD5);
-        for (wanted, expected) in [
-            (MD5, Precondition::Met),
-            ("\"a.b\"", Precondition::Met),
-            (&opaque("\"a.b\""), Precondition::Met),
-            (&opaque("\"a.c\""), Precondition::Failed),
-        ] {
-            let headers = HeaderMap::from_iter([(http::header::IF_MATCH, wanted.parse().unwrap())]);
-            let conditions = Conditions::of(&headers, "");
-            let etag = compared(Some(&attributes), version, &conditions);
-            assert_eq!(conditions.evaluate(&etag, 0), expected, "{wanted}");
         }
     }
 

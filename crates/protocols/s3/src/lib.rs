@@ -14,7 +14,7 @@
 //! - `etag`: the ETags that clients see; `md5s`, `origin_checksums` and `memo`: hashes that are not
 //!   stored with an object;
 //! - `operations` and `multipart`: the operations;
-//! - `write`: stores an object; `through`: passes a write to an origin;
+//! - `write`: stores an object; `origin_key` and `through`: pass a request to an origin;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
 
@@ -36,6 +36,7 @@ mod names;
 mod operations;
 mod options;
 mod origin_checksums;
+mod origin_key;
 mod payload;
 mod response;
 mod route;

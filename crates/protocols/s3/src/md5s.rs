@@ -21,12 +21,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{
-    buckets::Bucket,
-    call::Services,
     error::{Result, S3Error},
     etag,
     memo::{Memo, VersionId},
-    through::OriginKey,
+    origin_key::OriginKey,
 };
 
 /// How many objects of one bucket are hashed concurrently.
@@ -55,12 +53,11 @@ pub(crate) struct Subject {
 
 impl Subject {
     pub(crate) fn new(
-        services: &Services,
         key: &Bytes,
+        origin: Option<OriginKey>,
         attributes: Option<&Attributes>,
         version: Version,
     ) -> Self {
-        let origin = OriginKey::of(services, key.clone());
         Self {
             key: key.clone(),
             etag: etag::stored(attributes, version),
@@ -95,6 +92,45 @@ impl Md5s {
             running: Mutex::default(),
             permits: Arc::new(Semaphore::new(CONCURRENCY)),
         })
+    }
+
+    /// Returns the ETag that each of `subjects` has instead of its stored one, if it has another.
+    /// With `needs_md5s`, computes those that are unknown.
+    pub(crate) async fn corrections(
+        self: &Arc<Self>,
+        store: &Store,
+        needs_md5s: bool,
+        subjects: &[Subject],
+    ) -> Result<Vec<Option<String>>> {
+        // Otherwise an MD5 is not worth failing a read of cached bytes.
+        if let Err(error) = self.load_records(subjects).await
+            && needs_md5s
+        {
+            return Err(error);
+        }
+        let correct = async |subject: &Subject| {
+            let (key, etag) = (&subject.key, &subject.etag);
+            let hashing = match (subject.file(), &subject.origin) {
+                _ if etag::to_md5(etag).is_some() => {
+                    return Ok(subject.is_misleading.then(|| etag::opaque(etag)));
+                }
+                (Some(_), _) if !needs_md5s => {
+                    return Ok(self.known.get(subject.id()).flatten().map(etag::of_md5));
+                }
+                (Some(file), _) => hash_file(file.clone(), etag.clone()).boxed(),
+                (_, None) if needs_md5s => {
+                    hash_value(store.clone(), key.clone(), etag.clone()).boxed()
+                }
+                _ => return Ok(None),
+            };
+            Ok(self.compute(subject.id(), hashing).await?.map(etag::of_md5))
+        };
+        let mut each = Vec::with_capacity(subjects.len());
+        for subject in subjects {
+            each.push(correct(subject).boxed());
+        }
+        let all = stream::iter(each).buffered(CONCURRENCY).try_collect();
+        in_time(all.boxed()).await
     }
 
     /// Remembers what is recorded with those of `subjects` that are files.
@@ -166,44 +202,6 @@ impl Md5s {
         let is_named = names.any(|it| etag_matches(list, &it));
         Ok(if is_named { etag } else { list.to_owned() })
     }
-}
-
-/// Returns the ETag that each of `subjects` has instead of its stored one, if it has another.
-pub(crate) async fn corrections(
-    store: &Store,
-    bucket: &Bucket,
-    subjects: &[Subject],
-) -> Result<Vec<Option<String>>> {
-    let md5s = &bucket.md5s;
-    // Without the setting, an MD5 is not worth failing a read of cached bytes.
-    if let Err(error) = md5s.load_records(subjects).await
-        && bucket.has_md5_etags
-    {
-        return Err(error);
-    }
-    let correct = async |subject: &Subject| {
-        let (key, etag) = (&subject.key, &subject.etag);
-        let hashing = match (subject.file(), &subject.origin) {
-            _ if etag::to_md5(etag).is_some() => {
-                return Ok(subject.is_misleading.then(|| etag::opaque(etag)));
-            }
-            (Some(_), _) if !bucket.has_md5_etags => {
-                return Ok(md5s.known.get(subject.id()).flatten().map(etag::of_md5));
-            }
-            (Some(file), _) => hash_file(file.clone(), etag.clone()).boxed(),
-            (_, None) if bucket.has_md5_etags => {
-                hash_value(store.clone(), key.clone(), etag.clone()).boxed()
-            }
-            _ => return Ok(None),
-        };
-        Ok(md5s.compute(subject.id(), hashing).await?.map(etag::of_md5))
-    };
-    let mut each = Vec::with_capacity(subjects.len());
-    for subject in subjects {
-        each.push(correct(subject).boxed());
-    }
-    let all = stream::iter(each).buffered(CONCURRENCY).try_collect();
-    in_time(all.boxed()).await
 }
 
 async fn in_time<T>(hashing: impl Future<Output = Result<T>>) -> Result<T> {

@@ -1,6 +1,7 @@
 //! The headers that are stored with an object, as the attributes of its value.
 
 use http::HeaderMap;
+use infinicache_http::{Conditions, etag_matches};
 use infinicache_wire::{
     Attributes, Version,
     attributes::{ETAG, LAST_MODIFIED},
@@ -23,6 +24,9 @@ pub(crate) const CONTENT_HEADERS: [&str; 6] = [
 ];
 
 pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
+
+/// The header with the tags of a new object.
+pub(crate) const TAGGING: &str = "x-amz-tagging";
 
 const USER_PREFIX: &str = "x-amz-meta-";
 
@@ -141,6 +145,33 @@ pub(crate) fn etag(attributes: Option<&Attributes>, version: Version) -> String 
     }
 }
 
+/// Returns `attributes` with `etag` in the place of the stored one.
+pub(crate) fn with_etag(
+    attributes: Option<&Attributes>,
+    version: Version,
+    etag: &str,
+) -> Attributes {
+    let stored = etag::stored(attributes, version);
+    with_first(&[(ETAG, etag), (etag::STORED, &stored)], attributes)
+}
+
+/// Returns the ETag with which to evaluate `conditions`. A client may know a version by its stored
+/// ETag, from an older gateway, or by its opaque one, from when the MD5 was not known.
+pub(crate) fn compared_etag(
+    attributes: Option<&Attributes>,
+    version: Version,
+    conditions: &Conditions<'_>,
+) -> String {
+    let etag = etag(attributes, version);
+    let list = conditions.if_match.or(conditions.if_none_match);
+    let Some(list) = list.filter(|it| !etag_matches(it, &etag)) else {
+        return etag;
+    };
+    let stored = etag::stored(attributes, version);
+    let mut others = [etag::opaque(&stored), stored].into_iter();
+    others.find(|it| etag_matches(list, it)).unwrap_or(etag)
+}
+
 pub(crate) fn storage_class(attributes: Option<&Attributes>) -> &str {
     let class = attributes.and_then(|it| it.get(STORAGE_CLASS));
     class.unwrap_or("STANDARD")
@@ -150,4 +181,34 @@ pub(crate) fn storage_class(attributes: Option<&Attributes>) -> &str {
 pub(crate) fn modified(attributes: Option<&Attributes>, version: Version) -> u64 {
     let stored = attributes.and_then(|it| it.get(LAST_MODIFIED)?.parse().ok());
     stored.unwrap_or(version.counter / 1_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_http::Precondition;
+
+    use super::*;
+
+    const MD5: &str = "\"5d41402abc4b2a76b9719d911017c592\"";
+
+    #[test]
+    fn condition_may_name_any_etag_of_the_version() {
+        let (stored, version) = (
+            Attributes::new([(ETAG, "\"a.b\"")]).ok(),
+            Version::default(),
+        );
+        let attributes = with_etag(stored.as_ref(), version, MD5);
+        assert_eq!(etag(Some(&attributes), version), MD5);
+        for (wanted, expected) in [
+            (MD5, Precondition::Met),
+            ("\"a.b\"", Precondition::Met),
+            (&etag::opaque("\"a.b\""), Precondition::Met),
+            (&etag::opaque("\"a.c\""), Precondition::Failed),
+        ] {
+            let headers = HeaderMap::from_iter([(http::header::IF_MATCH, wanted.parse().unwrap())]);
+            let conditions = Conditions::of(&headers, "");
+            let etag = compared_etag(Some(&attributes), version, &conditions);
+            assert_eq!(conditions.evaluate(&etag, 0), expected, "{wanted}");
+        }
+    }
 }

@@ -5,5 +5,6 @@ pub(crate) mod copy;
 pub(crate) mod delete;
 pub(crate) mod get;
 pub(crate) mod list;
+mod origin_checksum;
 pub(crate) mod put;
 pub(crate) mod tags;

@@ -5,19 +5,14 @@
 
 use std::time::{Duration, Instant};
 
-use http::Method;
+use futures_util::future::BoxFuture;
 use infinicache_host::clock;
-use infinicache_http::Object;
 use parking_lot::Mutex;
 
 use crate::{
-    call::Call,
     error::Result,
-    etag,
     memo::{Memo, VersionId},
-    metadata,
-    payload::checksum::{self, COMPOSITE, Checksum},
-    through::{OriginKey, Through},
+    payload::checksum::Checksum,
 };
 
 /// How long a read waits for a checksum. It is served without one after that.
@@ -38,53 +33,28 @@ pub(crate) struct OriginChecksums {
     paused_until: Mutex<Option<Instant>>,
 }
 
-/// Returns `object` with its origin's checksum among its attributes, if the request asks for that.
-pub(crate) async fn add(call: &Call, object: Object) -> Object {
-    if !call.wants_checksum() || call.header("range").is_some() {
-        return object;
-    }
-    let Some(key) = OriginKey::in_s3(&call.services, call.stored_key()) else {
-        return object;
-    };
-    let (located, checksums) = (object.located(), &call.bucket.checksums);
-    let attributes = located.attributes.as_ref();
-    let etag = etag::stored(attributes, located.version);
-    // The same bytes can be written again with another algorithm.
-    let modified = metadata::modified(attributes, located.version);
-    let id = VersionId::new(&key.stored_key, &format!("{etag} {modified}"));
-    let is_paused = *checksums.paused_until.lock() > Some(clock::now());
-    if !is_paused && !key.origin.is_failing() && checksums.known.get(id).is_none() {
-        let asking = Box::pin(async {
-            let _slot = checksums.slots[id.slot(SLOTS)].lock().await;
-            if checksums.known.get(id).is_none()
-                && let Ok(checksum) = fetch(call, key, &etag).await
-            {
-                checksums.known.insert(id, checksum);
-            }
-        });
-        if clock::within(TIMEOUT, asking).await.is_none() {
-            *checksums.paused_until.lock() = Some(clock::now() + PAUSE);
+impl OriginChecksums {
+    /// Returns the checksum of a version. Runs `fetching` only if the origin has not answered for it.
+    pub(crate) async fn get(
+        &self,
+        id: VersionId,
+        fetching: Option<BoxFuture<'_, Result<Option<Checksum>>>>,
+    ) -> Option<Checksum> {
+        if let Some(checksum) = self.known.get(id) {
+            return checksum;
         }
+        let fetching = fetching.filter(|_| *self.paused_until.lock() <= Some(clock::now()))?;
+        let asking = async {
+            let _slot = self.slots[id.slot(SLOTS)].lock().await;
+            if self.known.get(id).is_none()
+                && let Ok(checksum) = fetching.await
+            {
+                self.known.insert(id, checksum);
+            }
+        };
+        if clock::within(TIMEOUT, asking).await.is_none() {
+            *self.paused_until.lock() = Some(clock::now() + PAUSE);
+        }
+        self.known.get(id).flatten()
     }
-    let Some(Checksum { algorithm, value }) = checksums.known.get(id).flatten() else {
-        return object;
-    };
-    let attributes = metadata::with_first(&[(&algorithm.header(), &value)], attributes);
-    object.with_attributes(attributes)
-}
-
-/// Returns the checksum of the version with `etag`, unless that has none or is gone.
-async fn fetch(call: &Call, key: OriginKey, etag: &str) -> Result<Option<Checksum>> {
-    let request = Through::new(call, key).replace(Method::HEAD, &[]);
-    let response = match request.with(checksum::MODE, "ENABLED").exchange().await {
-        Err(error) if error.status().is_client_error() => return Ok(None),
-        response => response?,
-    };
-    let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
-    let checksum = Checksum::of(response.headers()).unwrap_or_default();
-    // Without its suffix, clients would compare a composite checksum with the bytes.
-    Ok(checksum.filter(|it| {
-        header("etag") == Some(&etag::shown(etag))
-            && (header(checksum::TYPE) != Some(COMPOSITE) || it.kind() == COMPOSITE)
-    }))
 }

@@ -16,21 +16,21 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::Frame;
 use infinicache_host::task;
 use infinicache_http::{Response, Store, etag_matches};
-use infinicache_origin::{ForwardRequest, Origin, OriginError, WriteCondition, xml};
+use infinicache_origin::{ForwardRequest, OriginError, WriteCondition, xml};
 
 use crate::{
     buckets::Bucket,
-    call::{Call, Services},
+    call::Call,
     error::{Result, S3Error},
     etag,
     metadata::{Metadata, STORAGE_CLASS},
+    origin_key::OriginKey,
     payload::{
         checksum::Algorithm,
         digest::{Content, PendingDigests},
     },
     response::{self, Outcome},
     route::ENCRYPTION,
-    write::Stored,
     xml::escape,
 };
 
@@ -55,38 +55,6 @@ const COPY_HEADERS: [&str; 6] = [
 ];
 
 type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
-
-/// A key at an origin.
-#[derive(Clone)]
-pub(crate) struct OriginKey {
-    pub(crate) origin: Arc<Origin>,
-    /// The key at the origin.
-    pub(crate) name: Bytes,
-    pub(crate) stored_key: Bytes,
-}
-
-impl OriginKey {
-    /// Returns the origin of a stored key or prefix, if it has one.
-    pub(crate) fn of(services: &Services, stored_key: Bytes) -> Option<Self> {
-        let (origin, name) = services.buckets.origin(&stored_key)?;
-        Some(Self {
-            origin,
-            name,
-            stored_key,
-        })
-    }
-
-    /// Like [`Self::of`], but only for an S3 origin that takes clients' requests.
-    pub(crate) fn in_s3(services: &Services, stored_key: Bytes) -> Option<Self> {
-        Self::of(services, stored_key).filter(|it| it.origin.supports_forwarding())
-    }
-
-    /// Returns the name of another stored key, if that has the same origin.
-    pub(crate) fn key_of(&self, call: &Call, stored_key: &Bytes) -> Option<Bytes> {
-        let other = Self::of(&call.services, stored_key.clone())?;
-        Arc::ptr_eq(&self.origin, &other.origin).then_some(other.name)
-    }
-}
 
 /// A client's request on its way to an origin.
 #[derive(Clone)]
@@ -155,18 +123,19 @@ impl Through {
         self.respond(frames(content)).await
     }
 
-    /// Sends the bytes of a copy as PutObject or UploadPart.
-    pub(crate) async fn put_as(mut self, content: Content, metadata: &Metadata) -> Result<Stored> {
+    /// Sends the bytes of a copy as PutObject or UploadPart, and returns the response's headers.
+    pub(crate) async fn put_as(
+        mut self,
+        content: Content,
+        metadata: &Metadata,
+    ) -> Result<HeaderMap> {
         let stored = metadata.iter().filter_map(|it| to_header(it.0, it.1));
         self.request.headers = only(&self.request.headers, &COPY_HEADERS);
         self.request.headers.extend(stored);
         if let Some(algorithm) = content.algorithm {
             self = self.with("x-amz-trailer", &algorithm.header());
         }
-        let mut headers = self.put(content).await?.into_parts().0.headers;
-        let etag = headers.remove(header::ETAG);
-        let etag = etag.as_ref().and_then(|it| it.to_str().ok());
-        Ok(Stored::at_origin(etag.unwrap_or_default().into(), headers))
+        Ok(self.put(content).await?.into_parts().0.headers)
     }
 
     /// Returns the checksum algorithm of the request's upload, if the origin names one. If it fails

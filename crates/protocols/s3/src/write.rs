@@ -1,7 +1,7 @@
 //! Stores an object in the cache or at its bucket's origin, if the request's conditions hold.
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, header};
 use infinicache_engine::{Condition, Error, WriteOptions};
 use infinicache_host::clock;
 use infinicache_http::{Conditions, Store, etag_matches};
@@ -10,15 +10,15 @@ use infinicache_origin::ForwardRequest;
 use crate::{
     call::Call,
     error::{Result, S3Error},
-    metadata::{self, Metadata},
-    operations::tags::{self, TAGGING},
+    metadata::{self, Metadata, TAGGING},
+    origin_key::OriginKey,
     payload::{
         checksum::Checksum,
         digest::{Content, Digests},
     },
     response::Outcome,
     route::ENCRYPTION,
-    through::{OriginKey, Through},
+    through::Through,
     xml::Xml,
 };
 
@@ -39,7 +39,7 @@ impl Destination {
 
     pub(crate) fn of_key(call: &Call, key: &str) -> Result<Self> {
         let destination = match (
-            OriginKey::of(&call.services, call.bucket.stored_key(key)),
+            call.services.buckets.origin(&call.bucket.stored_key(key)),
             call.bucket.writes_through,
         ) {
             (None, false) => Ok(Self::Cache),
@@ -99,8 +99,14 @@ impl Stored {
         outcome
     }
 
-    /// Returns the result of a write to an origin, which has replied with `headers`.
-    pub(crate) fn at_origin(etag: String, headers: HeaderMap) -> Self {
+    /// Returns the result of a write to an S3 origin, which has replied with `headers`.
+    pub(crate) fn in_s3(mut headers: HeaderMap) -> Self {
+        let etag = headers.remove(header::ETAG);
+        let etag = etag.as_ref().and_then(|it| it.to_str().ok());
+        Self::at_origin(etag.unwrap_or_default().into(), headers)
+    }
+
+    fn at_origin(etag: String, headers: HeaderMap) -> Self {
         let checksum = Checksum::of(&headers).unwrap_or_default();
         Self {
             digests: Digests { etag, checksum },
@@ -119,7 +125,7 @@ pub(crate) fn metadata(call: &Call) -> Result<Metadata> {
 pub(crate) fn refuse_tags(call: &Call) -> Result<()> {
     match call.header(TAGGING) {
         None | Some("") => Ok(()),
-        Some(_) => Err(tags::unsupported()),
+        Some(_) => Err(S3Error::NO_TAGS),
     }
 }
 
@@ -138,7 +144,10 @@ pub(crate) async fn object(
             let stored = value(store, &key, content, metadata, finish, &terms);
             stored.await?.ok_or_else(|| condition_failed(call))
         }
-        Destination::Bucket(key) => Through::new(call, key).put_as(content, &metadata).await,
+        Destination::Bucket(key) => Through::new(call, key)
+            .put_as(content, &metadata)
+            .await
+            .map(Stored::in_s3),
         Destination::Directory(key) => {
             let needs_md5 = call.bucket.has_md5_etags || call.is_from_java();
             match Through::new(call, key).put_file(content, needs_md5).await {

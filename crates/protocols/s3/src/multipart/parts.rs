@@ -96,7 +96,7 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
     let (number, destination) = (required_part_number(&call)?, Destination::of(&call)?);
     let source = Source::of(&call).await?;
     let upload = match destination {
-        Destination::Bucket(origin) => match origin.key_of(&call, &source.stored_key) {
+        Destination::Bucket(origin) => match origin.name_of(source.origin.as_ref()) {
             Some(key) => return response::eventually(Through::new(&call, origin).copy(key)).await,
             None => Keeper::Origin(Box::new(Through::new(&call, origin))),
         },
@@ -119,7 +119,7 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
             Keeper::Origin(origin) => {
                 let algorithm = origin.upload_algorithm().await;
                 let content = copy::read(object, range, algorithm, 0).await?;
-                origin.put_as(content, &Metadata::default()).await?
+                Stored::in_s3(origin.put_as(content, &Metadata::default()).await?)
             }
         };
         Ok(stored.into_outcome("CopyPartResult"))

@@ -6,16 +6,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use infinicache_http::{ByteRange, Conditions, Object, Precondition, Response};
 
-use super::{
-    get,
-    tags::{self, TAGGING},
-};
+use super::{get, tags};
 use crate::{
     call::Call,
     error::{Result, S3Error},
     etag,
     keys::Access,
-    metadata::{self, Metadata, STORAGE_CLASS},
+    metadata::{self, Metadata, STORAGE_CLASS, TAGGING},
+    origin_key::OriginKey,
     payload::{
         checksum::{self, Algorithm, Checksum},
         digest::{Content, Digests, Expected, MD5_BYTES},
@@ -23,14 +21,15 @@ use crate::{
     response,
     route::COPY_SOURCE,
     target::Target,
-    through::{OriginKey, Through},
+    through::Through,
     write::{self, Destination},
 };
 
 /// The object that a request copies, before it is looked up.
 pub(crate) struct Source {
     target: Target,
-    pub(crate) stored_key: Bytes,
+    stored_key: Bytes,
+    pub(crate) origin: Option<OriginKey>,
 }
 
 impl Source {
@@ -43,7 +42,12 @@ impl Source {
             .bucket(&call.identity, Access::Read, &target.bucket)
             .await?;
         let stored_key = bucket.stored_key(&target.key);
-        Ok(Self { target, stored_key })
+        let origin = call.services.buckets.origin(&stored_key);
+        Ok(Self {
+            target,
+            stored_key,
+            origin,
+        })
     }
 
     /// Returns the object, if it meets the request's conditions.
@@ -58,7 +62,7 @@ impl Source {
             object.located().attributes.as_ref(),
             object.located().version,
         );
-        let etag = etag::compared(attributes, version, &conditions);
+        let etag = metadata::compared_etag(attributes, version, &conditions);
         match conditions.evaluate(&etag, metadata::modified(attributes, version)) {
             Precondition::Met => Ok(object),
             _ => Err(S3Error::PRECONDITION_FAILED),
@@ -100,7 +104,7 @@ pub(crate) async fn read(
 pub(crate) async fn object(call: Call) -> Result<Response> {
     let (destination, source) = (Destination::of(&call)?, Source::of(&call).await?);
     if let Destination::Bucket(origin) = &destination
-        && let Some(key) = origin.key_of(&call, &source.stored_key)
+        && let Some(key) = origin.name_of(source.origin.as_ref())
     {
         return response::eventually(Through::new(&call, origin.clone()).copy(key)).await;
     }
@@ -169,9 +173,11 @@ async fn tags_of_copy(call: &Call, source: &Source, object: &Object) -> Result<S
     let directive = call.header("x-amz-tagging-directive");
     match directive.map(str::to_ascii_uppercase).as_deref() {
         Some("REPLACE") => Ok(call.header(TAGGING).unwrap_or_default().to_owned()),
-        None | Some("COPY") => match OriginKey::in_s3(&call.services, source.stored_key.clone()) {
-            Some(key) => tags::of_source(call, key, object).await,
-            None => Ok(String::new()),
+        None | Some("COPY") => match source.origin.clone() {
+            Some(key) if key.origin.supports_forwarding() => {
+                tags::of_source(call, key, object).await
+            }
+            _ => Ok(String::new()),
         },
         Some(_) => {
             let message = "x-amz-tagging-directive must be COPY or REPLACE";

@@ -8,6 +8,7 @@ use infinicache_http::{
     etag_matches, http_date,
 };
 
+use super::origin_checksum;
 use crate::{
     auth::identity::Identity,
     buckets::Bucket,
@@ -16,7 +17,6 @@ use crate::{
     etag,
     metadata::{self, CONTENT_HEADERS},
     multipart::{layout::Layout, upload::part_number},
-    origin_checksums,
     payload::checksum::{self, Checksum},
     response,
 };
@@ -43,7 +43,7 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     loop {
         let (bucket, key) = (&call.bucket, &call.target.key);
         let object = find(&call.services, bucket, key, expected.clone(), &conditions).await?;
-        let object = origin_checksums::add(&call, object).await;
+        let object = origin_checksum::add(&call, object).await;
         let (mut response, range) = head(&call, &object, &conditions, range)?;
         if is_head || range.is_empty() {
             return Ok(response);
@@ -108,7 +108,7 @@ fn head(
     response
         .headers_mut()
         .insert(header::LAST_MODIFIED, http_date(modified));
-    let compared = etag::compared(attributes, located.version, conditions);
+    let compared = metadata::compared_etag(attributes, located.version, conditions);
     match conditions.evaluate(&compared, modified) {
         Precondition::Met => {}
         Precondition::NotModified => {

@@ -8,23 +8,17 @@ use percent_encoding::utf8_percent_encode;
 use crate::{
     call::Call,
     error::{Result, S3Error},
+    origin_key::OriginKey,
     response,
     target::IN_QUERY,
-    through::{OriginKey, Through},
+    through::Through,
     write::Destination,
     xml::Xml,
 };
 
-/// The header with the tags of a new object.
-pub(crate) const TAGGING: &str = "x-amz-tagging";
-
-pub(crate) fn unsupported() -> S3Error {
-    S3Error::NOT_IMPLEMENTED.because("Tags require a bucket with an S3 origin")
-}
-
 /// Answers GetObjectTagging. Other objects have no tags, but tools ask for them before a copy.
 pub(crate) async fn get(call: Call) -> Result<Response> {
-    if let Some(key) = OriginKey::in_s3(&call.services, call.stored_key()) {
+    if let Some(key) = call.key_in_s3() {
         match Through::new(&call, key).about("tagging").send().await {
             Err(error) if error.status() == StatusCode::NOT_IMPLEMENTED => {}
             response => return response,
@@ -39,7 +33,7 @@ pub(crate) async fn get(call: Call) -> Result<Response> {
 /// Answers PutObjectTagging or DeleteObjectTagging.
 pub(crate) async fn set(call: Call, body: ByteStream) -> Result<Response> {
     let Destination::Bucket(key) = Destination::of(&call)? else {
-        return Err(unsupported());
+        return Err(S3Error::NO_TAGS);
     };
     let (document, _memory) = call.services.document(call.payload(body)?).await?;
     let request = Through::new(&call, key).about("tagging");
@@ -49,12 +43,12 @@ pub(crate) async fn set(call: Call, body: ByteStream) -> Result<Response> {
 /// Answers GetObjectAttributes.
 pub(crate) async fn attributes(call: Call) -> Result<Response> {
     let message = "GetObjectAttributes requires a bucket with an S3 origin: use HeadObject";
-    let key = OriginKey::in_s3(&call.services, call.stored_key());
+    let key = call.key_in_s3();
     let key = key.ok_or(S3Error::NOT_IMPLEMENTED.because(message))?;
     Through::new(&call, key).about("attributes").send().await
 }
 
-/// Returns the tags that `object` has at its origin `key`, as the value of [`TAGGING`].
+/// Returns the tags that `object` has at its origin `key`, as the value of `x-amz-tagging`.
 pub(crate) async fn of_source(call: &Call, key: OriginKey, object: &Object) -> Result<String> {
     let attributes = object.located().attributes.as_ref();
     let count = attributes.and_then(|it| it.get("x-amz-tagging-count"));

@@ -1,0 +1,54 @@
+//! Adds the checksum that an S3 origin keeps to an object that is being read.
+
+use futures_util::FutureExt;
+use http::Method;
+use infinicache_http::Object;
+
+use crate::{
+    call::Call,
+    error::Result,
+    etag,
+    memo::VersionId,
+    metadata,
+    origin_key::OriginKey,
+    payload::checksum::{self, COMPOSITE, Checksum},
+    through::Through,
+};
+
+/// Returns `object` with its origin's checksum among its attributes, if the request asks for that.
+pub(crate) async fn add(call: &Call, object: Object) -> Object {
+    if !call.wants_checksum() || call.header("range").is_some() {
+        return object;
+    }
+    let Some(key) = call.key_in_s3() else {
+        return object;
+    };
+    let (located, checksums) = (object.located(), &call.bucket.checksums);
+    let attributes = located.attributes.as_ref();
+    let etag = etag::stored(attributes, located.version);
+    // The same bytes can be written again with another algorithm.
+    let modified = metadata::modified(attributes, located.version);
+    let id = VersionId::new(&key.stored_key, &format!("{etag} {modified}"));
+    let fetching = (!key.origin.is_failing()).then(|| fetch(call, key, &etag).boxed());
+    let Some(Checksum { algorithm, value }) = checksums.get(id, fetching).await else {
+        return object;
+    };
+    let attributes = metadata::with_first(&[(&algorithm.header(), &value)], attributes);
+    object.with_attributes(attributes)
+}
+
+/// Returns the checksum of the version with `etag`, unless that has none or is gone.
+async fn fetch(call: &Call, key: OriginKey, etag: &str) -> Result<Option<Checksum>> {
+    let request = Through::new(call, key).replace(Method::HEAD, &[]);
+    let response = match request.with(checksum::MODE, "ENABLED").exchange().await {
+        Err(error) if error.status().is_client_error() => return Ok(None),
+        response => response?,
+    };
+    let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
+    let checksum = Checksum::of(response.headers()).unwrap_or_default();
+    // Without its suffix, clients would compare a composite checksum with the bytes.
+    Ok(checksum.filter(|it| {
+        header("etag") == Some(&etag::shown(etag))
+            && (header(checksum::TYPE) != Some(COMPOSITE) || it.kind() == COMPOSITE)
+    }))
+}
