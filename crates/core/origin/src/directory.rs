@@ -21,7 +21,7 @@ use infinicache_host::{clock, task};
 use tokio::{sync::Semaphore, time};
 
 use crate::{
-    directory_attributes::{MARKER_ETAG, is_marker},
+    directory_attributes::{MARKER_ETAG, etag, is_marker},
     error::OriginError,
     source::{ByteStream, Request, Response, Source},
 };
@@ -189,14 +189,6 @@ impl OpenFile {
         }
         Ok(piece.into())
     }
-}
-
-/// Returns the ETag of a file. It includes the inode's change time, which `cp -p` and `touch` cannot
-/// set back.
-pub(crate) fn etag(file: &Metadata) -> String {
-    let (seconds, nanos) = changed(file);
-    let (inode, size, modified) = (file.ino(), file.len(), file.mtime());
-    format!("\"{inode:x}.{size:x}.{modified:x}.{seconds:x}.{nanos:x}\"")
 }
 
 /// Returns the time of a file's last change in Unix seconds, if an HTTP date can express it.

@@ -1,4 +1,5 @@
-//! What a write leaves in extended attributes: the MD5 of a file, and that a directory is an object.
+//! The versions of a directory's objects, and what a write leaves in their extended attributes: the
+//! MD5 of a file, and that a directory is an object.
 //!
 //! A file system without extended attributes keeps neither. Everything here blocks.
 
@@ -11,7 +12,7 @@ use std::{
 
 use rustix::fs::{XattrFlags, fsetxattr, getxattr, removexattr, setxattr};
 
-use crate::{directory::etag, template::TEMPORARY_PREFIX};
+use crate::template::TEMPORARY_PREFIX;
 
 /// The attribute `MD5 SIZE MODIFIED CHANGED_BY` of a file, with times in nanoseconds.
 ///
@@ -51,6 +52,14 @@ impl FileVersion {
             md5: recorded_md5(path, file),
         }
     }
+}
+
+/// Returns the ETag of a file. It includes the inode's change time, which `cp -p` and `touch` cannot
+/// set back.
+pub(crate) fn etag(file: &Metadata) -> String {
+    let (seconds, nanos) = (file.ctime(), file.ctime_nsec());
+    let (inode, size, modified) = (file.ino(), file.len(), file.mtime());
+    format!("\"{inode:x}.{size:x}.{modified:x}.{seconds:x}.{nanos:x}\"")
 }
 
 /// Records the MD5 of `file`, which is at `path`, unless its record is still valid.

@@ -13,8 +13,8 @@ use std::{
 use infinicache_host::clock;
 
 use crate::{
-    directory::{classify, etag, last_modified},
-    directory_attributes::{MARKER_ETAG, is_marker},
+    directory::{classify, last_modified},
+    directory_attributes::{MARKER_ETAG, etag, is_marker},
     error::OriginError,
     listing::{ListedObject, PageBuilder},
     template::Naming,
