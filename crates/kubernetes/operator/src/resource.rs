@@ -145,6 +145,10 @@ use self::{
         "idle.hibernateAfter: cannot be combined with a public bucket, because all pods of the cluster can connect to the doorman",
     ),
     (
+        "!has(self.idle.hibernateAfter) || !has(self.mirrors) || self.mirrors.all(it, !has(it.publish))",
+        "idle.hibernateAfter: cannot be combined with a mirror's publish, because all pods of the cluster can connect to the doorman",
+    ),
+    (
         "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)",
         "classes: max must be greater than code.parity",
     ),

@@ -106,14 +106,19 @@ impl Desired<'_> {
         keys.filter(|_| self.http_ports().contains(&S3))
     }
 
-    /// Returns the keys that origins use. A volume cannot have a path twice.
+    /// Returns the keys that origins and mirrors use. A volume cannot have a path twice.
     fn origin_secrets(&self) -> BTreeSet<&SecretKey> {
         let policies = self.cache.spec.policies.iter().flatten();
         let buckets = self.cache.spec.buckets.iter().flatten();
         let origins = policies.map(|it| &it.origin_fields);
         let origins = origins.chain(buckets.map(|it| &it.origin_fields));
         let secrets = origins.flat_map(OriginFields::secrets);
-        secrets.map(|(_, secret)| secret).collect()
+        let mirrors = self.cache.spec.mirrors.iter().flatten();
+        let of_mirrors = mirrors.filter_map(|it| it.credentials_secret_ref.as_ref());
+        secrets
+            .map(|(_, secret)| secret)
+            .chain(of_mirrors)
+            .collect()
     }
 
     /// Returns the names of the user-provided Secrets that pods need.

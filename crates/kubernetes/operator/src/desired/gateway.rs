@@ -14,6 +14,11 @@ pub(super) fn variables(spec: &CacheSpec) -> Result<Map, InvalidField> {
     for mirror in mirrors {
         options.mirrors.push(mirror.argument()?);
         let url = redact_url(mirror.url.as_deref().unwrap_or_default());
+        // The schema has this rule too, but access must not depend on the installed CRD.
+        if mirror.publish.is_some() && spec.idle.hibernate_after.is_some() {
+            let reason = "cannot be combined with idle.hibernateAfter";
+            return Err(InvalidField::new("mirrors: publish", &url, reason));
+        }
         let reason = "mirrors the same registry as an earlier entry: set registry for one of them";
         let duplicate = |_| InvalidField::new("mirrors:", &url, reason);
         options.check().map_err(duplicate)?;

@@ -42,6 +42,11 @@ pub struct Bucket {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public: Option<bool>,
 
+    /// MD5 makes the ETag of every object its MD5 digest, which slows down large uploads
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^(MD5|md5)$"))]
+    pub etag: Option<String>,
+
     #[serde(flatten)]
     #[allow(
         missing_docs,
@@ -133,6 +138,9 @@ impl Bucket {
         }
         if self.public == Some(true) {
             argument += ",public=true";
+        }
+        if let Some(etag) = &self.etag {
+            argument += &format!(",etag={}", without_comma(&section, etag)?.to_lowercase());
         }
         let spec = argument.parse::<BucketSpec>();
         let spec = spec.map_err(|error| InvalidField::new("buckets: name", &self.name, error))?;

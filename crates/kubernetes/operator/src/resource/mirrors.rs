@@ -6,16 +6,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    schema::{duration, rules},
+    origin::SecretKey,
+    schema::{delay, duration, rules},
     units::{InvalidField, without_comma},
 };
 
-/// A pull-through mirror. It has no credentials: each client sends its own.
+/// The pattern of a repository's name with wildcards.
+const REPOSITORIES: &str = r"^[-._/*a-zA-Z0-9]+$";
+
+/// A pull-through mirror. By default it has no credentials, and each client sends its own.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     ("self.type != 'OCI' || has(self.url)", "a mirror of type OCI requires url"),
     ("self.type == 'OCI' || !has(self.registry)", "registry requires the type OCI"),
+    ("!has(self.publish) || has(self.credentialsSecretRef)", "publish requires credentialsSecretRef"),
 ])))]
 pub struct Mirror {
     /// Protocol of the upstream
@@ -32,7 +37,26 @@ pub struct Mirror {
     #[schemars(length(max = 260), regex(pattern = r"^[-._:a-zA-Z0-9\[\]]+$"))]
     pub registry: Option<String>,
 
-    /// How long a branch or tag is served without asking the upstream. Defaults to 10s
+    /// Repositories that the mirror serves, such as library/*. Defaults to all
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64), inner(length(max = 255), regex(pattern = REPOSITORIES)))]
+    pub allow: Option<Vec<String>>,
+
+    /// The mirror's own credentials: a hub's token, or USER:PASSWORD or a Docker config.json
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credentials_secret_ref: Option<SecretKey>,
+
+    /// Private or gated repositories that any client may read with the mirror's credentials
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64), inner(length(max = 255), regex(pattern = REPOSITORIES)))]
+    pub publish: Option<Vec<String>>,
+
+    /// Age at which a branch or tag is checked at the upstream again, or never. Defaults to 2s
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("revalidateAfter")))]
+    pub revalidate_after: Option<String>,
+
+    /// Upper limit for revalidateAfter. Defaults to 10s
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend(
         "x-kubernetes-validations" = duration("ttl", "true", "or 0s"),
@@ -98,21 +122,37 @@ impl Mirror {
             MirrorKind::Oci => "oci",
         });
         let name = self.url.as_deref().map_or_else(|| text.clone(), redact_url);
+        // Without a pattern, the proxy would allow every repository.
+        if self.allow.as_ref().is_some_and(Vec::is_empty) {
+            let reason = "must not be empty: remove it to allow all repositories";
+            return Err(InvalidField::new("mirrors: allow", &name, reason));
+        }
         if let Some(url) = &self.url {
             text += &format!("={}", without_comma("mirrors: url", url)?);
         }
         let concurrency = self.origin_concurrency.map(|it| it.to_string());
+        let credentials = self.credentials_secret_ref.as_ref();
+        let credentials = credentials.map(|it| it.file("mirrors: credentialsSecretRef"));
+        let credentials = credentials.transpose()?;
         let settings = [
             ("namespace", self.registry.as_ref()),
             ("ttl", self.ttl.as_ref()),
             ("auth-ttl", self.auth_ttl.as_ref()),
+            ("revalidate-after", self.revalidate_after.as_ref()),
+            ("credentials-file", credentials.as_ref()),
             ("origin-proxy", self.origin_proxy.as_ref()),
             ("origin-concurrency", concurrency.as_ref()),
             ("origin-timeout", self.origin_timeout.as_ref()),
         ];
-        let hosts = self.origin_redirect_hosts.iter().flatten();
-        let hosts = hosts.map(|it| ("origin-redirect-host", Some(it)));
-        for (setting, value) in settings.into_iter().chain(hosts) {
+        let lists = [
+            ("origin-redirect-host", &self.origin_redirect_hosts),
+            ("allow", &self.allow),
+            ("publish", &self.publish),
+        ];
+        let repeated = lists.into_iter().flat_map(|(setting, values)| {
+            values.iter().flatten().map(move |it| (setting, Some(it)))
+        });
+        for (setting, value) in settings.into_iter().chain(repeated) {
             if let Some(value) = value {
                 let value = without_comma(&format!("mirrors: {setting}"), value)?;
                 text += &format!(",{setting}={value}");

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    schema::{duration, lifetime, rules},
+    schema::{delay, duration, lifetime, rules},
     units::{FieldKind, InvalidField},
 };
 
@@ -39,7 +39,7 @@ impl SecretKey {
     }
 
     /// Returns the absolute path of the file.
-    fn file(&self, field: &str) -> Result<String, InvalidField> {
+    pub(super) fn file(&self, field: &str) -> Result<String, InvalidField> {
         for part in [&self.name, &self.key] {
             let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"-._".contains(&it);
             let is_name = !matches!(part.as_str(), "" | ".") && !part.starts_with("..");
@@ -127,6 +127,11 @@ pub struct OriginFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = lifetime("staleIfError")))]
     pub stale_if_error: Option<String>,
+
+    /// Age at which a read checks an object at the origin again, or never. Defaults to 2s in a bucket
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("revalidateAfter")))]
+    pub revalidate_after: Option<String>,
 }
 
 /// Returns the rules for a policy, which reject fields that do not apply to its origin.
@@ -134,8 +139,9 @@ pub(super) fn origin_rules() -> Value {
     rules(&[
         (
             "has(self.origin) || !(has(self.originProxy) || has(self.originConcurrency) \
-             || has(self.originTimeout) || has(self.staleIfError))",
-            "originProxy, originConcurrency, originTimeout and staleIfError require origin",
+             || has(self.originTimeout) || has(self.staleIfError) || has(self.revalidateAfter))",
+            "originProxy, originConcurrency, originTimeout, staleIfError and revalidateAfter \
+             require origin",
         ),
         (
             "has(self.origin) && !self.origin.startsWith('http') || !(has(self.originEndpoint) \
@@ -201,9 +207,15 @@ impl OriginFields {
             let invalid = |error| InvalidField::new(&field(name), &redact_url(&value), error);
             settings.set(name, &value).map_err(invalid)?;
         }
-        let stale = time("stale-if-error", &self.stale_if_error)?;
-        let stale = stale.map(|it| format!(" stale-if-error={it}"));
-        Ok(format!("{settings}{}", stale.unwrap_or_default()))
+        let mut words = settings.to_string();
+        if let Some(stale) = time("stale-if-error", &self.stale_if_error)? {
+            words += &format!(" stale-if-error={stale}");
+        }
+        if let Some(age) = &self.revalidate_after {
+            let age = FieldKind::Delay.for_proxy(&field("revalidate-after"), age)?;
+            words += &format!(" revalidate-after={age}");
+        }
+        Ok(words)
     }
 
     /// Parses the settings in a line of a policy file.
@@ -230,6 +242,7 @@ impl OriginFields {
             origin_concurrency: text("origin-concurrency").map(|it| it.parse().unwrap_or(0)),
             origin_timeout: text("origin-timeout"),
             stale_if_error: text("stale-if-error"),
+            revalidate_after: text("revalidate-after"),
         }
     }
 }

@@ -185,6 +185,40 @@ async fn key_file_and_variables_follow_the_access_settings() {
     assert_eq!(status["mirrorHostEndpoint"], "http://[fd00::7]:9001");
 }
 
+#[tokio::test(start_paused = true)]
+async fn mirror_gets_its_credentials_and_repositories() {
+    let world = World::new();
+    let spec = json!({
+        "buckets": [
+            { "name": "sync", "etag": "MD5" },
+            { "name": "lake", "origin": "s3://lake", "revalidateAfter": "Never" },
+        ],
+        "mirrors": [{
+            "type": "OCI", "url": "https://r.example", "revalidateAfter": "5s",
+            "credentialsSecretRef": { "name": "pull", "key": ".dockerconfigjson" },
+            "allow": ["library/*", "acme/*"], "publish": ["acme/base"],
+        }],
+    });
+    world.write("media", small(spec.clone()));
+    world.run("media", 3, 1).await;
+    let [_, reason, _] = world.condition("media", "Stalled").unwrap();
+    assert_eq!(reason, "SecretMissing");
+    add_secret(&world, "pull");
+    apply(&world, spec).await;
+    assert_eq!(
+        proxy_variable(&world, "INFINICACHE_BUCKETS").unwrap(),
+        "sync,etag=md5\nlake=s3://lake,revalidate-after=never"
+    );
+    assert_eq!(
+        proxy_variable(&world, "INFINICACHE_MIRRORS").unwrap(),
+        "oci=https://r.example,revalidate-after=5s,\
+         credentials-file=/etc/infinicache/secret/origins/pull/.dockerconfigjson,\
+         allow=library/*,allow=acme/*,publish=acme/base"
+    );
+    let credentials = mounted(&world, "origins/pull/.dockerconfigjson");
+    assert_eq!(credentials.unwrap(), json!(["pull", ".dockerconfigjson"]));
+}
+
 /// Returns specs that an API server must reject, each with a part of the error.
 pub(crate) fn rejected_specs() -> Vec<(Value, &'static str)> {
     let bucket = |mut fields: Value| {
@@ -195,7 +229,18 @@ pub(crate) fn rejected_specs() -> Vec<(Value, &'static str)> {
     let hub = json!({ "type": "HuggingFace" });
     let mut sleepy = bucket(json!({ "public": true }));
     sleepy["idle"] = json!({ "hibernateAfter": "1h" });
+    let secret = json!({ "name": "hub", "key": "token" });
+    let mut published = mirror(
+        json!({ "type": "HuggingFace", "credentialsSecretRef": secret, "publish": ["acme/*"] }),
+    );
+    published["idle"] = sleepy["idle"].clone();
     vec![
+        (published, "a mirror's publish"),
+        (
+            mirror(json!({ "type": "HuggingFace", "publish": ["acme/*"] })),
+            "requires credentialsSecretRef",
+        ),
+        (bucket(json!({ "revalidateAfter": "1s" })), "require origin"),
         (bucket(json!({ "writeThrough": true })), "requires an s3://"),
         (bucket(json!({ "staleIfError": "1h" })), "require origin"),
         (bucket(json!({ "parkAfter": "1h" })), "require spec.store"),
