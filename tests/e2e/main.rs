@@ -30,7 +30,8 @@
 //! - Attributes, listings and hidden databases: `attributes`.
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
-//! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`.
+//! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`,
+//!   `subscribers`.
 //! - Tiers: `classes`, `backing_store`, `origin`, `jobs`, `full_store`, `final_backup`,
 //!   `second_cache`.
 //! - Capacity and memory: `eviction`, `room`, `bounded`, `resident`.
@@ -119,6 +120,7 @@ mod second_cache;
 mod sessions;
 mod shrunken;
 mod status_page;
+mod subscribers;
 mod survival;
 mod tenants;
 mod traces;

@@ -35,7 +35,7 @@ use crate::{
     caller::Caller,
     counters::Counters,
     error::{Interruption, SessionError},
-    journal::{Journal, NOT_RUN},
+    journal::{Journal, NOT_RUN, Resumption},
     write::{UploadedValue, Uploader},
 };
 
@@ -113,18 +113,21 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         }
     }
 
-    /// Sends `resumes`, which restores the session, and then forwards commands. Returns when the
-    /// client closes, when `stop` completes between two commands, or when the leader is lost.
+    /// Restores the session, waits for `may_run`, and then replays and forwards commands. Returns
+    /// when the client closes, when `stop` completes between two commands, or when the leader is lost.
     pub(crate) async fn forward<P: AsyncWrite + Unpin>(
         &mut self,
-        mut resumes: Bytes,
+        mut resumption: Resumption,
+        may_run: impl Future,
         mut to: Upstream<'_, P>,
         stop: impl Future,
     ) -> Result<(), SessionError> {
         // Replayed commands may refer to these values, so keep them until this call returns.
         let _earlier = mem::take(&mut self.sent);
         let passing = async {
-            to.write(&mut resumes).await?;
+            to.write(&mut resumption.restore).await?;
+            to.lost.run_until_cancelled(may_run).await;
+            to.write(&mut resumption.replay).await?;
             self.forward_all(&mut to, stop).await?;
             self.flush(&mut to).await?;
             to.socket.shutdown().await.map_err(|_| Interruption::Lost)

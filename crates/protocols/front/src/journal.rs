@@ -64,6 +64,14 @@ pub(crate) struct Journal {
     answered: usize,
 }
 
+/// The requests that resume a session on a leader.
+pub(crate) struct Resumption {
+    /// Restores the session's settings and its open transaction.
+    pub(crate) restore: Bytes,
+    /// The unanswered commands.
+    pub(crate) replay: Bytes,
+}
+
 /// The error when a leader acknowledges more commands than were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("received more replies than commands were sent")]
@@ -201,14 +209,45 @@ impl Journal {
 
     /// Returns whether the client would lose only its handshake by reconnecting.
     pub(crate) fn is_stateless(&self) -> bool {
+        !self.has_setting(&["SELECT"]) && self.is_dormant(true)
+    }
+
+    /// Returns whether the client may be waiting for messages: it subscribes, monitors or tracks
+    /// keys. That is not known of a session that cannot be restored, so it counts too.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        let verbs = ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "MONITOR"];
+        !self.is_movable()
+            || self.has_setting(&["CLIENT", "TRACKING"])
+            || verbs.iter().any(|verb| self.has_setting(&[verb]))
+    }
+
+    /// Returns whether the client caches values, and gets their invalidations as RESP3 pushes.
+    pub(crate) fn gets_invalidations(&self) -> bool {
+        self.has_setting(&["HELLO", "3"]) && self.has_setting(&["CLIENT", "TRACKING"])
+    }
+
+    /// Returns whether one of the commands that restore the session begins with `start`.
+    fn has_setting(&self, start: &[&str]) -> bool {
         let mut rest = self.session.as_deref().unwrap_or_default();
-        while let Ok(Some((words, length))) = request::peek(rest) {
-            if words.first().is_some_and(|it| it[..] == *b"SELECT") {
-                return false;
-            }
+        // The words that the current command still needs, or `None` if it is another command.
+        let mut missing = None;
+        while let Ok(Some((head, length))) = Head::read(rest) {
             rest = &rest[length..];
+            let Head::Bulk(length) = head else {
+                missing = Some(start);
+                continue;
+            };
+            let Some((word, after)) = rest.split_at_checked(length as usize) else {
+                break;
+            };
+            rest = after.strip_prefix(b"\r\n").unwrap_or_default();
+            missing = match missing {
+                Some([last]) if last.as_bytes() == word => return true,
+                Some([next, others @ ..]) if next.as_bytes() == word => Some(others),
+                _ => None,
+            };
         }
-        self.is_dormant(true)
+        false
     }
 
     /// Returns a number that changes with each reply, and with the first command after it.
@@ -250,7 +289,7 @@ impl Journal {
 
     /// Returns the bytes that restore the session and replay the unanswered commands. Commands that
     /// no leader has started are sent as new commands, following the commit `now`.
-    pub(crate) fn resume(&mut self, now: Version) -> Bytes {
+    pub(crate) fn resume(&mut self, now: Version) -> Resumption {
         let mut all = BytesMut::from(self.session.as_deref().unwrap_or_default());
         // Announce before `MULTI`: the leader counts all that follows as part of the transaction.
         self.announce(&mut all);
@@ -260,6 +299,7 @@ impl Journal {
             append(&mut all, sent);
         }
         request::encode(&mut all, &FrontCommand::Begin.encode());
+        let restore = all.split().freeze();
         for sent in self.commands.range_mut(waiting..) {
             if !sent.is_in_doubt {
                 sent.since = now;
@@ -268,7 +308,10 @@ impl Journal {
             }
             append(&mut all, sent);
         }
-        all.freeze()
+        Resumption {
+            restore,
+            replay: all.freeze(),
+        }
     }
 
     /// Announces each in-doubt command that follows another one, so that the earlier command does
@@ -343,7 +386,7 @@ mod tests {
     /// Returns the arguments sent to the next leader, separated by spaces.
     fn resumed(journal: &mut Journal) -> String {
         let all = journal.resume(at(9));
-        let text = String::from_utf8(all.to_vec()).unwrap();
+        let text = String::from_utf8([all.restore, all.replay].concat()).unwrap();
         let words = text
             .split("\r\n")
             .filter(|line| !line.starts_with(['*', '$']));
@@ -428,6 +471,23 @@ mod tests {
     }
 
     #[test]
+    fn subscribers_are_recognized_by_their_commands() {
+        let is_subscriber = |commands: &[&[&str]]| {
+            let (mut journal, mut session) = (Journal::default(), BytesMut::new());
+            for command in commands {
+                request::encode(&mut session, command);
+            }
+            journal.set_session(Some(session.freeze()));
+            journal.is_subscriber()
+        };
+        let script = "-".repeat(30_000);
+        assert!(is_subscriber(&[&["SCRIPT", "LOAD", &script], &["MONITOR"]]));
+        assert!(is_subscriber(&[&["SUBSCRIBE"; 100]]));
+        assert!(is_subscriber(&[&["CLIENT", "TRACKING", "ON"]]));
+        assert!(!is_subscriber(&[&["CLIENT", "SETNAME", "SUBSCRIBE"]]));
+    }
+
+    #[test]
     fn excess_replies_are_an_error() {
         let mut journal = journal(&["a"]);
         assert_eq!(journal.answered(2, 0), Err(TooManyAnswers));
@@ -440,7 +500,7 @@ mod tests {
         let (mut journal, budget) = (Journal::default(), Budget::new(100 * GUARANTEED_BYTES));
         let long = Bytes::from(vec![b'x'; 3 * GUARANTEED_BYTES]);
         journal.send(&long, &[GUARANTEED_BYTES; 3], at(1), &budget);
-        assert!(journal.resume(at(2)).ends_with(&long) && budget.used() > long.len());
+        assert!(journal.resume(at(2)).replay.ends_with(&long) && budget.used() > long.len());
         journal.answered(3, 0).unwrap();
         assert_eq!(budget.used(), 0);
     }

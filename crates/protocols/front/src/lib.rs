@@ -19,7 +19,8 @@
 //!   `write` uploads those to the nodes.
 //! - `replies` forwards replies. `scanner` finds the references and marks among them, and
 //!   `values` reads what they refer to.
-//! - `journal` records the state needed for a failover, and `counters` has the failover metrics.
+//! - `journal` records the state needed for a failover, `subscribers` orders the sessions after one,
+//!   and `counters` has the failover metrics.
 #![forbid(unsafe_code)]
 
 mod argument;
@@ -35,6 +36,7 @@ mod scanner;
 mod search;
 mod server;
 mod session;
+mod subscribers;
 mod values;
 mod watchdog;
 mod write;
@@ -45,3 +47,4 @@ pub use journal::TooManyAnswers;
 pub use leader::LeadingProxy;
 pub use options::FrontOptions;
 pub use server::serve;
+pub use subscribers::Subscribers;

@@ -9,7 +9,7 @@ use infinicache_connection::{Shedder, Timeouts};
 use infinicache_host::watch;
 use infinicache_pages::{Origins, Pages};
 
-use crate::counters::Counters;
+use crate::{counters::Counters, subscribers::Subscribers};
 
 /// Configuration of a front.
 #[derive(Clone, Debug)]
@@ -36,6 +36,8 @@ pub struct FrontOptions {
     pub origins: Option<Arc<dyn Origins>>,
     /// The front's page fetches, which it creates on first use.
     pub pages: Arc<OnceLock<Pages>>,
+    /// The sessions that wait for messages.
+    pub subscribers: Arc<Subscribers>,
     /// Failover metrics.
     pub counters: Arc<Counters>,
     /// Counts the clients, and closes idle connections on request.
@@ -58,6 +60,7 @@ impl Default for FrontOptions {
             leader_tls_port: watch::channel(None).1,
             origins: None,
             pages: Arc::default(),
+            subscribers: Arc::default(),
             counters: Arc::default(),
             shedder: Shedder::default(),
         }

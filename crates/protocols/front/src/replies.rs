@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, io, mem};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
 use infinicache_engine::Error as PoolError;
 use infinicache_host::watch;
@@ -22,6 +22,7 @@ use crate::{
     error::SessionError,
     journal::Journal,
     scanner::{Piece, Scanner},
+    subscribers::Subscription,
     values::{Begun, Values},
 };
 
@@ -30,6 +31,9 @@ const RECEIVE: usize = 64 << 10;
 
 /// Maximum bytes of unmarked replies to buffer before streaming them.
 const HOLD: usize = 256 << 10;
+
+/// The RESP3 push that invalidates a client's whole cache.
+const INVALIDATE_ALL: &[u8] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 /// The way in which a connection to the leader ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +53,7 @@ pub(crate) struct Replies<'a, W> {
     pub(crate) counters: &'a Counters,
     pub(crate) is_authenticated: watch::Sender<bool>,
     pub(crate) values: &'a Values,
+    pub(crate) subscription: Subscription<'a>,
     /// The client's remote address.
     pub(crate) peer: &'a str,
     /// True if the client has received part of an incomplete reply.
@@ -61,6 +66,7 @@ impl<W: Output> Replies<'_, W> {
     pub(crate) async fn forward<R: AsyncRead + Unpin>(
         &mut self,
         proxy: &LeaderClient,
+        term: &Bytes,
         upstream: &mut R,
         mut received: BytesMut,
         given_up: &CancellationToken,
@@ -83,11 +89,10 @@ impl<W: Output> Replies<'_, W> {
                     Piece::Mark(Mark::Committed(committed)) => {
                         self.counters.record_commit(committed);
                     }
-                    Piece::Mark(Mark::Bound) => lock(self.journal).set_session(None),
+                    Piece::Mark(Mark::Bound) => self.set_session(term, None),
                     Piece::Session(session, is_silent) => {
-                        let mut journal = lock(self.journal);
-                        journal.set_session(Some(session));
-                        journal.is_silent = is_silent;
+                        self.set_session(term, Some(session));
+                        lock(self.journal).is_silent = is_silent;
                     }
                     Piece::Mark(end @ (Mark::End | Mark::Away)) => {
                         self.client.send(&mut outbox).await?;
@@ -127,6 +132,26 @@ impl<W: Output> Replies<'_, W> {
                 return Ok(Ended::Lost);
             }
         }
+    }
+
+    /// Records the leader's description of the session. A leader describes a session that has any
+    /// setting as soon as it has restored it.
+    fn set_session(&mut self, term: &Bytes, session: Option<Bytes>) {
+        let mut journal = lock(self.journal);
+        journal.set_session(session);
+        self.subscription.confirm(term, journal.is_subscriber());
+    }
+
+    /// Records that no more messages arrive until the session resumes. A client that caches values
+    /// is told to drop them now, because another leader may serve writes long before then.
+    pub(crate) async fn suspend(&mut self) -> Result<(), SessionError> {
+        self.subscription.suspend();
+        if lock(self.journal).gets_invalidations() {
+            let mut outbox = Outbox::default();
+            outbox.part(Bytes::from_static(INVALIDATE_ALL));
+            self.client.send(&mut outbox).await?;
+        }
+        Ok(())
     }
 
     /// Moves the buffered replies to `outbox`, replacing each reference with its value.

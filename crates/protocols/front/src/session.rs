@@ -2,7 +2,7 @@
 
 use std::{future::pending, pin::pin, time::Duration};
 
-use infinicache_connection::{ClientSlot, Connection, Input, Output};
+use infinicache_connection::{ClientSlot, Connection, Input, Output, Writer};
 use infinicache_host::{clock, watch};
 use infinicache_remote::{ForwardedConnection, LeaderClient, format_error_reply};
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use crate::{
     leader::LeadingProxy,
     options::FrontOptions,
     replies::{Ended, Replies},
+    subscribers::Subscription,
     values::Values,
     watchdog::Watchdog,
     write::Uploader,
@@ -24,6 +25,9 @@ use crate::{
 
 /// The reply to a command that no leader has started.
 const LOADING: &str = "LOADING no leader is available to run the command";
+
+/// Commands wait for the subscribers to resume for this fraction of the failover wait.
+const SUBSCRIBER_WAIT_DIVISOR: u32 = 5;
 
 /// Serves a client until either side closes the session, or until `draining` is cancelled and all
 /// pending commands are answered.
@@ -64,6 +68,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
             counters: &options.counters,
             is_authenticated: authenticated_sender,
             values: &values,
+            subscription: Subscription::new(&options.subscribers),
             peer: &client.peer,
             is_mid_reply: false,
         },
@@ -73,7 +78,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
         slot: options.shedder.enter(),
     };
     let ended = session.run(&client.peer, &leader, &draining).await;
-    let writer = session.replies.client;
+    let writer = session.into_writer();
     connection.restore_writer(writer);
     if ended.is_ok() {
         connection.close().await;
@@ -132,6 +137,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             if !lock(self.journal).is_movable() {
                 return Err(SessionError::NotResumable("the session cannot be restored"));
             }
+            self.replies.suspend().await?;
             // The cache may be starting to hibernate, and an idle client must not wake it again.
             let is_dormant =
                 ended == Ended::Away && lock(self.journal).is_dormant(self.options.has_secret);
@@ -145,6 +151,10 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             }
             before = Some((run, ended));
         }
+    }
+
+    fn into_writer(self) -> Writer<W> {
+        self.replies.client
     }
 
     fn count_move(&self) {
@@ -232,11 +242,11 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             leader_id: run,
         } = spoken;
         let now = self.options.counters.committed();
-        let resumes = lock(self.journal).resume(now);
+        let resumption = lock(self.journal).resume(now);
         let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());
         let receiving = async {
             let replies = &mut self.replies;
-            let passing = replies.forward(proxy, &mut from_proxy, received, &given_up);
+            let passing = replies.forward(proxy, &run, &mut from_proxy, received, &given_up);
             let ended = passing.await;
             lost.cancel();
             ended
@@ -248,7 +258,9 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         };
         let shed = until_shed(&mut self.slot, self.journal, self.options);
         let stop = draining.run_until_cancelled(shed);
-        let sending = self.commands.forward(resumes, to, stop);
+        let timeout = self.options.failover_wait / SUBSCRIBER_WAIT_DIVISOR;
+        let may_run = self.options.subscribers.until_resumed(&run, timeout);
+        let sending = self.commands.forward(resumption, may_run, to, stop);
         let both = async { tokio::try_join!(receiving, sending) };
         let watchdog = Watchdog {
             leader,

@@ -17,7 +17,7 @@ use crate::{
 /// Interval at which a session checks for progress.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A watchdog for one session's commands. There is no timeout while the proxy is still the leader.
+/// A watchdog for one session's commands and messages. There is no timeout while the proxy is still the leader.
 pub(crate) struct Watchdog<'a> {
     pub(crate) leader: &'a LeadingProxy,
     pub(crate) journal: &'a Mutex<Journal>,
@@ -27,14 +27,17 @@ pub(crate) struct Watchdog<'a> {
 }
 
 impl Watchdog<'_> {
-    /// Completes when a command is stuck on the term `run`: either another leader has taken over,
-    /// or no leader was known for `failover_wait`. Returns the time spent without a leader.
+    /// Completes when a command or a subscriber is stuck on the term `run`: either another leader
+    /// has taken over, or no leader was known for `failover_wait`. Returns the time spent without a
+    /// leader.
     pub(crate) async fn until_stuck(&self, proxy: &LeaderClient, run: &Bytes) -> Duration {
         let (mut before, mut since) = (None, clock::now());
         loop {
             time::sleep(CHECK_INTERVAL).await;
             let awaited = lock(self.journal).awaited();
-            let status = if awaited.is_some() && awaited == before {
+            // A subscriber sends nothing, and cannot tell a silent leader from a quiet channel.
+            let is_subscriber = lock(self.journal).is_subscriber();
+            let status = if is_subscriber || (awaited.is_some() && awaited == before) {
                 self.leader.status(proxy, run, self.peer, since).await
             } else {
                 LeaderStatus::Leads

@@ -74,6 +74,18 @@ impl Served {
     async fn send(&mut self, text: &str) {
         self.0.write_all(text.as_bytes()).await.unwrap();
     }
+
+    /// Describes the session as `commands`, as a leader does once they have taken effect.
+    async fn describe(&mut self, commands: &[&str]) {
+        let mut session = Vec::new();
+        for command in commands {
+            let words: Vec<&str> = command.split(' ').collect();
+            infinicache_resp::request::encode(&mut session, &words);
+        }
+        let session = String::from_utf8(session).unwrap();
+        let marks = format!("@session {}\r\n{session}\r\n@+0\r\n", session.len());
+        self.send(&marks).await;
+    }
 }
 
 fn address(proxy: SocketAddr) -> Address {
@@ -115,11 +127,16 @@ impl Client {
 
     /// Connects through a front that tracks the leader with `leader`.
     fn connect_by(leader: LeadingProxy, user: Option<String>, failover_wait: Duration) -> Self {
-        let (socket, served) = duplex(1 << 20);
         let options = FrontOptions {
             failover_wait,
             ..FrontOptions::default()
         };
+        Self::connect_with(leader, user, options)
+    }
+
+    /// Connects through the front that has these `options`.
+    fn connect_with(leader: LeadingProxy, user: Option<String>, options: FrontOptions) -> Self {
+        let (socket, served) = duplex(1 << 20);
         let counters = options.counters.clone();
         let serving = tokio::spawn(async move {
             let (reader, writer) = split(served);
@@ -264,7 +281,7 @@ async fn failover_timeout_fails_commands_but_keeps_the_session() {
     client.send("SET a 1\r\n").await;
     first.read_until("1").await;
     leads.send_replace(None);
-    drop((first, proxy));
+    drop(first);
     client.assert_reply(&format!("-{IN_DOUBT}\r\n")).await;
     client.send("SET a 2\r\n").await;
     client.assert_reply(&format!("-{LOADING}\r\n")).await;
@@ -337,4 +354,67 @@ async fn clients_cannot_send_restore_commands() {
                 .starts_with("IC.REFUSE ")
         );
     }
+}
+
+#[tokio::test]
+async fn commands_wait_until_subscribers_have_resumed() {
+    let [old, for_subscriber, for_writer] = [
+        FakeProxy::start().await,
+        FakeProxy::start().await,
+        FakeProxy::start().await,
+    ];
+    let options = FrontOptions {
+        failover_wait: SOON * 100,
+        ..FrontOptions::default()
+    };
+    let (leads, leader) = watch::channel(Some(reach(address(old.address()))));
+    let mut subscriber = Client::connect_with(leader.into(), None, options.clone());
+    let mut first = old.accept("one").await;
+    first.describe(&["SUBSCRIBE news"]).await;
+    first.send("+message\r\n@+0\r\n").await;
+    subscriber.assert_reply("+message\r\n").await;
+
+    // The writer finds the next leader first.
+    let leader = watch::channel(Some(reach(address(for_writer.address())))).1;
+    let mut writer = Client::connect_with(leader.into(), None, options);
+    writer.send("PUBLISH news hello\r\n").await;
+    let mut writing = for_writer.accept("two").await;
+    assert_eq!(writing.read_until("IC.BEGIN").await, "IC.BEGIN");
+    leads.send_replace(Some(reach(address(for_subscriber.address()))));
+    let mut second = for_subscriber.accept("two").await;
+    assert_eq!(
+        second.read_until("IC.BEGIN").await,
+        "SUBSCRIBE news IC.BEGIN"
+    );
+    let early = writing.0.try_read(&mut [0]);
+    assert!(early.is_err(), "the command overtook the subscription");
+
+    second.describe(&["SUBSCRIBE news"]).await;
+    assert_eq!(writing.read_until("hello").await, "PUBLISH news hello");
+}
+
+#[tokio::test]
+async fn client_cache_is_invalidated_before_there_is_a_new_leader() {
+    let proxy = FakeProxy::start().await;
+    let (leads, leader) = watch::channel(Some(reach(address(proxy.address()))));
+    let mut client = Client::connect_by(leader.into(), None, SOON);
+    let mut first = proxy.accept("one").await;
+    first.read_until("IC.BEGIN").await;
+    first.describe(&["HELLO 3", "CLIENT TRACKING ON"]).await;
+    leads.send_replace(None);
+    drop(first);
+    client
+        .assert_reply(">2\r\n$10\r\ninvalidate\r\n_\r\n")
+        .await;
+}
+
+#[tokio::test]
+async fn idle_subscriber_leaves_an_unresponsive_leader() {
+    let proxy = FakeProxy::start().await;
+    let leader = LeadingProxy::search(address(proxy.address()), reach);
+    let _client = Client::connect_by(leader, None, SOON);
+    let mut silent = proxy.accept("one").await;
+    silent.describe(&["PSUBSCRIBE a*"]).await;
+    let mut next = proxy.session_of("two").await;
+    assert_eq!(next.read_until("IC.BEGIN").await, "PSUBSCRIBE a* IC.BEGIN");
 }

@@ -1,5 +1,7 @@
 //! Describes a session as the commands that restore it on a new leader.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::{Bytes, BytesMut};
 use infinicache_cache::Database;
 use infinicache_resp::{Protocol, request};
@@ -39,9 +41,11 @@ impl Description {
 }
 
 impl<R, W> RedisSession<R, W> {
-    /// Describes the session again if users, settings or loaded scripts have changed.
+    /// Describes the session again if users, settings or loaded scripts have changed, or if it has
+    /// become the target of `CLIENT TRACKING ... REDIRECT`.
     pub(crate) fn refresh_description(&mut self) {
-        let changes = self.presence.hub.changes();
+        let is_target = self.presence.client.is_redirect_target.load(Relaxed);
+        let changes = self.presence.hub.changes() + u64::from(is_target);
         let is_outdated = |link: &FrontLink| {
             !link.is_restoring && !link.is_running && link.described_at != changes
         };
@@ -109,6 +113,11 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
 }
 
 fn describe_presence(presence: &Presence, description: &mut Description) -> Option<()> {
+    // Its ID would change and no invalidation would reach it again. A client learns from the closed
+    // connection that it must empty its cache.
+    if presence.client.is_redirect_target.load(Relaxed) {
+        return None;
+    }
     let (no_evict, no_touch) = {
         let about = presence.client.attributes();
         (about.no_evict, about.no_touch)

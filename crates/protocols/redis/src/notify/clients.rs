@@ -53,6 +53,8 @@ pub(crate) struct ClientEntry {
     pub(crate) is_monitor: AtomicBool,
     /// True if the target of `CLIENT TRACKING ... REDIRECT` has disconnected.
     pub(crate) is_redirect_broken: AtomicBool,
+    /// True if another client has ever redirected its invalidations to this one.
+    pub(crate) is_redirect_target: AtomicBool,
     pub(crate) inbox: Inbox,
     /// Canceled to close the connection.
     end: CancellationToken,
@@ -107,6 +109,7 @@ impl ClientRegistry {
             subscriptions: Default::default(),
             is_monitor: AtomicBool::new(false),
             is_redirect_broken: AtomicBool::new(false),
+            is_redirect_target: AtomicBool::new(false),
             inbox: Inbox::new(self.memory.clone()),
             end,
         });

@@ -27,8 +27,14 @@ pub(super) fn track(presence: &mut Presence, args: &[Bytes]) -> Answer {
     let before = presence.tracking.as_deref().filter(|_| is_on);
     let (clients, prefix) = (&presence.hub.clients, &presence.prefix);
     let exists = |client| clients.redirect_target(client, prefix).is_some();
-    let tracking = Tracking::parse(options, before, exists);
-    presence.track(Some(tracking?).filter(|_| is_on));
+    let tracking = Some(Tracking::parse(options, before, exists)?).filter(|_| is_on);
+    let target = tracking.as_ref().and_then(|it| clients.get(it.redirect?));
+    if let Some(target) = target {
+        target.is_redirect_target.store(true, Relaxed);
+        // Its front must learn that it cannot resume that session.
+        target.inbox.wake();
+    }
+    presence.track(tracking);
     Ok(ok())
 }
 
