@@ -3,9 +3,8 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use infinicache::{command::Cli, exit};
-use infinicache_daemon::files;
+use infinicache_daemon::{files, variables};
 
 // Nodes and proxies run from this binary, so it uses the allocator of their standalone binaries.
 #[global_allocator]
@@ -14,7 +13,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 fn main() -> ExitCode {
     // A local cluster or a benchmark can need more sockets than the default limit allows.
     files::raise_limit();
-    let outcome = match Cli::try_parse() {
+    let outcome = match variables::parse::<Cli>() {
         Ok(cli) => cli.run(),
         Err(error) => exit::usage(&error),
     };

@@ -1,7 +1,6 @@
 //! The `infinicache-node` binary.
 
-use clap::Parser;
-use infinicache_daemon::{files, telemetry};
+use infinicache_daemon::{files, telemetry, variables};
 use infinicache_node::Config;
 
 /// jemalloc gives each large allocation its own pages, so freeing it returns them to the system.
@@ -9,7 +8,7 @@ use infinicache_node::Config;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> anyhow::Result<()> {
-    let config = Config::parse();
+    let config: Config = variables::parse().unwrap_or_else(|error| error.exit());
     telemetry::init_from_env()?;
     files::raise_limit();
     infinicache_node::run_process(config)

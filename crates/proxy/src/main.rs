@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Parser;
-use infinicache_daemon::{files, signals, telemetry};
+use infinicache_daemon::{files, signals, telemetry, variables};
 use infinicache_proxy::replica::ReplicaOptions;
 
 /// Unit buffers are allocated and freed constantly. jemalloc reuses them without page faults, and
@@ -20,15 +20,15 @@ struct Arguments {
 }
 
 fn main() -> anyhow::Result<()> {
+    let Arguments { options } = variables::parse().unwrap_or_else(|error| error.exit());
     let runtime = tokio::runtime::Runtime::new()?;
-    let ended = runtime.block_on(run());
+    let ended = runtime.block_on(run(options));
     // A thread may be blocked in the backing store, if that is on a frozen volume.
     runtime.shutdown_timeout(Duration::from_secs(1));
     ended
 }
 
-async fn run() -> anyhow::Result<()> {
-    let Arguments { options } = Arguments::parse();
+async fn run(options: ReplicaOptions) -> anyhow::Result<()> {
     let _traces = telemetry::init(&telemetry::filter_from_env(), &options.traces)?;
     files::raise_limit();
     let interrupted = options.proxy.tiers.interrupted.clone();

@@ -1,6 +1,7 @@
 //! Configuration, logging, metrics and signal handling shared by the long-running processes. This
 //! crate makes no caching decisions.
 //!
+//! - [`variables`]: parsing of flags and environment variables;
 //! - [`units`]: parsing of sizes, durations and dates;
 //! - [`follow()`]: reloads files when they change; [`LastGood`]: their last valid content;
 //! - [`secret`]: loads the pool's secret;
@@ -31,6 +32,7 @@ pub mod signals;
 pub mod telemetry;
 pub mod traces;
 pub mod units;
+pub mod variables;
 
 pub use chain::chain;
 pub use follow::follow;

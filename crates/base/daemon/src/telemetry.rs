@@ -4,10 +4,7 @@
 //! and their fields, as in `[connection{peer=127.0.0.1:5000}]=debug`.
 //! `INFINICACHE_LOG_FORMAT` is `text` or `json`.
 
-use std::{
-    env,
-    io::{IsTerminal, stderr},
-};
+use std::io::{IsTerminal, stderr};
 
 use anyhow::{Context, bail};
 use tracing_subscriber::{
@@ -17,6 +14,7 @@ use tracing_subscriber::{
 use crate::{
     moved_targets,
     traces::{self, TraceExporter, TraceOptions},
+    variables,
 };
 
 /// Sets up logging to standard error, configured by the environment.
@@ -30,7 +28,7 @@ pub fn init_from_env() -> anyhow::Result<()> {
 
 /// Returns `INFINICACHE_LOG`, or `info` if it is not set.
 pub fn filter_from_env() -> String {
-    env::var("INFINICACHE_LOG").unwrap_or_else(|_| "info".into())
+    variables::text("INFINICACHE_LOG").unwrap_or_else(|| "info".into())
 }
 
 /// Logs the events that pass `filter` to standard error, and exports spans as configured by `traces`
@@ -46,10 +44,11 @@ pub fn init(filter: &str, traces: &TraceOptions) -> anyhow::Result<Option<TraceE
         // A failure to write to standard error cannot be reported there.
         .log_internal_errors(false)
         .with_ansi(stderr().is_terminal());
-    let events = match env::var("INFINICACHE_LOG_FORMAT").as_deref() {
-        Ok("json") => events.json().flatten_event(true).boxed(),
-        Ok("text" | "") | Err(_) => events.boxed(),
-        Ok(other) => bail!("INFINICACHE_LOG_FORMAT {other:?}: expected text or json"),
+    let format = variables::text("INFINICACHE_LOG_FORMAT").map(|it| it.to_ascii_lowercase());
+    let events = match format.as_deref() {
+        Some("json") => events.json().flatten_event(true).boxed(),
+        Some("text") | None => events.boxed(),
+        Some(other) => bail!("INFINICACHE_LOG_FORMAT {other:?}: expected text or json"),
     };
     let export = |url| traces::export(url, traces.otlp_sample_ratio);
     let exported = traces.otlp_endpoint.as_deref().map(export).transpose()?;

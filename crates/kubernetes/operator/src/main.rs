@@ -5,8 +5,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use clap::Parser;
-use infinicache_daemon::{files, signals, telemetry};
+use infinicache_daemon::{files, signals, telemetry, variables};
 use infinicache_doorman::Lobby;
 use infinicache_operator::{
     Context, client,
@@ -39,7 +38,7 @@ async fn main() -> anyhow::Result<()> {
         lease,
         pod_name,
         other,
-    } = Program::parse();
+    } = variables::parse().unwrap_or_else(|error| error.exit());
     telemetry::init_from_env()?;
     files::raise_limit();
     let stopped = signals::stop()?;

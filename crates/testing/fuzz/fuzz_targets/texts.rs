@@ -6,8 +6,9 @@
 
 use std::{fmt::Display, str::FromStr, time::Instant};
 
-use infinicache_daemon::units::{
-    ByteSize, format_date, format_duration, parse_date, parse_duration,
+use infinicache_daemon::{
+    units::{ByteSize, format_date, format_duration, parse_date, parse_duration},
+    variables::clean,
 };
 use infinicache_erasure::Code;
 use infinicache_wire::{InstanceId, Version, WriteId, write_reference::WriteReference};
@@ -30,6 +31,9 @@ fuzz_target!(|text: &str| {
         let _ = Instant::now() + duration;
         assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
     }
+    // Each change to a variable restarts the program, so a list must not grow.
+    let list = clap::Arg::new("list").value_delimiter(',');
+    assert!(clean(&list, text).is_none_or(|it| it.len() <= text.len()));
     infinicache_mirror::check_parsers(text);
     if let Ok(date) = parse_date(text) {
         assert_eq!(parse_date(&format_date(date)), Ok(date));
