@@ -2,6 +2,7 @@
 # Sourced by the other scripts. Changes to the repository root and defines shared helpers.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+repository=$PWD
 
 # The scripts expect cargo's output in target/.
 export CARGO_TARGET_DIR=$PWD/target
@@ -55,16 +56,10 @@ stop_jobs() {
     wait
 }
 
-# Prints $1 currently free ports below the kernel's ephemeral range.
-free_ports() {
-    local port=$((20000 + RANDOM % 10000)) left=$1
-    while [ "$left" -gt 0 ]; do
-        port=$((port + 1))
-        if ! grep -qsi ":$(printf %04x "$port") " /proc/net/tcp /proc/net/tcp6; then
-            echo "$port"
-            left=$((left - 1))
-        fi
-    done
+# Sets `ports` to $1 ports that stay reserved for this script's servers until it exits.
+reserve_ports() {
+    mapfile -t ports < <("$repository/scripts/reserve-ports" "$1" $$)
+    [ "${#ports[@]}" = "$1" ] || fail "cannot reserve $1 ports"
 }
 
 # Waits up to a minute for the proxy whose admin port is $1. Other arguments are a prefix for curl.
@@ -90,7 +85,7 @@ round_trip() {
 # Runs `up`, `put` and `get` with the command that the arguments give.
 check_up() {
     local ports up
-    mapfile -t ports < <(free_ports 2)
+    reserve_ports 2
     "$@" --version
     "$@" up --port "${ports[0]}" --admin-port "${ports[1]}" &
     up=$!

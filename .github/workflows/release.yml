@@ -47,7 +47,7 @@ jobs:
           path: target
       - run: >-
           docker run --rm --init --volume "$PWD:/src:ro" "$SYSTEM" sh -c
-          'if command -v apt-get; then apt-get update && apt-get install -y curl; else dnf install -y diffutils; fi
+          'if command -v apt-get; then apt-get update && apt-get install -y curl python3; else dnf install -y diffutils python3; fi
           && /src/scripts/release/check-archive'
         env:
           SYSTEM: ${{ matrix.system }}

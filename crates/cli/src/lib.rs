@@ -11,6 +11,7 @@
 //! - [`cluster`]: the startup and shutdown sequence of `up`;
 //! - [`activator`]: starts and stops node processes, and forwards requests to them;
 //! - [`launcher`]: starts, signals and stops child processes;
+//! - `port`: reserves the ports that children bind;
 //! - [`leash`]: ensures that no child outlives `up`;
 //! - [`http`]: a minimal HTTP client;
 //! - [`temporary`]: a temporary cache for benchmarks;
@@ -43,6 +44,7 @@ pub mod launcher;
 pub mod leash;
 pub mod listing;
 pub mod pipe;
+mod port;
 pub mod progress;
 pub mod table;
 pub mod temporary;

@@ -12,7 +12,7 @@ use hyper::StatusCode;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Builder;
 
-use crate::{activator::process::Port, http, launcher, leash};
+use crate::{http, launcher, leash, port::Port};
 
 /// Timeouts for startup and for shutdown.
 const READY: Duration = Duration::from_secs(60);

@@ -93,6 +93,22 @@ impl Up {
         proxy.into_iter().chain(nodes).collect()
     }
 
+    /// Waits until the proxy has been restarted and is ready.
+    async fn until_restarted(&self) {
+        let admin = self.page("/proxies").await[0]["admin"].take();
+        let admin = admin.as_str().unwrap().parse().unwrap();
+        let is_ready = async || {
+            let ready = http::get(admin, "/readyz", DEADLINE).await;
+            ready.is_ok_and(|(status, _)| status.is_success())
+        };
+        let restarted = async {
+            while self.page("/proxy").await["restarts"] != 1 || !is_ready().await {
+                time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        time::timeout(DEADLINE, restarted).await.unwrap();
+    }
+
     /// Sets a value, gets it, and compares.
     async fn round_trip(&self) {
         let value: Vec<u8> = (0..300_000u32).map(|i| (i % 251) as u8).collect();
@@ -101,22 +117,15 @@ impl Up {
     }
 }
 
-/// Sends a command on a new connection, and retries it while it fails.
+/// Sends a command on a new connection.
 async fn request<T: FromRedisValue>(port: u16, command: &redis::Cmd) -> T {
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap();
-    let config = AsyncConnectionConfig::new().set_response_timeout(Some(DEADLINE));
-    let deadline = time::Instant::now() + DEADLINE;
-    loop {
-        let attempt = async {
-            let connecting = client.get_multiplexed_async_connection_with_config(&config);
-            command.query_async(&mut connecting.await?).await
-        };
-        match attempt.await {
-            Ok(reply) => return reply,
-            Err(error) => assert!(time::Instant::now() < deadline, "{error}"),
-        }
-        time::sleep(Duration::from_millis(20)).await;
-    }
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(DEADLINE))
+        .set_response_timeout(Some(DEADLINE));
+    let connecting = client.get_multiplexed_async_connection_with_config(&config);
+    let mut connection = connecting.await.unwrap();
+    command.query_async(&mut connection).await.unwrap()
 }
 
 /// Returns a value of several stripes.
@@ -169,6 +178,7 @@ async fn follower_serves_after_leader_is_killed() {
     let [redis, admin] = ports();
     let mut command = command(redis, admin);
     command.args(["--proxies", "2"]);
+    command.env("INFINICACHE_FAILOVER_WAIT", "100s");
     let up = Up::from(command, redis).await;
     let value = large_value();
     let () = request(redis, redis::cmd("SET").arg("key").arg(&value)).await;
@@ -185,6 +195,44 @@ async fn follower_serves_after_leader_is_killed() {
 
     let port = address(follower, "redis").port();
     assert!(request::<Vec<u8>>(port, redis::cmd("GET").arg("key")).await == value);
+}
+
+#[tokio::test]
+async fn variables_are_read_as_other_tools_write_them() {
+    let [redis, admin] = ports();
+    let mut command = command(redis, admin);
+    command.envs([
+        (
+            "INFINICACHE_MAX_OBJECT_BYTES",
+            "\"1MiB\" # for each value\r\n",
+        ),
+        ("INFINICACHE_PROXY_COUNT", "'1'\n"),
+        ("INFINICACHE_HOLD_WAKES", "No"),
+        ("INFINICACHE_LOG_FORMAT", "JSON\n"),
+        ("INFINICACHE_STORE", ""),
+        ("INFINICACHE_PEERS", "\n"),
+        ("INFINICACHE_SECRET", ""),
+    ]);
+    let up = Up::from(command, redis).await;
+    up.round_trip().await;
+    let mut limit = redis::cmd("CONFIG");
+    limit.arg("GET").arg("proto-max-bulk-len");
+    assert_eq!(request::<(String, u64)>(redis, &limit).await.1, 1 << 20);
+}
+
+#[tokio::test]
+async fn invalid_variable_is_named_and_empty_password_file_is_invalid() {
+    for (name, value) in [
+        ("INFINICACHE_MIN_NODES", "three\n"),
+        ("INFINICACHE_PASSWORD_FILE", ""),
+    ] {
+        let [redis, admin] = ports();
+        let running = command(redis, admin).env(name, value).output();
+        let output = time::timeout(DEADLINE, running).await.unwrap().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{stderr}");
+        assert!(stderr.contains(name), "{stderr}");
+    }
 }
 
 #[tokio::test]
@@ -240,12 +288,7 @@ async fn no_process_survives_when_up_is_killed() {
 async fn killed_proxy_is_restarted() {
     let up = Up::new().await;
     kill(up.pids().await[0], Signal::KILL);
-    let restarted = async {
-        while up.page("/proxy").await["restarts"] != 1 {
-            time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    time::timeout(DEADLINE, restarted).await.unwrap();
+    up.until_restarted().await;
     up.round_trip().await;
 }
 
@@ -262,12 +305,7 @@ async fn up_survives_replacement_of_its_binary() {
     fs::rename(directory.join("next"), &program).unwrap();
     let before = up.pids().await;
     before.iter().for_each(|pid| kill(*pid, Signal::KILL));
-    let restarted = async {
-        while up.page("/proxy").await["restarts"] != 1 {
-            time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    time::timeout(DEADLINE, restarted).await.unwrap();
+    up.until_restarted().await;
     up.round_trip().await;
     // A node that is just starting has not set its name yet.
     let deadline = time::Instant::now() + DEADLINE;

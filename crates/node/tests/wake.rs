@@ -41,7 +41,8 @@ async fn wake_for_linked_session_keeps_the_link() {
 #[tokio::test]
 async fn invalid_wakes_are_rejected_with_a_reason() {
     let node = TestNode::start(&[]).await;
-    let wake = Proxy::bind().await.wake("s1");
+    let proxy = Proxy::bind().await;
+    let wake = proxy.wake("s1");
 
     let other_secret = Secret::new(b"some other secret").unwrap();
     let (status, body) = node.wake(&wake.clone().signed(&other_secret)).await;

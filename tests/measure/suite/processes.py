@@ -16,6 +16,8 @@ from pathlib import Path
 
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None)
+# The sockets that hold reserved ports.
+RESERVED = []
 
 
 class Failed(Exception):
@@ -84,13 +86,19 @@ def resident(pid):
     return sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s*(\d+)", status))) << 10
 
 
-def free_port(offsets=(0,)):
-    """Returns a port below the ephemeral range, such that it is free at each of `offsets`."""
+def reserve_port(offsets=(0,)):
+    """Returns a port below the ephemeral range. It stays bound at each of `offsets` until this program exits.
+
+    The sockets do not listen, so a server that sets SO_REUSEADDR can.
+    """
 
     def attempt():
         port = random.randrange(20_000, 30_000)
         for offset in offsets:
-            socket.create_server(("127.0.0.1", port + offset)).close()
+            RESERVED.append(held := socket.socket())
+            held.bind(("127.0.0.1", port + offset))
+            # Set only now, so that the bind fails if the port is reserved already.
+            held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return port
 
     return until(attempt, "a free port")

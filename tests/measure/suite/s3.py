@@ -10,7 +10,7 @@ import statistics
 import time
 
 from .load import GIB, KIB, MIB, Bench, alternate, ratio
-from .processes import Failed, Processes, free_port, until
+from .processes import Failed, Processes, reserve_port, until
 from .servers import LOCAL, Cache, page
 
 BUCKET, KEY_ID, SECRET = "measured", "measure", os.urandom(16).hex()
@@ -50,7 +50,7 @@ def s3_url(port):
 
 def start_cache(processes, binary, settings=""):
     """Returns a cache that checks signatures, and its S3 port."""
-    port, keys = free_port(), processes.folder / "keys"
+    port, keys = reserve_port(), processes.folder / "keys"
     keys.write_text(f"{KEY_ID} {SECRET} {BUCKET}:write\n")
     # The old object, the parts and the new object of the multipart row must fit together.
     flags = ["--memory", "1GiB", "--bucket", BUCKET + settings, "--s3-port", port, "--s3-keys-file", keys]
@@ -58,7 +58,7 @@ def start_cache(processes, binary, settings=""):
 
 
 def start_minio(processes, options):
-    port = free_port()
+    port = reserve_port()
     (processes.folder / "minio" / BUCKET).mkdir(parents=True)
     variables = {"MINIO_ROOT_USER": KEY_ID, "MINIO_ROOT_PASSWORD": SECRET, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
     line = f"server minio --quiet --certs-dir certs --address {LOCAL}:{port}"
@@ -68,7 +68,7 @@ def start_minio(processes, options):
 
 
 def start_nginx(processes, options):
-    port, folder = free_port(), processes.folder
+    port, folder = reserve_port(), processes.folder
     (folder / "www").mkdir()
     (folder / "www/ready").write_text("ready")
     paths = " ".join(f"{name}_temp_path temp;" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))

@@ -6,7 +6,7 @@ import re
 import socket
 import urllib.request
 
-from .processes import arguments, free_port, resident, tree, until
+from .processes import arguments, reserve_port, resident, tree, until
 
 LOCAL = "127.0.0.1"
 VALKEY_FLAGS = ["--save", "", "--appendonly", "no"]
@@ -45,7 +45,7 @@ class Cache:
 
     def __init__(self, processes, binary, proxies=1, flags=()):
         # Each proxy's ports are 10 higher than the previous one's.
-        port = free_port([10 * proxy + offset for proxy in range(proxies) for offset in range(6)])
+        port = reserve_port([10 * proxy + offset for proxy in range(proxies) for offset in range(6)])
         self.processes, self.binary = processes, binary
         line = f"up --proxies {proxies} --port {port} --admin-port {port + 2}"
         self.started = [processes.start([binary, *line.split(), *flags])]
@@ -62,7 +62,7 @@ class Cache:
         self.entries = {"leader" if it == leader else "follower": (it, admin) for it, admin in admins.items()}
 
     def start_front(self):
-        address = f"{LOCAL}:{free_port()}"
+        address = f"{LOCAL}:{reserve_port()}"
         line = f"front --listen {address} --server {self.entries['leader'][0]}"
         self.started.append(self.processes.start([self.binary, *line.split()]))
         wait_for(address)
@@ -89,7 +89,7 @@ class Valkey:
         until(lambda: ask(self.address, "INFO replication").count("state=online") == replicas, "the replicas")
 
     def start(self, processes, binary, flags):
-        port = free_port()
+        port = reserve_port()
         line = f"--bind {LOCAL} --port {port} --dbfilename {port}.rdb"
         self.started.append(processes.start([binary, *line.split(), *VALKEY_FLAGS, *flags]))
         until(lambda: ask(f"{LOCAL}:{port}", "PING"), "Valkey")

@@ -15,10 +15,10 @@ use tracing::{debug, info, warn};
 use super::{
     faults::{Faults, Wakes},
     lifecycle::{NodeProcesses, ProcessAction, ProcessEvent, ProcessTimings, Refusal, Serial},
-    process::{self, Port, WatchEvent},
+    process::{self, WatchEvent},
     status::{NodeStatus, ProcessStatus},
 };
-use crate::launcher::Launcher;
+use crate::{launcher::Launcher, port::Port};
 
 /// The maximum number of concurrent requests per node.
 const MAX_IN_FLIGHT: usize = 256;

@@ -326,8 +326,20 @@ mod tests {
 
     #[tokio::test]
     async fn proxy_that_ignores_sigterm_is_killed() {
-        let mut proxy = proxy("trap '' TERM; exec sleep 3600");
+        let directory = tempfile::tempdir().unwrap();
+        let is_set_up = directory.path().join("trap");
+        let script = format!(
+            "trap '' TERM; : > '{}'; exec sleep 3600",
+            is_set_up.display()
+        );
+        let mut proxy = proxy(&script);
         proxy.spawn().unwrap();
+        let set_up = async {
+            while !is_set_up.exists() {
+                time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        time::timeout(DEADLINE, set_up).await.unwrap();
         proxy.stop(Duration::from_millis(50)).await;
         assert!(proxy.child.is_none());
     }

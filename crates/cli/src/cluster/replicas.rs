@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     process,
     time::Duration,
@@ -11,6 +11,8 @@ use std::{
 use anyhow::{Context, Result};
 use infinicache_platform::witness::{Electorate, FileWitness, Record, Witness};
 use infinicache_wire::RunId;
+
+use crate::port::Port;
 
 /// The distance between the ports of consecutive proxies, if those ports are free.
 const STEP: u16 = 10;
@@ -40,6 +42,8 @@ pub(super) struct Replicas {
     pub(super) all: Vec<Replica>,
     /// The directory of the witness file, if there are several proxies.
     directory: Option<PathBuf>,
+    /// Keeps the chosen ports from being assigned to others while a proxy starts or restarts.
+    _reserved: Vec<Port>,
 }
 
 impl Replicas {
@@ -94,7 +98,11 @@ impl Replicas {
         } else {
             None
         };
-        Ok(Self { all, directory })
+        Ok(Self {
+            all,
+            directory,
+            _reserved: ports.held,
+        })
     }
 
     /// Returns the variables that configure the proxy `of` as a replica; none for a single proxy.
@@ -125,8 +133,7 @@ impl Replicas {
 struct PortChoice {
     /// The addresses of the first proxy, which the user has chosen.
     first: Vec<SocketAddr>,
-    /// Kept open until all ports are chosen.
-    held: Vec<TcpListener>,
+    held: Vec<Port>,
 }
 
 impl PortChoice {
@@ -146,11 +153,12 @@ impl PortChoice {
 
     /// Returns `wanted` if it is free, or else the same address with any free port.
     fn take(&mut self, mut wanted: SocketAddr) -> io::Result<SocketAddr> {
-        if self.first.contains(&wanted) {
+        let is_held = self.held.iter().any(|it| it.address() == wanted);
+        if is_held || self.first.contains(&wanted) {
             wanted.set_port(0);
         }
-        let bound = TcpListener::bind(wanted).or_else(|_| TcpListener::bind((wanted.ip(), 0)))?;
-        let address = bound.local_addr()?;
+        let bound = Port::reserve(wanted).or_else(|_| Port::reserve((wanted.ip(), 0).into()))?;
+        let address = bound.address();
         self.held.push(bound);
         Ok(address)
     }

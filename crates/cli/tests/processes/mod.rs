@@ -65,40 +65,42 @@ fn thread_states(pid: u64) -> impl Iterator<Item = char> {
     })
 }
 
-/// The number of ports reserved per cache. Its other proxies use ports 10 and 20 higher, which are
-/// unbound while those proxies hibernate or restart.
+/// The number of ports reserved per cache. Its other proxies use ports 10 and 20 higher.
 const BLOCK_SIZE: u16 = 32;
 
 /// The number of blocks that one process keeps reserved: more than its concurrent tests use.
 const RESERVED_BLOCKS: usize = 256;
 
-/// Returns whether a server could listen on `port`.
+/// Binds `port` without listening, or returns `None` if a server listens on it.
 ///
-/// The probe does not listen: a process that another thread is spawning inherits the socket until
-/// it calls `exec`, and would keep a listener's port in use for that long.
-fn can_bind(port: u16) -> bool {
+/// The system then assigns the port to no other socket, and refuses connections to it. A server
+/// that sets `SO_REUSEADDR`, as all do, can still listen on it.
+fn hold(port: u16) -> Option<TcpSocket> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
-    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok()?;
+    Some(socket)
 }
 
-/// Returns consecutive free ports from a block that no other test is given.
+/// Returns consecutive ports, which stay bound, from a block that no other test is given.
 ///
-/// A listener on the last port of the block reserves it against other test processes, also while a
-/// restarting proxy leaves its own ports free.
+/// A listener on the last port of the block reserves it against other test processes, which
+/// ask for these ports by number.
 pub(crate) fn ports<const N: usize>() -> [u16; N] {
     static TRIED: AtomicU32 = AtomicU32::new(0);
-    static RESERVED: Mutex<VecDeque<TcpListener>> = Mutex::new(VecDeque::new());
+    static RESERVED: Mutex<VecDeque<(TcpListener, Vec<TcpSocket>)>> = Mutex::new(VecDeque::new());
+    infinicache_daemon::files::raise_limit();
     let (first, end) = PORTS;
     let blocks = (end - first) / u32::from(BLOCK_SIZE);
-    let bind = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
     let block = (0..blocks).find_map(|_| {
         let number = process::id() + TRIED.fetch_add(1, Relaxed);
         let port = first as u16 + (number % blocks) as u16 * BLOCK_SIZE;
         let last = port + BLOCK_SIZE - 1;
-        let reservation = bind(last)?;
-        let is_free = (port..last).all(can_bind);
-        is_free.then_some((port, reservation))
+        let lock = TcpListener::bind((Ipv4Addr::LOCALHOST, last)).ok()?;
+        let mut held: Vec<_> = (port..last).map(hold).collect::<Option<_>>()?;
+        // `up` itself holds the ports of its other proxies. Only Linux lets a server share a port.
+        held.truncate(if cfg!(target_os = "linux") { N } else { 0 });
+        Some((port, (lock, held)))
     });
     let (port, reservation) = block.expect("free ports");
     let mut reserved = RESERVED.lock().unwrap();

@@ -2,9 +2,11 @@
 
 use std::{
     cell::RefCell,
+    env, fs,
     io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
-    process::{Child, Command, Stdio},
+    os::unix::net::UnixStream,
+    process::{self, Child, Command, Stdio},
+    thread,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -15,32 +17,30 @@ use redis_protocol::resp2::{decode::decode_bytes_mut, types::BytesFrame};
 /// A Redis server process that is killed on drop.
 struct Redis {
     process: Child,
-    socket: TcpStream,
+    socket: UnixStream,
 }
 
 impl Redis {
     fn start() -> Self {
-        let started = (0..10).find_map(|_| Self::try_start());
-        started.expect("redis-server did not start")
-    }
-
-    /// Returns `None` if the server exits, as it does when another process takes its port first.
-    fn try_start() -> Option<Self> {
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
-        let port = free.unwrap().port();
+        let name = format!(
+            "infinicache-redis-{}-{:?}",
+            process::id(),
+            thread::current().id()
+        );
+        let path = env::temp_dir().join(name);
         let mut process = Command::new("redis-server")
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--appendonly", "no"])
+            .args(["--port", "0", "--save", "", "--appendonly", "no"])
+            .arg("--unixsocket")
+            .arg(&path)
             .stdout(Stdio::piped())
             .spawn()
             .expect("redis-server");
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        if !lines.any(|line| line.unwrap().contains("Ready to accept connections")) {
-            process.wait().unwrap();
-            return None;
-        }
-        let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        Some(Self { process, socket })
+        let is_ready = lines.any(|line| line.unwrap().to_lowercase().contains("ready to accept"));
+        assert!(is_ready, "redis-server exited: {:?}", process.wait());
+        let socket = UnixStream::connect(&path).unwrap();
+        fs::remove_file(path).unwrap();
+        Self { process, socket }
     }
 
     fn eval(&mut self, script: &str, args: &[Bytes]) -> BytesFrame {

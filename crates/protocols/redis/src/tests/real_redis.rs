@@ -2,7 +2,6 @@
 
 use std::{
     io::{BufRead, BufReader},
-    net::TcpListener,
     process::{Child, Command, Stdio},
 };
 
@@ -20,18 +19,11 @@ impl Redis {
         let version = Command::new("redis-server").arg("--version").output();
         let version = String::from_utf8(version.expect("redis-server").stdout).unwrap();
         assert!(version.contains("v=7.0."), "expected 7.0: {version}");
-        // Another process may take the port before Redis binds it.
-        let started = (0..10).find_map(|_| Self::try_start());
-        started.expect("redis-server exited before it was ready")
-    }
-
-    /// Starts `redis-server` on a port that was just free. Returns `None` if it exits instead.
-    fn try_start() -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
+        // A bound socket that does not listen reserves the port, and still lets Redis listen on it.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = reserved.local_addr().unwrap().port();
         let mut process = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no", "--dir"])
@@ -42,7 +34,8 @@ impl Redis {
         let mut output = BufReader::new(process.stdout.take().unwrap()).lines();
         let ready = output.any(|line| line.unwrap().contains("Ready to accept connections"));
         let redis = Self { process, port };
-        ready.then_some(redis)
+        assert!(ready, "redis-server exited before it was ready");
+        redis
     }
 
     pub(super) async fn connect(&self) -> Peer {

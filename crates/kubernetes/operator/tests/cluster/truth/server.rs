@@ -2,7 +2,7 @@
 
 use std::{
     env, fs,
-    net::{Ipv4Addr, TcpListener},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Child, Command},
     time::Duration,
@@ -18,7 +18,7 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig},
 };
 use serde_json::{Value, json};
-use tokio::time;
+use tokio::{net::TcpSocket, time};
 
 /// The startup timeout, generous enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -47,14 +47,20 @@ impl Drop for Server {
     }
 }
 
-fn free_ports() -> [u16; 2] {
-    let listeners = [0; 2].map(|any| TcpListener::bind((Ipv4Addr::LOCALHOST, any)).unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
+/// Reserves a port with a socket that does not listen, which still lets a server listen on it.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    socket
 }
 
 impl Server {
     pub(crate) async fn start() -> Self {
-        let [store, port] = free_ports();
+        let reserved = [reserve_port(), reserve_port()];
+        let [store, port] = reserved
+            .each_ref()
+            .map(|it| it.local_addr().unwrap().port());
         let name = format!("{}-{port}-kubernetes", std::process::id());
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         fs::create_dir_all(&directory).unwrap();
