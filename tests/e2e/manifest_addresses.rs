@@ -1,6 +1,11 @@
 //! Runs real processes with the addresses that the manifests and the operator generate.
 
-use std::{fs::File, net::IpAddr, process::Stdio, time::Duration};
+use std::{
+    fs::{self, File},
+    net::IpAddr,
+    process::Stdio,
+    time::Duration,
+};
 
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::proxy::{ADMIN_PORT, NODE_PORT, ProxySettings, REDIS_PORT};
@@ -76,7 +81,10 @@ impl Pool {
             &format!("--advertise={pod_ip}:{node_port}"),
         ]);
         proxy.env("INFINICACHE_NODES", urls.join(","));
-        processes.push(start("proxy", proxy.env("INFINICACHE_PASSWORD", PASSWORD)));
+        let password = logs.0.join("password");
+        fs::write(&password, PASSWORD).unwrap();
+        proxy.env("INFINICACHE_PASSWORD_FILE", password);
+        processes.push(start("proxy", &mut proxy));
         Self {
             port: redis,
             _processes: processes,
@@ -115,6 +123,8 @@ async fn pool_serves_ipv4_and_ipv6_clients() {
         for host in &loopbacks {
             let connection = ["-h", host, "-p", &port, "-a", PASSWORD];
             stores_and_reads(&connection).await;
+            let anonymous = redis_cli(&connection[..4], &["GET", "key"]).await;
+            assert!(anonymous.starts_with("NOAUTH"), "{anonymous}");
             // Cluster clients connect to this address.
             let slots = redis_cli(&connection, &["CLUSTER", "SLOTS"]).await;
             assert!(slots.lines().any(|line| line == *host), "{slots}");

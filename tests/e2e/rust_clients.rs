@@ -1,6 +1,6 @@
 //! Runs third-party Rust Redis clients against the cache.
 
-use std::time::Duration;
+use std::{sync::mpsc, time::Duration};
 
 use bytes::Bytes;
 use fred::{
@@ -10,9 +10,10 @@ use fred::{
 use futures_util::TryStreamExt;
 use opendal::{Operator, services};
 use redis::{AsyncCommands, Script, aio::transaction_async, cmd, pipe};
+use tokio::{task, time};
 
 use crate::{
-    cluster::{Cluster, until},
+    cluster::{Cluster, PATIENCE},
     values::Value,
 };
 
@@ -214,37 +215,35 @@ async fn opendal() {
         .root("/artifacts")
         .default_ttl(Duration::from_secs(100));
     let operator = Operator::new(service).unwrap();
-    // Two stripes. A much larger value might never beat opendal's timeout on a busy machine.
-    for (path, size) in [("small", 100), ("folder/large", 4 * MIB)] {
-        let value = Value::new(1, size);
-        let bytes = Bytes::from(value.bytes());
-        retry(async || operator.write(path, bytes.clone()).await).await;
-        value.assert_is(&retry(async || operator.read(path).await).await.to_vec());
-        let part = retry(async || operator.read_with(path).range(20..90).await).await;
-        value.assert_part(20, &part.to_vec());
-        let stat = retry(async || operator.stat(path).await).await;
-        assert_eq!(stat.content_length(), size);
+    let mut redis = cluster.redis().await;
+    let operations = async {
+        for (path, size) in [("small", 100), ("folder/large", 4 * MIB)] {
+            let value = Value::new(1, size);
+            let bytes = Bytes::from(value.bytes());
+            operator.write(path, bytes).await.unwrap();
+            value.assert_is(&operator.read(path).await.unwrap().to_vec());
+            let part = operator.read_with(path).range(20..90).await.unwrap();
+            value.assert_part(20, &part.to_vec());
+            assert_eq!(operator.stat(path).await.unwrap().content_length(), size);
 
-        let mut redis = cluster.redis().await;
-        let ttl: i64 = redis.ttl(format!("artifacts/{path}")).await.unwrap();
-        assert!((1..=100).contains(&ttl), "{path}: {ttl}");
-        // A write that timed out can still complete after the first delete.
-        until("the value is deleted", async || {
-            retry(async || operator.delete(path).await).await;
-            let exists = retry(async || operator.exists(path).await).await;
-            (!exists).then_some(())
-        })
-        .await;
-    }
+            let ttl: i64 = redis.ttl(format!("artifacts/{path}")).await.unwrap();
+            assert!((1..=100).contains(&ttl), "{path}: {ttl}");
+            operator.delete(path).await.unwrap();
+            assert!(!operator.exists(path).await.unwrap());
+        }
+    };
+    with_stopped_clock(operations).await;
 }
 
-/// Retries an operation after temporary errors, because `opendal` times out after 500 ms.
-async fn retry<T>(ask: impl AsyncFn() -> opendal::Result<T>) -> T {
-    until("an opendal operation succeeds", async || {
-        match ask().await {
-            Err(error) if error.is_temporary() => None,
-            answer => Some(answer.unwrap()),
-        }
-    })
-    .await
+/// Stops tokio's clock while `work` runs, for at most [`PATIENCE`]. `opendal` has a fixed timeout
+/// of 500 ms, which a busy machine exceeds.
+async fn with_stopped_clock(work: impl Future<Output = ()>) {
+    let (done, is_done) = mpsc::channel::<()>();
+    // A paused clock advances by itself, except while a blocking task runs.
+    let holding = task::spawn_blocking(move || is_done.recv_timeout(PATIENCE));
+    time::pause();
+    work.await;
+    time::resume();
+    drop(done);
+    let _ = holding.await.unwrap();
 }

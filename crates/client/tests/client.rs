@@ -456,9 +456,13 @@ async fn repeated_read_reuses_its_tokens_and_asks_the_nodes_before_the_leader_re
 #[tokio::test]
 async fn dropped_put_is_aborted() {
     let (client, proxy) = start().await;
-    let (reader, _writer) = tokio::io::duplex(1024);
+    let (reader, mut writer) = tokio::io::duplex(1024);
     let putting = client.put_reader("key", reader, PutOptions::default().size(1 << 20));
-    assert!(timeout(Duration::from_millis(50), putting).await.is_err());
+    // The put reads its source only once the write is open, and this is more than the pipe holds.
+    tokio::select! {
+        put = putting => panic!("the source has not ended: {put:?}"),
+        written = writer.write_all(&[0; 4096]) => written.unwrap(),
+    }
     proxy.wait_for_command("IC.ABORT", 1).await;
     proxy.pool().assert_empty();
 }

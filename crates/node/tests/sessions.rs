@@ -143,44 +143,54 @@ async fn idle_session_ends_with_bye_and_keeps_chunks() {
 }
 
 #[tokio::test]
-async fn requests_extend_a_session_but_pings_do_not() {
+async fn requests_extend_a_session() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
-    let mut last_sent = Instant::now();
-    let until = last_sent + Duration::from_millis(1500);
+    let mut last_served = Instant::now();
     node.wake(&wake(&proxy, "s1", SHORT)).await;
     let mut link = proxy.accept(true).await;
-    // A request every 100 ms keeps the session alive.
-    while Instant::now() < until {
+    // The requests span three cycles. However this test is scheduled, the session must not end
+    // within the extension of one that was served.
+    for request in 0.. {
         let sent = Instant::now();
-        link.send([put(1, 0, 1000)]).await;
+        if request < 15 {
+            link.send([put(1, 0, 1000)]).await;
+        }
         let frame = link.frame().await.unwrap();
         if ByeReason::from_frame(&frame) == Some(ByeReason::SessionOver) {
-            // That is correct only if this test stalled for longer than the extension.
-            let extension = Duration::from_millis(SHORT.extension_ms.into());
-            assert!(last_sent.elapsed() >= extension, "ended despite traffic");
-            return;
+            break;
         }
         assert_eq!(Reply::from_frame(frame).unwrap(), Reply::DONE);
-        last_sent = sent;
+        last_served = sent;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    let extension = Duration::from_millis(SHORT.extension_ms.into());
+    assert!(last_served.elapsed() >= extension, "ended despite traffic");
+}
 
-    let mut pings = 0;
-    loop {
+#[tokio::test]
+async fn pings_do_not_extend_a_session() {
+    let node = TestNode::start(&[]).await;
+    let proxy = Proxy::bind().await;
+    // The maximum must not be what ends the session.
+    let lifetimes = Lifetimes {
+        maximum_ms: LONG.maximum_ms,
+        ..SHORT
+    };
+    node.wake(&wake(&proxy, "s1", lifetimes)).await;
+    let mut link = proxy.accept(true).await;
+    for _ in 0..400 {
         link.send([infinicache_wire::Request::Ping {
             now_ms: 1,
             lease: infinicache_wire::LeaseOffer::default(),
         }])
         .await;
-        let frame = link.frame().await.unwrap();
-        if ByeReason::from_frame(&frame) == Some(ByeReason::SessionOver) {
-            break;
+        if says_session_over(&mut link).await {
+            return;
         }
-        pings += 1;
-        assert!(pings < 400, "pings kept the session alive");
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
+    panic!("pings kept the session alive");
 }
 
 #[tokio::test]

@@ -34,7 +34,8 @@ async fn concurrent_callers_share_one_wake() {
 #[tokio::test]
 async fn node_that_never_connects_is_reported() {
     let short_deadline = LifecycleTimings {
-        wake_deadline: Duration::from_millis(300),
+        // Long enough for the response to the wake, whose absence would be another failure.
+        wake_deadline: Duration::from_secs(2),
         ..TIMING
     };
     let pool = Pool::new(short_deadline).await;
@@ -118,12 +119,15 @@ async fn removing_an_unknown_member_succeeds() {
 
 #[tokio::test]
 async fn responsive_member_needs_no_preflight() {
-    let pool = Pool::new(TIMING).await;
+    // A stall of this length would make the member count as unresponsive.
+    let preflight_freshness = Duration::from_secs(2);
+    let pool = Pool::new(LifecycleTimings {
+        preflight_freshness,
+        ..TIMING
+    })
+    .await;
     let member = pool.awake().await;
-    let until = Instant::now() + TIMING.preflight_freshness * 3;
-    while Instant::now() < until {
-        time::sleep(Duration::from_millis(20)).await;
-    }
+    time::sleep(preflight_freshness * 3 / 2).await;
     pool.until("the member is fresh", |pool| !pool.view().slow)
         .await;
     assert_eq!(pool.awake().await.id, member.id);
