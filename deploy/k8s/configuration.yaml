@@ -21,7 +21,8 @@ data:
   INFINICACHE_NODE_IDLE_WINDOW: 60s
   # Capacity of a 1 GiB node, assumed until the node reports its own.
   INFINICACHE_NODE_MEMORY: 868MiB
-  INFINICACHE_BUFFER_BYTES: 512MiB
+  # A third of the memory limit: S3 and the mirrors add half as much again.
+  INFINICACHE_BUFFER_BYTES: 340MiB
   # A new leader wakes all nodes to list their chunks, and pods start slowly on a busy host.
   INFINICACHE_RECOVERY_DEADLINE: 60s
   # Pods are slow to start when many start concurrently on one host.

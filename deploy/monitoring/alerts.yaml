@@ -134,6 +134,32 @@ spec:
           annotations:
             summary: "The policies file cannot be loaded. The last valid policies stay in effect"
             runbook: docs/guide/alerts.md#infinicachepoliciesstale
+        - alert: InfinicacheS3Errors
+          expr: >-
+            sum by (namespace, infinicache_io_cache) (rate(infinicache_proxy_s3_requests_total{status=~"5..",status!="501"}[5m]))
+            / sum by (namespace, infinicache_io_cache) (rate(infinicache_proxy_s3_requests_total[5m])) > 0.05
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "Over 5% of S3 requests fail with a server error"
+            runbook: docs/guide/alerts.md#infinicaches3errors
+        - alert: InfinicacheMirrorErrors
+          expr: >-
+            sum by (namespace, infinicache_io_cache) (rate(infinicache_proxy_mirror_requests_total{status=~"5..",status!="501"}[5m]))
+            / sum by (namespace, infinicache_io_cache) (rate(infinicache_proxy_mirror_requests_total[5m])) > 0.05
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "Over 5% of mirror requests fail with a server error"
+            runbook: docs/guide/alerts.md#infinicachemirrorerrors
+        - alert: InfinicacheMirrorDigestMismatch
+          expr: >-
+            sum by (namespace, infinicache_io_cache) (increase(infinicache_proxy_mirror_digest_mismatches_total[15m])) > 0
+          for: 0m
+          labels: {severity: warning}
+          annotations:
+            summary: "A file of a mirror did not match its digest"
+            runbook: docs/guide/alerts.md#infinicachemirrordigestmismatch
         - alert: InfinicacheCacheNotReady
           expr: >-
             infinicache_operator_cache_condition{type="Ready",status!="True"} == 1

@@ -92,11 +92,12 @@ fn assumed_node_memory_matches_the_limit() {
 
 #[test]
 fn buffers_take_at_most_half_of_proxy_memory() {
-    for name in OVERLAYS {
+    for name in ["../k8s"].into_iter().chain(OVERLAYS) {
         let all = overlay(name);
         let limit = &proxy(&all)["spec"]["containers"][0]["resources"]["limits"]["memory"];
         let buffers = size(proxy_variable(&all, "INFINICACHE_BUFFER_BYTES"));
-        assert!(buffers * 2 <= bytes(limit.as_str().unwrap()).unwrap());
+        // S3 and the mirrors have buffers of their own, half as large.
+        assert!((buffers + buffers / 2) * 2 <= bytes(limit.as_str().unwrap()).unwrap());
     }
 }
 

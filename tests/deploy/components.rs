@@ -14,15 +14,17 @@ use crate::{
     scratch::Scratch,
 };
 
-fn with_component(name: &str) -> Vec<Value> {
-    let scratch = Scratch::new(name);
+/// Renders the production overlay with these components.
+pub(crate) fn with_components(names: &[&str]) -> Vec<Value> {
+    let scratch = Scratch::new(&names.join("-"));
     // kustomize accepts only relative paths.
     let depth = scratch.0.canonicalize().unwrap().components().count();
     let deploy = repository("deploy").canonicalize().unwrap();
     let deploy = format!("{}{}", vec![".."; depth].join("/"), deploy.display());
+    let components = names.iter().map(|it| format!("{deploy}/components/{it}"));
     let kustomization = json!({
         "resources": [format!("{deploy}/overlays/production")],
-        "components": [format!("{deploy}/components/{name}")],
+        "components": components.collect::<Vec<_>>(),
     });
     fs::write(
         scratch.0.join("kustomization.yaml"),
@@ -34,7 +36,7 @@ fn with_component(name: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
 }
 
-fn proxy(all: &[Value]) -> Endpoint {
+pub(crate) fn proxy(all: &[Value]) -> Endpoint {
     let labels = &one(all, "Deployment", "infinicache")["spec"]["template"]["metadata"]["labels"];
     let namespace = Labels::from([("kubernetes.io/metadata.name".into(), "infinicache".into())]);
     Endpoint {
@@ -43,14 +45,14 @@ fn proxy(all: &[Value]) -> Endpoint {
     }
 }
 
-fn host(address: &'static str) -> Endpoint {
+pub(crate) fn host(address: &'static str) -> Endpoint {
     Endpoint {
         pod: None,
         address: Some(address),
     }
 }
 
-fn connects(all: &[Value], from: &Endpoint, to: &Endpoint, number: u64) -> bool {
+pub(crate) fn connects(all: &[Value], from: &Endpoint, to: &Endpoint, number: u64) -> bool {
     let policies = of_kind(all, "networking.k8s.io/v1", "NetworkPolicy");
     let protocol = "TCP";
     allows(&policies, from, to, Port { protocol, number })
@@ -58,7 +60,7 @@ fn connects(all: &[Value], from: &Endpoint, to: &Endpoint, number: u64) -> bool 
 
 #[test]
 fn store_component_opens_http_and_minio_ports() {
-    let (without, with) = (overlay("production"), with_component("store"));
+    let (without, with) = (overlay("production"), with_components(&["store"]));
     let (proxy, store) = (proxy(&with), host("192.0.2.1"));
     for port in [80, 9000] {
         assert!(!connects(&without, &proxy, &store, port));
@@ -68,7 +70,7 @@ fn store_component_opens_http_and_minio_ports() {
 
 #[test]
 fn load_balancer_exposes_only_the_client_port() {
-    let all = with_component("load-balancer");
+    let all = with_components(&["load-balancer"]);
     let proxy = proxy(&all);
     assert!(connects(&all, &host("192.0.2.7"), &proxy, 6379));
     assert!(!connects(&all, &host("192.0.2.7"), &proxy, 6380));
@@ -82,7 +84,7 @@ fn load_balancer_exposes_only_the_client_port() {
 
 #[test]
 fn tolerations_component_patches_every_node() {
-    let all = with_component("node-tolerations");
+    let all = with_components(&["node-tolerations"]);
     let nodes = of_kind(&all, "serving.knative.dev/v1", "Service");
     assert!(!nodes.is_empty());
     for node in nodes {

@@ -21,6 +21,7 @@
 //! - `agreement`: the manifests agree with each other;
 //! - `flows`: the network policies match the table in docs/guide/operations.md;
 //! - `components`, `helm`: the optional components and the chart;
+//! - `http_ports`: S3 and the mirrors, with Compose and with their components;
 //! - `footprint`, `rights`: resource requests and permissions are minimal;
 //! - `monitoring`: alerts and dashboards;
 //! - `images`: the Dockerfiles match the workspace (`scripts/check-images` builds them);
@@ -44,6 +45,7 @@ mod components;
 mod flows;
 mod footprint;
 mod helm;
+mod http_ports;
 mod images;
 mod monitoring;
 mod nodes;

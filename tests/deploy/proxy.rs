@@ -69,7 +69,7 @@ fn checked_in_config_matches_the_operator() {
         parity: 2,
         idle_window: Duration::from_secs(60),
         node_capacity: ByteSize(capacity_within(1 << 30)),
-        buffers: ByteSize(512 << 20),
+        buffers: ByteSize(340 << 20),
     };
     let configuration = checked_in("configuration.yaml", "ConfigMap", "infinicache");
     let mut expected = json!(settings.variables());

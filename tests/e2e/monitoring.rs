@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, fs, path::Path};
 use infinicache::http;
 use infinicache_doorman::Lobby;
 use infinicache_operator::metrics::OperatorMetrics;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 use crate::{
     cluster::{Certificates, Cluster, PATIENCE, until},
     exposition::Metrics,
+    processes::ports,
     resp::Raw,
     scratch::Scratch,
 };
@@ -33,7 +34,16 @@ fn named(text: &str) -> BTreeSet<&str> {
 async fn alerts_and_dashboards_use_existing_metrics() {
     let scratch = Scratch::new("monitoring");
     let tls = Certificates::new(&scratch.0);
-    let cluster = Cluster::start(|up| tls.serve(up).nodes(4).code(2, 1).proxies(2)).await;
+    let [s3, mirror, upstream] = ports();
+    let hub = format!("huggingface=http://127.0.0.1:{upstream}");
+    let cluster = Cluster::start(|up| {
+        let up = tls.serve(up).nodes(4).code(2, 1).proxies(2);
+        up.env("INFINICACHE_BUCKETS", "scratch")
+            .env("INFINICACHE_S3_PORT", s3)
+            .env("INFINICACHE_MIRRORS", hub)
+            .env("INFINICACHE_MIRROR_PORT", mirror)
+    })
+    .await;
     let leader = until("a proxy leads", async || {
         for replica in cluster.replicas().await {
             if replica.leads().await {
@@ -43,7 +53,19 @@ async fn alerts_and_dashboards_use_existing_metrics() {
         None
     })
     .await;
-    // Per-command metrics appear only after a command has run.
+    // Metrics by status appear only after a request, and those by command after a command.
+    let (_, proxies) = http::get(cluster.activator(), "/proxies", PATIENCE)
+        .await
+        .unwrap();
+    let proxies: Vec<Json> = serde_json::from_slice(&proxies).unwrap();
+    let own = proxies
+        .iter()
+        .find(|it| it["pid"] == leader.process)
+        .unwrap();
+    for port in ["s3", "mirror"] {
+        let address = own[port].as_str().unwrap().parse().unwrap();
+        http::get(address, "/scratch", PATIENCE).await.unwrap();
+    }
     assert_eq!(
         Raw::connect(leader.redis).await.ask("GET none").await,
         "$-1"

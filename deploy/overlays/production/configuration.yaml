@@ -4,4 +4,5 @@ metadata:
   name: infinicache
   namespace: infinicache
 data:
-  INFINICACHE_BUFFER_BYTES: 2GiB
+  # A third of the memory limit: S3 and the mirrors add half as much again.
+  INFINICACHE_BUFFER_BYTES: 1360MiB
