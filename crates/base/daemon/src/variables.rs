@@ -8,12 +8,15 @@ use std::{borrow::Cow, collections::BTreeMap, env, os::unix::process::CommandExt
 
 use clap::{
     Arg, Command, Parser,
-    builder::StyledStr,
+    builder::{PossibleValue, StyledStr},
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
 /// The variable whose every character counts.
 const SECRET: &str = "INFINICACHE_SECRET";
+
+/// The list that its flag takes as one text.
+const ADVERTISE: &str = "INFINICACHE_ADVERTISE";
 
 /// Variables that restrict access. An empty one stays an error: if a template failed to fill it in,
 /// ignoring it would leave the cache open.
@@ -28,13 +31,11 @@ const ACCESS_CONTROL: [&str; 8] = [
     "INFINICACHE_TLS_PORT",
 ];
 
-/// Words that mean the same. A flag gets the one that it accepts.
-const SYNONYMS: [&[&str]; 4] = [
-    &["true", "yes", "on", "1"],
-    &["false", "no", "off", "0"],
-    &["never"],
-    &["none"],
-];
+/// The spellings of a switch's two values. A flag with fixed choices gets the one that it has.
+const SYNONYMS: [[&str; 4]; 2] = [["true", "yes", "on", "1"], ["false", "no", "off", "0"]];
+
+/// Words that flags accept in place of a number, a duration or a name.
+const KEYWORDS: [&str; 3] = ["never", "none", "off"];
 
 /// Parses this process's flags and variables. Call it before anything else happens.
 ///
@@ -68,7 +69,10 @@ pub fn clean(flag: &Arg, value: &str) -> Option<String> {
     if name == SECRET {
         return (!trim(value).is_empty()).then(|| value.to_owned());
     }
-    let value = match flag.get_value_delimiter() {
+    let value = match flag
+        .get_value_delimiter()
+        .or((name == ADVERTISE).then_some(','))
+    {
         Some(delimiter) => {
             let lines = trim(value).split(['\n', '\r']).map(trim);
             let lines = lines.filter(|line| !line.starts_with('#'));
@@ -134,11 +138,15 @@ fn trim(text: &str) -> &str {
     ['"', '\''].into_iter().find_map(unquote).map_or(text, trim)
 }
 
-/// Removes a comment, which starts with whitespace and `#`.
+/// Removes a comment, which starts with `#` between spaces. One with `@` in it could be the end of
+/// a URL's password, and stays.
 fn without_comment(text: &str) -> &str {
-    let mut marks = text.match_indices('#').map(|(at, _)| &text[..at]);
-    let before = marks.find(|before| before.ends_with(char::is_whitespace));
-    before.map_or(text, trim)
+    let mut marks = text.match_indices('#').map(|(at, _)| text.split_at(at));
+    let comment = marks.find(|(before, rest)| {
+        let is_word = rest[1..].chars().next().is_none_or(char::is_whitespace);
+        before.ends_with(char::is_whitespace) && is_word && !rest.contains('@')
+    });
+    comment.map_or(text, |(before, _)| trim(before))
 }
 
 /// Returns a spelling of `value` that `flag` accepts. A value that is valid as it is, such as a
@@ -149,15 +157,15 @@ fn respell<'a>(flag: &Arg, value: &'a str) -> Cow<'a, str> {
     }
     let bare = without_comment(value);
     let is_same = |word: &str| word.eq_ignore_ascii_case(bare);
-    let choices = flag.get_possible_values();
-    let choices = choices.iter().map(|choice| choice.get_name());
-    let synonyms = SYNONYMS.iter().filter(|it| it.iter().copied().any(is_same));
-    // A number is no synonym in this direction: `off` must not become port 0.
-    let synonyms = synonyms.flat_map(|words| words.iter().copied().take(3));
-    let mut spellings = [bare]
-        .into_iter()
-        .chain(choices.filter(|choice| is_same(choice)))
-        .chain(synonyms.map(|word| -> &str { word }));
+    let is_meant = |word: &&str| {
+        let mut synonyms = SYNONYMS.iter().filter(|words| words.contains(word));
+        is_same(word) || synonyms.any(|words| words.iter().copied().any(is_same))
+    };
+    let choices = flag.get_value_parser().possible_values();
+    let choices: Vec<_> = choices.into_iter().flatten().collect();
+    let choices = choices.iter().map(PossibleValue::get_name).filter(is_meant);
+    let keywords = KEYWORDS.into_iter().filter(|word| is_same(word));
+    let mut spellings = [bare].into_iter().chain(choices).chain(keywords);
     let valid = spellings.find(|spelling| accepts(flag, spelling));
     valid.map_or(value.into(), |valid| valid.to_owned().into())
 }

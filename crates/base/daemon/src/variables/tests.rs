@@ -69,6 +69,7 @@ fn secrets_and_values_without_a_valid_spelling_are_unchanged() {
     for (name, value) in [
         (SECRET, "\"a secret # in quotes\"\n"),
         ("LIST", "redis://:'a'#\"b\"@host"),
+        ("LIST", "redis://:a # b@host,/disk #1"),
         ("FILE", "NO"),
         ("PORT", "off"),
         ("SWITCH", "maybe # later"),

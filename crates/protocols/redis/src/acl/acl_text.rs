@@ -18,6 +18,10 @@ const MAX_ERROR_BYTES: usize = 2048;
 /// A word this long after `#` is a mistyped hash rather than the start of a comment.
 const HASH_LIKE_LENGTH: usize = 24;
 
+/// The warning for a user name or password in quotes.
+const QUOTES_COUNT: &str = "quotes are part of a user name or password, as in Redis: remove them \
+                            unless clients send them too";
+
 /// A parsed ACL file that defines at least one user.
 #[derive(Debug)]
 pub(crate) struct AclText {
@@ -45,11 +49,21 @@ impl AclText {
                 [keyword, name, rest @ ..] if keyword.eq_ignore_ascii_case(b"user") => {
                     let rules = without_comment(rest).with_context(|| format!("line {number}"))?;
                     let rules = join_quota_units(rules);
+                    ensure!(
+                        !rules
+                            .iter()
+                            .any(|rule| matches!(rule[..], [b'"' | b'\'', ..])),
+                        "line {number}: a rule begins with a quote: write rules without quotes"
+                    );
+                    let mut passwords = rules.iter().filter_map(|rule| rule.strip_prefix(b">"));
+                    if unquoted(name).is_some() || passwords.any(|it| unquoted(it).is_some()) {
+                        warnings.push((number, QUOTES_COUNT.to_owned()));
+                    }
                     let ambiguous = rules.iter().filter_map(|rule| warn_about(rule));
                     warnings.extend(ambiguous.map(|warning| (number, warning)));
                     if *name == DEFAULT {
                         defines_default = true;
-                    } else if name.eq_ignore_ascii_case(DEFAULT) {
+                    } else if unquoted(name).unwrap_or(name).eq_ignore_ascii_case(DEFAULT) {
                         miscased_default = Some(number);
                     }
                     rewritten.extend([&b"user"[..], name, &rules.join(&b' ')].join(&b' '));
@@ -64,8 +78,8 @@ impl AclText {
         );
         if let Some(number) = miscased_default.filter(|_| !defines_default) {
             bail!(
-                "line {number}: user names are case-sensitive, so this leaves the user \"default\" \
-                 without a password: write it in lower case"
+                "line {number}: user names are case-sensitive and literal, so this leaves the user \
+                 \"default\" without a password: write it in lower case, without quotes"
             );
         }
         let users = Users::parse(&rewritten).map_err(|mut errors| {
@@ -106,6 +120,14 @@ fn without_comment<'a>(words: &'a [&'a [u8]]) -> Result<&'a [&'a [u8]]> {
         return Ok(&words[..index]);
     }
     Ok(words)
+}
+
+/// Returns what is between the quotes, if `word` is in quotes.
+fn unquoted(word: &[u8]) -> Option<&[u8]> {
+    match word {
+        [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => Some(inner),
+        _ => None,
+    }
 }
 
 fn is_hash_like(text: &[u8]) -> bool {
@@ -177,6 +199,18 @@ mod tests {
                 expected,
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn quotes_are_never_silently_literal() {
+        assert!(error("user \"default\" off").contains("without quotes"));
+        let refused = error("user app on \">hunter2\"");
+        assert!(refused.contains("without quotes") && !refused.contains("hunter2"));
+        for text in ["user 'app' on", "user app on >\"hunter2\""] {
+            let parsed = AclText::parse(text.as_bytes()).unwrap();
+            assert_eq!(parsed.users, Users::parse(text.as_bytes()).unwrap());
+            assert_eq!(parsed.warnings, [(1, QUOTES_COUNT.to_owned())]);
         }
     }
 
