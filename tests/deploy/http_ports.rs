@@ -117,7 +117,8 @@ fn compose_publishes_both_ports_on_the_loopback_address() {
     let published = cache["ports"].as_array().unwrap();
     assert!(published.iter().all(|it| it["host_ip"] == "127.0.0.1"));
     for (name, port) in ports() {
-        let is_it = |it: &Value| it["target"] == port && it["published"] == port.to_string();
+        let number = port.to_string();
+        let is_it = |it: &Value| it["target"] == port && it["published"] == number;
         assert!(published.iter().any(is_it), "{name}");
     }
 }

@@ -146,10 +146,10 @@ async fn redis_commands_keep_carry_or_clear_attributes() {
         for command in ["EXPIRE a 1000", "PERSIST a", "RENAMENX a b", "MOVE b 1"] {
             assert_eq!(raw.ask(command).await, ":1", "{command}");
         }
-        raw.ask("SELECT 1").await;
+        raw.prepare("SELECT 1").await;
         assert_eq!(raw.ask("COPY b a DB 0").await, ":1");
-        raw.ask("FLUSHDB").await;
-        raw.ask("SELECT 0").await;
+        raw.prepare("FLUSHDB").await;
+        raw.prepare("SELECT 0").await;
         assert_eq!(attributes(&leader, "a").await, Some(attributes_of(size)));
         for command in [
             "SET b 1 KEEPTTL",
@@ -161,7 +161,7 @@ async fn redis_commands_keep_carry_or_clear_attributes() {
             assert!(!raw.ask(command).await.starts_with('-'), "{command}");
             assert_eq!(attributes(&leader, "b").await, None, "{command}");
         }
-        raw.ask("DEL b").await;
+        raw.prepare("DEL b").await;
     }
 
     let long = "k".repeat(255 << 10);

@@ -138,7 +138,7 @@ async fn frozen_store_fails_only_changes_to_backed_up_keys() {
     let s3 = Minio::start().await;
     let cluster = Cluster::start(|up| backing_up(s3.configure(up), "s3://bucket")).await;
     let mut raw = cluster.raw().await;
-    raw.ask("MSET first 1 second 1").await;
+    raw.prepare("MSET first 1 second 1").await;
     until_proxy_metric(&cluster, "objects_backed_up", 2).await;
     s3.signal(Signal::STOP);
     for (command, expected) in [
@@ -167,7 +167,7 @@ async fn readers_share_one_fetch_and_restore_keeps_watch() {
             .await;
     let (mut raw, value) = (cluster.raw().await, Value::new(1, 10 << 20));
     raw.set("key", &value).await;
-    raw.ask("WATCH key").await;
+    raw.prepare("WATCH key").await;
     until_proxy_metric(&cluster, "objects_parked", 1).await;
     assert_eq!(
         join_all([(); 8].map(|()| value_of(&cluster, "key"))).await,
@@ -182,7 +182,7 @@ async fn readers_share_one_fetch_and_restore_keeps_watch() {
         proxy_metric(&cluster, "store_read_bytes_total").await >> 20,
         10
     );
-    raw.ask("MULTI").await;
+    raw.prepare("MULTI").await;
     assert_eq!(raw.ask("EXEC").await, "*0");
 }
 
@@ -279,9 +279,9 @@ async fn store_evicts_nothing_if_the_value_cannot_fit() {
     let cluster =
         Cluster::start(|up| small(up).env("INFINICACHE_POLICY_FILE", policies.display())).await;
     let mut raw = cluster.raw().await;
-    raw.ask("MSET cold 1 warm 123456789").await;
+    raw.prepare("MSET cold 1 warm 123456789").await;
     until_proxy_metric(&cluster, "objects_backed_up", 2).await;
-    raw.ask("SET new 12").await;
+    raw.prepare("SET new 12").await;
     until("the backup is overdue", async || {
         (proxy_metric(&cluster, "backup_lag_seconds").await >= 3).then_some(())
     })
@@ -297,7 +297,7 @@ async fn parking_is_preferred_to_evicting_without_a_backup() {
     let (mut raw, value) = (cluster.raw().await, Value::new(1, 3 << 20));
     raw.set("backed-up", &value).await;
     until_proxy_metric(&cluster, "objects_backed_up", 1).await;
-    raw.ask("TOUCH backed-up").await;
+    raw.prepare("TOUCH backed-up").await;
     raw.set("waiting", &value).await;
     raw.set("new", &value).await;
     assert_eq!(raw.ask("EXISTS waiting").await, ":1");

@@ -74,8 +74,8 @@ async fn demotion_and_promotion_are_invisible_to_clients() {
     let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
     let (mut watching, mut raw) = (cluster.raw().await, cluster.raw().await);
     raw.set("cold", &Value::new(1, 500_000)).await;
-    raw.ask("EXPIREAT cold 9000000000").await;
-    watching.ask("WATCH cold").await;
+    raw.prepare("EXPIREAT cold 9000000000").await;
+    watching.prepare("WATCH cold").await;
     let mut stored = Stored::new(&cluster, 0).await;
     until("the value is demoted", async || {
         add(&mut stored, 1).await;
@@ -100,7 +100,7 @@ async fn demotion_and_promotion_are_invisible_to_clients() {
     })
     .await;
     assert_eq!(raw.ask("EXPIRETIME cold").await, ":9000000000");
-    watching.ask("MULTI").await;
+    watching.prepare("MULTI").await;
     assert_eq!(watching.ask("EXEC").await, "*0");
 }
 

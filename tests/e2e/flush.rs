@@ -30,7 +30,7 @@ async fn async_flush_returns_early_and_survives_a_restart() {
     let mut redis = cluster.redis().await;
     fill(&mut redis, 10_000).await;
     let mut watcher = cluster.raw().await;
-    watcher.ask("WATCH 7").await;
+    watcher.prepare("WATCH 7").await;
     // In a transaction, so that the background deletes have no time to finish.
     let mut flush = redis::pipe();
     flush.atomic().cmd("FLUSHALL").arg("ASYNC").ignore();
@@ -44,7 +44,7 @@ async fn async_flush_returns_early_and_survives_a_restart() {
         info.get::<u64>("used_memory").unwrap() > 10_000,
         "the reply waited for the deletes"
     );
-    watcher.ask("MULTI").await;
+    watcher.prepare("MULTI").await;
     assert_eq!(watcher.ask("EXEC").await, "*-1");
 
     cluster.restart_proxy().await;

@@ -218,7 +218,7 @@ async fn subscribers_prevent_hibernation_until_they_leave() {
         let cluster = Cluster::start(|up| hibernating(up).proxies(proxies)).await;
         let leader = until("a proxy is the leader", async || {
             // The command wakes the cache if it has already hibernated.
-            cluster.raw().await.ask("EXISTS key").await;
+            cluster.raw().await.prepare("EXISTS key").await;
             cluster.find_leader().await
         })
         .await
@@ -303,7 +303,7 @@ async fn idle_front_client_keeps_session_over_hibernation() {
     assert_eq!(direct.ask("SELECT 2").await, "+OK");
     assert_eq!(direct.ask("EXISTS key").await, ":1");
     assert_eq!(direct.ask("AUTH app pw").await, "+OK");
-    direct.ask("CONFIG GET slowlog-max-len").await;
+    direct.prepare("CONFIG GET slowlog-max-len").await;
     for expected in ["$15", "slowlog-max-len", "$1", "7"] {
         assert_eq!(direct.line().await, expected);
     }

@@ -41,7 +41,7 @@ async fn job_warms_nodes_keeps_quota_and_survives_restart() {
     assert!(assert_succeeded(&listed).ends_with(&fs::read_to_string(&file).unwrap()));
 
     let mut raw = cluster.raw().await;
-    raw.ask("SET jobs/other 1").await;
+    raw.prepare("SET jobs/other 1").await;
     for number in 0..10 {
         raw.set(&format!("{prefix}{number}"), &Value::new(number, 300_000))
             .await;
@@ -103,7 +103,7 @@ async fn new_quota_and_ttl_apply_to_existing_values() {
     for key in ["other", "job/0", "job/1", "job/2", "job/3"] {
         raw.set(key, &Value::new(1, 1_000)).await;
     }
-    raw.ask("EXPIREAT job/2 9000000000").await;
+    raw.prepare("EXPIREAT job/2 9000000000").await;
     for (quota, keys) in [(3_000, ":4"), (2_000, ":3")] {
         let next = scratch.0.join("next");
         fs::write(&next, format!("job/* ttl=1h quota={quota}")).unwrap();
@@ -113,7 +113,7 @@ async fn new_quota_and_ttl_apply_to_existing_values() {
             (has_ttl && raw.ask("DBSIZE").await == keys).then_some(())
         })
         .await;
-        raw.ask("TOUCH job/2 job/3").await;
+        raw.prepare("TOUCH job/2 job/3").await;
     }
     assert_eq!(raw.ask("EXPIRETIME job/2").await, ":9000000000");
     assert_eq!(raw.ask("TTL other").await, ":-1");

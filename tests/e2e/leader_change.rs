@@ -22,13 +22,13 @@ async fn configure(admin: &mut Raw) -> String {
         admin.ask("ACL SETUSER app on >secret ~app:* +get").await,
         "+OK"
     );
-    admin.ask("SCRIPT LOAD return(7)").await;
+    admin.prepare("SCRIPT LOAD return(7)").await;
     admin.line().await
 }
 
 async fn assert_configured(client: &mut Raw, digest: &str) {
     assert_eq!(client.ask(&format!("EVALSHA {digest} 0")).await, ":7");
-    client.ask("CONFIG GET maxmemory").await;
+    client.prepare("CONFIG GET maxmemory").await;
     for expected in ["$9", "maxmemory", "$9", "104857600"] {
         assert_eq!(client.line().await, expected);
     }

@@ -48,6 +48,12 @@ impl Raw {
         self.line().await
     }
 
+    /// Like [`Self::ask`], for a command that sets up a test. Panics if it fails.
+    pub(crate) async fn prepare(&mut self, command: &str) {
+        let reply = self.ask(command).await;
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
+
     /// Like [`Self::ask`], but returns `None` if the server closes the connection first.
     pub(crate) async fn try_ask(&mut self, command: &str) -> Option<String> {
         let request = format!("{command}\r\n");

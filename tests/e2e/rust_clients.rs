@@ -238,7 +238,7 @@ async fn opendal() {
 /// Stops tokio's clock while `work` runs, for at most [`PATIENCE`]. `opendal` has a fixed timeout
 /// of 500 ms, which a busy machine exceeds.
 async fn with_stopped_clock(work: impl Future<Output = ()>) {
-    let (done, is_done) = mpsc::channel::<()>();
+    let (done, is_done) = mpsc::sync_channel::<()>(0);
     // A paused clock advances by itself, except while a blocking task runs.
     let holding = task::spawn_blocking(move || is_done.recv_timeout(PATIENCE));
     time::pause();

@@ -26,7 +26,7 @@ async fn busy(server: &Running) -> (Peer, Vec<u8>) {
 async fn request_in_flight_at_shutdown_is_answered() {
     let server = Running::start().await;
     let mut idle = server.connect().await;
-    idle.ask("PING").await;
+    idle.prepare("PING").await;
     let (mut busy, rest) = busy(&server).await;
 
     server.shutdown.cancel();
@@ -69,17 +69,17 @@ async fn connection_over_limit_gets_an_error() {
     })
     .await;
     let mut first = server.connect().await;
-    first.ask("PING").await;
+    first.prepare("PING").await;
     let second = server.connect().await;
     assert_eq!(
         second.until_closed().await,
         b"-ERR max number of clients reached\r\n"
     );
 
-    first.ask("QUIT").await;
+    first.prepare("QUIT").await;
     first.until_closed().await;
     server.until_no_clients().await;
-    server.connect().await.ask("PING").await;
+    server.connect().await.prepare("PING").await;
     assert_eq!(server.closed("too_many"), 1);
 }
 

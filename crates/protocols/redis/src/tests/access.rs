@@ -64,7 +64,7 @@ async fn acl_rules_are_enforced_and_denials_logged() {
 async fn user_changes_apply_to_open_connections() {
     let (_server, mut admin, mut user) = with_user("~* +get").await;
     assert_eq!(user.ask("GET k").await, BytesFrame::Null);
-    admin.ask("ACL SETUSER app resetkeys ~other").await;
+    admin.prepare("ACL SETUSER app resetkeys ~other").await;
     assert_eq!(user.ask("GET k").await, forbidden_key());
     admin
         .ask("ACL SETUSER app allkeys allcommands allchannels")
@@ -75,8 +75,8 @@ async fn user_changes_apply_to_open_connections() {
         BytesFrame::Integer(1)
     );
     assert_eq!(user.until_closed().await, b"");
-    admin.ask("ACL SETUSER app on nopass ~* +@all").await;
-    admin.ask("AUTH app x").await;
+    admin.prepare("ACL SETUSER app on nopass ~* +@all").await;
+    admin.prepare("AUTH app x").await;
     assert_eq!(admin.ask("ACL DELUSER app").await, BytesFrame::Integer(1));
     assert_eq!(admin.until_closed().await, b"");
 }
@@ -84,7 +84,7 @@ async fn user_changes_apply_to_open_connections() {
 #[tokio::test]
 async fn each_pipelined_command_is_checked() {
     let (_server, mut admin, mut user) = with_user("~app:* +get +set").await;
-    admin.ask("SET other secret").await;
+    admin.prepare("SET other secret").await;
     // Enough requests for the connection to move to an event loop, if it is eligible.
     for _ in 0..100 {
         assert_eq!(user.ask("GET other").await, forbidden_key());
@@ -105,7 +105,7 @@ async fn each_pipelined_command_is_checked() {
 async fn arguments_after_large_value_are_checked() {
     let (_server, mut admin, mut user) = with_user("%W~app:* +set +mset +del").await;
     let large = vec![b'x'; 3_000_000];
-    admin.ask("SET app:1 before").await;
+    admin.prepare("SET app:1 before").await;
     assert_eq!(
         user.ask_args(&[b"SET", b"app:1", &large, b"GET"]).await,
         forbidden_key()
@@ -132,7 +132,7 @@ async fn keyless_smart_client_commands_require_all_keys() {
     for line in ["IC.LINK", "IC.ABORT x", "IC.LOCATE other"] {
         assert_eq!(user.ask(line).await, forbidden_key(), "{line}");
     }
-    admin.ask("ACL SETUSER app allkeys").await;
+    admin.prepare("ACL SETUSER app allkeys").await;
     assert_eq!(user.ask("IC.ABORT x").await, error("ERR invalid write ID"));
 }
 
@@ -144,9 +144,9 @@ async fn disabled_or_unknown_user_cannot_authenticate() {
     for line in ["AUTH app other", "AUTH nobody secret", "HELLO 2 AUTH app x"] {
         assert_eq!(peer.ask(line).await, wrong, "{line}");
     }
-    admin.ask("ACL SETUSER app off").await;
+    admin.prepare("ACL SETUSER app off").await;
     assert_eq!(peer.ask("AUTH app secret").await, wrong);
-    admin.ask("ACL SETUSER default resetpass >new").await;
+    admin.prepare("ACL SETUSER default resetpass >new").await;
     assert_eq!(
         peer.ask("PING").await,
         simple("PONG"),
@@ -162,16 +162,16 @@ async fn disabled_or_unknown_user_cannot_authenticate() {
 #[tokio::test]
 async fn setting_a_password_does_not_stop_a_transaction_halfway() {
     let (server, mut admin, _) = with_user("+@all").await;
-    admin.ask("ACL SETUSER default resetpass >old").await;
+    admin.prepare("ACL SETUSER default resetpass >old").await;
     // This client never authenticates. It is let in only while no password is set.
     let mut peer = server.connect().await;
     assert_eq!(
         peer.ask("PING").await,
         error("NOAUTH Authentication required.")
     );
-    admin.ask("ACL SETUSER default nopass").await;
+    admin.prepare("ACL SETUSER default nopass").await;
     for line in ["MULTI", "ACL SETUSER default resetpass >new", "SET k v"] {
-        peer.ask(line).await;
+        peer.prepare(line).await;
     }
     let both = BytesFrame::Array(vec![simple("OK"), simple("OK")]);
     assert_eq!(peer.ask("EXEC").await, both);
@@ -184,7 +184,7 @@ async fn setting_a_password_does_not_stop_a_transaction_halfway() {
 #[tokio::test]
 async fn transaction_is_checked_on_queue_and_on_exec() {
     let (_server, mut admin, mut user) = with_user("~app:* +@all -flushall").await;
-    user.ask("MULTI").await;
+    user.prepare("MULTI").await;
     assert_eq!(user.ask("GET other").await, forbidden_key());
     assert!(matches!(user.ask("EXEC").await, BytesFrame::Error(_)));
     let large = vec![b'x'; 300_000];
@@ -221,7 +221,7 @@ async fn transaction_is_checked_on_queue_and_on_exec() {
 #[tokio::test]
 async fn script_runs_with_user_permissions() {
     let (_server, mut admin, mut user) = with_user("~app:* +eval +set +get").await;
-    admin.ask("SET other secret").await;
+    admin.prepare("SET other secret").await;
     let script: &[u8] = b"return redis.call(ARGV[1], ARGV[2])";
     let eval = |command: &'static str, key: &'static str| {
         [

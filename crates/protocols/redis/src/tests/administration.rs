@@ -213,10 +213,10 @@ async fn slow_log_covers_transactions_and_scripts() {
     ] {
         assert_eq!(peer.ask(line).await, simple("OK"));
     }
-    peer.ask("MULTI").await;
-    peer.ask("GET k").await;
-    peer.ask("DBSIZE").await;
-    peer.ask("EXEC").await;
+    peer.prepare("MULTI").await;
+    peer.prepare("GET k").await;
+    peer.prepare("DBSIZE").await;
+    peer.prepare("EXEC").await;
     peer.ask_args(&[b"EVAL", b"return redis.call('get', 'k')", b"0"])
         .await;
     let BytesFrame::Array(entries) = peer.ask("SLOWLOG GET").await else {
@@ -310,9 +310,9 @@ async fn unsupported_commands_are_rejected_with_reason() {
 async fn memory_usage_uses_selected_database() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    peer.ask("SELECT 3").await;
-    peer.ask("SET key value").await;
+    peer.prepare("SELECT 3").await;
+    peer.prepare("SET key value").await;
     assert_eq!(peer.ask("MEMORY USAGE key").await, BytesFrame::Integer(8));
-    peer.ask("SELECT 0").await;
+    peer.prepare("SELECT 0").await;
     assert_eq!(peer.ask("MEMORY USAGE key").await, BytesFrame::Null);
 }

@@ -221,6 +221,12 @@ impl Peer {
         self.ask_args(&args).await
     }
 
+    /// Sends a command that sets up a test, and panics if it fails.
+    pub(crate) async fn prepare(&mut self, line: &str) {
+        let reply = self.ask(line).await;
+        assert!(!matches!(reply, BytesFrame::Error(_)), "{line}: {reply:?}");
+    }
+
     pub(crate) async fn ask_args(&mut self, args: &[&[u8]]) -> BytesFrame {
         let request = request(args);
         // Writing before reading cannot deadlock: no large reply is due during the request.
@@ -238,7 +244,7 @@ impl Peer {
 
     /// Sends `QUIT`, and waits for the server to close the connection.
     pub(crate) async fn until_closed_after_quit(mut self) {
-        self.ask("QUIT").await;
+        self.prepare("QUIT").await;
         assert_eq!(self.reply().await, None);
     }
 

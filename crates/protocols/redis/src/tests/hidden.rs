@@ -27,9 +27,11 @@ async fn redis_commands_do_not_see_hidden_keys() {
         server.connect().await,
         server.connect().await,
     ];
-    client.ask("CONFIG SET slowlog-log-slower-than 0").await;
-    client.ask("CONFIG SET notify-keyspace-events KEA").await;
-    subscriber.ask("PSUBSCRIBE *").await;
+    client.prepare("CONFIG SET slowlog-log-slower-than 0").await;
+    client
+        .prepare("CONFIG SET notify-keyspace-events KEA")
+        .await;
+    subscriber.prepare("PSUBSCRIBE *").await;
     assert_eq!(monitor.ask("MONITOR").await, simple("OK"));
 
     let mut hidden = in_uploads(&server).await;
@@ -47,7 +49,7 @@ async fn redis_commands_do_not_see_hidden_keys() {
             "{line}: {reply:?}"
         );
     }
-    client.ask("SET public 1").await;
+    client.prepare("SET public 1").await;
     assert!(text(&monitor.reply().await.unwrap()).contains("public"));
     assert!(text(&subscriber.reply().await.unwrap()).contains("public"));
     assert_eq!(client.ask("FLUSHDB").await, simple("OK"));
@@ -67,7 +69,7 @@ async fn redis_commands_do_not_see_hidden_keys() {
     for key in [&b"private"[..], b"\0\x10private"] {
         assert_eq!(client.ask_args(&[b"GET", key]).await, Null);
     }
-    client.ask("SET public 1").await;
+    client.prepare("SET public 1").await;
     for line in [
         "SELECT 16",
         "MOVE public 16",
@@ -90,7 +92,7 @@ async fn flushall_clears_hidden_databases() {
     let (mut client, mut hidden) = (server.connect().await, in_uploads(&server).await);
     for flush in ["FLUSHALL SYNC", "FLUSHALL ASYNC"] {
         for number in 0..20 {
-            hidden.ask(&format!("SET k{number} 1")).await;
+            hidden.prepare(&format!("SET k{number} 1")).await;
         }
         assert_eq!(client.ask(flush).await, simple("OK"));
         assert_eq!(hidden.ask("IC.KEYS k 9").await, bulk(""));
@@ -134,7 +136,7 @@ async fn uploads_require_all_keys_and_mirrors_the_pool_secret() {
     assert_eq!(admin.ask("IC.SELECT MIRRORS").await, needs_secret);
     let script = b"return redis.call('IC.SELECT', 'UPLOADS')";
     assert!(text(&admin.ask_args(&[b"EVAL", script, b"0"]).await).contains("not allowed"));
-    admin.ask("ACL SETUSER app resetkeys ~app:*").await;
+    admin.prepare("ACL SETUSER app resetkeys ~app:*").await;
     assert_eq!(user.reply().await, None);
 
     for is_front in [false, true] {
@@ -145,7 +147,7 @@ async fn uploads_require_all_keys_and_mirrors_the_pool_secret() {
         let proof = format!("IC.PEER {}", prove(&secret(), &challenge));
         assert_eq!(peer.ask(&proof).await, simple("OK"));
         if is_front {
-            peer.ask("IC.FRONT 127.0.0.1:1").await;
+            peer.prepare("IC.FRONT 127.0.0.1:1").await;
             peer.send(b"IC.BEGIN\r\nIC.SELECT MIRRORS\r\n").await;
             let replies = peer.shutdown_and_read().await;
             let replies = String::from_utf8_lossy(&replies);

@@ -88,7 +88,7 @@ async fn oversized_argument_is_rejected_before_it_arrives() {
 async fn aborted_transaction_releases_its_memory() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
-    one.ask("MULTI").await;
+    one.prepare("MULTI").await;
     let long = vec![b'.'; 1 << 20];
     let mut queued = 0;
     while one.ask_args(&[b"APPEND", b"k", &long]).await == simple("QUEUED") {

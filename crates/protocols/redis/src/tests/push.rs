@@ -67,6 +67,15 @@ impl Client {
         text
     }
 
+    /// Sends a command that sets up a test, and panics if it fails.
+    async fn prepare(&mut self, line: &str) {
+        let text = self.ask(line).await;
+        assert!(
+            !text.starts_with('-') && !text.ends_with(CLOSED),
+            "{line}: {text}"
+        );
+    }
+
     /// Returns the text before the reply to `PING mark`, which is an array for RESP2 subscribers.
     async fn until_pong(&mut self, mark: &str) -> String {
         let text = self.until(&format!("${}\r\n{mark}\r\n", mark.len())).await;
@@ -487,8 +496,8 @@ async fn slow_subscriber_is_dropped_without_blocking_others() {
     let mut stuck = Client::connect(server.address).await;
     let mut reader = Client::connect(server.address).await;
     let mut publisher = Client::connect(server.address).await;
-    stuck.ask("SUBSCRIBE x").await;
-    reader.ask("SUBSCRIBE x").await;
+    stuck.prepare("SUBSCRIBE x").await;
+    reader.prepare("SUBSCRIBE x").await;
     let message = "m".repeat(500_000);
     let publish = format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nx\r\n$500000\r\n{message}");
     let mut sent = 0;
@@ -508,7 +517,7 @@ async fn subscribers_receive_all_messages_in_order() {
     let mut subscribers = Vec::new();
     for _ in 0..200 {
         let mut subscriber = Client::connect(server.address).await;
-        subscriber.ask("SUBSCRIBE x").await;
+        subscriber.prepare("SUBSCRIBE x").await;
         subscribers.push(subscriber);
     }
     let mut publisher = Client::connect(server.address).await;
@@ -533,8 +542,8 @@ async fn pushes_do_not_interleave_with_large_replies() {
     let value = "v".repeat(9_000_000);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$9000000\r\n{value}");
     assert_eq!(writer.ask(&set).await, "+OK\r\n");
-    reader.ask("HELLO 3").await;
-    reader.ask("SUBSCRIBE x").await;
+    reader.prepare("HELLO 3").await;
+    reader.prepare("SUBSCRIBE x").await;
     reader.send("GET k\r\nGET k").await;
     for number in 0..3_000 {
         let publish = format!("PUBLISH x <{number}>");
@@ -652,9 +661,9 @@ async fn invalidations_reach_clients_on_event_loops() {
     let mut reader = Client::connect(server.address).await;
     let mut listener = Client::connect(server.address).await;
     let mut writer = Client::connect(server.address).await;
-    writer.ask("SET k 1").await;
-    reader.ask("HELLO 3").await;
-    listener.ask("HELLO 3").await;
+    writer.prepare("SET k 1").await;
+    reader.prepare("HELLO 3").await;
+    listener.prepare("HELLO 3").await;
     let invalidated = ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n";
     for _ in 0..3 {
         let mut before_last = 0;
@@ -666,20 +675,20 @@ async fn invalidations_reach_clients_on_event_loops() {
             }
         }
         assert!(server.event_loop_replies() > before_last);
-        reader.ask("CLIENT TRACKING on").await;
-        reader.ask("GET k").await;
-        writer.ask("SET k 1").await;
+        reader.prepare("CLIENT TRACKING on").await;
+        reader.prepare("GET k").await;
+        writer.prepare("SET k 1").await;
         assert_eq!(reader.until(invalidated).await, "");
         let redirect = format!("CLIENT TRACKING on REDIRECT {}", listener.id().await);
         for _ in 0..200 {
             listener.send("GET k").await;
             listener.until("$1\r\n1\r\n").await;
         }
-        reader.ask(&redirect).await;
-        reader.ask("GET k").await;
-        writer.ask("SET k 1").await;
+        reader.prepare(&redirect).await;
+        reader.prepare("GET k").await;
+        writer.prepare("SET k 1").await;
         assert_eq!(listener.until(invalidated).await, "");
-        reader.ask("CLIENT TRACKING off").await;
+        reader.prepare("CLIENT TRACKING off").await;
     }
 }
 
@@ -689,12 +698,12 @@ async fn client_list_shows_client_state() {
     let start = Instant::now();
     let mut one = Client::connect(server.address).await;
     let mut other = Client::connect(server.address).await;
-    one.ask("HELLO 3 SETNAME one").await;
-    one.ask("CLIENT SETINFO LIB-NAME mine").await;
-    one.ask("SUBSCRIBE a b").await;
-    one.ask("CLIENT TRACKING ON BCAST").await;
-    one.ask("CLIENT NO-TOUCH ON").await;
-    one.ask("OBJECT ENCODING k").await;
+    one.prepare("HELLO 3 SETNAME one").await;
+    one.prepare("CLIENT SETINFO LIB-NAME mine").await;
+    one.prepare("SUBSCRIBE a b").await;
+    one.prepare("CLIENT TRACKING ON BCAST").await;
+    one.prepare("CLIENT NO-TOUCH ON").await;
+    one.prepare("OBJECT ENCODING k").await;
     one.send("OBJECT ENCODING k").await;
     one.until("\r\n").await;
     let list = other.ask("CLIENT LIST").await;

@@ -20,9 +20,9 @@ async fn revocation_closes_affected_connection() {
     ] {
         let (_server, mut admin, mut user) = with_user("~* &* +@all").await;
         assert!(!matches!(user.ask(started).await, BytesFrame::Error(_)));
-        admin.ask(&format!("ACL {revocation}")).await;
-        admin.ask("PUBLISH news secret").await;
-        admin.ask("SPUBLISH news secret").await;
+        admin.prepare(&format!("ACL {revocation}")).await;
+        admin.prepare("PUBLISH news secret").await;
+        admin.prepare("SPUBLISH news secret").await;
         let rest = String::from_utf8(user.until_closed().await).unwrap();
         assert!(!rest.contains("secret"), "{started}, {revocation}: {rest}");
     }
@@ -31,7 +31,7 @@ async fn revocation_closes_affected_connection() {
 #[tokio::test]
 async fn unrelated_revocation_keeps_subscription() {
     let (_server, mut admin, mut user) = with_user("~* &* +@all").await;
-    user.ask("SUBSCRIBE news").await;
+    user.prepare("SUBSCRIBE news").await;
     let narrowed = admin
         .ask("ACL SETUSER app resetkeys resetchannels &news -get")
         .await;
@@ -47,13 +47,13 @@ async fn unrelated_revocation_keeps_subscription() {
 #[tokio::test]
 async fn paused_command_is_checked_again() {
     let (_server, mut admin, mut user) = with_user("~* +@all").await;
-    admin.ask("CLIENT PAUSE 600000 WRITE").await;
+    admin.prepare("CLIENT PAUSE 600000 WRITE").await;
     user.send(&[request(&[b"PING"]), request(&[b"SET", b"k", b"v"])].concat())
         .await;
     // Replies are flushed when the next command starts to wait.
     assert_eq!(user.reply().await, Some(simple("PONG")));
-    admin.ask("ACL SETUSER app -set").await;
-    admin.ask("CLIENT UNPAUSE").await;
+    admin.prepare("ACL SETUSER app -set").await;
+    admin.prepare("CLIENT UNPAUSE").await;
     assert!(
         matches!(user.reply().await, Some(BytesFrame::Error(text)) if text.starts_with("NOPERM"))
     );

@@ -166,7 +166,7 @@ async fn connection_survives_upload_that_fails_midway() {
     let set = request(&[b"SET", b"k", &value(2_000_000), b"EX", b"9"]);
     let received = || server.state.observer.stats().input_bytes_total;
     for sent in [300_000, 1_900_000] {
-        peer.ask("SET earlier v").await;
+        peer.prepare("SET earlier v").await;
         let mut write = server.cache.write_of(b"earlier").await;
         write.sequence += 1;
         let before = received();
@@ -202,7 +202,7 @@ async fn lost_value_is_a_miss() {
         ("GETRANGE k 0 -1", bulk("")),
         ("SET k other GET", BytesFrame::Null),
     ] {
-        peer.ask("SET k value").await;
+        peer.prepare("SET k value").await;
         server.cache.lose(server.cache.write_of(b"k").await);
         assert_eq!(peer.ask(command).await, expected, "{command}");
     }
@@ -212,7 +212,7 @@ async fn lost_value_is_a_miss() {
 async fn read_failure_before_first_byte_is_an_error() {
     let mut server = without_hot_cache().await;
     let mut peer = server.connect().await;
-    peer.ask("SET k value").await;
+    peer.prepare("SET k value").await;
     server.cache.kill_node().await;
     let reply = get(&mut peer, "k").await;
     assert!(

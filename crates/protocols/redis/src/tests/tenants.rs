@@ -43,8 +43,8 @@ async fn ask_text(client: &mut Peer, line: &str) -> String {
 #[tokio::test]
 async fn tenant_has_own_keyspace_visible_to_operator() {
     let (_server, mut operator, mut acme, mut beta) = with_tenants().await;
-    operator.ask("SET k operator").await;
-    beta.ask("SET k beta").await;
+    operator.prepare("SET k operator").await;
+    beta.prepare("SET k beta").await;
     for (line, expected) in [
         ("SET k v", "OK"),
         ("GET k", "v"),
@@ -92,14 +92,14 @@ async fn tenant_has_own_keyspace_visible_to_operator() {
 #[tokio::test]
 async fn no_command_reads_or_changes_another_tenant() {
     let (server, mut operator, _, mut beta) = with_tenants().await;
-    beta.ask("SET k s3cret").await;
-    beta.ask("SET unse3n s3cret").await;
-    beta.ask("CLIENT SETNAME unse3n").await;
+    beta.prepare("SET k s3cret").await;
+    beta.prepare("SET unse3n s3cret").await;
+    beta.prepare("CLIENT SETNAME unse3n").await;
     let mut listener = tenant(&server, "beta").await;
-    listener.ask("SUBSCRIBE unse3n").await;
-    operator.ask("SET unse3n s3cret").await;
+    listener.prepare("SUBSCRIBE unse3n").await;
+    operator.prepare("SET unse3n s3cret").await;
     // Otherwise `RESET` would turn a tenant's client into an operator.
-    operator.ask("ACL SETUSER default off").await;
+    operator.prepare("ACL SETUSER default off").await;
     let arguments = [
         "",
         "*",
@@ -208,7 +208,7 @@ async fn channels_are_per_tenant_and_visible_to_operator() {
     assert_eq!(ask_text(&mut acme, "PUBSUB NUMSUB news").await, "news 1");
     assert_eq!(ask_text(&mut acme, "PUBSUB NUMPAT").await, "1");
     assert_eq!(ask_text(&mut beta, "PUBSUB NUMPAT").await, "0");
-    operator.ask("PSUBSCRIBE *").await;
+    operator.prepare("PSUBSCRIBE *").await;
     assert_eq!(acme.ask("PUBLISH news hello").await, BytesFrame::Integer(3));
     let words = |parts: &[&str]| {
         Some(BytesFrame::Array(
@@ -239,11 +239,13 @@ async fn channels_are_per_tenant_and_visible_to_operator() {
 #[tokio::test]
 async fn keyspace_notifications_omit_tenant_prefix() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
-    operator.ask("CONFIG SET notify-keyspace-events KEA").await;
+    operator
+        .prepare("CONFIG SET notify-keyspace-events KEA")
+        .await;
     let mut listener = tenant(&server, "acme").await;
-    listener.ask("PSUBSCRIBE __key*").await;
-    beta.ask("SET k v").await;
-    acme.ask("SET k v").await;
+    listener.prepare("PSUBSCRIBE __key*").await;
+    beta.prepare("SET k v").await;
+    acme.prepare("SET k v").await;
     let mut received = Vec::new();
     for _ in 0..2 {
         let Some(BytesFrame::Array(parts)) = listener.reply().await else {
@@ -267,12 +269,14 @@ async fn invalidations_are_per_tenant() {
     assert!(refused.contains("does not exist"), "{refused}");
     let tracking = format!("CLIENT TRACKING ON REDIRECT {id}");
     assert_eq!(acme.ask(&tracking).await, simple("OK"));
-    acme_listener.ask("SUBSCRIBE __redis__:invalidate").await;
-    acme.ask("GET k").await;
-    beta.ask("SET k v").await;
-    beta.ask("FLUSHALL").await;
-    operator.ask("SET k v").await;
-    operator.ask("SET acme:k v").await;
+    acme_listener
+        .prepare("SUBSCRIBE __redis__:invalidate")
+        .await;
+    acme.prepare("GET k").await;
+    beta.prepare("SET k v").await;
+    beta.prepare("FLUSHALL").await;
+    operator.prepare("SET k v").await;
+    operator.prepare("SET acme:k v").await;
     let expected = [
         bulk("message"),
         bulk("__redis__:invalidate"),
@@ -282,8 +286,8 @@ async fn invalidations_are_per_tenant() {
         acme_listener.reply().await,
         Some(BytesFrame::Array(expected.to_vec()))
     );
-    acme.ask("GET other").await;
-    operator.ask("FLUSHALL").await;
+    acme.prepare("GET other").await;
+    operator.prepare("FLUSHALL").await;
     let Some(BytesFrame::Array(all)) = acme_listener.reply().await else {
         panic!("a message should be an array");
     };
@@ -293,14 +297,14 @@ async fn invalidations_are_per_tenant() {
 #[tokio::test]
 async fn connection_state_never_crosses_prefixes() {
     let (server, mut operator, mut acme, _) = with_tenants().await;
-    acme.ask("SET k acme").await;
-    operator.ask("SET k operator").await;
+    acme.prepare("SET k acme").await;
+    operator.prepare("SET k operator").await;
     for begun in ["WATCH k", "MULTI", "CLIENT TRACKING ON"] {
         let mut client = server.connect().await;
-        client.ask(begun).await;
+        client.prepare(begun).await;
         let answer = match begun {
             "MULTI" => {
-                client.ask("AUTH acme secret").await;
+                client.prepare("AUTH acme secret").await;
                 ask_text(&mut client, "EXEC").await
             }
             _ => ask_text(&mut client, "AUTH acme secret").await,

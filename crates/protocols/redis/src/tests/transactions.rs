@@ -12,11 +12,11 @@ async fn write_to_watched_key_aborts_transaction() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
     for (meanwhile, is_run) in [("SET k 2", false), ("GET k", true), ("SET other 2", true)] {
-        one.ask("SET k 1").await;
-        one.ask("WATCH k").await;
-        other.ask(meanwhile).await;
-        one.ask("MULTI").await;
-        one.ask("SET k 3").await;
+        one.prepare("SET k 1").await;
+        one.prepare("WATCH k").await;
+        other.prepare(meanwhile).await;
+        one.prepare("MULTI").await;
+        one.prepare("SET k 3").await;
         let ran = BytesFrame::Array(vec![simple("OK")]);
         let expected = if is_run { ran } else { BytesFrame::Null };
         assert_eq!(one.ask("EXEC").await, expected, "{meanwhile}");
@@ -81,8 +81,8 @@ async fn transaction_may_queue_megabytes_of_values() {
 async fn exec_fails_during_recovery() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    peer.ask("MULTI").await;
-    peer.ask("SET k v").await;
+    peer.prepare("MULTI").await;
+    peer.prepare("SET k v").await;
     // The cache stays closed, because nothing runs the recovery.
     server.cache.cache.prepare_recovery(1, RECOVERY);
     let BytesFrame::Error(refused) = peer.ask("EXEC").await else {
@@ -97,9 +97,9 @@ async fn exec_with_writes_is_rejected_over_maxmemory() {
     let server = Running::start().await;
     let (mut one, mut other) = (server.connect().await, server.connect().await);
     for (queued, is_run) in [("GET k", true), ("SET k v", false)] {
-        one.ask("MULTI").await;
-        one.ask(queued).await;
-        other.ask("CONFIG SET maxmemory 1").await;
+        one.prepare("MULTI").await;
+        one.prepare(queued).await;
+        other.prepare("CONFIG SET maxmemory 1").await;
         let ran = one.ask("EXEC").await;
         match ran {
             BytesFrame::Array(_) => assert!(is_run, "{queued}"),
@@ -108,7 +108,7 @@ async fn exec_with_writes_is_rejected_over_maxmemory() {
                 "{ran:?}"
             ),
         }
-        other.ask("CONFIG SET maxmemory 0").await;
+        other.prepare("CONFIG SET maxmemory 0").await;
         assert_eq!(one.ask("GET k").await, BytesFrame::Null);
     }
 }
