@@ -149,7 +149,7 @@ async fn delete_invalidates_a_fill_in_progress() {
     let (cluster, site, _files) = start_with_site().await;
     let mut raw = cluster.raw().await;
     for (writer, delete) in [(2, "DEL web/short"), (3, "FLUSHDB")] {
-        raw.ask(delete).await;
+        raw.prepare(delete).await;
         site.requests.store(0, SeqCst);
         let closed = site.gate.write().await;
         let changing = async {
@@ -158,7 +158,7 @@ async fn delete_invalidates_a_fill_in_progress() {
             })
             .await;
             site.writer.store(writer, SeqCst);
-            raw.ask(delete).await;
+            raw.prepare(delete).await;
             drop(closed);
         };
         tokio::join!(writer_of(&cluster, "web/short"), changing)
@@ -212,7 +212,7 @@ async fn origin_errors_are_not_misses_and_writes_fail() {
     }
     for (writer, found) in [(0, None), (2, Some(2))] {
         site.writer.store(writer, SeqCst);
-        raw.ask("DEL web/short").await;
+        raw.prepare("DEL web/short").await;
         assert_eq!(writer_of(&cluster, "web/short").await, Ok(found));
     }
 }

@@ -208,7 +208,7 @@ async fn objects_that_do_not_fit_leave_the_hot_set_cached() {
         let key = format!("o/{kind}-{}", 56 * MIB);
         assert_eq!(get(cluster.address(), &key).await, Value::new(0, 56 * MIB));
         assert_eq!(raw.ask("EXISTS hot").await, ":1", "{kind}");
-        raw.ask(&format!("DEL {key}")).await;
+        raw.prepare(&format!("DEL {key}")).await;
         until_metric(&cluster, "objects_bytes", hot.size).await;
         assert!(kind != "ranged" || server.traffic().1 == 56 * MIB);
     }

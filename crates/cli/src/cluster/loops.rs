@@ -90,12 +90,12 @@ fn uses_endpoint_variable(policy: &KeyPolicy) -> bool {
     let names_endpoint = |text: &[u8]| {
         let text = String::from_utf8_lossy(text).to_uppercase();
         let mut lines = text.lines().filter(|it| !it.trim_start().starts_with('#'));
-        lines.any(|it| it.contains("AWS_ENDPOINT"))
+        lines.any(|it| it.contains("AWS_ENDPOINT") || it.contains("ENDPOINT_URL"))
     };
     policy
         .origin
         .as_ref()
-        .is_some_and(|it| it.starts_with("s3://"))
+        .is_some_and(|it| it.to_ascii_lowercase().starts_with("s3://"))
         && settings.endpoint.is_none()
         && !credentials.is_some_and(|it| names_endpoint(&it))
 }

@@ -83,6 +83,7 @@ pub use crate::{
     options::OriginOptions,
     origin::{Download, Origin},
     origins::{KeyOrigins, Origins},
+    signer::s3_environment,
     template::{check_template, redact_url},
     web_client::{WebClient, WebResponse},
     web_request::WebRequest,

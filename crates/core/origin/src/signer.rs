@@ -146,7 +146,9 @@ fn environment_variable(name: &str) -> Option<String> {
     Some(plain_value(&value, &[]).to_owned()).filter(|it| !it.is_empty())
 }
 
-fn s3_environment() -> AmazonS3Builder {
+/// Returns a builder with the `AWS_*` variables, without their quotes and line ends. Empty ones
+/// count as unset.
+pub fn s3_environment() -> AmazonS3Builder {
     let names = env::vars_os().filter_map(|it| it.0.into_string().ok());
     let names = names.filter(|it| it.starts_with("AWS_"));
     names.fold(AmazonS3Builder::new(), |builder, name| {

@@ -14,8 +14,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_host::task;
 use object_store::{
     GetOptions, GetResult, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode,
-    PutPayload, RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
-    gcp::GoogleCloudStorageBuilder, local::LocalFileSystem, memory::InMemory, path::Path,
+    PutPayload, RetryConfig, azure::MicrosoftAzureBuilder, gcp::GoogleCloudStorageBuilder,
+    local::LocalFileSystem, memory::InMemory, path::Path,
 };
 use url::Url;
 
@@ -68,15 +68,15 @@ impl Provider {
             ..RetryConfig::default()
         };
         macro_rules! build {
-            ($builder:ty) => {{
-                let builder = <$builder>::from_env().with_url(location).with_retry(retry);
+            ($builder:expr) => {{
+                let builder = $builder.with_url(location).with_retry(retry);
                 Box::new(builder.with_http_connector(Http::new()).build()?)
             }};
         }
         let store: Box<dyn ObjectStore> = match url.scheme() {
-            "s3" => build!(AmazonS3Builder),
-            "gs" => build!(GoogleCloudStorageBuilder),
-            "az" => build!(MicrosoftAzureBuilder),
+            "s3" => build!(infinicache_origin::s3_environment()),
+            "gs" => build!(GoogleCloudStorageBuilder::from_env()),
+            "az" => build!(MicrosoftAzureBuilder::from_env()),
             other => {
                 bail!("unsupported scheme {other}://: expected s3://, gs://, az:// or file://")
             }
