@@ -68,6 +68,15 @@ pub struct Item {
     headers: HeaderMap,
 }
 
+/// Returns a value without what files and shells leave around it: a byte order mark, white space
+/// and a pair of quotes.
+pub fn unquote(text: &str) -> &str {
+    let text = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    let quoted = ['"', '\''].into_iter().find_map(inside);
+    quoted.map_or(text, str::trim)
+}
+
 fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> HeaderMap {
     headers.extend(login.cloned().map(|it| (AUTHORIZATION, it)));
     headers
@@ -224,6 +233,11 @@ impl Warmer {
 
 /// Returns whether an entry of an index with the platform `stated` is one that is `wanted`.
 fn is_for(stated: &Value, wanted: &str) -> bool {
+    let wanted = unquote(wanted).trim_end_matches('/').to_ascii_lowercase();
+    // These are the names that `uname -m` prints.
+    let wanted = wanted
+        .replace("x86_64", "amd64")
+        .replace("aarch64", "arm64");
     let mut fields = wanted.split('/').zip(["os", "architecture", "variant"]);
     wanted == "all" || stated.is_null() || fields.all(|(value, name)| stated[name] == value)
 }

@@ -7,7 +7,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use hyper::header::HeaderValue;
 use infinicache_engine::Error;
-use infinicache_mirror::warm::{Artifact, Logins, WarmError, Warmer};
+use infinicache_mirror::warm::{Artifact, Logins, WarmError, Warmer, unquote};
 
 use crate::{
     directory::batch::{Batch, Concurrency, with_retries},
@@ -41,16 +41,19 @@ impl Mirrored {
         is_quiet: bool,
     ) -> Result<usize> {
         let logins = Logins {
-            hub: login("HF_TOKEN", |token| format!("Bearer {token}"))?,
-            registry: login("INFINICACHE_REGISTRY_AUTH", |it| {
-                format!("Basic {}", BASE64_STANDARD.encode(it))
-            })?,
+            hub: login("HF_TOKEN", "a token", bearer)?,
+            registry: login("INFINICACHE_REGISTRY_AUTH", "USER:PASSWORD", basic)?,
         };
         let invalid = |error| ExitReason::Invalid(format!("--mirror-url: {error}"));
         let warmer = Warmer::new(&self.mirror_url, logins).map_err(invalid)?;
         let mut items = Vec::new();
         for artifact in artifacts {
-            let what = || format!("cannot warm {artifact} through {}", self.mirror_url);
+            let what = || {
+                format!(
+                    "cannot warm {artifact} through {}",
+                    unquote(&self.mirror_url)
+                )
+            };
             let listed = warmer.list(artifact, &self.platform).await;
             items.extend(listed.map_err(with_status).with_context(what)?);
         }
@@ -80,15 +83,42 @@ impl Mirrored {
     }
 }
 
-/// Returns the `Authorization` header for the value of `variable`, if that is set.
-fn login(variable: &str, header: impl Fn(&str) -> String) -> Result<Option<HeaderValue>> {
-    let value = env::var(variable).unwrap_or_default();
-    let header = Some(value.trim()).filter(|it| !it.is_empty()).map(header);
-    let invalid = |_| ExitReason::Invalid(format!("{variable} contains invalid characters"));
-    Ok(header
-        .map(HeaderValue::try_from)
-        .transpose()
-        .map_err(invalid)?)
+/// Returns the `Authorization` header for the value of `variable`, if that is set. The error does
+/// not repeat the value.
+fn login(
+    variable: &str,
+    expected: &str,
+    header_of: fn(&str) -> Option<String>,
+) -> Result<Option<HeaderValue>> {
+    let value = env::var_os(variable).unwrap_or_default();
+    let value = value.to_str().map(unquote);
+    if value == Some("") {
+        return Ok(None);
+    }
+    let header = value.filter(|it| !it.contains(char::is_control));
+    let header = header.and_then(header_of).and_then(|it| it.try_into().ok());
+    let invalid = || ExitReason::Invalid(format!("{variable}: expected {expected} on one line"));
+    Ok(Some(header.ok_or_else(invalid)?))
+}
+
+fn bearer(text: &str) -> Option<String> {
+    let token = match text.split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
+        _ => text,
+    };
+    let is_valid = token.bytes().all(|it| it.is_ascii_graphic());
+    is_valid.then(|| format!("Bearer {token}"))
+}
+
+/// Accepts `USER:PASSWORD`, or the Base64 of that as Docker's `config.json` has it.
+fn basic(text: &str) -> Option<String> {
+    let pair = if text.contains(':') {
+        text.into()
+    } else {
+        BASE64_STANDARD.decode(text).ok()?
+    };
+    let header = format!("Basic {}", BASE64_STANDARD.encode(&pair));
+    pair.contains(&b':').then_some(header)
 }
 
 /// Converts an error into one that has the right exit status.

@@ -2,6 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
+use super::unquote;
 use crate::{
     digest::Digest,
     hub::route::Route,
@@ -44,16 +45,28 @@ pub struct InvalidArtifact;
 impl Artifact {
     /// Returns whether `text` is meant to be an artifact, valid or not.
     pub fn has_scheme(text: &str) -> bool {
-        text.starts_with("hf://") || text.starts_with("oci://")
+        split_scheme(text).is_some_and(|it| matches!(&*it.0, "hf" | "oci"))
     }
 }
 
+/// Returns the scheme in lower case, and the rest without slashes at its ends.
+fn split_scheme(text: &str) -> Option<(String, &str)> {
+    let (scheme, rest) = unquote(text).split_once("://")?;
+    Some((scheme.to_ascii_lowercase(), rest.trim_matches('/')))
+}
+
+/// Returns the one of `names` that is the first segment of `text` in any case, and the rest.
+fn split_first<'a>(text: &'a str, names: &[&'static str]) -> Option<(&'static str, &'a str)> {
+    let (first, rest) = text.split_once('/')?;
+    let name = names.iter().find(|it| it.eq_ignore_ascii_case(first))?;
+    Some((name, rest))
+}
+
 fn parse_repository(text: &str) -> Option<Kind> {
-    let (kind, text) = match text.split_once('/') {
-        Some((kind @ ("models" | "datasets" | "spaces"), rest)) => (kind, rest),
-        _ => ("models", text),
-    };
-    let parts = Vec::from_iter(text.trim_end_matches('/').split('/'));
+    let text = split_first(text, &["hf.co", "huggingface.co"]).map_or(text, |it| it.1);
+    let kinds = ["models", "datasets", "spaces"];
+    let (kind, text) = split_first(text, &kinds).unwrap_or(("models", text));
+    let parts = Vec::from_iter(text.split('/'));
     let length = if parts[0].contains('@') {
         1
     } else {
@@ -74,8 +87,10 @@ fn parse_repository(text: &str) -> Option<Kind> {
 
 fn parse_image(text: &str) -> Option<Kind> {
     let (registry, text) = match text.split_once('/') {
-        Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => {
-            (Some(first), rest)
+        Some((first, rest))
+            if first.contains(['.', ':']) || first.eq_ignore_ascii_case("localhost") =>
+        {
+            (Some(first.to_ascii_lowercase()), rest)
         }
         _ => (None, text),
     };
@@ -84,11 +99,15 @@ fn parse_image(text: &str) -> Option<Kind> {
         .map_or((text, None), |it| (it.0, Some(it.1)));
     let (name, tag) = text.split_once(':').unwrap_or((text, "latest"));
     let manifest = match digest {
-        Some(digest) => Resource::Manifest(Digest::parse(digest)?),
+        Some(digest) => Resource::Manifest(Digest::parse(&digest.to_ascii_lowercase())?),
         None => Resource::Tag(tag.into()),
     };
+    let registry = registry.map(|it| match &*it {
+        "index.docker.io" => "docker.io".to_owned(),
+        _ => it,
+    });
     (route::is_name(name) && route::is_tag(tag)).then(|| Kind::Image {
-        registry: registry.map(Into::into),
+        registry,
         name: name.into(),
         manifest,
     })
@@ -98,13 +117,14 @@ impl FromStr for Artifact {
     type Err = InvalidArtifact;
 
     fn from_str(text: &str) -> Result<Self, InvalidArtifact> {
-        let kind = match text.split_once("://") {
-            Some(("hf", rest)) => parse_repository(rest),
-            Some(("oci", rest)) => parse_image(rest),
+        let (scheme, rest) = split_scheme(text).ok_or(InvalidArtifact)?;
+        let kind = match &*scheme {
+            "hf" => parse_repository(rest),
+            "oci" => parse_image(rest),
             _ => None,
         };
         Ok(Self {
-            text: text.into(),
+            text: unquote(text).into(),
             kind: kind.ok_or(InvalidArtifact)?,
         })
     }
@@ -146,6 +166,15 @@ mod tests {
             (
                 "oci://127.0.0.1:5000/a:v1",
                 Some("/v2/a/manifests/v1 127.0.0.1:5000"),
+            ),
+            (
+                "\u{feff}\"HF://Datasets/O/n/\"\r\n",
+                Some("/api/datasets/O/n/revision/main "),
+            ),
+            ("hf://hf.co/o/n", Some("/api/models/o/n/revision/main ")),
+            (
+                " 'Oci://Index.Docker.io/a:V1/'",
+                Some("/v2/a/manifests/V1 docker.io"),
             ),
             ("hf://", None),
             ("hf://o/n@", None),

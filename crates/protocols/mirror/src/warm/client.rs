@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, StatusCode, Uri, header::LINK};
+use http::{HeaderMap, Request, Response, StatusCode, header::LINK};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use infinicache_host::clock;
 use infinicache_origin::http::{HttpPool, RequestBody};
 use serde_json::Value;
+use url::Url;
 
+use super::unquote;
 use crate::{answer::MAX_BODY_BYTES, headers::next_link};
 
-/// How long the mirror may be silent.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the mirror may be silent. It reports a silent upstream itself, after an
+/// `origin-timeout` that may be minutes.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The reason why something was not warmed.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +48,26 @@ fn silence() -> WarmError {
     broken(format!("no response within {TIMEOUT:?}"))
 }
 
+/// Returns the URL to which paths are appended. It keeps the path under which an ingress serves
+/// the mirror.
+fn base_url(text: &str) -> Option<String> {
+    let text = unquote(text);
+    let url = match text.split_once('/').map_or(text, |it| it.0) {
+        _ if text.contains("://") => Url::parse(text),
+        "" => return None,
+        host if host.ends_with(":443") => Url::parse(&format!("https://{text}")),
+        _ => Url::parse(&format!("http://{text}")),
+    };
+    let url = url.ok().filter(|it| {
+        matches!(it.scheme(), "http" | "https")
+            && !it.authority().contains('@')
+            && it.query().or(it.fragment()).is_none()
+    })?;
+    let path = url.path().trim_end_matches('/');
+    let path = path.strip_suffix("/v2").unwrap_or(path);
+    Some(format!("{}{path}", url.origin().ascii_serialization()))
+}
+
 /// The connections to one mirror.
 #[derive(Debug)]
 pub(super) struct Client {
@@ -54,19 +77,11 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(url: &str) -> Result<Self, WarmError> {
-        let is_valid = |it: Uri| {
-            matches!(it.scheme_str(), Some("http" | "https"))
-                && it.path() == "/"
-                && !url.contains(['@', '?'])
-        };
-        if !url.parse().is_ok_and(is_valid) {
-            return Err(WarmError::Invalid(
-                "expected a URL such as http://127.0.0.1:9001",
-            ));
-        }
+        let expected =
+            "expected a URL such as http://127.0.0.1:9001, without credentials or a query";
         Ok(Self {
+            url: base_url(url).ok_or(WarmError::Invalid(expected))?,
             pool: HttpPool::new(None),
-            url: url.trim_end_matches('/').into(),
         })
     }
 
@@ -110,7 +125,9 @@ impl Client {
             .headers()
             .get(LINK)
             .and_then(|it| next_link(it.to_str().ok()?));
-        let next = link.and_then(|it| Some(it.parse::<Uri>().ok()?.path_and_query()?.to_string()));
+        // Behind an ingress, the link's path may or may not have the ingress's prefix.
+        let path = target.split_once('?').map_or(target, |it| it.0);
+        let next = link.and_then(|it| Some(format!("{path}?{}", it.split_once('?')?.1)));
         Ok((read_json(&mut response).await?, next))
     }
 }
@@ -133,4 +150,29 @@ async fn read_json(response: &mut Response<Incoming>) -> Result<Value, WarmError
     }
     serde_json::from_slice(&body)
         .map_err(|_| WarmError::Invalid("the answer is not JSON: is this a mirror port?"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_read_as_people_write_them() {
+        for (text, expected) in [
+            (
+                "\u{feff}'HTTP://Mirror:9001//'\r\n",
+                Some("http://mirror:9001"),
+            ),
+            ("mirror:9001", Some("http://mirror:9001")),
+            ("[::1]:9001/v2/", Some("http://[::1]:9001")),
+            ("mirror:443/a/", Some("https://mirror/a")),
+            ("", None),
+            ("/a", None),
+            ("redis://mirror", None),
+            ("user:secret@mirror", None),
+            ("http://mirror?a", None),
+        ] {
+            assert_eq!(base_url(text).as_deref(), expected, "{text}");
+        }
+    }
 }

@@ -1,0 +1,57 @@
+"""Tests that `infinicache warm` reads its arguments and variables as people write them."""
+
+from .cache import mirror_of
+from .case import Case
+from .clients import fetch
+from .hub import Hub, data_set, random_model
+from .images import Image
+from .registry import Registry, basic
+from .server import Network, Reply, Server
+
+# The ways in which a value comes out of a file, a Secret or an env file.
+WRAPPINGS = ("{}\n", "\ufeff{}\r\n", '"{}"', " '{}'\r")
+
+
+class Warm(Case):
+    def warm(self, *arguments, check=True, **environment):
+        return self.sandbox.run([self.cache.binary, "warm", *arguments], check=check, **environment)
+
+    def test_values_may_have_quotes_line_breaks_and_other_letter_case(self):
+        hub, registry = Hub(self.sandbox), Registry(self.sandbox)
+        hub.add("acme/gated", random_model("written", 10), access="gated", readers=["alice"])
+        registry.push("team/app", Image("written", [10]), readers=["alice"])
+        token, password = hub.token("alice"), registry.credentials("alice")
+        cache = self.start(*mirror_of("huggingface", hub), *mirror_of("oci", registry, "namespace=r.test")).wake()
+        spellings = [
+            (cache.address, "HF://acme/gated/", "OCI://R.test/team/app/", token, password),
+            (f"HTTP://{cache.address}/", "hf://Models/acme/gated", "oci://team/app", f"Bearer {token}", password),
+            (f"{cache.url}/v2/", "hf://hf.co/acme/gated@main", "oci://team/app", token, basic(password).split()[1]),
+            (cache.url, "hf://acme/gated", "oci://r.test/team/app", token, password),
+        ]
+        for wrapping, spelling in zip(WRAPPINGS, spellings, strict=True):
+            url, model, image, for_hub, for_registry = map(wrapping.format, spelling)
+            variables = {"INFINICACHE_MIRROR_URL": url, "HF_TOKEN": for_hub, "INFINICACHE_REGISTRY_AUTH": for_registry}
+            with self.subTest(wrapping):
+                result = self.warm(model, image, "--platform", "Linux/x86_64", **variables)
+                self.assertIn("warmed 5 objects", result.stdout)
+
+        for name, value in [("HF_TOKEN", "secret\nother"), ("INFINICACHE_REGISTRY_AUTH", "secret!")]:
+            result = self.warm("hf://acme/gated", "--mirror-url", cache.url, check=False, **{name: value})
+            self.assertEqual(result.returncode, 2, result.stdout)
+            self.assertIn(f"{name}: expected", result.stdout)
+            self.assertNotIn("secret", result.stdout)
+
+    def test_the_mirror_may_be_below_a_path_of_an_ingress(self):
+        hub = Hub(self.sandbox)
+        hub.add("acme/squares", data_set(), kind="dataset")
+        cache = self.start(*mirror_of("huggingface", hub)).wake()
+
+        def forward(request):
+            if not request.target.startswith("/mirror/"):
+                return Reply(404)
+            response = fetch(cache.url, request.target.removeprefix("/mirror"), request.headers)
+            return Reply(response.status, {name.title(): it for name, it in response.headers.items()}, response.body)
+
+        ingress = Server(self.sandbox, Network(), forward)
+        result = self.warm("hf://datasets/acme/squares", "--mirror-url", f"{ingress.url}/mirror/")
+        self.assertIn(f"warmed {len(data_set())} objects", result.stdout)
