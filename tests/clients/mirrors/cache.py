@@ -11,6 +11,8 @@ from .system import LOCAL, MIB, PATIENCE, ROOT, kill, until
 
 BINARY = Path(os.environ.get("INFINICACHE_TEST_BINARY", ROOT / "target/release/infinicache")).resolve()
 SMALL_POOL = "--nodes 6 --data 4 --parity 2 --memory 64MiB"
+# The flags for tests in which the mirror must give up on the cache as soon as it does by default.
+IMPATIENT = ("--mirror-cache-timeout", "4s")
 
 
 def mirror_of(kind, upstream, settings=""):
@@ -33,6 +35,7 @@ class Cache:
             "INFINICACHE_S3_PORT": str(self.port + 3),
             # The machine may be busy with other tests.
             "INFINICACHE_FAILOVER_WAIT": "100s",
+            "INFINICACHE_MIRROR_CACHE_TIMEOUT": "60s",
             **environment,
         }
         self.process = sandbox.start([binary, "up", *ports.split(), *pool.split(), *flags], self.log, **environment)

@@ -1,6 +1,6 @@
 """The base class of the tests."""
 
-import functools
+import contextlib
 import hashlib
 import re
 import sys
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from .cache import Cache
 from .clients import hub_client, take_files
-from .system import Sandbox
+from .system import Sandbox, until
 
 
 def summary(content):
@@ -35,25 +35,6 @@ def together(count, action):
         return list(pool.map(run, range(count)))
 
 
-def repeat_after_stall(test):
-    """Decorates a test that counts downloads. A mirror bypasses a cache that stalls for seconds, as one
-    does on a busy machine. If the test fails and the mirror has logged that, it gets two more attempts."""
-
-    @functools.wraps(test)
-    def run(self):
-        for _ in range(2):
-            try:
-                return test(self)
-            except AssertionError:
-                if 'event="mirror_bypasses_cache"' not in self.cache.logged():
-                    raise
-            self.doCleanups()
-            self.setUp()
-        test(self)
-
-    return run
-
-
 class Case(unittest.TestCase):
     def setUp(self):
         self.sandbox = self.enterContext(Sandbox())
@@ -73,6 +54,14 @@ class Case(unittest.TestCase):
     def assert_same(self, actual, expected):
         if actual != expected:
             self.assertEqual(summary(actual), summary(expected))
+
+    @contextlib.contextmanager
+    def assert_rejects(self):
+        """Asserts that the mirror finds wrong bytes meanwhile, so that no other failure passes for that."""
+        event = 'event="mirror_digest_mismatch"'
+        before = self.cache.logged().count(event)
+        yield
+        until(lambda: self.cache.logged().count(event) > before, "the mirror has logged a mismatch")
 
     def snapshot(self, name, **options):
         """Returns the files that `snapshot_download` gets from the mirror."""

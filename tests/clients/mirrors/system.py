@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+TOOLS = ROOT / "target/tools"
 LOCAL = "127.0.0.1"
 MIB = 1 << 20
 # The timeout for anything that is expected to happen, in seconds.
@@ -45,6 +46,15 @@ def kill(pid):
         os.kill(pid, signal.SIGKILL)
 
 
+def hold_port(stack, port):
+    """Binds a socket until `stack` is closed, and returns its port. The socket does not listen, so Linux refuses
+    connections, and lets a server with SO_REUSEADDR listen there. It gives the port to nobody who asks for any."""
+    holder = stack.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((LOCAL, port))
+    return holder.getsockname()[1]
+
+
 class Sandbox(contextlib.ExitStack):
     """A temporary directory, and the processes and ports that are released with it."""
 
@@ -52,7 +62,6 @@ class Sandbox(contextlib.ExitStack):
         super().__init__()
         self.root = Path(tempfile.mkdtemp(prefix="mirrors-", dir=parent))
         self.callback(shutil.rmtree, self.root, ignore_errors=True)
-        self.spare_ports = []
         self.variables = {"PATH": os.environ["PATH"], "HOME": str(self.root), "TMPDIR": str(self.root)}
 
     def directory(self):
@@ -70,21 +79,18 @@ class Sandbox(contextlib.ExitStack):
 
         def attempt():
             first = random.randrange(10_240, 32_000, 32)
-            self.enter_context(socket.create_server((LOCAL, first + 31)))
-            for port in range(first, first + 31):
-                with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    probe.bind((LOCAL, port))
+            with contextlib.ExitStack() as block:
+                block.enter_context(socket.create_server((LOCAL, first + 31)))
+                for port in range(first, first + 31):
+                    hold_port(block, port)
+                self.push(block.pop_all())
             return first
 
         return until(attempt, "a block of ports is free", interval=0)
 
     def port(self):
         """Returns a port that stays reserved while nothing listens on it."""
-        if not self.spare_ports:
-            first = self.ports()
-            self.spare_ports = list(range(first, first + 31))
-        return self.spare_ports.pop()
+        return hold_port(self, 0)
 
     def start(self, words, log, **environment):
         """Starts a server, which is killed at the latest when the calling thread ends."""

@@ -1,7 +1,7 @@
 """Tests the mirrors together with TLS, passwords and fronts."""
 
 from .cache import mirror_of
-from .case import Case, repeat_after_stall
+from .case import Case
 from .clients import Containerd, fetch, hf_download, take_files
 from .hub import Hub, data_set, random_model
 from .images import Image
@@ -29,7 +29,6 @@ class Features(Case):
         name, alice = f"{registry.address}/app:latest", registry.credentials("alice")
         self.assert_same(Containerd(self.sandbox).pull(name, url, credentials=alice), set(image.contents.values()))
 
-    @repeat_after_stall
     def test_fronts_of_a_cache_with_a_password(self):
         hub, files = Hub(self.sandbox), random_model("fronts")
         hub.add("acme/model", files, access="gated", readers=["alice"])

@@ -5,11 +5,10 @@ import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from .cache import mirror_of
-from .case import Case, repeat_after_stall, together
-from .clients import bearer, fetch, fetch_from_registry, hub_client
+from .cache import IMPATIENT, mirror_of
+from .case import Case, together
+from .clients import bearer, fetch, hub_client
 from .hub import Hub, random_model
-from .images import Image
 from .registry import Registry, basic
 from .server import Reply
 from .system import MIB, PATIENCE, until
@@ -48,7 +47,6 @@ class Fetching(Case):
         file.content, file.etag = bytes(content), etag
         return file
 
-    @repeat_after_stall
     def test_a_host_that_ignores_ranges_sends_a_file_once(self):
         def answer(request):
             request.headers.pop("range", None)
@@ -103,7 +101,7 @@ class Fetching(Case):
             return self.hub.downloads.download(request)
 
         self.hub.downloads.answer = answer
-        leader, (follower,) = self.mirror("--proxies", "2", "--origin-timeout", "100s").roles()
+        leader, (follower,) = self.mirror("--proxies", "2", "--origin-timeout", "100s", *IMPATIENT).roles()
         with ThreadPoolExecutor() as pool:
             first = pool.submit(self.get, url=f"http://{leader['mirror']}")
             self.assertTrue(is_fetching.wait(PATIENCE))
@@ -140,14 +138,11 @@ class Fetching(Case):
         until(is_cut, "a page is evicted and fetched again")
         self.assertIn("mirror_digest_mismatch", cache.logged())
 
-    def test_the_end_of_a_corrupt_blob_is_withheld_even_if_the_rest_is_not_cached(self):
-        registry = Registry(self.sandbox)
-        image = registry.push("app", Image("tail", [17 * MIB]))
-        self.start(*mirror_of("oci", registry)).wake()
-        last = len(image.blobs[image.layer]) - 1
-        with registry.corrupt(image.layer, 100):
-            headers = {"Range": f"bytes={last - 9}-{last}"}
-            response = fetch_from_registry(self.cache.url, f"/v2/app/blobs/{image.layer}", headers=headers)
+    def test_a_resumed_download_of_a_corrupt_file_fails_even_if_its_start_is_not_cached(self):
+        self.corrupt()
+        self.mirror()
+        with self.assert_rejects():
+            response = fetch(self.cache.url, TARGET, {"Range": f"bytes={len(self.content) - 10}-"})
         self.assertFalse(response.status == 206 and response.is_complete)
 
     def test_a_name_of_another_registry_does_not_fall_back_to_docker_hub(self):

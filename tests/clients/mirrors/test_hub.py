@@ -3,7 +3,7 @@
 import sys
 
 from .cache import mirror_of
-from .case import Case, repeat_after_stall, together
+from .case import Case, together
 from .clients import HUB_SETTINGS, fetch, hf_download, hub_client, take_files
 from .hub import Hub, data_set, random_model, real_model
 from .server import OUTAGES
@@ -126,7 +126,6 @@ class HubMirror(Case):
             self.assertRaises(hf.errors.RepositoryNotFoundError, self.snapshot, "acme/absent")
             self.assertRaises(hf.errors.GatedRepoError, self.download, "acme/gated", WEIGHTS)
 
-    @repeat_after_stall
     def test_a_branch_is_revalidated_and_revisions_share_files(self):
         old = random_model("branch")
         repository = self.hub.add("acme/model", old)
@@ -145,7 +144,6 @@ class HubMirror(Case):
         until(lambda: self.download("acme/model", WEIGHTS) == retrained[WEIGHTS], "main moves")
         self.assert_same(self.snapshot("acme/model", revision=first), old)
 
-    @repeat_after_stall
     def test_a_commit_is_not_revalidated(self):
         files = random_model("commit", MIB)
         commit = self.hub.add("acme/model", files).refs["main"]
@@ -207,7 +205,6 @@ class HubMirror(Case):
         self.assert_same(self.download("acme/model", WEIGHTS), files[WEIGHTS])
         self.assertEqual([it.status for it in self.hub.requests()].count(429), 3)
 
-    @repeat_after_stall
     def test_warm(self):
         files, token = random_model("warm"), self.hub.token("alice")
         self.hub.add("acme/gated", files, access="gated", readers=["alice"])
@@ -223,7 +220,6 @@ class HubMirror(Case):
 
         self.assertEqual(self.hub.downloads_during(download), [])
 
-    @repeat_after_stall
     def test_16_clients_of_3_proxies_cost_one_download(self):
         files = random_model("together", 20 * MIB)
         self.hub.add("acme/model", files)

@@ -2,8 +2,8 @@
 
 import json
 
-from .cache import mirror_of
-from .case import Case, repeat_after_stall, together
+from .cache import IMPATIENT, mirror_of
+from .case import Case, together
 from .clients import Containerd, Skopeo, fetch_from_registry
 from .images import DOCKER, Image
 from .registry import Registry
@@ -73,7 +73,6 @@ class RegistryMirror(Case):
             self.assertEqual((result.returncode, {it.name for it in directory.iterdir()} - {"version"}), (1, set()))
         self.assertEqual(self.direct_requests(self.registry), [])
 
-    @repeat_after_stall
     def test_manifests_are_unchanged_and_only_tags_are_revalidated(self):
         old = self.registry.push("app", Image("old", SMALL))
         self.mirror("ttl=0s,auth-ttl=1h")
@@ -116,7 +115,7 @@ class RegistryMirror(Case):
             image = self.registry.push("app", Image(f"corrupt {size}", [size]))
             path = f"app/blobs/{image.layer}"
             with self.subTest(size=size, position=position):
-                with self.registry.corrupt(image.layer, position):
+                with self.registry.corrupt(image.layer, position), self.assert_rejects():
                     for response in together(3, lambda _: self.get(path)):
                         self.assertFalse(response.status == 200 and response.is_complete)
                         # A client would resume like this.
@@ -128,18 +127,18 @@ class RegistryMirror(Case):
         image = self.registry.push("app", Image("assembled", [17 * MIB]))
         self.mirror()
         path, size = f"app/blobs/{image.layer}", len(image.blobs[image.layer])
-        with self.registry.corrupt(image.layer, 100):
+        with self.registry.corrupt(image.layer, 100), self.assert_rejects():
             ranges = [f"bytes={start}-{min(size, start + 6 * MIB) - 1}" for start in range(0, size, 6 * MIB)]
             responses = [self.get(path, headers={"Range": it}) for it in ranges]
-        self.assertFalse(all(it.status == 206 and it.is_complete for it in responses))
+        self.assertEqual([it.status == 206 and it.is_complete for it in responses], [True, True, False])
         self.assert_same(self.get(path).body, image.blobs[image.layer])
 
     def test_clients_fail_on_a_corrupt_image_until_it_is_repaired(self):
         image = self.registry.push("app", Image("repaired"))
         cache, containerd = self.mirror(), Containerd(self.sandbox)
-        with self.registry.corrupt(image.digest, image.index.index(b"amd64")):
+        with self.registry.corrupt(image.digest, image.index.index(b"amd64")), self.assert_rejects():
             self.assertGreaterEqual(self.get(f"app/manifests/{image.digest}").status, 400)
-        with self.registry.corrupt(image.layer, MIB):
+        with self.registry.corrupt(image.layer, MIB), self.assert_rejects():
             self.assertEqual(containerd.try_pull(f"{self.registry.address}/app:latest", cache.url)[0].returncode, 1)
         self.assert_image(self.skopeo.pull(f"{cache.address}/app"), image)
 
@@ -162,7 +161,7 @@ class RegistryMirror(Case):
         image = self.registry.push("app", Image("limited", SMALL))
         self.registry.redirects = True
         self.registry.downloads.answer = lambda _: Reply(429, {"Retry-After": 25})
-        self.mirror()
+        self.mirror("", *IMPATIENT)
         self.assertEqual(self.get(f"app/blobs/{image.layer}", method="HEAD").status, 200)
         self.assertIn(self.get(f"app/blobs/{image.layer}").status, (429, 504))
 
@@ -189,12 +188,12 @@ class RegistryMirror(Case):
             self.assert_image(containerd.pull(name, cache.url), image)
             self.assert_image(self.skopeo.pull(f"{cache.address}/app"), image)
 
-    @repeat_after_stall
     def test_warm(self):
         public = self.registry.push("library/app", Image("warm", architectures=PLATFORMS))
         private = self.registry.push("team/app", Image("warm private", SMALL), tag="v1", readers=["alice"])
         cache, alice = self.mirror("namespace=registry.test"), self.registry.credentials("alice")
-        self.assertNotEqual(cache.warm("oci://registry.test/team/app:v1", check=False).returncode, 0)
+        refused = cache.warm("oci://registry.test/team/app:v1", check=False)
+        self.assertTrue(refused.returncode and "401" in refused.stdout, refused.stdout)
         cache.warm("oci://registry.test/library/app", "--platform", "all")
         cache.warm("oci://registry.test/team/app:v1", "--platform", "linux/amd64", INFINICACHE_REGISTRY_AUTH=alice)
 
@@ -204,7 +203,6 @@ class RegistryMirror(Case):
 
         self.assertEqual(self.registry.downloads_during(pull), [])
 
-    @repeat_after_stall
     def test_16_clients_of_3_proxies_cost_one_pull(self):
         image = self.registry.push("app", Image("together", [17 * MIB, 3 * MIB, 10]))
         # Slow enough that the clients overlap.

@@ -26,10 +26,6 @@ use crate::{
     streamed_reply::StreamedReply,
 };
 
-/// How long the leader or the nodes may fail or be silent. It is short, because a reader can turn
-/// to its supplier instead.
-const PATIENCE: Duration = Duration::from_secs(4);
-
 /// How long a failed fetch keeps its reader from starting another.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
 
@@ -51,11 +47,16 @@ pub struct SuppliedObject {
     leader: LeaderClient,
     key: Bytes,
     state: Declared,
+    /// How long the leader or the nodes may fail or be silent.
+    timeout: Duration,
 }
 
 impl LeaderClient {
     /// Returns the object `key` of `size` bytes, and creates it without pages if it does not exist.
     /// Objects with the same `origin` share a limit on buffer memory.
+    ///
+    /// Reads fail once the cache has been failing or silent for `timeout`. That can be short,
+    /// because a reader can turn to its supplier instead.
     ///
     /// # Errors
     ///
@@ -65,12 +66,18 @@ impl LeaderClient {
         key: Bytes,
         origin: u64,
         size: u64,
+        timeout: Duration,
     ) -> Result<SuppliedObject, Error> {
         let command = fetch_command(&key, FetchRequest::Declare { origin, size });
         match self.control().query(&command).await? {
             PageReply::Declared(state) if state.record.is_valid() && state.record.size == size => {
                 let leader = self.clone();
-                Ok(SuppliedObject { leader, key, state })
+                Ok(SuppliedObject {
+                    leader,
+                    key,
+                    state,
+                    timeout,
+                })
             }
             _ => Err(Error::Protocol("unexpected reply to IC.FETCH".into())),
         }
@@ -132,7 +139,12 @@ struct SuppliedPages {
 
 impl SuppliedPages {
     async fn find(&self, query: PageQuery) -> Result<Page, PageError> {
-        let SuppliedObject { leader, key, state } = &self.object;
+        let SuppliedObject {
+            leader,
+            key,
+            state,
+            timeout,
+        } = &self.object;
         let request = FindPage {
             database: None,
             record: state.record.clone(),
@@ -142,11 +154,11 @@ impl SuppliedPages {
             direct: leader.direct().is_some(),
         };
         let finding = find_page(leader, key, request, query.range, true);
-        let found = clock::within(PATIENCE, finding).await.ok_or_else(silence)?;
+        let found = clock::within(*timeout, finding).await.ok_or_else(silence)?;
         let (page, version): (_, Option<Version>) = found.map_err(interrupted)?;
         match page {
             Page::Stored(chunks) if self.supplier.is_some() || version <= state.newest => {
-                Ok(Page::Stored(unless_silent(chunks)))
+                Ok(Page::Stored(unless_silent(chunks, *timeout)))
             }
             Page::Relayed(_) => Ok(page),
             _ if self.supplier.is_none() => Err(PageError::Changed),
@@ -183,7 +195,12 @@ impl Directory for SuppliedPages {
 
     /// Streams a page that is parked in the backing store.
     fn relay(&self, range: Range<u64>) -> Chunks {
-        let SuppliedObject { leader, key, state } = self.object.clone();
+        let SuppliedObject {
+            leader,
+            key,
+            state,
+            timeout,
+        } = self.object.clone();
         let request = ReadRequest {
             database: None,
             record: state.record,
@@ -203,7 +220,8 @@ impl Directory for SuppliedPages {
             let reply = StreamedReply::begin(leader, &key, &request).await?;
             Ok::<_, PageError>(stream::try_unfold(reply, next))
         };
-        unless_silent(opening.try_flatten_stream().map_err(interrupted).boxed())
+        let chunks = opening.try_flatten_stream().map_err(interrupted);
+        unless_silent(chunks.boxed(), timeout)
     }
 
     fn can_fetch(&self) -> bool {
@@ -215,7 +233,7 @@ impl Directory for SuppliedPages {
     }
 
     fn patience(&self) -> Duration {
-        PATIENCE
+        self.object.timeout
     }
 }
 
@@ -227,9 +245,9 @@ fn silence() -> PageError {
     PageError::Unavailable("the cache is not responding".into())
 }
 
-fn unless_silent(chunks: Chunks) -> Chunks {
-    let next = async |mut chunks: Chunks| {
-        let pieces = clock::within(PATIENCE, chunks.try_next()).await;
+fn unless_silent(chunks: Chunks, timeout: Duration) -> Chunks {
+    let next = move |mut chunks: Chunks| async move {
+        let pieces = clock::within(timeout, chunks.try_next()).await;
         Ok(pieces.ok_or_else(silence)??.map(|it| (it, chunks)))
     };
     stream::try_unfold(chunks, next).boxed()

@@ -22,9 +22,20 @@ impl ByteRange {
 
     /// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`.
     pub fn parse(text: &str) -> Option<Self> {
-        let (unit, range) = text.split_once('=')?;
-        let (first, last) = range.trim().split_once('-')?;
-        unit.trim().eq_ignore_ascii_case("bytes").then_some(())?;
+        Self::parse_item(without_unit(text)?)
+    }
+
+    /// Parses a header with one or more ranges, such as `bytes=0-9,-5`. Returns `None` if any of
+    /// them is invalid.
+    pub fn parse_list(text: &str) -> Option<Vec<Self>> {
+        let items = without_unit(text)?.split(',');
+        let items = items.filter(|it| !it.trim().is_empty());
+        let ranges: Vec<Self> = items.map(Self::parse_item).collect::<Option<_>>()?;
+        (!ranges.is_empty()).then_some(ranges)
+    }
+
+    fn parse_item(text: &str) -> Option<Self> {
+        let (first, last) = text.trim().split_once('-')?;
         let number = |text: &str| {
             let is_number = !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
             is_number.then(|| text.parse().unwrap_or(u64::MAX))
@@ -58,6 +69,11 @@ impl ByteRange {
     }
 }
 
+fn without_unit(text: &str) -> Option<&str> {
+    let (unit, rest) = text.split_once('=')?;
+    unit.trim().eq_ignore_ascii_case("bytes").then_some(rest)
+}
+
 /// Returns the `Content-Range` of a part of an object, or that of a 416 response if it is empty.
 pub fn content_range(range: &Range<u64>, size: u64) -> HeaderValue {
     let text = if range.is_empty() {
@@ -70,7 +86,7 @@ pub fn content_range(range: &Range<u64>, size: u64) -> HeaderValue {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
 
@@ -96,6 +112,20 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_list_is_valid_if_each_range_is(
+            items in prop::collection::vec("[0-9]{0,2}-[0-9]{0,2}", 0..4),
+            separator in " ?,,? ?",
+        ) {
+            let each = items.iter().map(|it| ByteRange::parse(&format!("bytes={it}")));
+            let expected = each.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty());
+            let text = format!("bytes={}", items.join(&separator));
+            prop_assert_eq!(ByteRange::parse_list(&text), expected);
+            prop_assert!(items.len() == 1 || ByteRange::parse(&text).is_none());
+        }
+
         #[test]
         fn selected_bytes_are_within_the_object(text in "bytes=[0-9]{0,21}-[0-9]{0,21}", size: u64) {
             if let Some(range) = ByteRange::parse(&text).and_then(|it| it.within(size)) {

@@ -3,38 +3,36 @@
 //! A file is named by its digest, so ranges need no validator and a broken transfer resumes
 //! anywhere. If the upstream ignores ranges, one response is handed from each page to the next.
 
+mod requests;
+
 use std::{
     ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream, stream::BoxStream};
-use http::{
-    HeaderMap, HeaderValue, Method, StatusCode,
-    header::{ACCEPT, RANGE},
-};
+use http::{HeaderMap, StatusCode};
 use infinicache_host::{backoff::Backoff, hash::HashMap, task};
-use infinicache_origin::{OriginError, Priority, WebRequest, WebResponse};
+use infinicache_origin::{OriginError, Priority, WebResponse};
 use infinicache_pages::{Body, PageError};
 use infinicache_remote::Supplier;
 use infinicache_wire::pages::Intent;
 use parking_lot::Mutex;
 use tokio::time;
 
-use crate::{credentials::Caller, options::MirrorKind, upstream::Upstream};
+use self::requests::Requests;
+pub(crate) use self::requests::refuses_range;
+use crate::{credentials::Caller, upstream::Upstream};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// How often a response may break without having delivered a new byte.
 const MAX_BREAKS: u32 = 4;
-
-/// The retries of a registry until it has sent a byte. Its clients have another host to try.
-const FIRST_RETRIES: u32 = 3;
 
 /// Ranges up to this length do not queue behind downloads.
 pub(crate) const SHORT_BYTES: u64 = 256;
@@ -53,7 +51,7 @@ struct Cursor {
 
 /// The unfinished responses of an upstream that ignores ranges, by the key of their file.
 #[derive(Default)]
-pub(crate) struct PausedResponses {
+struct PausedResponses {
     cursors: Mutex<HashMap<String, (u64, Cursor)>>,
     count: AtomicU64,
 }
@@ -90,34 +88,39 @@ pub(crate) struct Location {
     pub(crate) size: u64,
 }
 
+/// What the downloads from one upstream share.
+#[derive(Default)]
+pub(crate) struct Downloads {
+    paused: Arc<PausedResponses>,
+    expects_link: Arc<AtomicBool>,
+}
+
 /// One client's way to the bytes of a file.
 pub(crate) struct Fetcher {
-    upstream: Arc<Upstream>,
+    requests: Requests,
     paused: Arc<PausedResponses>,
     key: String,
-    location: Location,
-    /// The download host's URL. Hubs limit requests for such links more strictly than downloads.
-    link: Mutex<Option<url::Url>>,
-    has_received: AtomicBool,
     last_error: Mutex<Option<OriginError>>,
 }
 
 impl Fetcher {
     pub(crate) fn new(
         upstream: Arc<Upstream>,
-        paused: Arc<PausedResponses>,
+        downloads: &Downloads,
         key: String,
         location: Location,
     ) -> Arc<Self> {
         Arc::new(Self {
-            upstream,
-            paused,
+            requests: Requests::new(upstream, location, downloads.expects_link.clone()),
+            paused: downloads.paused.clone(),
             key,
-            location,
-            link: Mutex::default(),
-            has_received: AtomicBool::new(false),
             last_error: Mutex::default(),
         })
+    }
+
+    /// Returns when the upstream last sent something useful, or else when the file was opened.
+    pub(crate) fn last_progress(&self) -> Instant {
+        self.requests.last_progress()
     }
 
     /// Returns the error with which a download last ended.
@@ -139,89 +142,16 @@ impl Fetcher {
         });
         let next = |mut transfer: Box<Transfer>| async move {
             let piece = transfer.next().await.inspect_err(|error| {
-                transfer.fetcher.upstream.log(&error.clone().into());
+                transfer
+                    .fetcher
+                    .requests
+                    .upstream
+                    .log(&error.clone().into());
                 *transfer.fetcher.last_error.lock() = Some(error.clone());
             })?;
             Ok(piece.map(|it| (it, transfer)))
         };
         stream::try_unfold(transfer, next).boxed()
-    }
-
-    /// Returns `None` if the download host has refused a link that was new.
-    async fn request(
-        &self,
-        range: &Range<u64>,
-        priority: Priority,
-    ) -> Result<Option<Cursor>, OriginError> {
-        let (upstream, Location { caller, size, .. }) = (&self.upstream, &self.location);
-        let mut request = WebRequest::new(Method::GET, upstream.url(&self.location.path));
-        (request.headers, request.priority) = (self.location.headers.clone(), priority);
-        let is_part = *range != (0..*size);
-        if is_part {
-            let text = format!("bytes={}-{}", range.start, range.end - 1);
-            request
-                .headers
-                .extend(HeaderValue::try_from(text).map(|it| (RANGE, it)));
-        }
-        if upstream.spec.kind == MirrorKind::Oci && !self.has_received.load(Relaxed) {
-            request.max_retries = Some(FIRST_RETRIES);
-        }
-        let is_short = is_part && range.end - range.start <= SHORT_BYTES;
-        // Docker Hub limits the downloads of manifests, which must not pause those of blobs.
-        let is_manifest = request.headers.contains_key(ACCEPT);
-        let client = if is_short || is_manifest {
-            upstream.questions(caller)
-        } else {
-            upstream.downloads(caller)
-        };
-
-        let link = self.link.lock().clone();
-        let mut linked = None;
-        if let Some(url) = link {
-            let max_retries = Some(0);
-            let response = upstream
-                .links
-                .send(WebRequest {
-                    url,
-                    max_retries,
-                    ..request.clone()
-                })
-                .await;
-            // Servers report an expired link with many different statuses.
-            linked = response.ok().filter(|it| it.status().is_success());
-        }
-        let response = match linked {
-            Some(response) => response,
-            None => {
-                self.link.lock().take();
-                let response = upstream.send(client, caller, request).await?;
-                match response.status() {
-                    status if status.is_success() => *self.link.lock() = response.link().cloned(),
-                    _ if response.link().is_some() => return Ok(None),
-                    status => return Err(refusal(status)),
-                }
-                response
-            }
-        };
-        let at = response.offset().filter(|at| *at <= range.start);
-        let Some(at) = at.filter(|_| response.size().is_none_or(|it| it == *size)) else {
-            let text = "the origin sent another size or range than expected";
-            return Err(OriginError::InvalidResponse(text.into()));
-        };
-        if is_part {
-            let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT;
-            upstream.has_ranges.store(has_ranges, Relaxed);
-        }
-        let rest = Bytes::new();
-        Ok(Some(Cursor { response, at, rest }))
-    }
-}
-
-fn refusal(status: StatusCode) -> OriginError {
-    match status.as_u16() {
-        404 | 410 => OriginError::NotFound,
-        401 | 403 => OriginError::Denied(status),
-        _ => OriginError::InvalidResponse(format!("unexpected response from the origin: {status}")),
     }
 }
 
@@ -236,7 +166,7 @@ impl Supplier for Fetcher {
     }
 
     fn has_ranges(&self) -> bool {
-        self.upstream.has_ranges.load(Relaxed)
+        self.requests.upstream.has_ranges.load(Relaxed)
     }
 }
 
@@ -257,7 +187,12 @@ impl Transfer {
             let paused = || fetcher.paused.take(&fetcher.key, |it| it.1.at <= start);
             let cursor = match self.cursor.take().or_else(paused) {
                 Some(cursor) => Some(cursor),
-                None => Box::pin(fetcher.request(&self.range, self.priority)).await?,
+                None => {
+                    let opening = fetcher.requests.open(&self.range, self.priority);
+                    let rest = Bytes::new();
+                    let opened = Box::pin(opening).await?;
+                    opened.map(|(response, at)| Cursor { response, at, rest })
+                }
             };
             let result = match cursor {
                 Some(cursor) => self.read(cursor).await,
@@ -287,15 +222,16 @@ impl Transfer {
             }
             let ended = || OriginError::Unavailable("the response ended early".into());
             cursor.rest = cursor.response.next().await?.ok_or_else(ended)?;
+            self.fetcher.requests.record_bytes();
         }
         let length = (self.range.end - self.range.start).min(cursor.rest.len() as u64);
         let (piece, fetcher) = (cursor.rest.split_to(length as usize), &self.fetcher);
         cursor.at += length;
         self.range.start += length;
-        fetcher.has_received.store(true, Relaxed);
+        let size = fetcher.requests.location.size;
         if !self.range.is_empty() {
             self.cursor = Some(cursor);
-        } else if cursor.response.status() == StatusCode::OK && cursor.at < fetcher.location.size {
+        } else if cursor.response.status() == StatusCode::OK && cursor.at < size {
             fetcher.paused.put(&fetcher.key, cursor);
         } else {
             cursor.response.finish().await;

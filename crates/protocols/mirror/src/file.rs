@@ -18,7 +18,7 @@ use crate::{
     answer::Answer,
     digest::Digest,
     error::MirrorError,
-    fetcher::{Fetcher, Location, PausedResponses},
+    fetcher::{Downloads, Fetcher, Location},
     metrics::MirrorMetrics,
     shared_work::SharedWork,
     storage::{Need, Storage},
@@ -28,9 +28,6 @@ use crate::{
 /// How long a file that did not match its digest cannot be resumed.
 const REJECTED_FOR: Duration = Duration::from_secs(30);
 
-/// How long a failed read waits until the wrong pages are deleted.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// The number of large files that are verified at a time, and the number that are sealed.
 const MAX_VERIFYING: usize = 8;
 
@@ -39,7 +36,7 @@ pub(crate) struct Files {
     pub(crate) upstream: Arc<Upstream>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) metrics: MirrorMetrics,
-    paused: Arc<PausedResponses>,
+    downloads: Downloads,
     pub(crate) verifying: SharedWork<String, ()>,
     pub(crate) sealing: SharedWork<String, bool>,
     pub(crate) verifying_turns: Semaphore,
@@ -56,7 +53,7 @@ impl Files {
             upstream,
             storage,
             metrics,
-            paused: Arc::default(),
+            downloads: Downloads::default(),
             verifying: SharedWork::default(),
             sealing: SharedWork::default(),
             verifying_turns: Semaphore::new(MAX_VERIFYING),
@@ -86,7 +83,7 @@ impl Files {
             size: location.size,
             digest,
             opened_ms: clock::unix_ms(),
-            fetcher: Fetcher::new(upstream.clone(), self.paused.clone(), key.clone(), location),
+            fetcher: Fetcher::new(upstream.clone(), &self.downloads, key.clone(), location),
             key,
         })
     }
@@ -188,9 +185,16 @@ impl File {
         files.storage.put(self.rejection_key.clone(), entry);
         if let Some(object) = object {
             // If this fails, the pages still have no seal, and their next reader deletes them.
-            clock::within(DISCARD_TIMEOUT, object.discard()).await;
+            clock::within(files.storage.timeout(), object.discard()).await;
         }
         MirrorError::Mismatch
+    }
+
+    /// Returns whether the file is known to have failed its check before.
+    pub(crate) async fn was_rejected(&self) -> bool {
+        let storage = &self.files.storage;
+        let rejection = storage.get_unless(&self.rejection_key, |_| true).await;
+        rejection.is_some()
     }
 
     /// Fails if this read may have sent wrong bytes. With `continues`, also fails if the client may

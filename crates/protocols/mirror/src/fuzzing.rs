@@ -8,6 +8,7 @@ use crate::{
     hub::route::Route,
     options::MirrorSpec,
     registry::route,
+    selection::Selection,
     warm::Artifact,
 };
 
@@ -39,6 +40,9 @@ pub fn check_parsers(text: &str) {
         assert_eq!(Answer::decode(&answer.encode()), Some(answer));
     }
     assert!(next_link(text).is_none_or(|it| text.contains(&format!("<{it}>"))));
+    if let Selection::Several(ranges) = Selection::of(text.parse().ok().as_ref(), 1000) {
+        assert!(ranges.iter().all(|it| it.start < it.end && it.end <= 1000));
+    }
     let _ = (Challenge::parse(text), text.parse::<Artifact>());
 }
 

@@ -11,6 +11,7 @@
 //! - `options`: the flags; `mirror`: the handler of the port;
 //! - `hub` and `registry`: the two protocols; `path`, `headers` and `reply`: what they share;
 //! - `answers`, `answer` and `credentials`: metadata and permission;
+//! - `selection` and `content`: the ranges that a request asks for, and the body that has them;
 //! - `file` and `source`: where a file's bytes are; `verify`, `digest` and `held_back`: their check;
 //! - `fetcher`, `upstream` and `tokens`: requests to an upstream;
 //! - `storage`: requests to the cache;
@@ -20,6 +21,7 @@
 
 mod answer;
 mod answers;
+mod content;
 mod credentials;
 mod digest;
 mod error;
@@ -36,6 +38,7 @@ mod options;
 mod path;
 mod registry;
 mod reply;
+mod selection;
 mod shared_work;
 mod source;
 mod storage;

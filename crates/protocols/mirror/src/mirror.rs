@@ -36,7 +36,8 @@ impl Mirror {
         store: Option<&Store>,
         metrics: &MirrorMetrics,
     ) -> Arc<Self> {
-        let (storage, mut hub, mut registries) = (Storage::new(store), None, Vec::new());
+        let storage = Storage::new(store, options.mirror_cache_timeout);
+        let (mut hub, mut registries) = (None, Vec::new());
         for spec in &options.mirrors {
             let upstream = Arc::new(Upstream::new(spec, origins, metrics));
             let answers = Answers::new(upstream.clone(), storage.clone(), metrics.clone());

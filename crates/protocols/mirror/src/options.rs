@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use clap::Args;
-use infinicache_daemon::parse_duration;
+use infinicache_daemon::{parse_duration, units::format_duration};
 use infinicache_origin::{HostPattern, OriginSettings};
 use url::Url;
 
@@ -50,6 +50,17 @@ pub struct MirrorOptions {
     /// Port of the mirrors; it is opened only if there is a mirror
     #[arg(long, env = "INFINICACHE_MIRROR_PORT", default_value_t = DEFAULT_PORT, value_name = "PORT")]
     pub mirror_port: u16,
+
+    /// How long the cache may be silent before a mirror streams from its upstream instead
+    #[arg(long, env = "INFINICACHE_MIRROR_CACHE_TIMEOUT", default_value = "4s", value_name = "TIME", value_parser = parse_cache_timeout)]
+    pub mirror_cache_timeout: Duration,
+}
+
+fn parse_cache_timeout(text: &str) -> Result<Duration, SpecError> {
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(3600);
+    let timeout = parse_duration(text.trim()).ok();
+    let timeout = timeout.filter(|it| allowed.contains(it));
+    timeout.ok_or_else(|| invalid("expected a duration from 100ms to 1h, such as 4s"))
 }
 
 impl Default for MirrorOptions {
@@ -57,6 +68,7 @@ impl Default for MirrorOptions {
         Self {
             mirrors: Vec::new(),
             mirror_port: DEFAULT_PORT,
+            mirror_cache_timeout: Duration::from_secs(4),
         }
     }
 }
@@ -97,6 +109,10 @@ impl MirrorOptions {
         let variables = [
             ("INFINICACHE_MIRRORS", mirrors.join("\n")),
             ("INFINICACHE_MIRROR_PORT", self.mirror_port.to_string()),
+            (
+                "INFINICACHE_MIRROR_CACHE_TIMEOUT",
+                format_duration(self.mirror_cache_timeout),
+            ),
         ];
         self.is_enabled().then_some(variables).into_iter().flatten()
     }

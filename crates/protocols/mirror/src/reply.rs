@@ -1,34 +1,23 @@
 //! Builds the responses that both mirrors share.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
-use futures_util::{StreamExt, stream};
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
-    header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, HOST, RETRY_AFTER},
+    header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, HOST, RANGE, RETRY_AFTER},
     request::Parts,
     uri::{Authority, Scheme},
 };
-use infinicache_host::clock;
-use infinicache_http::{Body, ByteRange, Conditions, Precondition, Response, content_range};
+use infinicache_host::random;
+use infinicache_http::{Conditions, Precondition, Response, content_range};
 
 use crate::{
-    answer::Answer, error::MirrorError, file::File, held_back::HeldBack, options::MirrorKind,
-    verify::CheckedRead,
+    answer::Answer,
+    content::Content,
+    error::MirrorError,
+    file::File,
+    selection::{self, MAX_RANGES, Part, Selection},
 };
-
-/// How long after a request a hub's client gets its status even if no byte has arrived.
-const HUB_WAIT: Duration = Duration::from_secs(8);
-
-/// How long a registry's client waits for the first byte. An error then lets it try another host.
-const REGISTRY_WAIT: Duration = Duration::from_secs(15);
 
 /// Returns a response without headers or a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
@@ -107,57 +96,61 @@ pub(crate) async fn of_file(
         headers.insert(CONTENT_LENGTH, size.into());
         return Ok(response);
     }
-    let asked = ByteRange::of(&request.headers).filter(|_| conditions.allows_range(etag, u64::MAX));
-    let Some(range) = asked.map_or(Some(0..size), |it| it.within(size)) else {
-        let mut response = empty(StatusCode::RANGE_NOT_SATISFIABLE);
-        response
-            .headers_mut()
-            .insert(CONTENT_RANGE, content_range(&(0..0), size));
-        return Ok(response);
-    };
-    let length = range.end - range.start;
-    headers.insert(CONTENT_LENGTH, length.into());
-    if asked.is_some() {
+    let header = request.headers.get(RANGE);
+    let header = header.filter(|_| conditions.allows_range(etag, u64::MAX));
+    let selection = Selection::of(header, size);
+    let mut single = |range| {
         headers.insert(CONTENT_RANGE, content_range(&range, size));
+        vec![Part::bare(range)]
+    };
+    let parts = match &selection {
+        Selection::All => vec![Part::bare(0..size)],
+        Selection::One(range) => single(range.clone()),
+        Selection::Rest(start) => single(*start..size),
+        Selection::Several(ranges) => {
+            let boundary = format!("infinicache{:016x}", random::u64().unwrap_or_default());
+            let outer = format!("multipart/byteranges; boundary={boundary}");
+            set(&mut response, "content-type", &outer);
+            let inner = answer.header("content-type");
+            let inner = inner.unwrap_or("application/octet-stream");
+            selection::multipart(ranges, size, inner, &boundary)
+        }
+        Selection::Unsatisfiable => {
+            let mut response = empty(StatusCode::RANGE_NOT_SATISFIABLE);
+            let headers = response.headers_mut();
+            headers.insert(CONTENT_RANGE, content_range(&(0..0), size));
+            return Ok(response);
+        }
+        // After this status, lazy pullers ask for fewer.
+        Selection::TooMany => {
+            let text = format!("a request may have at most {MAX_RANGES} ranges\n");
+            return Ok(empty(StatusCode::BAD_REQUEST).map(|_| text.into()));
+        }
+    };
+    if selection != Selection::All {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    } else if let Some(location) = blob_location(request) {
+        set(&mut response, "location", &location);
     }
 
-    let is_resumed = matches!(asked, Some(ByteRange::Span(_, u64::MAX)));
-    // The end of a hub's file is also read alone, as the footer of a table.
-    let is_registry = file.files.upstream.spec.kind == MirrorKind::Oci;
-    let completes = is_resumed || is_registry && range.end == size;
-    let read = Box::new(CheckedRead::new(file.clone(), range, completes));
-    let is_hit = Arc::new(AtomicBool::new(false));
-    let next = |(mut read, is_hit): (Box<CheckedRead>, Arc<AtomicBool>)| async move {
-        let pieces = read.next().await?;
-        is_hit.store(read.is_hit(), Relaxed);
-        Ok(pieces.map(|it| (it, (read, is_hit))))
-    };
-    let mut body = HeldBack::new(
-        stream::try_unfold((read, is_hit.clone()), next).boxed(),
-        length,
-    );
-    let deadline = began + if is_registry { REGISTRY_WAIT } else { HUB_WAIT };
-    let wait = deadline.saturating_duration_since(clock::now());
-    if clock::within(wait, body.ready())
-        .await
-        .transpose()?
-        .is_none()
-        && is_registry
-    {
-        return Err(MirrorError::TimedOut);
-    }
-    let is_hit = is_hit.load(Relaxed) || size == 0;
-    file.files.metrics.record_read(is_hit);
+    let mut content = Content::new(file, parts, matches!(selection, Selection::Rest(_)));
+    let is_hit = content.start(began).await?;
     set(
         &mut response,
         "x-cache",
         if is_hit { "HIT" } else { "MISS" },
     );
-    let next = |mut body: HeldBack| async move {
-        let piece = body.next().await.map_err(io::Error::other)?;
-        Ok(piece.map(|it| (it, body)))
-    };
-    *response.body_mut() = Body::stream(stream::try_unfold(body, next).boxed(), Some(length));
-    Ok(response)
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_LENGTH, content.length().into());
+    Ok(response.map(|_| content.into_body()))
+}
+
+/// Returns a reference to the requested URL, if that names a blob. Ollama downloads a blob only
+/// from the `Location` of its response. A relative one is right behind any ingress.
+fn blob_location(request: &Parts) -> Option<String> {
+    let (directory, digest) = request.uri.path().rsplit_once('/')?;
+    let query = request.uri.query().map(|it| format!("?{it}"));
+    // Without the dot, `sha256:` would be a scheme.
+    let location = format!("./{digest}{}", query.unwrap_or_default());
+    directory.ends_with("/blobs").then_some(location)
 }

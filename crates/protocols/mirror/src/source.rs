@@ -20,10 +20,6 @@ use crate::{error::MirrorError, fetcher::SHORT_BYTES, file::File, storage::Need}
 /// How many bytes are streamed from the upstream before the cache is tried again.
 const BYPASS_BYTES: u64 = 64 << 20;
 
-/// After this long without a first byte, a few are fetched separately, which then keep the client
-/// waiting. Another process may need much longer for the page.
-const FIRST_BYTE_WAIT: Duration = Duration::from_secs(4);
-
 /// How long a read alternates between a failing cache and a failing upstream.
 const PATIENCE: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -98,8 +94,10 @@ impl Source {
                 stage
             }
             Stage::Cache(supply, chunks) => {
+                // Another process may need long for the page. A few bytes that are fetched
+                // separately keep the client waiting.
                 let read = if self.needs_first_byte && *supply == Supply::Pages {
-                    clock::within(FIRST_BYTE_WAIT, chunks.next()).await
+                    clock::within(self.file.files.storage.timeout(), chunks.next()).await
                 } else {
                     Some(chunks.next().await)
                 };

@@ -21,12 +21,6 @@ use tracing::{debug, info, warn};
 
 use crate::answer::{Answer, AnswerMap, answer_map};
 
-/// How long a request waits for a cached answer before it asks the upstream instead.
-const GET_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long the leader may take before the cache counts as failing.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// How long a background write, or a read without an alternative, may take.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -48,6 +42,7 @@ pub(crate) enum Need {
 /// The hidden database of the mirrors, and this process's copies of its answers.
 pub(crate) struct Storage {
     store: Option<Store>,
+    timeout: Duration,
     copies: AnswerMap<String>,
     writes: Arc<Semaphore>,
     is_failing: AtomicBool,
@@ -55,14 +50,26 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(crate) fn new(store: Option<&Store>) -> Arc<Self> {
+    pub(crate) fn new(store: Option<&Store>, timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
             store: store.map(|it| it.with_leader(it.leader().hidden(HiddenDatabase::Mirrors))),
+            timeout,
             copies: answer_map(),
             writes: Arc::new(Semaphore::new(MAX_WRITES)),
             is_failing: AtomicBool::new(false),
             is_probing: AtomicBool::new(false),
         })
+    }
+
+    /// Returns how long the cache may be silent during a read.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Returns how long the leader may take before the cache counts as failing. A request may have
+    /// waited for an answer before, and a hub's client gives up after 10 s.
+    fn leader_timeout(&self) -> Duration {
+        self.timeout * 3 / 4
     }
 
     /// Returns the page fetches of this process, or `None` if there is no cache.
@@ -90,7 +97,7 @@ impl Storage {
         }
         let store = self.usable(need)?;
         let timeout = match need {
-            Need::Optional => GET_TIMEOUT,
+            Need::Optional => self.timeout / 2,
             Need::Required => LONG_TIMEOUT,
         };
         let read = clock::within(timeout, read(store, key).boxed()).await;
@@ -148,8 +155,11 @@ impl Storage {
         need: Need,
     ) -> Result<SuppliedObject, Error> {
         let (store, key) = (self.usable(need)?, Bytes::from(key.to_owned()));
-        let declaring = async { store.connect().await?.declare(key, origin, size).await };
-        let declared = clock::within(LEADER_TIMEOUT, declaring.boxed()).await;
+        let declaring = async {
+            let leader = store.connect().await?;
+            leader.declare(key, origin, size, self.timeout).await
+        };
+        let declared = clock::within(self.leader_timeout(), declaring.boxed()).await;
         let declared = declared.unwrap_or_else(|| Err(failing()));
         self.record(declared.as_ref().err());
         declared
@@ -175,7 +185,7 @@ impl Storage {
         let storage = self.clone();
         task::spawn(async move {
             let asking = async { store.connect().await?.peek(b"probe").await };
-            let asked = clock::within(LEADER_TIMEOUT, asking.boxed()).await;
+            let asked = clock::within(storage.leader_timeout(), asking.boxed()).await;
             storage.record(asked.unwrap_or_else(|| Err(failing())).as_ref().err());
             time::sleep(PROBE_INTERVAL).await;
             storage.is_probing.store(false, Relaxed);

@@ -32,6 +32,9 @@ pub(crate) struct Upstream {
     questions: [WebClient; 2],
     downloads: [WebClient; 2],
     tokens: Tokens,
+    /// How long it may be silent.
+    pub(crate) timeout: std::time::Duration,
+    pub(crate) blobs: crate::registry::question::BlobFacts,
     /// True if the last request for a range was answered with one.
     pub(crate) has_ranges: AtomicBool,
     /// The Unix time of the last logged failure, in seconds.
@@ -47,6 +50,8 @@ impl Upstream {
             questions: [client(), client()],
             downloads: [client(), client()],
             tokens: Tokens::new(spec.auth_ttl),
+            timeout: spec.settings.timeout.unwrap_or(options.origin_timeout),
+            blobs: crate::registry::question::BlobFacts::default(),
             has_ranges: AtomicBool::new(false),
             warned: AtomicU64::new(0),
         }

@@ -1,7 +1,9 @@
-//! Makes sure that no client gets all of a file that does not match its digest.
+//! Checks the bytes of a read against the digest of their file.
 //!
-//! A read of a whole file hashes what it sends. A read that resumes or completes a file waits for
-//! a hash of all of it, which is computed once for all such reads.
+//! A read of a whole file hashes what it sends. A read that resumes a download waits for a hash of
+//! the whole file, and fetches what is missing for that. Any other range never fetches more than
+//! its own pages, so that lazy pullers stay lazy: it waits for the hash only if all pages are
+//! stored. Each hash is computed once for all reads.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -19,6 +21,7 @@ use crate::{
     digest::{Digest, Hasher},
     error::MirrorError,
     file::{Cached, File},
+    options::MirrorKind,
     shared_work::Outcome,
     source::{Source, Supply},
     storage::Need,
@@ -27,6 +30,17 @@ use crate::{
 /// How long sealing waits for pages that are being fetched, and how often it asks.
 const STORE_WAIT: Duration = Duration::from_secs(20);
 const POLL: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
+
+/// What a range is to its client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// The rest of the file, which may complete an earlier download.
+    Rest,
+    /// The only range of a response, or its last.
+    Last,
+    /// A range that others follow in the same response. Its check is left to the last.
+    Inner,
+}
 
 /// How the bytes of a read are checked.
 enum Check {
@@ -46,16 +60,15 @@ enum Check {
 pub(crate) struct CheckedRead {
     file: Arc<File>,
     range: Range<u64>,
-    /// True if the client has, or will have, the whole file afterwards.
-    completes: bool,
+    extent: Extent,
     source: Source,
     check: Check,
 }
 
 impl CheckedRead {
-    pub(crate) fn new(file: Arc<File>, range: Range<u64>, completes: bool) -> Self {
+    pub(crate) fn new(file: Arc<File>, range: Range<u64>, extent: Extent) -> Self {
         Self {
-            completes: completes || range == (0..file.size),
+            extent,
             source: Source::new(file.clone(), range.clone()),
             check: Check::Unneeded,
             file,
@@ -82,8 +95,9 @@ impl CheckedRead {
             self.check = if (at..self.range.end) == (0..file.size) {
                 Check::Inline(Box::new(digest.hasher(file.size)))
             } else {
+                let completes = Box::pin(completes(file, &self.range, self.extent)).await;
                 Check::Deferred {
-                    verdict: self.completes.then(|| verify(file)),
+                    verdict: completes.then(|| verify(file)),
                     bypassed: None,
                 }
             };
@@ -125,10 +139,8 @@ impl CheckedRead {
                         Err(MirrorError::Overloaded) => verify(file).await?,
                         verdict => verdict?,
                     },
-                    None => {
-                        // A check in progress may have begun before this read fetched its pages.
-                        _ = seal(file).await? || seal(file).await?;
-                    }
+                    None if self.extent == Extent::Inner => {}
+                    None => check_if_stored(file).await?,
                 }
                 if let Some((start, hasher)) = bypassed
                     && let Ok(Cached {
@@ -144,6 +156,44 @@ impl CheckedRead {
                 file.check_not_rejected(false).await
             }
         }
+    }
+}
+
+/// Returns whether a client is taken to have the whole file after reading `range`.
+async fn completes(file: &File, range: &Range<u64>, extent: Extent) -> bool {
+    // Lazy pullers read a layer's footer as if they resumed its download. Unlike a hub's clients,
+    // those of a registry check digests themselves.
+    let is_hub = file.files.upstream.spec.kind == MirrorKind::HuggingFace;
+    *range == (0..file.size) || extent == Extent::Rest && (is_hub || file.was_rejected().await)
+}
+
+/// Verifies the file if all of its pages are stored, as they are after a client's last range.
+async fn check_if_stored(file: &Arc<File>) -> Result<(), MirrorError> {
+    // This is enough to store the pages that have arrived. It is not meant for those that the
+    // upstream is still sending.
+    let wait = file.files.storage.timeout() / 4;
+    match stored_pages(file, wait).await {
+        // A check in progress may have begun before this read fetched its pages.
+        Some(_) => _ = seal(file).await? || seal(file).await?,
+        None => drop(seal(file)),
+    }
+    Ok(())
+}
+
+/// Returns the pages of the file if all are stored. Waits up to `wait` if the others are all being
+/// fetched.
+async fn stored_pages(file: &File, wait: Duration) -> Option<Cached> {
+    let (deadline, mut polls) = (clock::now() + wait, 0);
+    loop {
+        let found = file.find(Need::Optional).await.ok()?;
+        let state = found.object.state();
+        if state.newest.is_some() {
+            return Some(found);
+        } else if state.missing > 0 || clock::now() >= deadline {
+            return None;
+        }
+        time::sleep(POLL.wait(polls)).await;
+        polls += 1;
     }
 }
 
@@ -170,7 +220,7 @@ fn verify(file: &Arc<File>) -> Outcome<()> {
             return Ok(());
         };
         let _turn = turn(&file, &file.files.verifying_turns).await;
-        let mut read = CheckedRead::new(file.clone(), 0..file.size, true);
+        let mut read = CheckedRead::new(file.clone(), 0..file.size, Extent::Last);
         // Even if the file has been sealed since, because a deferred check would wait for this one.
         read.check = Check::Inline(Box::new(digest.hasher(file.size)));
         while file.files.verifying.is_awaited(&file.key) {
@@ -188,16 +238,10 @@ fn verify(file: &Arc<File>) -> Outcome<()> {
 fn seal(file: &Arc<File>) -> Outcome<bool> {
     let (files, key, file) = (&file.files, file.key.clone(), file.clone());
     let work = async move {
-        let (deadline, mut polls) = (clock::now() + STORE_WAIT, 0);
-        let object = loop {
-            match file.find(Need::Optional).await {
-                Ok(found) if found.is_sealed => return Ok(true),
-                Ok(found) if found.object.state().newest.is_some() => break found.object,
-                Ok(found) if found.object.state().missing == 0 && clock::now() < deadline => {}
-                _ => return Ok(false),
-            }
-            time::sleep(POLL.wait(polls)).await;
-            polls += 1;
+        let object = match stored_pages(&file, STORE_WAIT).await {
+            Some(found) if found.is_sealed => return Ok(true),
+            Some(found) => found.object,
+            None => return Ok(false),
         };
         let (Some(digest), _turn) = (&file.digest, turn(&file, &file.files.sealing_turns).await)
         else {

@@ -1,12 +1,18 @@
 //! Asks a registry about a tag, a manifest, a blob or a list.
 //!
 //! Tags, manifests and blobs are described by a `HEAD`, which Docker Hub does not count as a pull.
+//! Some registries and download hosts refuse that and serve a `GET`, so only a `GET` proves a
+//! refusal.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{
-    HeaderMap, HeaderValue, Method,
+    HeaderMap, HeaderValue, Method, StatusCode,
     header::{ACCEPT, RANGE},
 };
+use infinicache_origin::{OriginError, WebRequest, WebResponse};
+use quick_cache::sync::Cache;
 
 use super::route::Resource;
 use crate::{
@@ -15,6 +21,7 @@ use crate::{
     credentials::Caller,
     digest::Digest,
     error::MirrorError,
+    fetcher::refuses_range,
     upstream::{self, Upstream},
 };
 
@@ -27,6 +34,9 @@ pub(crate) const MANIFEST_TYPES: [&str; 4] = [
 ];
 
 const MAX_MANIFEST_BYTES: usize = 4 << 20;
+
+/// The number of counted sizes that are remembered.
+const MAX_COUNTED: usize = 4096;
 
 const DIGEST: &str = "docker-content-digest";
 
@@ -73,74 +83,173 @@ pub(super) struct RegistryQuestion {
     pub(super) variant: String,
 }
 
-impl RegistryQuestion {
-    async fn describe(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
-        let mut request = upstream.request(Method::HEAD, &self.resource.path(&caller.repository));
-        let (expected, is_blob) = match &self.resource {
-            Resource::Manifest(digest) => (Some(digest), false),
-            Resource::Blob(digest) => (Some(digest), true),
-            _ => (None, false),
-        };
-        request.headers = match expected {
-            Some(_) => headers_for(&self.resource),
-            None => accepting(&self.variant),
-        };
-        let mut response = upstream.ask(caller, request.clone()).await?;
-        let mut digest = expected
-            .cloned()
-            .or_else(|| Digest::parse(response.header(DIGEST)?));
-        // A download host may accept its link only for a `GET`, and not every registry states all.
+/// What a registry has shown about its blobs.
+pub(crate) struct BlobFacts {
+    /// True if it has challenged a `HEAD` and served the `GET`. Each challenge costs a new token.
+    challenges_head: AtomicBool,
+    /// The sizes that it does not state, by digest.
+    counted: Cache<String, u64>,
+}
+
+impl Default for BlobFacts {
+    fn default() -> Self {
+        Self {
+            challenges_head: AtomicBool::new(false),
+            counted: Cache::new(MAX_COUNTED),
+        }
+    }
+}
+
+/// Sends `request` as a `HEAD`. Returns `None` after a failure that a `GET` may not have.
+async fn head(
+    upstream: &Upstream,
+    caller: &Caller,
+    request: &WebRequest,
+) -> Result<Option<WebResponse>, OriginError> {
+    let request = WebRequest {
+        method: Method::HEAD,
+        // The `GET` is the retry.
+        max_retries: Some(0),
+        ..request.clone()
+    };
+    match upstream.ask(caller, request).await {
+        Ok(response) => Ok(Some(response)),
+        Err(error @ OriginError::Throttled) => Err(error),
+        // Repeating a wrong password could lock the account.
+        Err(error @ OriginError::Denied(_)) if caller.credentials.is_some() => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Returns the size in a successful response. Some servers state 0 in response to any `HEAD`.
+fn stated_size(response: &WebResponse) -> Option<u64> {
+    let is_success = response.status().is_success();
+    response.size().filter(|it| is_success && *it > 0)
+}
+
+/// Returns the answer for content with this digest. `size` is `None` if its bytes are in `answer`.
+fn granted(mut answer: Answer, digest: &Digest, size: Option<u64>) -> Answer {
+    let digest = digest.to_text();
+    (answer.status, answer.size) = (200, size);
+    let etag = format!("\"{digest}\"");
+    answer.headers.insert("etag".into(), etag);
+    answer.headers.insert(DIGEST.into(), digest.clone());
+    answer.version = Some(digest);
+    answer
+}
+
+async fn describe_blob(
+    upstream: &Upstream,
+    caller: &Caller,
+    whole: WebRequest,
+    digest: &Digest,
+) -> Result<Answer, MirrorError> {
+    let of_size = |size| {
+        let mut answer = Answer::default();
+        let content_type = "application/octet-stream".into();
+        answer.headers.insert("content-type".into(), content_type);
+        Ok(granted(answer, digest, Some(size)))
+    };
+    let (facts, mut was_challenged) = (&upstream.blobs, false);
+    if !facts.challenges_head.load(Relaxed)
+        && let Some(response) = head(upstream, caller, &whole).await?
+    {
+        if let Some(size) = stated_size(&response) {
+            return of_size(size);
+        }
+        was_challenged = response.status() == StatusCode::UNAUTHORIZED;
+    }
+    let mut first_byte = whole.clone();
+    let range = HeaderValue::from_static("bytes=0-0");
+    first_byte.headers.insert(RANGE, range);
+    let mut response = upstream.ask(caller, first_byte).await?;
+    let is_unsized_part =
+        response.status() == StatusCode::PARTIAL_CONTENT && response.size().is_none();
+    // An empty blob has no first byte.
+    if is_unsized_part || refuses_range(response.status()) {
+        drop(response);
+        response = upstream.ask(caller, whole).await?;
+    }
+    upstream::check(&response)?;
+    if !response.status().is_success() {
+        return Ok(Answer::of(&response, &[]));
+    }
+    facts.challenges_head.fetch_or(was_challenged, Relaxed);
+    let known = response.size();
+    if let Some(size) = known.or_else(|| facts.counted.get(&digest.to_text())) {
+        return of_size(size);
+    }
+    // Pages need the size in advance. The hash makes it valid for any repository.
+    let (mut hasher, mut size) = (digest.hasher(0), 0);
+    while let Some(piece) = response.next().await? {
+        size += piece.len() as u64;
+        hasher.update(&[piece]);
+    }
+    if hasher.finish() != *digest {
+        return Err(MirrorError::Mismatch);
+    }
+    facts.counted.insert(digest.to_text(), size);
+    of_size(size)
+}
+
+/// Describes the manifest of a tag, or the one with the digest `expected`.
+async fn describe_manifest(
+    upstream: &Upstream,
+    caller: &Caller,
+    request: WebRequest,
+    expected: Option<&Digest>,
+) -> Result<Answer, MirrorError> {
+    let mut refusal = None;
+    if let Some(response) = head(upstream, caller, &request).await? {
+        let stated = || Digest::parse(response.header(DIGEST)?);
+        let digest = expected.cloned().or_else(stated);
+        if let (Some(digest), Some(size)) = (digest, stated_size(&response)) {
+            let answer = Answer::of(&response, &["content-type"]);
+            return Ok(granted(answer, &digest, Some(size)));
+        }
         let is_refused =
             response.link().is_none() && matches!(response.status().as_u16(), 401 | 403 | 404);
-        let is_enough =
-            is_refused || response.status() == 200 && digest.is_some() && response.size().is_some();
-        if !is_enough {
-            drop(response);
-            request.method = Method::GET;
-            request
-                .headers
-                .extend(is_blob.then(|| (RANGE, HeaderValue::from_static("bytes=0-0"))));
-            response = upstream.ask(caller, request).await?;
-        }
-        upstream::check(&response)?;
-        if !response.status().is_success() {
-            return Ok(Answer::of(&response, &[]));
-        }
-        let mut answer = Answer::of(&response, &["content-type"]);
-        answer.status = 200;
-        if is_blob {
-            let size = response.size().ok_or_else(|| {
-                MirrorError::invalid("the registry does not state the blob's size")
-            })?;
-            answer.size = Some(size);
-            answer
-                .headers
-                .insert("content-type".into(), "application/octet-stream".into());
-        } else if is_enough {
-            answer.size = response.size();
-        } else {
-            answer.body = response.bytes(MAX_MANIFEST_BYTES).await?;
-            let actual = expected.map_or_else(
-                || Digest::sha256_of(&answer.body),
-                |digest| {
-                    let mut hasher = digest.hasher(answer.body.len() as u64);
-                    hasher.update(&[&answer.body]);
-                    hasher.finish()
-                },
-            );
-            if expected.is_some_and(|it| *it != actual) {
-                return Err(MirrorError::Mismatch);
+        refusal = is_refused.then(|| Answer::of(&response, &[]));
+    }
+    let response = match upstream.ask(caller, request).await {
+        Ok(response) => response,
+        // A pull limit applies only to the `GET`, and must not hide a challenge or a revocation.
+        Err(error) => return refusal.ok_or_else(|| error.into()),
+    };
+    upstream::check(&response)?;
+    if !response.status().is_success() {
+        return Ok(Answer::of(&response, &[]));
+    }
+    let mut answer = Answer::of(&response, &["content-type"]);
+    answer.body = response.bytes(MAX_MANIFEST_BYTES).await?;
+    let actual = expected.map_or_else(
+        || Digest::sha256_of(&answer.body),
+        |digest| {
+            let mut hasher = digest.hasher(answer.body.len() as u64);
+            hasher.update(&[&answer.body]);
+            hasher.finish()
+        },
+    );
+    if expected.is_some_and(|it| *it != actual) {
+        return Err(MirrorError::Mismatch);
+    }
+    Ok(granted(answer, &actual, None))
+}
+
+impl RegistryQuestion {
+    async fn describe(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
+        let mut request = upstream.request(Method::GET, &self.resource.path(&caller.repository));
+        request.headers = headers_for(&self.resource);
+        match &self.resource {
+            Resource::Blob(digest) => describe_blob(upstream, caller, request, digest).await,
+            Resource::Manifest(digest) => {
+                describe_manifest(upstream, caller, request, Some(digest)).await
             }
-            digest = Some(actual);
+            _ => {
+                request.headers = accepting(&self.variant);
+                describe_manifest(upstream, caller, request, None).await
+            }
         }
-        answer.version = digest.as_ref().map(Digest::to_text);
-        if let Some(digest) = answer.version.clone() {
-            answer
-                .headers
-                .insert("etag".into(), format!("\"{digest}\""));
-            answer.headers.insert(DIGEST.into(), digest);
-        }
-        Ok(answer)
     }
 
     async fn list(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {

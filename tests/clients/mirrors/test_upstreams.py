@@ -1,0 +1,206 @@
+"""Tests downloads from upstreams that refuse HEAD, sign their links, lack ranges or are slow."""
+
+import io
+import itertools
+import time
+from urllib.parse import quote
+
+from .cache import mirror_of
+from .case import Case
+from .clients import Skopeo, fetch, fetch_from_registry
+from .hub import Hub, random_model
+from .images import Image, digest
+from .registry import Registry
+from .server import Reply
+from .system import MIB
+
+WEIGHTS = "model.safetensors"
+TARGET = f"/acme/model/resolve/main/{WEIGHTS}"
+
+
+def intercept(server, change):
+    """Replaces each reply of a server with the result of `change` for the request and the original function."""
+    answer = server.answer
+    server.answer = lambda request: change(request, answer)
+
+
+def without_length(reply):
+    """Returns a reply whose body ends with its connection."""
+    body = reply.body if hasattr(reply.body, "read") else io.BytesIO(reply.body)
+    headers = {name: value for name, value in reply.headers.items() if name != "Content-Length"}
+    return Reply(reply.status, {**headers, "Connection": "close"}, body)
+
+
+def bind_links(upstream, is_always=False):
+    """Makes a link valid only for the Range that it was requested with. With `is_always`, that includes no Range."""
+
+    def sign(request, answer):
+        reply = answer(request)
+        if reply.headers.get("Location", "").startswith(upstream.downloads.url):
+            reply.headers["Location"] += f"&Range={quote(request.headers.get('range', 'none'))}"
+        return reply
+
+    def check(request, answer):
+        (signed,) = request.query["Range"]
+        is_valid = signed == request.headers.get("range", "none") or signed == "none" and not is_always
+        return answer(request) if is_valid else Reply(403)
+
+    intercept(upstream.main, sign)
+    intercept(upstream.downloads, check)
+
+
+def gets(server, part):
+    return [it for it in server.requests if it.method == "GET" and part in it.path]
+
+
+class Registries(Case):
+    def setUp(self):
+        super().setUp()
+        self.registry, self.names = Registry(self.sandbox), (f"app{it}" for it in itertools.count())
+
+    def mirror(self, settings="", *flags):
+        self.start(*mirror_of("oci", self.registry, settings), *flags).wake()
+
+    def pull(self, sizes=(50_000,), credentials=None, **options):
+        """Pulls a new image."""
+        name = next(self.names)
+        image = self.registry.push(name, Image(name, sizes), **options)
+        contents = Skopeo(self.sandbox).pull(f"{self.cache.address}/{name}", credentials=credentials)
+        self.assert_same(contents, set(image.contents.values()))
+        return name, image
+
+    def test_any_refusal_of_a_head_is_checked_with_a_get(self):
+        challenge = {"WWW-Authenticate": f'Bearer realm="{self.registry.auth.url}/token",service="test-registry"'}
+        replies = {str(status): Reply(status) for status in (400, 403, 404, 405, 500, 501, 503)}
+        replies |= {"length 0": Reply(200), "no length": without_length(Reply(200))}
+        # The mirror sends no HEAD for a blob after this one.
+        replies["401"] = Reply(401, challenge)
+        refused = []
+
+        def refuse(request, answer):
+            if request.method != "HEAD":
+                return answer(request)
+            refused.append(request.path)
+            return Reply(reply.status, dict(reply.headers), io.BytesIO() if name == "no length" else b"")
+
+        intercept(self.registry.main, refuse)
+        self.mirror()
+        for name, reply in replies.items():
+            with self.subTest(name):
+                refused.clear()
+                self.pull()
+                self.assertEqual({it.split("/")[3] for it in refused}, {"manifests", "blobs"})
+
+        name, image = self.pull(credentials=self.registry.credentials("alice"), readers=["alice"])
+        self.assertEqual(fetch_from_registry(self.cache.url, f"/v2/{name}/blobs/{image.layer}").status, 401)
+        self.assertEqual(fetch_from_registry(self.cache.url, f"/v2/app0/blobs/{image.layer}").status, 404)
+
+    def test_links_may_be_signed_for_get_only_and_expire(self):
+        def redirect(request, answer):
+            if "/blobs/" in request.path:
+                request = type(request)("GET", request.target, request.headers, b"")
+            return answer(request)
+
+        intercept(self.registry.main, redirect)
+        intercept(self.registry.downloads, lambda it, answer: answer(it) if it.method == "GET" else Reply(403))
+        self.registry.redirects, self.registry.downloads.link_uses = True, 2
+        self.mirror()
+        self.pull([25 * MIB])
+        self.assertIn("HEAD", [it.method for it in self.registry.downloads.requests])
+
+    def test_a_registry_may_lack_ranges_and_lengths(self):
+        def ignore(request, answer):
+            request.headers.pop("range", None)
+            return answer(request)
+
+        behaviours = {
+            "ignores ranges": ignore,
+            "refuses ranges": lambda request, answer: Reply(416) if "range" in request.headers else answer(request),
+            "states no length": lambda request, answer: without_length(ignore(request, answer)),
+        }
+
+        def change(request, answer):
+            if "/blobs/" not in request.path:
+                return answer(request)
+            return Reply(405) if request.method == "HEAD" else behaviour(request, answer)
+
+        intercept(self.registry.main, change)
+        self.mirror()
+        for name, behaviour in behaviours.items():
+            with self.subTest(name):
+                repository, image = self.pull([9 * MIB])
+                target = f"/v2/{repository}/blobs/{image.layer}"
+                response = fetch_from_registry(self.cache.url, target, headers={"Range": "bytes=-9"})
+                self.assertEqual(response.body, image.blobs[image.layer][-9:])
+
+    def test_a_blob_may_be_empty(self):
+        image = Image("empty", [10])
+        image.blobs[digest(b"")] = b""
+        self.registry.push("app", image)
+        self.mirror()
+        response = fetch_from_registry(self.cache.url, f"/v2/app/blobs/{digest(b'')}")
+        self.assertEqual((response.status, response.body, response.is_complete), (200, b"", True))
+
+    def test_one_link_serves_all_pages_of_a_layer(self):
+        self.registry.redirects = True
+        bind_links(self.registry)
+        self.mirror()
+        _, image = self.pull([49 * MIB])
+        self.assertEqual({it.status for it in self.registry.downloads.requests}, {200, 206})
+        self.assertLess(len(gets(self.registry.main, image.layer)), 7)
+
+    def test_a_registry_that_has_its_blobs_is_asked_only_for_ranges(self):
+        self.mirror()
+        _, image = self.pull([17 * MIB])
+        self.assertEqual({it.status for it in gets(self.registry.main, image.layer)}, {206})
+
+    def test_the_wait_for_a_blob_follows_origin_timeout(self):
+        """The delay exceeds what the default allows."""
+
+        def delay(request, answer):
+            if request.method == "GET" and "/blobs/" in request.path:
+                time.sleep(max(0, ready_at - time.monotonic()))
+            return answer(request)
+
+        image = self.registry.push("app", Image("slow", [10]))
+        intercept(self.registry.main, delay)
+        self.mirror("origin-timeout=90s", "--mirror-cache-timeout", "1s")
+        ready_at = time.monotonic() + 16
+        response = fetch_from_registry(self.cache.url, f"/v2/app/blobs/{image.layer}")
+        self.assert_same(response.body, image.blobs[image.layer])
+
+
+class Hubs(Case):
+    def setUp(self):
+        super().setUp()
+        self.hub = Hub(self.sandbox)
+
+    def mirror(self):
+        self.start(*mirror_of("huggingface", self.hub)).wake()
+
+    def test_one_link_serves_all_pages_of_a_file(self):
+        bind_links(self.hub)
+        self.mirror()
+        # The first file shows that the hub redirects. The first two pages of a file start together.
+        for name, size, limit in [("acme/first", 9 * MIB, 4), ("acme/model", 49 * MIB, 2)]:
+            self.hub.add(name, files := random_model(name, size))
+            self.assert_same(self.download(name, WEIGHTS), files[WEIGHTS])
+            self.assertIn(len(gets(self.hub.main, f"/{name}/resolve/")), range(1, limit + 1))
+        self.assertEqual({it.status for it in self.hub.downloads.requests}, {206})
+
+    def test_a_link_may_serve_no_other_range_than_its_own(self):
+        bind_links(self.hub, is_always=True)
+        self.hub.add("acme/model", files := random_model("bound", 25 * MIB))
+        self.mirror()
+        self.assert_same(fetch(self.cache.url, TARGET).body, files[WEIGHTS])
+
+    def test_a_hub_may_serve_some_large_files_itself(self):
+        files = random_model("itself", 17 * MIB)
+        files["table.csv"] = files[WEIGHTS][::-1]
+        self.hub.add("acme/model", files)
+        self.mirror()
+        for name in (WEIGHTS, "table.csv"):
+            self.assert_same(self.download("acme/model", name), files[name])
+        statuses = [it.status for it in gets(self.hub.main, "/api/resolve-cache/")]
+        self.assertEqual(statuses.count(206), 3)
+        self.assertLessEqual(statuses.count(200), 2)
