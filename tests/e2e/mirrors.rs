@@ -1,4 +1,5 @@
-//! Runs huggingface_hub, skopeo and containerd through the mirrors, against local upstreams.
+//! Runs huggingface_hub, transformers, Ollama, skopeo and containerd through the mirrors, against
+//! local upstreams.
 //!
 //! The tests and their servers are in `tests/clients/mirrors`. `scripts/install-tools` installs the
 //! programs and the model that they need.
@@ -47,4 +48,24 @@ fn features() {
 #[test]
 fn fetching() {
     run("test_fetching");
+}
+
+#[test]
+fn upstreams() {
+    run("test_upstreams");
+}
+
+#[test]
+fn ranges() {
+    run("test_ranges");
+}
+
+#[test]
+fn loaders() {
+    run("test_loaders");
+}
+
+#[test]
+fn warm() {
+    run("test_warm");
 }

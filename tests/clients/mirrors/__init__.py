@@ -4,7 +4,8 @@
 - `server`: HTTP servers that record requests, limit their rate and go down on demand;
 - `hub`: a Hugging Face hub;
 - `images`, `registry`: container images, and Debian's docker-registry with a token server;
-- `clients`: huggingface_hub, skopeo, containerd and plain HTTP;
+- `clients`: huggingface_hub, skopeo, containerd, Ollama and plain HTTP;
+- `models`: small models for transformers and Ollama, and a hub that serves GGUF files as images;
 - `cache`: `infinicache up` with mirrors;
 - `case`, `test_*`: the tests, which `tests/e2e/mirrors.rs` runs.
 

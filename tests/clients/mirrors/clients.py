@@ -13,7 +13,7 @@ from urllib.request import parse_http_list, parse_keqv_list
 
 from .images import ACCEPT
 from .registry import basic
-from .system import LOCAL, PATIENCE, Sandbox, until
+from .system import LOCAL, PATIENCE, TOOLS, Sandbox, until
 
 HUB_SETTINGS = {
     "HF_HUB_DISABLE_TELEMETRY": "1",
@@ -150,6 +150,27 @@ class Containerd:
         """Returns the blobs and manifests of an image."""
         result, contents = self.try_pull(reference, mirror, **options)
         assert result.returncode == 0, result.stdout[-2000:]
+        return contents
+
+
+class Ollama:
+    """An Ollama server with its own home. Only the loopback interface is exempt from its proxy, which is down."""
+
+    def __init__(self, sandbox):
+        self.sandbox, home, nowhere = sandbox, sandbox.directory(), f"http://{LOCAL}:{sandbox.port()}"
+        self.program, self.blobs = TOOLS / "ollama/bin/ollama", home / ".ollama/models/blobs"
+        address = f"{LOCAL}:{sandbox.port()}"
+        self.variables = {"HOME": str(home), "OLLAMA_HOST": address, "OLLAMA_NO_CLOUD": "1"}
+        self.variables |= {"HTTP_PROXY": nowhere, "HTTPS_PROXY": nowhere}
+        sandbox.start([self.program, "serve"], home / "log", **self.variables)
+        until(lambda: fetch(f"http://{address}", "/api/version").status == 200, "Ollama is running")
+
+    def pull(self, name):
+        """Returns the blobs of a model."""
+        self.sandbox.run([self.program, "pull", "--insecure", name], **self.variables)
+        contents = {path.read_bytes() for path in self.blobs.iterdir()}
+        self.sandbox.run([self.program, "rm", name], **self.variables)
+        assert not any(self.blobs.iterdir()), "Ollama has kept blobs"
         return contents
 
 
