@@ -114,4 +114,5 @@ class Ranges(Case):
         self.mirror(10)
         self.target += f"?ns={self.registry.address}"
         url = f"https://ingress.test/mirror{self.target}"
-        self.assertEqual(urljoin(url, self.get().headers["Location"]), url)
+        (location,) = self.get().headers.get_all("Location", [])
+        self.assertEqual(urljoin(url, location), url)
