@@ -95,7 +95,8 @@ impl GatewayOptions {
     /// Fails if an option is invalid, or names a file that cannot be read.
     pub fn check(&self, requires_login: bool) -> anyhow::Result<()> {
         self.s3.check(requires_login)?;
-        Ok(self.mirror.check()?)
+        self.mirror.check()?;
+        Ok(self.mirror.check_files()?)
     }
 
     /// Returns the maximum number of connections to the leader. A lookup that waits for a slow
@@ -201,7 +202,8 @@ impl Gateway {
                 MirrorMetrics::default(),
             );
             metrics.register(registry.sub_registry_with_prefix("mirror"));
-            let mirror = Mirror::new(&options.mirror, &context.origins, store, &metrics);
+            let mirror = Mirror::new(&options.mirror, &context.origins, store, &metrics)?;
+            tasks.push(mirror.follow_credentials());
             add("mirror", &mut registry, ports.mirror, mirror);
         }
         Ok(Self {

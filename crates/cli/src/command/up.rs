@@ -271,6 +271,11 @@ impl Up {
                 .is_none_or(|it| it >= Duration::from_secs(1)),
             "--hibernate-after must be at least 1s"
         );
+        let mut mirrors = self.gateway.mirror.mirrors.iter();
+        ensure!(
+            self.hibernate_after.is_none() || !mirrors.any(|it| it.publishes()),
+            "--mirror: publish cannot be used with --hibernate-after: remove one of them"
+        );
         self.check_ports()?;
         self.tls.check()?;
         self.check_classes()?;

@@ -15,11 +15,11 @@ use tracing::debug;
 
 use crate::{
     error::OriginError,
-    head,
     limiter::{Limiter, Slot},
     metrics::OriginMetrics,
     object::Priority,
     quirks::Quirks,
+    rate_limit::requested_wait,
     source::{ByteStream, Request, Response, Source},
 };
 
@@ -52,6 +52,8 @@ pub(crate) struct Client {
     pub(crate) source: Arc<dyn Source>,
     limiter: Arc<Limiter>,
     pub(crate) timeout: Duration,
+    /// False if a 429 fails its own request, instead of pausing all of them.
+    pub(crate) pauses: bool,
     /// When a request last gave up.
     gave_up: Mutex<Option<Instant>>,
 }
@@ -110,6 +112,7 @@ impl Client {
             source,
             limiter: Limiter::new(concurrency, timeout),
             timeout,
+            pauses: true,
             gave_up: Mutex::default(),
         }
     }
@@ -214,22 +217,22 @@ impl Client {
         headers: &HeaderMap,
         attempts: &mut Attempts,
     ) -> Result<bool, OriginError> {
-        let asked = match (status.as_u16(), head::retry_after(headers)) {
-            (429 | 503, Some(asked)) => asked,
-            (429, None) => Duration::ZERO,
+        let asked = match requested_wait(status, headers) {
+            Some(asked) if self.pauses => asked,
+            Some(asked) => return Err(OriginError::Throttled(asked)),
             // This is S3's request to slow down, but also how gateways report an outage.
-            (503, None) => {
+            None if status == StatusCode::SERVICE_UNAVAILABLE => {
                 self.limiter.slow_down(Duration::ZERO);
                 return Ok(false);
             }
-            _ => return Ok(false),
+            None => return Ok(false),
         };
         let pause = asked.max(delay(attempts.pauses));
         debug!(event = "origin_throttled", %status, ?pause, "pausing requests to the origin");
         self.limiter.slow_down(pause);
         attempts.pauses += 1;
         if attempts.pauses > MAX_PAUSES {
-            return Err(OriginError::Throttled);
+            return Err(OriginError::Throttled(asked));
         }
         Ok(true)
     }

@@ -1,6 +1,6 @@
 //! The errors of an origin.
 
-use std::{error::Error, iter};
+use std::{error::Error, iter, time::Duration};
 
 use hyper::StatusCode;
 
@@ -16,9 +16,10 @@ pub enum OriginError {
     /// The origin refuses the cache's credentials. Retrying will not help.
     #[error("the origin denied access: {0}")]
     Denied(StatusCode),
-    /// The origin asks for a longer pause than a request waits. Retry later.
+    /// The origin asks for a longer pause than a request waits. Retry after this time, which is
+    /// zero if the origin states none.
     #[error("the origin is limiting requests")]
-    Throttled,
+    Throttled(Duration),
     /// The origin is unreachable, silent or failing. Retry later.
     #[error("the origin is unavailable: {0}")]
     Unavailable(String),
@@ -33,7 +34,7 @@ pub enum OriginError {
 impl OriginError {
     /// Returns whether the origin is down or busy, so that the same call may succeed later.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Throttled | Self::Unavailable(_))
+        matches!(self, Self::Throttled(_) | Self::Unavailable(_))
     }
 
     pub(crate) fn config(message: impl Into<String>) -> Self {

@@ -11,7 +11,7 @@
 //! - `origins`, `origin`, `origin_listing`, `origin_write`: the operations;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
-//! - `client`, `limiter`: retries, timeouts and the concurrency limit;
+//! - `client`, `limiter`, `rate_limit`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
@@ -47,6 +47,7 @@ mod origin_listing;
 mod origin_write;
 mod origins;
 mod quirks;
+mod rate_limit;
 mod s3;
 mod secrets;
 mod signer;
@@ -78,7 +79,7 @@ pub use crate::{
     origins::{KeyOrigins, Origins},
     template::{check_template, redact_url},
     web_client::{WebClient, WebResponse},
-    web_request::WebRequest,
+    web_request::{RedirectFilter, WebRequest},
     write::WriteError,
 };
 #[cfg(fuzzing)]

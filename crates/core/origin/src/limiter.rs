@@ -158,7 +158,7 @@ impl Limiter {
         } else if now < state.paused_until {
             let is_endless = state.paused_at > since.max(state.progressed) + THROTTLE_PATIENCE;
             if is_endless || now < state.refuses_until {
-                return Err(OriginError::Throttled);
+                return Err(OriginError::Throttled(state.paused_until - now));
             }
             return Ok(Some(state.paused_until.min(now + TICK)));
         }
@@ -262,6 +262,9 @@ mod tests {
         first.record_response();
         acquire().await.unwrap();
         limiter.slow_down(Duration::MAX);
-        assert_eq!(acquire().await.err(), Some(OriginError::Throttled));
+        assert_eq!(
+            acquire().await.err(),
+            Some(OriginError::Throttled(MAX_PAUSE))
+        );
     }
 }

@@ -73,7 +73,7 @@ impl OriginMetrics {
         let reason = match error {
             OriginError::NotFound | OriginError::Changed => return,
             OriginError::Denied(_) => "denied",
-            OriginError::Throttled => "throttled",
+            OriginError::Throttled(_) => "throttled",
             OriginError::Unavailable(_) => "unavailable",
             OriginError::InvalidResponse(_) | OriginError::InvalidConfig(_) => "invalid",
         };

@@ -1,12 +1,6 @@
 //! A client for the API of a web server, with the limits, retries and redirects of an origin.
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-};
+use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -47,7 +41,6 @@ impl WebClient {
         let sender = Arc::new(Sender {
             pool: HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref())),
             hosts: [&settings.redirect_hosts[..], &options.origin_redirect_hosts].concat(),
-            is_throttled: AtomicBool::new(false),
         });
         let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
         let timeout = settings.timeout.unwrap_or(options.origin_timeout);
@@ -60,6 +53,14 @@ impl WebClient {
             metrics,
         );
         Self { client, sender }
+    }
+
+    /// Makes a 429 fail its request immediately, with [`OriginError::Throttled`], and delay no
+    /// other. This is for requests whose credentials, and therefore limits, differ.
+    #[must_use]
+    pub fn without_pauses(mut self) -> Self {
+        self.client.pauses = false;
+        self
     }
 
     /// Returns the URL that the server of `base` names by `location`.
@@ -75,11 +76,6 @@ impl WebClient {
         Ok(from
             .follow(location.as_bytes(), base, &self.sender.hosts)?
             .url)
-    }
-
-    /// Returns whether the last response was a 429.
-    pub fn is_throttled(&self) -> bool {
-        self.sender.is_throttled.load(Relaxed)
     }
 
     /// Returns the first response whose status is not worth a retry, after any redirects. Cancel
@@ -115,7 +111,6 @@ impl WebClient {
 struct Sender {
     pool: HttpPool,
     hosts: Vec<HostPattern>,
-    is_throttled: AtomicBool,
 }
 
 impl Sender {
@@ -138,9 +133,6 @@ impl Sender {
             headers.insert(AUTHORIZATION, credentials.clone());
         }
         let response = self.pool.send(outgoing).await;
-        let status = response.as_ref().ok().map(|it| it.status());
-        let is_throttled = status == Some(StatusCode::TOO_MANY_REQUESTS);
-        self.is_throttled.store(is_throttled, Relaxed);
         Ok(response.map_err(OriginError::unavailable)?.map(|body| {
             let pieces = body.into_data_stream();
             pieces.map_err(OriginError::unavailable).boxed()
@@ -166,7 +158,11 @@ impl Source for Sender {
                 .iter()
                 .any(|it| headers.contains_key(it));
             let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-            let Some(location) = headers.get(LOCATION).filter(|_| is_redirect && !is_final) else {
+            let location = headers.get(LOCATION).filter(|_| is_redirect && !is_final);
+            let next = location.map(|it| target.follow(it.as_bytes(), &request.url, &self.hosts));
+            let is_other_host = matches!(next, Some(Err(OriginError::InvalidConfig(_))));
+            let Some(next) = next.filter(|_| !(is_other_host && request.returns_other_redirects))
+            else {
                 response.headers_mut().extend(extensions);
                 *link.lock() = (!target.gets_credentials).then_some(target.url);
                 return Ok(response);
@@ -176,7 +172,11 @@ impl Source for Sender {
                     extensions.entry(name).or_insert_with(|| value.clone());
                 }
             }
-            target = target.follow(location.as_bytes(), &request.url, &self.hosts)?;
+            target = next?;
+            let filter = request.redirect_filter.as_ref();
+            if target.gets_credentials && filter.is_some_and(|it| !it(&target.url)) {
+                return Err(OriginError::Denied(StatusCode::FORBIDDEN));
+            }
         }
         Err(OriginError::InvalidResponse(
             "too many redirects from the origin".into(),

@@ -1,6 +1,6 @@
 //! A request that a caller builds itself, with credentials of its own choice.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use hyper::{
@@ -11,6 +11,9 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::object::Priority;
+
+/// Returns whether a request may be redirected to a URL of its own server.
+pub type RedirectFilter = Arc<dyn Fn(&Url) -> bool + Send + Sync>;
 
 /// A request for a [`WebClient`](crate::WebClient). It must be safe to repeat.
 #[derive(Clone)]
@@ -27,6 +30,10 @@ pub struct WebRequest {
     pub body: Bytes,
     /// A redirect that has this header is returned instead of followed.
     pub final_header: Option<HeaderName>,
+    /// A redirect that this rejects fails with [`OriginError::Denied`](crate::OriginError::Denied).
+    pub redirect_filter: Option<RedirectFilter>,
+    /// Whether a redirect to a host that is not allowed is returned, instead of being an error.
+    pub returns_other_redirects: bool,
     /// The priority.
     pub priority: Priority,
     /// The maximum number of retries, if it should be lower than for an origin.
@@ -43,6 +50,8 @@ impl WebRequest {
             authorization: None,
             body: Bytes::new(),
             final_header: None,
+            redirect_filter: None,
+            returns_other_redirects: false,
             priority: Priority::Demand,
             max_retries: None,
         }

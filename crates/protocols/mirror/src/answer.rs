@@ -1,6 +1,10 @@
 //! What an upstream has said about a file, a revision or a tag, in the form that is cached.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -34,6 +38,12 @@ pub(crate) struct Answer {
     pub(crate) is_public: bool,
     /// When the upstream was asked, in Unix milliseconds.
     pub(crate) at_ms: u64,
+    /// When the upstream was asked, if this process did that.
+    #[serde(skip)]
+    pub(crate) began: Option<Instant>,
+    /// True if it is an older answer that stands in for a 429.
+    #[serde(skip)]
+    pub(crate) replaces_429: bool,
     #[serde(skip)]
     pub(crate) body: Bytes,
 }
@@ -86,6 +96,12 @@ impl Answer {
     /// Returns whether it is younger than `limit`. It may come from a host whose clock is ahead.
     pub(crate) fn is_within(&self, limit: Duration) -> bool {
         Duration::from_millis(clock::unix_ms().abs_diff(self.at_ms)) < limit
+    }
+
+    /// Returns whether both describe the same content.
+    pub(crate) fn agrees_with(&self, other: &Self) -> bool {
+        (self.status, &self.version) == (other.status, &other.version)
+            && (self.version.is_some() || self.body == other.body)
     }
 
     pub(crate) fn encode(&self) -> Bytes {

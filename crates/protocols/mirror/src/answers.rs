@@ -3,42 +3,40 @@
 //! An answer is *public* if the upstream gave it to an anonymous request. Only those are stored in
 //! the cache, and outlive their time while the upstream is down. Any other answer stays in this
 //! process, for the credentials that obtained it, and never for longer than `auth-ttl`.
+//!
+//! An answer about a branch or a tag is served only if its request began less than
+//! `revalidate-after` ago, so a download that starts later than that after a change sees only the
+//! new version. Any answer about a branch confirms its commit, and so all answers about that commit.
+
+mod stored;
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{
+    FutureExt,
+    future::{self, BoxFuture},
+};
 use infinicache_host::clock;
 use infinicache_origin::OriginError;
 use parking_lot::Mutex;
 
+pub(crate) use self::stored::Stored;
 use crate::{
     answer::{Answer, AnswerMap, answer_map},
     credentials::{Caller, Identity},
     error::MirrorError,
+    health::Health,
     metrics::MirrorMetrics,
     shared_work::{Outcome, SharedWork},
-    storage::{Need, Storage},
+    storage::Storage,
     upstream::Upstream,
 };
 
-/// How long the upstream may take to answer. A hub's client gives up after 10 s.
-const ASK_TIMEOUT: Duration = Duration::from_secs(7);
-
-/// How long a request waits for the upstream if it can get an older answer instead.
-const STALE_AFTER: Duration = Duration::from_secs(2);
-
-/// The wait that replaces `STALE_AFTER` for `SLOW_FOR` after the upstream was too slow.
-const STALE_AFTER_SLOW: Duration = Duration::from_millis(250);
-const SLOW_FOR: Duration = Duration::from_secs(10);
-
 /// How long a request waits for the cache while the upstream is down.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The maximum age of an answer that is served because the upstream limits requests.
-const THROTTLED_MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// How long a client that has its own answer waits to learn whether that is public.
 const PUBLIC_WAIT: Duration = Duration::from_secs(1);
@@ -70,6 +68,11 @@ pub(crate) trait Question: Clone + Send + Sync + 'static {
         upstream: &'a Upstream,
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<Answer, MirrorError>>;
+
+    /// Returns the answer that follows from the stored answers to other questions, if one does.
+    fn derive<'a>(&'a self, _: &'a Stored<'a>) -> BoxFuture<'a, Option<Answer>> {
+        future::ready(None).boxed()
+    }
 }
 
 /// The answers of one upstream.
@@ -80,7 +83,9 @@ pub(crate) struct Answers {
     /// The answers that are not public. Those for anonymous clients are refusals.
     own: AnswerMap<(Identity, String)>,
     asking: SharedWork<(Identity, String), Arc<Answer>>,
-    slow_until: Mutex<Option<Instant>>,
+    /// The request that is confirming each branch. Its outcome includes the name of its question.
+    confirming: SharedWork<(Identity, String), (String, Arc<Answer>)>,
+    health: Mutex<Health>,
 }
 
 impl Answers {
@@ -90,12 +95,13 @@ impl Answers {
         metrics: MirrorMetrics,
     ) -> Arc<Self> {
         Arc::new(Self {
+            health: Mutex::new(Health::new(upstream.timeout)),
             upstream,
             storage,
             metrics,
             own: answer_map(),
             asking: SharedWork::default(),
-            slow_until: Mutex::default(),
+            confirming: SharedWork::default(),
         })
     }
 
@@ -109,90 +115,173 @@ impl Answers {
         question: &impl Question,
         caller: &Caller,
     ) -> Result<Arc<Answer>, MirrorError> {
-        let (key, spec) = (self.key(caller, &question.name()), &self.upstream.spec);
-        let ttl = if question.is_immutable() {
-            spec.auth_ttl
-        } else {
-            spec.ttl.min(spec.auth_ttl)
+        let is_immutable = question.is_immutable();
+        let pointer = self.pointer(question, caller);
+        let pinned = pointer
+            .as_ref()
+            .and_then(|it| question.pinned(it.version.as_ref()?));
+        let at_commit = match &pinned {
+            Some(pinned) => self.fresh(pinned, caller).await,
+            None => None,
         };
-        let denial = self.storage.copy(&self.denial_key(caller));
-        let is_fresh = |it: &Answer| it.is_within(ttl) && is_still_public(it, denial.as_deref());
-        let public = self
-            .storage
-            .get_unless(&key, is_fresh)
-            .await
-            .filter(|it| is_fresh(it));
-        let is_personal = question.is_personal() && caller.credentials.is_some();
-        let fresh = public.clone().filter(|_| !is_personal);
-        if let Some(answer) = fresh.or_else(|| self.own_answer(caller, &key, ttl)) {
-            return Ok(answer);
-        }
+        let asking = match (pointer, at_commit) {
+            (Some(pointer), Some(answer)) if self.is_fresh(&pointer, false) => return Ok(answer),
+            (Some(pointer), Some(answer)) => self.confirm(question, caller, pointer, answer),
+            (pointer, _) => {
+                if let Some(answer) = self.fresh(question, caller).await {
+                    return Ok(answer);
+                }
+                self.ask(question, caller, pointer.is_some())
+            }
+        };
 
-        let anonymous = self.own.get(&(None, key));
-        let may_be_public = public.is_none() && anonymous.is_none_or(|it| !it.is_within(ttl));
-        let asking = self.ask(question, caller, may_be_public);
-        let is_slow = self.slow_until.lock().is_some_and(|it| clock::now() < it);
-        let wait = if is_slow {
-            STALE_AFTER_SLOW
-        } else {
-            STALE_AFTER
+        let began = clock::now();
+        let wait = self.health.lock().wait(is_immutable, began);
+        let result = match clock::within(wait, asking.clone()).await {
+            Some(Ok(answer)) => return Ok(answer),
+            Some(Err(error)) => Some(error),
+            None => None,
         };
-        let result = clock::within(wait, asking.clone()).await;
-        if let Some(Ok(answer)) = result {
-            return Ok(answer);
-        }
-        // Clients can cause these two failures, and so could keep a refusal from being seen.
-        let is_throttled = self.upstream.questions(&caller.anonymous()).is_throttled();
+        // Clients can cause an overload, and so could keep a refusal from being seen.
         let max_age = match result {
-            Some(Err(MirrorError::Overloaded)) => spec.auth_ttl,
-            _ if is_throttled => THROTTLED_MAX_AGE,
+            Some(MirrorError::Overloaded) => self.upstream.spec.auth_ttl,
             _ => Duration::MAX,
         };
-        let older = self
-            .older(question, caller)
-            .map(|it| it.filter(|it| it.is_within(max_age)));
+        let older = async {
+            let answer = Stored::open(self, caller).await?.latest(question).await?;
+            answer.is_within(max_age).then_some(answer)
+        };
         let older = clock::within(STALE_TIMEOUT, older.boxed());
         let older = match result {
             Some(_) => older.await,
-            None => tokio::select! {
-                biased;
-                Ok(answer) = asking.clone() => return Ok(answer),
-                older = older => older,
-            },
-        };
-        match (older.flatten(), result) {
-            (Some(answer), result) => {
-                if result.is_none() && !is_slow {
-                    *self.slow_until.lock() = Some(clock::now() + SLOW_FOR);
+            None => {
+                self.health.lock().record_silence(began, clock::now());
+                tokio::select! {
+                    biased;
+                    Ok(answer) = asking.clone() => return Ok(answer),
+                    older = older => older,
                 }
-                self.metrics.stale.inc();
-                Ok(answer)
             }
-            (None, Some(result)) => result,
-            (None, None) => asking.await,
-        }
+        };
+        let Some(answer) = older.flatten() else {
+            return asking.await;
+        };
+        self.metrics.stale.inc();
+        Ok(Arc::new(Answer {
+            replaces_429: result.is_some_and(|it| it.is_throttled()),
+            ..Answer::clone(&answer)
+        }))
     }
 
-    /// Asks on behalf of `caller`. With `may_be_public`, also asks without its credentials.
+    /// Returns whether `answer` may be served without asking the upstream.
+    fn is_fresh(&self, answer: &Answer, is_immutable: bool) -> bool {
+        let spec = &self.upstream.spec;
+        // Another process's answer does not count, because its clock may be ahead.
+        answer.is_within(spec.auth_ttl)
+            && (is_immutable || answer.is_within(spec.ttl) && self.is_recent(answer.began))
+    }
+
+    /// Returns whether a request from `began` has seen every change that a client must see now.
+    fn is_recent(&self, began: Option<Instant>) -> bool {
+        let limit = self.upstream.spec.revalidate_after;
+        limit.is_none_or(|limit| began.is_some_and(|it| clock::now() - it < limit))
+    }
+
+    /// Returns the answer to exactly this question, if the upstream need not be asked.
+    async fn fresh(&self, question: &impl Question, caller: &Caller) -> Option<Arc<Answer>> {
+        let key = self.key(caller, &question.name());
+        let is_fresh = |it: &Answer| self.is_fresh(it, question.is_immutable());
+        let own = self.own_answer(caller, &key).filter(|it| is_fresh(it));
+        let is_personal = question.is_personal() && caller.credentials.is_some();
+        if is_personal && own.is_some() {
+            return own;
+        }
+        let denial = self.storage.copy(&self.denial_key(caller));
+        let is_usable = |it: &Answer| is_fresh(it) && is_still_public(it, denial.as_deref());
+        let public = self.storage.get_unless(&key, is_usable).await;
+        public.filter(|it| !is_personal && is_usable(it)).or(own)
+    }
+
+    /// Returns the last answer in this process that names the commit of the question's branch.
+    fn pointer(&self, question: &impl Question, caller: &Caller) -> Option<Arc<Answer>> {
+        let key = self.key(caller, &branch_name(question.branch()?));
+        let known = [
+            self.public_copy(caller, &key),
+            self.own_answer(caller, &key),
+        ];
+        known.into_iter().flatten().max_by_key(|it| it.at_ms)
+    }
+
+    /// Returns `answer` if the branch still has the commit of `pointer`, and otherwise a new one.
+    /// All questions about the branch share one request for that.
+    fn confirm(
+        self: &Arc<Self>,
+        question: &impl Question,
+        caller: &Caller,
+        pointer: Arc<Answer>,
+        answer: Arc<Answer>,
+    ) -> Outcome<Arc<Answer>> {
+        let (answers, own, own_caller) = (self.clone(), question.clone(), caller.clone());
+        let ask = move || answers.ask(&own, &own_caller, true);
+        let (name, ask_first) = (question.name(), ask.clone());
+        let first_name = name.clone();
+        let work = async move { Ok((first_name, ask_first().await?)) };
+        let key = self.key(caller, &branch_name(question.branch().unwrap_or_default()));
+        let can_join = |began, _| self.is_recent(Some(began));
+        let shared = self
+            .confirming
+            .run_unless((caller.identity(), key), can_join, work.boxed());
+        let confirmed = async move {
+            match shared.await {
+                Ok((asked, other)) if asked == name => Ok(other),
+                Ok((_, other)) if other.is_granted() && other.version == pointer.version => {
+                    Ok(answer)
+                }
+                // A limit on another kind of request need not apply to this one.
+                Err(error) if !error.is_throttled() => Err(error),
+                _ => ask().await,
+            }
+        };
+        confirmed.boxed().shared()
+    }
+
+    /// Asks on behalf of `caller`, and without its credentials if it is unknown whether the answer
+    /// is public. `has_pointer` tells that some version of the question's branch is known.
     fn ask(
         self: &Arc<Self>,
         question: &impl Question,
         caller: &Caller,
-        may_be_public: bool,
+        has_pointer: bool,
     ) -> Outcome<Arc<Answer>> {
-        let own = self.start(question, caller.clone());
-        if caller.credentials.is_none() || !may_be_public {
+        let (key, auth_ttl) = (
+            self.key(caller, &question.name()),
+            self.upstream.spec.auth_ttl,
+        );
+        let public = self.public_copy(caller, &key);
+        let is_new = !has_pointer && public.is_none() && self.own_answer(caller, &key).is_none();
+        let own = self.start(question, caller.clone(), is_new);
+        let refusal = self.own.get(&(None, key));
+        if caller.credentials.is_none() || refusal.is_some_and(|it| it.is_within(auth_ttl)) {
             return own;
         }
-        let (public, is_personal) = (
-            self.start(question, caller.anonymous()),
-            question.is_personal(),
-        );
+        let (answers, question, anonymous) = (self.clone(), question.clone(), caller.anonymous());
+        let is_personal = question.is_personal();
+        let ask_anonymously = move || answers.start(&question, anonymous.clone(), false);
+        // Anonymous requests have the lowest limit, so they do not repeat what is known.
+        let known = public.filter(|it| it.is_within(auth_ttl));
+        let started = known.is_none().then(&ask_anonymously);
         let either = async move {
             let own = own.await;
-            let public = clock::within(PUBLIC_WAIT, public)
-                .await
-                .and_then(Result::ok);
+            let public = match known.filter(|it| own.as_ref().is_ok_and(|own| own.agrees_with(it)))
+            {
+                Some(known) => Some(known),
+                None => {
+                    let public = started.unwrap_or_else(ask_anonymously);
+                    clock::within(PUBLIC_WAIT, public)
+                        .await
+                        .and_then(Result::ok)
+                }
+            };
             match (own, public.filter(|it| it.is_granted())) {
                 (Ok(own), _) if is_personal && own.is_granted() => Ok(own),
                 (_, Some(public)) => Ok(public),
@@ -203,44 +292,61 @@ impl Answers {
     }
 
     /// Starts one request. It is recorded even if no client waits for it, so that a slow upstream
-    /// can still withdraw its permission.
-    fn start(self: &Arc<Self>, question: &impl Question, caller: Caller) -> Outcome<Arc<Answer>> {
+    /// can still withdraw its permission. `is_new` tells that no version is known yet.
+    fn start(
+        self: &Arc<Self>,
+        question: &impl Question,
+        caller: Caller,
+        is_new: bool,
+    ) -> Outcome<Arc<Answer>> {
         let id = (caller.identity(), self.key(&caller, &question.name()));
+        let is_immutable = question.is_immutable();
+        // A client that has timed out and retries would otherwise never get a first answer.
+        let can_join = |began, is_awaited: bool| {
+            is_immutable || self.is_recent(Some(began)) || is_new && !is_awaited
+        };
         let (answers, question) = (self.clone(), question.clone());
         let work = async move {
-            let (upstream, at_ms) = (&answers.upstream, clock::unix_ms());
-            let result = match clock::within(ASK_TIMEOUT, question.ask(upstream, &caller)).await {
-                Some(Err(MirrorError::Upstream(OriginError::Denied(status)))) => Ok(Answer {
+            let (upstream, began, at_ms) = (&answers.upstream, clock::now(), clock::unix_ms());
+            let result = match question.ask(upstream, &caller).await {
+                Err(MirrorError::Upstream(OriginError::Denied(status))) => Ok(Answer {
                     status: status.as_u16(),
                     ..Answer::default()
                 }),
-                Some(result) => result,
-                None if upstream.questions(&caller).is_throttled() => {
-                    Err(OriginError::Throttled.into())
-                }
-                None => Err(MirrorError::TimedOut),
+                result => result.map_err(|it| it.after(clock::now() - began, upstream.timeout)),
             };
+            match result {
+                Ok(_) => answers.health.lock().record_answer(began, clock::now()),
+                Err(_) => answers.health.lock().record_silence(began, clock::now()),
+            }
             let mut answer = result.inspect_err(|error| upstream.log(error))?;
+            answer.began = Some(began);
             answer.at_ms = at_ms;
             answer.is_public = caller.credentials.is_none() && answer.is_granted();
-            if clock::unix_ms().abs_diff(at_ms) < STALE_AFTER.as_millis() as u64 {
-                *answers.slow_until.lock() = None;
-            }
             let answer = Arc::new(answer);
             answers.record(&question, &caller, &answer);
             Ok(answer)
         };
-        self.asking.run(id, work.boxed())
+        self.asking.run_unless(id, can_join, work.boxed())
     }
 
     fn record(&self, question: &impl Question, caller: &Caller, answer: &Arc<Answer>) {
         let keep = |name: &str, answer: Arc<Answer>| {
             let key = self.key(caller, name);
+            let id = (caller.identity(), key.clone());
+            let known = [
+                self.own.get(&id),
+                self.storage.copy(&key).filter(|_| answer.is_public),
+            ];
+            // A slow request may end after a later one.
+            if known.iter().flatten().any(|it| it.began > answer.began) {
+                return;
+            }
             if answer.is_public {
-                self.own.remove(&(None, key.clone()));
+                self.own.remove(&id);
                 self.storage.put(key, answer);
             } else {
-                self.own.insert((caller.identity(), key), answer);
+                self.own.insert(id, answer);
             }
         };
         keep(&question.name(), answer.clone());
@@ -270,38 +376,18 @@ impl Answers {
         }
     }
 
-    /// Returns the last answer that `caller` may still have while the upstream is down.
-    async fn older(&self, question: &impl Question, caller: &Caller) -> Option<Arc<Answer>> {
-        // Without the cache, it is unknown whether another process has seen a refusal.
-        let denial = self
-            .storage
-            .get(&self.denial_key(caller), Need::Required)
-            .await
-            .ok()?;
-        let last = |name: String| {
-            let (key, denial) = (self.key(caller, &name), denial.as_deref());
-            async move {
-                if let Some(own) = self.own_answer(caller, &key, self.upstream.spec.auth_ttl) {
-                    return Some(own);
-                }
-                let public = self.storage.get(&key, Need::Required).await.ok()?;
-                public.filter(|it| is_still_public(it, denial))
-            }
-        };
-        // Another question may have shown a newer commit of the branch.
-        if let Some(branch) = question.branch()
-            && let Some(pointer) = last(branch_name(branch)).await
-            && let Some(pinned) = pointer.version.as_ref().and_then(|it| question.pinned(it))
-            && let Some(answer) = last(pinned.name()).await
-        {
-            return Some(answer);
-        }
-        last(question.name()).await
+    /// Returns the last answer that the upstream granted to the credentials of `caller`.
+    fn own_answer(&self, caller: &Caller, key: &str) -> Option<Arc<Answer>> {
+        let answer = self.own.get(&(caller.identity(), key.to_owned()));
+        answer.filter(|it| it.is_granted())
     }
 
-    fn own_answer(&self, caller: &Caller, key: &str, ttl: Duration) -> Option<Arc<Answer>> {
-        let answer = self.own.get(&(caller.identity(), key.to_owned()))?;
-        (answer.is_granted() && answer.is_within(ttl)).then_some(answer)
+    /// Returns this process's copy of a public answer, of any age.
+    fn public_copy(&self, caller: &Caller, key: &str) -> Option<Arc<Answer>> {
+        let denial = self.storage.copy(&self.denial_key(caller));
+        self.storage
+            .copy(key)
+            .filter(|it| is_still_public(it, denial.as_deref()))
     }
 
     fn key(&self, caller: &Caller, name: &str) -> String {

@@ -16,8 +16,8 @@ use crate::{
     error::MirrorError,
     file::File,
     held_back::HeldBack,
-    options::MirrorKind,
     selection::Part,
+    spec::MirrorKind,
     verify::{CheckedRead, Extent},
 };
 

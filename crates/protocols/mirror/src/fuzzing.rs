@@ -4,11 +4,16 @@ use url::Url;
 
 use crate::{
     answer::Answer,
+    credentials_file, endpoint,
     headers::{Challenge, next_link},
-    hub::route::Route,
-    options::MirrorSpec,
+    hub::{
+        route::{Route, repository_of},
+        xet,
+    },
+    path,
     registry::route,
     selection::Selection,
+    spec::MirrorSpec,
     warm::Artifact,
 };
 
@@ -32,6 +37,31 @@ pub fn check_parsers(text: &str) {
     if let Some((name, resource)) = route::parse(text).filter(|it| route::is_name(&it.0)) {
         stays(&resource.path(&name));
         assert_eq!(route::parse(&resource.path(&name)), Some((name, resource)));
+    }
+    if path::is_valid(text, None) {
+        // The repository that is checked is the one that the upstream sees.
+        let mut url = Url::parse("http://upstream").unwrap();
+        url.set_path(text);
+        let checked = repository_of(text);
+        assert!(
+            checked.is_none()
+                || url.path().len() >= path::MAX_LEN
+                || checked == repository_of(url.path())
+        );
+    }
+    if let Ok(value) = http::HeaderValue::try_from(text) {
+        let mut request = http::Request::new(()).into_parts().0;
+        for name in ["forwarded", "x-forwarded-host", "x-forwarded-prefix"] {
+            request.headers.insert(name, value.clone());
+        }
+        assert!(endpoint::own_url(&request).is_none_or(|it| !it.contains(['"', '<', '>', '@'])));
+    }
+    if serde_json::from_str::<serde_json::Value>(text).is_ok() {
+        let filtered = xet::remove_fields(text.as_bytes());
+        assert!(serde_json::from_slice::<serde_json::Value>(&filtered).is_ok());
+    }
+    for spec in ["huggingface", "oci=https://r"] {
+        let _ = credentials_file::parse(text, &spec.parse().unwrap());
     }
     if let Ok(spec) = text.parse::<MirrorSpec>() {
         assert_eq!(spec.to_string().parse(), Ok(spec));

@@ -72,14 +72,30 @@ impl Challenge {
 
 /// Returns the target of the link with the relation `next` in a `Link` header.
 pub(crate) fn next_link(header: &str) -> Option<&str> {
-    split(header, ',').find_map(|link| {
-        let mut parts = split(link, ';');
-        let target = parts.next()?.strip_prefix('<')?.strip_suffix('>')?;
-        let (_, relations) = parts.filter_map(parameter).find(|it| it.0 == "rel")?;
-        let mut relations = relations.split_whitespace();
-        relations
-            .any(|it| it.eq_ignore_ascii_case("next"))
-            .then_some(target)
+    let is_next = |link: &Link<'_>| link.relations.split_whitespace().any(|it| it == "next");
+    links(header).find(is_next).map(|it| it.target)
+}
+
+/// One item of a `Link` header.
+pub(crate) struct Link<'a> {
+    pub(crate) target: &'a str,
+    /// The text after the target.
+    pub(crate) parameters: &'a str,
+    /// The value of `rel`, in lower case.
+    pub(crate) relations: String,
+}
+
+/// Returns the valid items of a `Link` header.
+pub(crate) fn links(header: &str) -> impl Iterator<Item = Link<'_>> {
+    split(header, ',').filter_map(|link| {
+        let (target, parameters) = link.strip_prefix('<')?.split_once('>')?;
+        let mut pairs = split(parameters, ';').filter_map(parameter);
+        let relations = pairs.find(|it| it.0 == "rel")?.1.to_ascii_lowercase();
+        Some(Link {
+            target,
+            parameters,
+            relations,
+        })
     })
 }
 

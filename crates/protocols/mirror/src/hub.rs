@@ -1,34 +1,38 @@
 //! The mirror of a Hugging Face hub.
 
+pub(crate) mod image;
+mod listing;
 mod question;
 pub(crate) mod route;
+pub(crate) mod xet;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use futures_util::TryStreamExt;
-use http::{
-    HeaderMap, HeaderValue, Method, StatusCode,
-    header::{AUTHORIZATION, CONTENT_TYPE},
-    request::Parts,
-};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header::CONTENT_TYPE, request::Parts};
 use infinicache_host::clock;
-use infinicache_http::{ByteStream, Request, Response};
+use infinicache_http::{ByteStream, Response};
 use serde_json::json;
 use tokio::sync::Semaphore;
+use url::Url;
 
 use self::{
+    image::Agent,
     question::{Form, HubQuestion},
     route::{Operation, Route},
 };
 use crate::{
-    answers::Answers,
+    access::{Access, Grant},
     credentials::{Caller, Credentials},
     digest::Digest,
+    endpoint,
     error::MirrorError,
     fetcher::Location,
     file::Files,
+    pass_on::pass_on,
     path, reply,
+    spec::MirrorSpec,
 };
 
 /// The maximum size of a request's body in bytes.
@@ -41,9 +45,12 @@ const MAX_LONG_FORMS: usize = 32;
 /// How long a request's body may take.
 const FORM_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The paths at which clients check a token. They are passed on even if few repositories are allowed.
+const LOGIN_PATHS: [&str; 2] = ["/api/whoami-v2", "/api/whoami"];
+
 /// The mirror of one hub.
 pub(crate) struct Hub {
-    answers: Arc<Answers>,
+    access: Access,
     files: Arc<Files>,
     long_forms: Arc<Semaphore>,
 }
@@ -56,66 +63,138 @@ pub(crate) fn error(status: StatusCode, message: &str) -> Response {
 }
 
 impl Hub {
-    pub(crate) fn new(answers: Arc<Answers>, files: Arc<Files>) -> Self {
+    pub(crate) fn new(access: Access, files: Arc<Files>) -> Self {
         let long_forms = Arc::new(Semaphore::new(MAX_LONG_FORMS));
         Self {
-            answers,
+            access,
             files,
             long_forms,
         }
     }
 
-    pub(crate) async fn handle(&self, request: Request) -> Response {
-        let (request, body) = request.into_parts();
-        let query = request.uri.query().filter(|it| !it.is_empty());
-        let route = Route::parse(request.uri.path());
-        let Some(route) = route.filter(|_| query.is_none_or(|it| it.len() < path::MAX_LEN)) else {
-            return error(
-                StatusCode::NOT_FOUND,
-                "the mirror serves only the files of repositories and their metadata",
-            );
-        };
-        let form = match (&request.method, route.operation == Operation::PathsInfo) {
-            (&Method::GET | &Method::HEAD, false) => None,
-            (&Method::POST, true) => {
-                let reading = clock::within(FORM_TIMEOUT, self.read_form(&request.headers, body));
-                match reading.await.unwrap_or(Err(StatusCode::REQUEST_TIMEOUT)) {
-                    Ok(form) => Some(Arc::new(form)),
-                    Err(status) => return error(status, "cannot accept the request's body"),
-                }
-            }
-            _ => return error(StatusCode::METHOD_NOT_ALLOWED, "the mirror is read-only"),
-        };
-        let question = HubQuestion {
-            query: query
-                .filter(|_| route.operation != Operation::File)
-                .map(Into::into),
-            route,
-            form,
-        };
-        let response = self.respond(&request, question).await;
-        response.unwrap_or_else(|failure| error(failure.status(), &failure.to_string()))
+    pub(crate) fn spec(&self) -> &MirrorSpec {
+        &self.access.spec
     }
 
-    async fn respond(
+    /// Answers a request for `path` at the hub.
+    pub(crate) async fn handle(
         &self,
         request: &Parts,
-        question: HubQuestion,
-    ) -> Result<Response, MirrorError> {
-        let began = clock::now();
-        let caller = Caller {
-            repository: question.route.repository(),
-            credentials: request
-                .headers
-                .get(AUTHORIZATION)
-                .cloned()
-                .map(Credentials::new),
+        body: ByteStream,
+        path: &str,
+        credentials: Option<Credentials>,
+    ) -> Response {
+        if !path::is_valid(path, request.uri.query()) {
+            return error(StatusCode::BAD_REQUEST, "invalid path or query");
+        }
+        let route = Route::parse(path.trim_end_matches('/'));
+        let operation = route.as_ref().map(|it| it.operation);
+        let is_read = matches!(request.method, Method::GET | Method::HEAD);
+        let is_form = request.method == Method::POST && operation == Some(Operation::PathsInfo);
+        let result = match route {
+            _ if !is_read && !is_form => {
+                return error(StatusCode::METHOD_NOT_ALLOWED, "the mirror is read-only");
+            }
+            Some(route) if is_form || route.operation != Operation::PathsInfo => {
+                self.serve(request, body, route, credentials).await
+            }
+            _ if route::is_xet(path) => {
+                return error(StatusCode::NOT_FOUND, "the mirror does not offer Xet");
+            }
+            _ => self.pass_on(request, path, credentials).await,
         };
-        let answer = self.answers.get(&question, &caller).await?;
-        let (Some(size), Some(commit)) = (answer.size, &answer.version) else {
+        let quota = if path.starts_with("/api/") {
+            "api"
+        } else {
+            "resolvers"
+        };
+        result.unwrap_or_else(|failure| failure.to_response(quota, error))
+    }
+
+    async fn pass_on(
+        &self,
+        request: &Parts,
+        path: &str,
+        credentials: Option<Credentials>,
+    ) -> Result<Response, MirrorError> {
+        let (upstream, spec, bare) = (
+            &self.files.upstream,
+            self.spec(),
+            path.trim_end_matches('/'),
+        );
+        let repository = route::repository_of(bare);
+        let is_allowed = match &repository {
+            Some(repository) => spec.is_allowed(repository),
+            None => !spec.is_restricted() || LOGIN_PATHS.contains(&bare),
+        };
+        if !is_allowed {
+            return Err(MirrorError::NotAllowed);
+        }
+        let client = Caller {
+            repository: repository.unwrap_or_default(),
+            credentials,
+        };
+        let with_query = |path: &str, query: Option<&str>| match query {
+            Some(query) => format!("{path}?{query}"),
+            None => path.to_owned(),
+        };
+        let rewrite = |url: &Url| {
+            // A hub behind a proxy may not know its own address.
+            let is_next_page = !bare.is_empty() && url.path().ends_with(bare);
+            let path = spec
+                .path_of(url)
+                .or_else(|| is_next_page.then(|| bare.to_owned()))?;
+            Some(endpoint::own_url(request)? + &with_query(&path, url.query()))
+        };
+        pass_on(
+            upstream,
+            &client,
+            request,
+            &with_query(path, request.uri.query()),
+            rewrite,
+        )
+        .await
+    }
+
+    /// Answers a request that is cached.
+    async fn serve(
+        &self,
+        request: &Parts,
+        body: ByteStream,
+        route: Route,
+        credentials: Option<Credentials>,
+    ) -> Result<Response, MirrorError> {
+        let (began, operation) = (clock::now(), route.operation);
+        let client = Caller {
+            repository: route.repository(),
+            credentials,
+        };
+        let has_query = !matches!(
+            operation,
+            Operation::File | Operation::Manifest | Operation::Blob
+        );
+        let query = request.uri.query().filter(|it| has_query && !it.is_empty());
+        let mut question = HubQuestion::new(route, query);
+        if operation == Operation::PathsInfo {
+            let form = clock::within(FORM_TIMEOUT, self.read_form(&request.headers, body)).await;
+            let form = form.ok_or(MirrorError::Body(StatusCode::REQUEST_TIMEOUT))??;
+            question.form = Some(Arc::new(form));
+        } else if operation == Operation::Manifest {
+            question.agent = Agent::of(&request.headers);
+        }
+
+        let mut result = self.access.get(&question, &client).await;
+        let is_throttled = result
+            .as_ref()
+            .map_or_else(MirrorError::is_throttled, |it| it.answer.replaces_429);
+        if is_throttled && let Some(grant) = Box::pin(self.get_if_open(&question, &client)).await {
+            result = Ok(grant);
+        }
+        let Grant { answer, downloader } = result?;
+        let (Some(size), Some(version)) = (answer.size, &answer.version) else {
             let mut response = reply::of_answer(&answer);
             if let Some(next) = &answer.next {
-                let url = reply::own_url(request).unwrap_or_default();
+                let url = endpoint::own_url(request).unwrap_or_default();
                 reply::set(
                     &mut response,
                     "link",
@@ -124,33 +203,71 @@ impl Hub {
             }
             return Ok(response);
         };
-        // The branch may move while the file is fetched.
+        let (route, digest) = if operation == Operation::Blob {
+            (question.route, Digest::parse(version))
+        } else {
+            let etag = answer.header("etag").unwrap_or_default();
+            // The branch may move while the file is fetched.
+            (
+                question.route.at(version),
+                Digest::of_etag(etag.trim_matches('"')),
+            )
+        };
         let location = Location {
-            caller,
-            path: question.route.at(commit).path(),
+            caller: downloader,
+            path: route.path(),
             headers: HeaderMap::new(),
             size,
         };
-        let digest = answer
-            .header("etag")
-            .and_then(|it| Digest::of_etag(it.trim_matches('"')));
         let file = self.files.open(location, digest, answer.is_public);
         reply::of_file(request, &answer, file, began).await
+    }
+
+    /// Asks with the mirror's credentials while the client is throttled. Returns the answer only if
+    /// the hub says that the repository is neither private nor gated.
+    async fn get_if_open(&self, question: &HubQuestion, client: &Caller) -> Option<Grant> {
+        let (answers, mirror) = (&self.access.answers, self.access.mirror_for(client)?);
+        let mut route = question.route.with(Operation::Info, "");
+        // On another hub, even a repository that is not private may require a login.
+        if !self.spec().is_public_hub() {
+            let info = HubQuestion::new(route.at("main"), None);
+            let anonymous = answers.get(&info, &client.anonymous()).await.ok()?;
+            listing::is_open(&anonymous).then_some(())?;
+        }
+        let answer = answers
+            .get(question, &mirror)
+            .await
+            .ok()
+            .filter(|it| it.is_granted())?;
+        // A description of the same commit shows that the commit existed while the repository was open.
+        if let Some(commit) = answer.version.as_deref().filter(|it| route::is_commit(it)) {
+            route = route.at(commit);
+        }
+        let info = answers
+            .get(&HubQuestion::new(route, None), &mirror)
+            .await
+            .ok()?;
+        let is_open = listing::is_open(&info) && !info.replaces_429;
+        is_open.then_some(Grant {
+            answer,
+            downloader: mirror,
+        })
     }
 
     async fn read_form(
         &self,
         headers: &HeaderMap,
         mut body: ByteStream,
-    ) -> Result<Form, StatusCode> {
+    ) -> Result<Form, MirrorError> {
         let (mut bytes, mut permit) = (BytesMut::new(), None);
-        while let Some(piece) = body.try_next().await.map_err(|_| StatusCode::BAD_REQUEST)? {
+        let broken = |_| MirrorError::Body(StatusCode::BAD_REQUEST);
+        while let Some(piece) = body.try_next().await.map_err(broken)? {
             let length = bytes.len() + piece.len();
             if length > MAX_FORM_BYTES {
-                return Err(StatusCode::PAYLOAD_TOO_LARGE);
+                return Err(MirrorError::Body(StatusCode::PAYLOAD_TOO_LARGE));
             } else if length > SHORT_FORM_BYTES && permit.is_none() {
                 let acquired = self.long_forms.clone().try_acquire_owned();
-                permit = Some(acquired.map_err(|_| StatusCode::TOO_MANY_REQUESTS)?);
+                permit = Some(acquired.map_err(|_| MirrorError::Overloaded)?);
             }
             bytes.extend_from_slice(&piece);
         }

@@ -8,39 +8,51 @@
 //! Eviction, leases and read-ahead belong to the pages. The leader never sees a client's
 //! credentials. In reading order:
 //!
-//! - `options`: the flags; `mirror`: the handler of the port;
+//! - `options` and `spec`: the flags; `repositories`: their patterns;
+//! - `mirror`: the handler of the port; `endpoint`: its address, as a client sees it;
 //! - `hub` and `registry`: the two protocols; `path`, `headers` and `reply`: what they share;
-//! - `answers`, `answer` and `credentials`: metadata and permission;
+//! - `pass_on`: the requests that are not cached;
+//! - `authorization`, `credentials`, `credentials_file` and `access`: whose credentials go where;
+//! - `answers`, `answer` and `health`: metadata and permission;
 //! - `selection` and `content`: the ranges that a request asks for, and the body that has them;
 //! - `file` and `source`: where a file's bytes are; `verify`, `digest` and `held_back`: their check;
-//! - `fetcher`, `upstream` and `tokens`: requests to an upstream;
+//! - `fetcher`, `upstream`, `limits` and `tokens`: requests to an upstream;
 //! - `storage`: requests to the cache;
 //! - [`warm`]: a client of the port;
 //! - `shared_work`, `error` and `metrics`.
 #![forbid(unsafe_code)]
 
+mod access;
 mod answer;
 mod answers;
+mod authorization;
 mod content;
 mod credentials;
+mod credentials_file;
 mod digest;
+mod endpoint;
 mod error;
 mod fetcher;
 mod file;
 #[cfg(any(test, fuzzing))]
 mod fuzzing;
 mod headers;
+mod health;
 mod held_back;
 mod hub;
+mod limits;
 mod metrics;
 mod mirror;
 mod options;
+mod pass_on;
 mod path;
 mod registry;
 mod reply;
+mod repositories;
 mod selection;
 mod shared_work;
 mod source;
+mod spec;
 mod storage;
 mod tokens;
 mod upstream;
@@ -52,5 +64,6 @@ pub use crate::fuzzing::check_parsers;
 pub use crate::{
     metrics::MirrorMetrics,
     mirror::Mirror,
-    options::{MirrorKind, MirrorOptions, MirrorSpec, SpecError},
+    options::{MirrorList, MirrorOptions},
+    spec::{MirrorKind, MirrorSpec, SpecError},
 };

@@ -2,19 +2,28 @@
 
 use std::{fmt, sync::Arc};
 
-use futures_util::{FutureExt, future::BoxFuture};
-use http::StatusCode;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+use http::{StatusCode, request::Parts};
 use infinicache_http::{Handler, Request, Response, Store};
 use infinicache_origin::OriginOptions;
 
 use crate::{
+    access::Access,
     answers::Answers,
+    authorization::Authorization,
+    credentials_file::CredentialsFile,
+    endpoint,
     file::Files,
-    hub::{self, Hub},
+    hub::{self, Hub, image::Agent, route::Route},
     metrics::MirrorMetrics,
-    options::{MirrorKind, MirrorOptions},
-    registry::{Registries, Registry},
+    options::MirrorOptions,
+    path,
+    registry::{self, Registries, Registry},
     reply,
+    spec::{MirrorKind, SpecError, canonical_host},
     storage::Storage,
     upstream::Upstream,
 };
@@ -23,6 +32,7 @@ use crate::{
 pub struct Mirror {
     hub: Option<Hub>,
     registries: Registries,
+    credentials: Vec<Arc<CredentialsFile>>,
 }
 
 impl Mirror {
@@ -30,42 +40,127 @@ impl Mirror {
     ///
     /// `store` needs the pool secret. Without a store, every file is streamed from its upstream,
     /// with the same checks of permissions and digests.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a `credentials-file` is missing or invalid.
     pub fn new(
         options: &MirrorOptions,
         origins: &OriginOptions,
         store: Option<&Store>,
         metrics: &MirrorMetrics,
-    ) -> Arc<Self> {
+    ) -> Result<Arc<Self>, SpecError> {
         let storage = Storage::new(store, options.mirror_cache_timeout);
-        let (mut hub, mut registries) = (None, Vec::new());
-        for spec in &options.mirrors {
+        let (mut hub, mut all, mut credentials) = (None, Vec::new(), Vec::new());
+        for spec in options.mirrors.iter() {
             let upstream = Arc::new(Upstream::new(spec, origins, metrics));
-            let answers = Answers::new(upstream.clone(), storage.clone(), metrics.clone());
+            let access = Access {
+                spec: upstream.spec.clone(),
+                answers: Answers::new(upstream.clone(), storage.clone(), metrics.clone()),
+                own: CredentialsFile::open(spec)?,
+            };
+            credentials.extend(access.own.clone());
             let files = Files::new(upstream, storage.clone(), metrics.clone());
             match spec.kind {
-                MirrorKind::HuggingFace => hub = Some(Hub::new(answers, files)),
-                MirrorKind::Oci => registries.push(Registry { answers, files }),
+                MirrorKind::HuggingFace => hub = Some(Hub::new(access, files)),
+                MirrorKind::Oci => all.push(Registry { access, files }),
             }
         }
-        let registries = Registries(registries);
-        Arc::new(Self { hub, registries })
+        let registries = Registries {
+            all,
+            hub: hub.as_ref().map(|it| it.spec().clone()),
+        };
+        Ok(Arc::new(Self {
+            hub,
+            registries,
+            credentials,
+        }))
+    }
+
+    /// Returns a task that reloads each `credentials-file` when it changes. If there is none, the
+    /// task waits forever.
+    pub fn follow_credentials(&self) -> BoxFuture<'static, ()> {
+        let following = join_all(self.credentials.iter().map(|it| it.clone().follow()));
+        following.then(|_| std::future::pending()).boxed()
     }
 
     async fn respond(&self, request: Request) -> Response {
-        let path = request.uri().path();
-        let is_registry =
-            (path == "/v2" || path.starts_with("/v2/")) && !self.registries.0.is_empty();
+        // Clients of a forward proxy would take the mirror's answer for that of another host.
+        if request.uri().authority().is_some() {
+            return hub::error(StatusCode::BAD_REQUEST, "the mirror is not a proxy");
+        }
+        let (mut request, body) = request.into_parts();
+        normalize(&mut request);
+        let (path, login) = (request.uri.path(), Authorization::of(&request.headers));
+        let has_registries = !self.registries.all.is_empty();
+        let is_image = path == "/v2" || path.starts_with("/v2/");
         match &self.hub {
-            // Clients of a forward proxy would take the mirror's answer for that of another host.
-            _ if request.uri().authority().is_some() => {
-                hub::error(StatusCode::BAD_REQUEST, "the mirror is not a proxy")
+            Some(hub) if !is_image => {
+                let credentials = login.for_hub(true, has_registries);
+                hub.handle(&request, body, path, credentials).await
             }
-            _ if is_registry => self.registries.handle(&request.into_parts().0).await,
-            Some(hub) => hub.handle(request).await,
-            None => hub::error(
+            Some(hub) if let Some(path) = self.image_at(hub, &request, &login) => {
+                let is_hub_client = Agent::of(&request.headers) == Some(Agent::LlamaCpp)
+                    || !has_registries && matches!(login, Authorization::Token(_));
+                let credentials = login.for_hub(is_hub_client, true);
+                hub.handle(&request, body, &path, credentials).await
+            }
+            _ if is_image => self.registries.handle(&request, body).await,
+            _ => hub::error(
                 StatusCode::NOT_FOUND,
                 "no hub is mirrored: add --mirror huggingface",
             ),
+        }
+    }
+
+    /// Returns the hub's path for a request below `/v2/`, unless it is meant for a registry.
+    fn image_at(&self, hub: &Hub, request: &Parts, login: &Authorization) -> Option<String> {
+        let is_hub = |name: &str| {
+            let is_named =
+                hub.spec().is_named(name) || canonical_host(name) == canonical_host("hf.co");
+            is_named && self.registries.named(name).is_none()
+        };
+        let path = request.uri.path();
+        let (first, rest) = path.strip_prefix("/v2/")?.split_once('/')?;
+        if let Some(namespace) = registry::namespace_of(request) {
+            return is_hub(&namespace).then(|| path.to_owned());
+        } else if first.contains(['.', ':']) && is_hub(first) {
+            return Some(format!("/v2/{rest}"));
+        } else if self.registries.all.is_empty() {
+            return Some(path.to_owned());
+        } else if self.registries.named(first).is_some() {
+            return None;
+        }
+        // The name alone does not say which is meant, and trying both would let either stand in for
+        // the other's private repositories.
+        let name = Route::parse(path.trim_end_matches('/'))?.repository();
+        let is_model = match Agent::of(&request.headers) {
+            Some(Agent::LlamaCpp) => true,
+            Some(Agent::Ollama) => name.contains("gguf"),
+            None => false,
+        };
+        let has_upper_case = name.contains(|it: char| it.is_ascii_uppercase());
+        (is_model || has_upper_case || login.is_for_hub()).then(|| path.to_owned())
+    }
+}
+
+/// Removes repeated slashes from the path, and the prefix of an ingress that has left it there.
+fn normalize(request: &mut Parts) {
+    let (path, prefix) = (
+        path::merge_slashes(request.uri.path()),
+        endpoint::prefix(request),
+    );
+    // Most ingresses remove their prefix, and an owner at the hub may have the same name.
+    let bare = path.trim_end_matches('/');
+    let is_complete = Route::parse(bare).is_some() || registry::route::parse(bare).is_some();
+    let rest = path
+        .strip_prefix(&prefix)
+        .filter(|it| it.starts_with('/') && !is_complete);
+    let path = rest.unwrap_or(&path);
+    if path != request.uri.path() {
+        let query = request.uri.query().map(|it| format!("?{it}"));
+        if let Ok(uri) = format!("{path}{}", query.unwrap_or_default()).parse() {
+            request.uri = uri;
         }
     }
 }

@@ -24,8 +24,23 @@ pub(crate) fn segments(path: &str) -> Option<Vec<String>> {
 /// Returns whether a segment stays in its directory, even at a server that decodes it twice.
 fn is_safe(segment: &str) -> bool {
     let again = percent_decode_str(segment).decode_utf8_lossy();
+    // Java servers ignore what follows a semicolon.
+    let is_dots = |it: &str| matches!(it.split(';').next(), Some("." | ".."));
     let mut parts = again.split(['/', '\\']);
-    !segment.contains(char::is_control) && parts.all(|it| !matches!(it, "" | "." | ".."))
+    !segment.contains(char::is_control) && parts.all(|it| !it.is_empty() && !is_dots(it))
+}
+
+/// Replaces repeated slashes with one.
+pub(crate) fn merge_slashes(path: &str) -> String {
+    let mut bytes = path.as_bytes().to_vec();
+    bytes.dedup_by(|a, b| (*a, *b) == (b'/', b'/'));
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns whether a path and a query may be sent to an upstream. The path may end in a slash.
+pub(crate) fn is_valid(path: &str, query: Option<&str>) -> bool {
+    let path = path.strip_suffix('/').unwrap_or(path);
+    (path.is_empty() || segments(path).is_some()) && query.is_none_or(|it| it.len() < MAX_LEN)
 }
 
 /// Encodes one segment, including any slashes in it.
@@ -57,6 +72,7 @@ mod tests {
             "/a%2F..",
             "/..%5Ca",
             "/%252e%252e",
+            "/..;/a",
             "/%00",
             "/%0a",
             "/%ff",

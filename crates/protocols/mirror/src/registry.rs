@@ -9,33 +9,53 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use infinicache_host::clock;
-use infinicache_http::Response;
+use infinicache_http::{ByteStream, Response};
 use serde_json::json;
-use url::form_urlencoded;
+use url::{Url, form_urlencoded};
 
 use self::{
+    login::TokenRequest,
     question::{IsOpen, RegistryQuestion},
     route::Resource,
 };
 use crate::{
-    answers::Answers, credentials::Caller, digest::Digest, error::MirrorError, fetcher::Location,
-    file::Files, path, reply,
+    access::{Access, Grant},
+    answers::Answers,
+    authorization::{Authorization, Naming, Recipient},
+    credentials::Caller,
+    digest::Digest,
+    endpoint,
+    error::MirrorError,
+    fetcher::Location,
+    file::Files,
+    pass_on::pass_on,
+    path, reply,
+    spec::{DOCKER_HUB, MirrorSpec},
 };
-
-/// The registry of images whose names have none.
-const DOCKER_HUB: &str = "docker.io";
 
 /// How long `/v2/` waits to learn whether it can do without a challenge.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The mirror of one registry.
 pub(crate) struct Registry {
-    pub(crate) answers: Arc<Answers>,
+    pub(crate) access: Access,
     pub(crate) files: Arc<Files>,
 }
 
 /// The mirrored registries.
-pub(crate) struct Registries(pub(crate) Vec<Registry>);
+pub(crate) struct Registries {
+    pub(crate) all: Vec<Registry>,
+    /// The hub on the same port.
+    pub(crate) hub: Option<MirrorSpec>,
+}
+
+/// The registry that a request means.
+struct Selected<'a> {
+    registry: &'a Registry,
+    naming: Naming,
+    /// The name or path, without the registry's.
+    rest: &'a str,
+}
 
 fn error(status: StatusCode, code: &str, message: &str) -> Response {
     reply::json(
@@ -45,50 +65,79 @@ fn error(status: StatusCode, code: &str, message: &str) -> Response {
 }
 
 /// Returns the response for a status of the upstream, or of a failure with `message`.
-fn failure(status: StatusCode, resource: &Resource, message: Option<String>) -> Response {
+fn failure(status: StatusCode, resource: Option<&Resource>, message: Option<&str>) -> Response {
     let (code, default) = match (status.as_u16(), resource) {
         (401, _) => ("UNAUTHORIZED", "authentication required"),
         (403, _) => ("DENIED", "requested access to the resource is denied"),
-        (404, Resource::Blob(_)) => ("BLOB_UNKNOWN", "blob unknown to registry"),
-        (404, Resource::Tags) => ("NAME_UNKNOWN", "repository name not known to registry"),
+        (404, Some(Resource::Blob(_))) => ("BLOB_UNKNOWN", "blob unknown to registry"),
+        (404, Some(Resource::Tags) | None) => {
+            ("NAME_UNKNOWN", "repository name not known to registry")
+        }
         (404, _) => ("MANIFEST_UNKNOWN", "manifest unknown"),
         (429, _) => ("TOOMANYREQUESTS", "too many requests"),
         _ => ("UNKNOWN", "the registry refused the request"),
     };
-    error(status, code, message.as_deref().unwrap_or(default))
+    error(status, code, message.unwrap_or(default))
 }
 
-/// Returns the first value of a parameter in the query.
-fn parameter(request: &Parts, name: &str) -> Option<String> {
+fn error_response(error: &MirrorError, resource: Option<&Resource>) -> Response {
+    error.to_response("pulls", |status, message| {
+        failure(status, resource, Some(message))
+    })
+}
+
+/// Returns the registry that containerd names in the query.
+pub(crate) fn namespace_of(request: &Parts) -> Option<String> {
     let mut pairs = form_urlencoded::parse(request.uri.query()?.as_bytes());
-    Some(pairs.find(|it| it.0 == name)?.1.into_owned())
+    Some(pairs.find(|it| it.0 == "ns")?.1.into_owned())
+}
+
+/// Returns the parameters of the query that are `ns`, or else the others.
+fn parameters(request: &Parts, is_namespace: bool) -> impl Iterator<Item = &str> {
+    let all = request.uri.query().unwrap_or_default().split('&');
+    all.filter(move |it| !it.is_empty() && it.starts_with("ns=") == is_namespace)
+}
+
+/// Returns the target of the same request with the upstream's `query` for another page.
+fn page(request: &Parts, query: &str) -> String {
+    let query = Vec::from_iter(parameters(request, true).chain([query])).join("&");
+    format!(
+        "{}{}?{query}",
+        endpoint::prefix(request),
+        request.uri.path()
+    )
+}
+
+/// Asks the client to log in, if `response` says that it must.
+fn challenge(
+    request: &Parts,
+    response: &mut Response,
+    namespace: Option<&str>,
+    name: Option<&str>,
+) {
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let url = endpoint::own_url(request);
+        let challenge = login::challenge(url.as_deref(), namespace, name);
+        reply::set(response, "www-authenticate", &challenge);
+    }
 }
 
 impl Registries {
-    pub(crate) async fn handle(&self, request: &Parts) -> Response {
-        let route = route::parse(request.uri.path());
-        let mut response = match (request.uri.path(), &route) {
-            _ if !matches!(request.method, Method::GET | Method::HEAD) => error(
+    pub(crate) async fn handle(&self, request: &Parts, body: ByteStream) -> Response {
+        let is_read = matches!(request.method, Method::GET | Method::HEAD);
+        let mut response = match request.uri.path().trim_end_matches('/') {
+            login::TOKEN_PATH if is_read || request.method == Method::POST => {
+                let read = TokenRequest::read(request, body).await;
+                read.map_or_else(|it| error_response(&it, None), |it| self.issue_token(&it))
+            }
+            _ if !is_read => error(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "UNSUPPORTED",
                 "the mirror is read-only",
             ),
-            ("/v2" | "/v2/", _) => self.ping(request).await,
-            (login::TOKEN_PATH, _) => self.issue_token(request),
-            (_, Some((name, resource))) => self.pull(request, name, resource).await,
-            (_, None) => error(
-                StatusCode::NOT_FOUND,
-                "UNSUPPORTED",
-                "the mirror serves only manifests, blobs, tags and referrers",
-            ),
+            "/v2" => self.ping(request).await,
+            _ => self.read(request).await,
         };
-        if response.status() == StatusCode::UNAUTHORIZED {
-            let (url, name) = (reply::own_url(request), route.as_ref().map(|it| &*it.0));
-            // Only a request with a valid namespace and name gets this far.
-            let challenge =
-                login::challenge(url.as_deref(), parameter(request, "ns").as_deref(), name);
-            reply::set(&mut response, "www-authenticate", &challenge);
-        }
         reply::set(
             &mut response,
             "docker-distribution-api-version",
@@ -109,86 +158,133 @@ impl Registries {
                 .and_then(Result::ok)
                 .is_some_and(|it| it.header("x-open").is_some())
         };
-        let all = Vec::from_iter(self.0.iter().map(|it| is_open(it.answers.clone())));
+        let all = Vec::from_iter(self.all.iter().map(|it| is_open(it.access.answers.clone())));
         if request.headers.contains_key(AUTHORIZATION) || !join_all(all).await.contains(&false) {
             return reply::json(StatusCode::OK, &json!({}));
         }
-        failure(StatusCode::UNAUTHORIZED, &Resource::Tags, None)
+        let mut response = failure(StatusCode::UNAUTHORIZED, None, None);
+        let registry = namespace_of(request).and_then(|it| self.named(&it));
+        challenge(
+            request,
+            &mut response,
+            registry.map(Registry::namespace),
+            None,
+        );
+        response
     }
 
-    fn issue_token(&self, request: &Parts) -> Response {
-        let scope = parameter(request, "scope").unwrap_or_default();
-        let name = scope.strip_prefix("repository:").unwrap_or_default();
-        let named = parameter(request, "service").and_then(|it| self.named(&it));
-        let registry = named.or_else(|| Some(self.select(None, name)?.0));
-        login::issue_token(
-            &request.headers,
-            registry.map_or(0, |it| it.files.upstream.id()),
-        )
+    fn issue_token(&self, request: &TokenRequest) -> Response {
+        let namespace = request
+            .service
+            .as_deref()
+            .filter(|it| self.named(it).is_some());
+        let selected = self.select(namespace, &request.name);
+        request.issue(selected.map(|it| self.recipient(&it)).as_ref())
     }
 
-    fn named(&self, namespace: &str) -> Option<&Registry> {
-        let by = |name: fn(&Registry) -> &str| {
-            self.0
-                .iter()
-                .find(|it| name(it).eq_ignore_ascii_case(namespace))
+    /// Returns the registry with this namespace, or else with this host.
+    pub(crate) fn named(&self, name: &str) -> Option<&Registry> {
+        let exact = self
+            .all
+            .iter()
+            .find(|it| it.namespace().eq_ignore_ascii_case(name));
+        exact.or_else(|| self.all.iter().find(|it| it.access.spec.is_named(name)))
+    }
+
+    /// Returns the registry that a request for `name` means.
+    fn select<'a>(&'a self, namespace: Option<&str>, name: &'a str) -> Option<Selected<'a>> {
+        let selected = |registry, naming, rest| Selected {
+            registry,
+            naming,
+            rest,
         };
-        by(Registry::namespace).or_else(|| by(|it| it.files.upstream.spec.url.authority()))
-    }
-
-    /// Returns the registry that a request means, and the repository's name there.
-    fn select<'a>(&self, namespace: Option<&str>, name: &'a str) -> Option<(&Registry, &'a str)> {
         if let Some(namespace) = namespace {
-            return Some((self.named(namespace)?, name));
+            return Some(selected(self.named(namespace)?, Naming::Namespace, name));
         }
         // As in an image reference, only a first part with a dot or a port names a registry.
-        let default = self.named(DOCKER_HUB).or(self.0.first())?;
+        let default = selected(
+            self.named(DOCKER_HUB).or(self.all.first())?,
+            Naming::Default,
+            name,
+        );
         let Some((first, rest)) = name.split_once('/').filter(|it| it.0.contains(['.', ':']))
         else {
-            return Some((default, name));
+            return Some(default);
         };
         // Otherwise the default registry would get a password that is meant for another.
-        let is_only = self.0.len() == 1 && default.namespace() != DOCKER_HUB;
-        let named = self.named(first).map(|it| (it, rest));
-        named.or(is_only.then_some((default, name)))
+        let is_only = self.all.len() == 1 && default.registry.namespace() != DOCKER_HUB;
+        let named = self
+            .named(first)
+            .map(|it| selected(it, Naming::Prefix, rest));
+        named.or(is_only.then_some(default))
     }
 
-    async fn pull(&self, request: &Parts, name: &str, resource: &Resource) -> Response {
-        let query = request.uri.query().unwrap_or_default();
-        let namespace = parameter(request, "ns");
-        let Some((registry, name)) = self.select(namespace.as_deref(), name) else {
+    fn recipient<'a>(&'a self, selected: &Selected<'a>) -> Recipient<'a> {
+        let others = self
+            .all
+            .iter()
+            .filter(|it| !std::ptr::eq(*it, selected.registry));
+        Recipient {
+            spec: &selected.registry.access.spec,
+            id: selected.registry.files.upstream.id(),
+            others: others.map(|it| &*it.access.spec).chain(&self.hub).collect(),
+            naming: selected.naming,
+        }
+    }
+
+    async fn read(&self, request: &Parts) -> Response {
+        let invalid = || {
+            error(
+                StatusCode::BAD_REQUEST,
+                "NAME_INVALID",
+                "invalid repository name or query",
+            )
+        };
+        let (path, namespace) = (request.uri.path(), namespace_of(request));
+        if !path::is_valid(path, request.uri.query()) {
+            return invalid();
+        }
+        // `end` is the path after the name, for a request that is passed on.
+        let parsed = route::parse(path.trim_end_matches('/'));
+        let (given, end) = route::split_name(path.strip_prefix("/v2/").unwrap_or_default());
+        let given = parsed.as_ref().map_or(given, |it| &it.0);
+        // With the slash, the name of a registry alone selects it too.
+        let directory = format!("{given}/");
+        let selector = if parsed.is_some() { given } else { &directory };
+        let Some(selected) = self.select(namespace.as_deref(), selector) else {
             return error(
                 StatusCode::NOT_FOUND,
                 "NAME_UNKNOWN",
                 "this registry is not mirrored",
             );
         };
-        if !route::is_name(name) || query.len() >= path::MAX_LEN {
-            return error(
-                StatusCode::BAD_REQUEST,
-                "NAME_INVALID",
-                "invalid repository name or query",
-            );
+        let (registry, name) = (selected.registry, selected.rest.trim_end_matches('/'));
+        if !name.is_empty() && !route::is_name(&name.to_ascii_lowercase()) {
+            return invalid();
         }
-        let is_official = registry.files.upstream.spec.is_docker_hub() && !name.contains('/');
-        let caller = Caller {
-            repository: format!("{}{name}", if is_official { "library/" } else { "" }),
-            credentials: login::credentials(&request.headers, registry.files.upstream.id()),
+        let client = Caller {
+            repository: registry.repository(name),
+            credentials: Authorization::of(&request.headers)
+                .for_registry(&self.recipient(&selected)),
         };
-        let variant = match resource {
-            Resource::Tag(_) => question::accepted_types(&request.headers),
-            Resource::Tags | Resource::Referrers(_) => {
-                Vec::from_iter(query.split('&').filter(|it| !it.starts_with("ns="))).join("&")
-            }
-            Resource::Manifest(_) | Resource::Blob(_) => String::new(),
+        // Few registries have names in upper case, and only they know what those mean.
+        let resource = parsed
+            .as_ref()
+            .map(|it| &it.1)
+            .filter(|_| route::is_name(name));
+        let result = match resource {
+            Some(resource) => registry.serve(request, resource, &client).await,
+            None => registry.pass_on(request, end, &client).await,
         };
-        let question = RegistryQuestion {
-            resource: resource.clone(),
-            variant,
-        };
-        let result = registry.respond(request, question, caller).await;
-        let mut response =
-            result.unwrap_or_else(|it| failure(it.status(), resource, Some(it.to_string())));
+        let mut response = result.unwrap_or_else(|it| error_response(&it, resource));
+        let is_named = namespace.is_some() || name.is_empty();
+        let service = Some(registry.namespace()).filter(|_| is_named);
+        challenge(
+            request,
+            &mut response,
+            service,
+            Some(given).filter(|_| !name.is_empty()),
+        );
         reply::set(
             &mut response,
             "oci-namespace",
@@ -200,27 +296,78 @@ impl Registries {
 
 impl Registry {
     fn namespace(&self) -> &str {
-        &self.files.upstream.spec.namespace
+        &self.access.spec.namespace
     }
 
-    async fn respond(
+    /// Returns the upstream's name for a client's. An empty name stays empty.
+    fn repository(&self, name: &str) -> String {
+        let spec = &self.access.spec;
+        match name {
+            "" => String::new(),
+            _ if spec.is_docker_hub() && spec.project.is_empty() && !name.contains('/') => {
+                format!("library/{name}")
+            }
+            _ => format!("{}{name}", spec.project),
+        }
+    }
+
+    /// Passes on a request for `end`, which is a path in the client's repository or in the registry.
+    async fn pass_on(
         &self,
         request: &Parts,
-        question: RegistryQuestion,
-        caller: Caller,
+        end: &str,
+        client: &Caller,
+    ) -> Result<Response, MirrorError> {
+        let (spec, repository) = (&self.access.spec, &client.repository);
+        let is_allowed = match &**repository {
+            "" => !spec.is_restricted() && spec.project.is_empty(),
+            repository => spec.is_allowed(repository),
+        };
+        if !is_allowed {
+            return Err(MirrorError::NotAllowed);
+        }
+        let path = path::merge_slashes(&format!("/v2/{repository}/{end}"));
+        let query = Vec::from_iter(parameters(request, false)).join("&");
+        let target = if query.is_empty() {
+            path.clone()
+        } else {
+            format!("{path}?{query}")
+        };
+        let rewrite = |url: &Url| {
+            let is_next_page = url.path().ends_with(path.trim_end_matches('/'));
+            is_next_page.then(|| page(request, url.query().unwrap_or_default()))
+        };
+        pass_on(&self.files.upstream, client, request, &target, rewrite).await
+    }
+
+    /// Answers a request that is cached.
+    async fn serve(
+        &self,
+        request: &Parts,
+        resource: &Resource,
+        client: &Caller,
     ) -> Result<Response, MirrorError> {
         let began = clock::now();
-        let answer = self.answers.get(&question, &caller).await?;
+        let variant = match resource {
+            Resource::Tag(_) => question::accepted_types(&request.headers),
+            Resource::Tags | Resource::Referrers(_) => {
+                Vec::from_iter(parameters(request, false)).join("&")
+            }
+            Resource::Manifest(_) | Resource::Blob(_) => String::new(),
+        };
+        let question = RegistryQuestion {
+            resource: resource.clone(),
+            variant,
+        };
+        let Grant { answer, downloader } = self.access.get(&question, client).await?;
         if !answer.is_granted() {
-            return Ok(failure(answer.status(), &question.resource, None));
+            return Ok(failure(answer.status(), Some(resource), None));
         }
         let digest = answer.version.as_deref().and_then(Digest::parse);
         let (Some(size), Some(digest)) = (answer.size, digest) else {
             let mut response = reply::of_answer(&answer);
             if let Some((_, next)) = answer.next.as_ref().and_then(|it| it.split_once('?')) {
-                let own = request.uri.query().unwrap_or_default().split('&');
-                let query = Vec::from_iter(own.filter(|it| it.starts_with("ns=")).chain([next]));
-                let link = format!("<{}?{}>; rel=\"next\"", request.uri.path(), query.join("&"));
+                let link = format!("<{}>; rel=\"next\"", page(request, next));
                 reply::set(&mut response, "link", &link);
             }
             return Ok(response);
@@ -231,9 +378,9 @@ impl Registry {
             resource => resource,
         };
         let location = Location {
-            path: resource.path(&caller.repository),
+            path: resource.path(&client.repository),
             headers: question::headers_for(&resource),
-            caller,
+            caller: downloader,
             size,
         };
         let file = self.files.open(location, Some(digest), answer.is_public);

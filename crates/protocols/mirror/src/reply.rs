@@ -4,9 +4,8 @@ use std::{sync::Arc, time::Instant};
 
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
-    header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, HOST, RANGE, RETRY_AFTER},
+    header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, RANGE},
     request::Parts,
-    uri::{Authority, Scheme},
 };
 use infinicache_host::random;
 use infinicache_http::{Conditions, Precondition, Response, content_range};
@@ -23,9 +22,6 @@ use crate::{
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::default();
     *response.status_mut() = status;
-    if status == StatusCode::TOO_MANY_REQUESTS {
-        response.headers_mut().insert(RETRY_AFTER, 1.into());
-    }
     response
 }
 
@@ -49,24 +45,6 @@ pub(crate) fn of_answer(answer: &Answer) -> Response {
         set(&mut response, name, value);
     }
     response
-}
-
-/// Returns the URL by which the client has reached the mirror, without a slash at the end.
-pub(crate) fn own_url(request: &Parts) -> Option<String> {
-    let host = request.headers.get(HOST)?.to_str().ok()?;
-    let host = host
-        .parse::<Authority>()
-        .ok()
-        .filter(|_| !host.contains('@'))?;
-    let is_forwarded_tls = request
-        .headers
-        .get("x-forwarded-proto")
-        .is_some_and(|it| it == "https");
-    let is_tls = is_forwarded_tls || request.extensions.get() == Some(&Scheme::HTTPS);
-    Some(format!(
-        "{}://{host}",
-        if is_tls { "https" } else { "http" }
-    ))
 }
 
 /// Answers a `GET` or `HEAD` of `file`, which `answer` describes. The request arrived at `began`.

@@ -5,16 +5,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE};
+use http::{
+    HeaderValue, Method, StatusCode,
+    header::{CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE},
+};
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, WebClient, WebRequest, WebResponse};
 use quick_cache::sync::Cache;
 use serde::Deserialize;
 use tokio::sync::Mutex;
-use url::Url;
+use url::{Url, form_urlencoded};
 
 use crate::{
-    credentials::{Caller, Identity},
+    credentials::{Caller, Credentials, Identity},
     headers::Challenge,
 };
 
@@ -36,6 +39,8 @@ pub(crate) struct Tokens {
     slots: Cache<(Identity, String), Slot>,
     /// How long a token may stand for a password, which may have been revoked since.
     auth_ttl: Duration,
+    /// How long a request waits for the token that another is obtaining.
+    timeout: Duration,
 }
 
 #[derive(Deserialize)]
@@ -46,9 +51,19 @@ struct Issued {
 }
 
 impl Tokens {
-    pub(crate) fn new(auth_ttl: Duration) -> Self {
+    pub(crate) fn new(auth_ttl: Duration, timeout: Duration) -> Self {
         let slots = Cache::new(CAPACITY);
-        Self { slots, auth_ttl }
+        Self {
+            slots,
+            auth_ttl,
+            timeout,
+        }
+    }
+
+    /// Returns whether the credentials of `caller` have been used for its repository.
+    pub(crate) fn has_used(&self, caller: &Caller) -> bool {
+        self.slots
+            .contains_key(&(caller.identity(), caller.repository.clone()))
     }
 
     /// Sends `request` to the registry at `base`, and again if that asks for other credentials.
@@ -63,7 +78,9 @@ impl Tokens {
         let slot = self
             .slots
             .get_or_insert_with(&key, || Ok::<_, OriginError>(Slot::default()))?;
-        let sent = slot.lock().await.clone();
+        let silent = || OriginError::Unavailable("the token service does not respond".into());
+        let lock = || clock::within(self.timeout, slot.lock());
+        let sent = lock().await.ok_or_else(silent)?.clone();
         let usable = sent.clone().filter(|it| clock::now() < it.1);
         request.authorization = usable.map(|it| it.0);
         let response = client.send(request.clone()).await?;
@@ -73,7 +90,7 @@ impl Tokens {
         // It counts toward the client's limit, which the next request needs.
         drop(response);
         {
-            let mut token = slot.lock().await;
+            let mut token = lock().await.ok_or_else(silent)?;
             if *token == sent {
                 let obtaining = obtain(client, base, caller, challenge, request.max_retries);
                 let (header, mut lifetime) = obtaining.await?;
@@ -110,17 +127,40 @@ async fn obtain(
     let Challenge::Bearer { realm, service } = challenge else {
         return Ok((password.ok_or(denied)?, lifetime(DEFAULT_SECONDS)));
     };
-    let mut url = client.resolve(base, &realm)?;
+    let mut request = WebRequest::new(Method::GET, client.resolve(base, &realm)?);
+    request.max_retries = max_retries;
     // The scope is not the challenge's, so that a token never allows more than this pull.
-    let scope = format!("repository:{}:pull", caller.repository);
-    url.query_pairs_mut()
-        .extend_pairs(service.map(|it| ("service", it)))
-        .append_pair("scope", &scope);
-    let request = WebRequest {
-        authorization: password,
-        max_retries,
-        ..WebRequest::new(Method::GET, url)
+    let scope = match &*caller.repository {
+        "" => "registry:catalog:*".to_owned(),
+        repository => format!("repository:{repository}:pull"),
     };
+    let parameters = service
+        .map(|it| ("service", it))
+        .into_iter()
+        .chain([("scope", scope)]);
+    if let Some(token) = caller
+        .credentials
+        .as_ref()
+        .and_then(Credentials::refresh_token)
+    {
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([
+                ("grant_type", "refresh_token"),
+                ("client_id", "infinicache"),
+            ])
+            .append_pair("refresh_token", &token)
+            .extend_pairs(parameters)
+            .finish();
+        let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
+        request.method = Method::POST;
+        request.headers.insert(CONTENT_TYPE, form_type);
+        request.body = form.into();
+        // A body would follow a redirect to any download host.
+        request.final_header = Some(LOCATION);
+    } else {
+        request.url.query_pairs_mut().extend_pairs(parameters);
+        request.authorization = password;
+    }
     let response = client.send(request).await?;
     if response.status().is_client_error() {
         return Err(denied);

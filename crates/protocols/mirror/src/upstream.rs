@@ -1,40 +1,60 @@
 //! Sends requests to one hub or registry on behalf of clients.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use http::{Method, header::LINK};
+use http::{Method, StatusCode, header::LINK};
 use infinicache_host::clock;
-use infinicache_origin::{OriginError, OriginOptions, WebClient, WebRequest, WebResponse};
+use infinicache_origin::{
+    OriginError, OriginOptions, OriginSettings, WebClient, WebRequest, WebResponse,
+};
 use tracing::warn;
 use url::Url;
 
 use crate::{
-    credentials::Caller,
+    credentials::{Caller, Usage},
     digest::name_of,
     error::MirrorError,
     headers::next_link,
+    hub,
+    limits::Limits,
     metrics::MirrorMetrics,
-    options::{MirrorKind, MirrorSpec},
     path,
+    registry::{self, question::BlobFacts},
+    spec::{MirrorKind, MirrorSpec},
     tokens::Tokens,
 };
 
 /// The retries of a request for metadata. They take 0.3 s at most.
 const QUESTION_RETRIES: u32 = 2;
 
+/// How long a hub's API may be silent, unless a timeout is configured. It computes long listings
+/// before it responds, and its clients have no other host to try.
+const HUB_API_TIMEOUT: Duration = Duration::from_secs(100);
+
 /// One hub or registry.
 pub(crate) struct Upstream {
-    pub(crate) spec: MirrorSpec,
-    /// Each client has its own limit and pauses, so that neither downloads nor the rate limit of
-    /// anonymous requests hold up the others. This one is for links to download hosts.
+    pub(crate) spec: Arc<MirrorSpec>,
+    /// Each client has its own limit on concurrency, so that downloads do not hold up metadata.
+    /// This one is for links to download hosts, and is the only one that a 429 pauses.
     pub(crate) links: WebClient,
+    /// The client for a hub's API.
+    pub(crate) api: WebClient,
+    /// The client for requests that are passed on.
+    pub(crate) uncached: WebClient,
     /// The clients for anonymous callers, and for those with credentials.
     questions: [WebClient; 2],
     downloads: [WebClient; 2],
+    limits: Limits,
     tokens: Tokens,
     /// How long it may be silent.
-    pub(crate) timeout: std::time::Duration,
-    pub(crate) blobs: crate::registry::question::BlobFacts,
+    pub(crate) timeout: Duration,
+    pub(crate) blobs: BlobFacts,
     /// True if the last request for a range was answered with one.
     pub(crate) has_ranges: AtomicBool,
     /// The Unix time of the last logged failure, in seconds.
@@ -43,15 +63,27 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     pub(crate) fn new(spec: &MirrorSpec, options: &OriginOptions, metrics: &MirrorMetrics) -> Self {
-        let client = || WebClient::new(&spec.settings, options, metrics.upstream.clone());
+        let timeout = spec.settings.timeout.unwrap_or(options.origin_timeout);
+        let is_default = spec.settings.timeout.is_none()
+            && options.origin_timeout == OriginOptions::default().origin_timeout;
+        let is_patient = is_default && spec.kind == MirrorKind::HuggingFace;
+        let api = OriginSettings {
+            timeout: Some(if is_patient { HUB_API_TIMEOUT } else { timeout }),
+            ..spec.settings.clone()
+        };
+        let pausing = |settings| WebClient::new(settings, options, metrics.upstream.clone());
+        let client = || pausing(&spec.settings).without_pauses();
         Self {
-            spec: spec.clone(),
-            links: client(),
+            spec: Arc::new(spec.clone()),
+            links: pausing(&spec.settings),
+            api: pausing(&api).without_pauses(),
+            uncached: pausing(&api).without_pauses(),
             questions: [client(), client()],
             downloads: [client(), client()],
-            tokens: Tokens::new(spec.auth_ttl),
-            timeout: spec.settings.timeout.unwrap_or(options.origin_timeout),
-            blobs: crate::registry::question::BlobFacts::default(),
+            limits: Limits::default(),
+            tokens: Tokens::new(spec.auth_ttl, timeout),
+            timeout,
+            blobs: BlobFacts::default(),
             has_ranges: AtomicBool::new(false),
             warned: AtomicU64::new(0),
         }
@@ -109,19 +141,70 @@ impl Upstream {
         self.send(self.questions(caller), caller, request).await
     }
 
-    /// Sends a request through `client` with the credentials of `caller`.
+    /// Sends a request through `client` on behalf of `caller`.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Throttled`] immediately while a rate limit applies to it, and
+    /// [`OriginError::Denied`] if it is redirected to a repository that it may not read.
     pub(crate) async fn send(
+        &self,
+        client: &WebClient,
+        caller: &Caller,
+        request: WebRequest,
+    ) -> Result<WebResponse, OriginError> {
+        let (anonymous, usage) = (caller.anonymous(), caller.usage());
+        let (first, second) = match usage {
+            Some(Usage::Own) => (caller, &anonymous),
+            Some(Usage::IfRefused) if !self.tokens.has_used(caller) => (&anonymous, caller),
+            _ => return Box::pin(self.send_as(client, caller, request)).await,
+        };
+        let result = Box::pin(self.send_as(client, first, request.clone())).await;
+        // Some registries hide a private repository from anonymous clients.
+        let is_hidden = usage == Some(Usage::IfRefused)
+            && result
+                .as_ref()
+                .is_ok_and(|it| it.status() == StatusCode::NOT_FOUND);
+        let limit = match result {
+            Err(error @ OriginError::Throttled(_)) => Some(error),
+            // The response counts toward the limit that the next request needs.
+            refusal if is_refusal(&refusal) || is_hidden => None,
+            result => return result,
+        };
+        let result = Box::pin(self.send_as(client, second, request)).await;
+        if usage == Some(Usage::Own) && limit.is_none() && !is_refusal(&result) {
+            self.log(&MirrorError::OwnCredentialsRefused);
+        }
+        limit.filter(|_| is_refusal(&result)).map_or(result, Err)
+    }
+
+    /// Sends a request with exactly the credentials of `caller`.
+    async fn send_as(
         &self,
         client: &WebClient,
         caller: &Caller,
         mut request: WebRequest,
     ) -> Result<WebResponse, OriginError> {
+        let quota = self.limits.quota(caller, &request);
+        quota.check()?;
+        let spec = self.spec.clone();
+        let publishes = caller.usage() == Some(Usage::Own) && spec.is_published(&caller.repository);
+        // A repository that was renamed must be on the same lists under its new name.
+        request.redirect_filter.get_or_insert(Arc::new(move |url| {
+            repository_at(&spec, url)
+                .is_none_or(|it| spec.is_allowed(&it) && (!publishes || spec.is_published(&it)))
+        }));
         let credentials = caller.credentials.as_ref();
-        if self.spec.kind == MirrorKind::Oci && credentials.is_none_or(|it| it.is_basic()) {
-            return Box::pin(self.tokens.send(client, &self.spec.url, caller, request)).await;
-        }
-        request.authorization = credentials.map(|it| it.header());
-        client.send(request).await
+        let result =
+            if self.spec.kind == MirrorKind::Oci && credentials.is_none_or(|it| it.is_basic()) {
+                self.tokens
+                    .send(client, &self.spec.url, caller, request)
+                    .await
+            } else {
+                request.authorization = credentials.map(|it| it.header());
+                client.send(request).await
+            };
+        result.map_err(|error| quota.record(error))
     }
 
     /// Returns the path and query of the page after `response`, as a client of the mirror needs it.
@@ -141,6 +224,26 @@ impl Upstream {
             let upstream = self.spec.upstream();
             warn!(event = "mirror_upstream_failed", upstream, %error, "a request to a mirror's upstream failed");
         }
+    }
+}
+
+/// Returns the repository whose content or metadata a URL of the upstream names.
+fn repository_at(spec: &MirrorSpec, url: &Url) -> Option<String> {
+    let path = spec.path_of(url)?;
+    let path = path.trim_end_matches('/');
+    match spec.kind {
+        MirrorKind::HuggingFace => hub::route::repository_of_content(path),
+        MirrorKind::Oci => registry::route::parse(path).map(|it| it.0),
+    }
+}
+
+/// Returns whether the upstream itself has refused the credentials of a request, or their absence.
+fn is_refusal(result: &Result<WebResponse, OriginError>) -> bool {
+    match result {
+        Ok(response) => {
+            matches!(response.status().as_u16(), 401 | 403) && response.link().is_none()
+        }
+        Err(error) => matches!(error, OriginError::Denied(_)),
     }
 }
 

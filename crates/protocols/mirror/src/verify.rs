@@ -21,9 +21,9 @@ use crate::{
     digest::{Digest, Hasher},
     error::MirrorError,
     file::{Cached, File},
-    options::MirrorKind,
     shared_work::Outcome,
     source::{Source, Supply},
+    spec::MirrorKind,
     storage::Need,
 };
 

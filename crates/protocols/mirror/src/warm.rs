@@ -126,6 +126,10 @@ impl Warmer {
     async fn list_files(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
         let headers = with_login(HeaderMap::new(), self.logins.hub.as_ref());
         let (description, _) = self.client.get_json(&info.path(), &headers).await?;
+        // llama.cpp finds the commit there. Not every hub has this list.
+        let mut refs = info.with(Operation::Refs, "");
+        refs.revision = None;
+        let _ = self.client.get_json(&refs.path(), &headers).await;
         let commit = description["sha"].as_str();
         let at = info.at(commit.ok_or(WarmError::Invalid("the hub names no commit"))?);
         let tree = at.with(Operation::Tree, "").path();

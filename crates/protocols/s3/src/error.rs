@@ -176,7 +176,7 @@ impl From<OriginError> for S3Error {
     fn from(error: OriginError) -> Self {
         let kind = match error {
             OriginError::NotFound => Self::NO_SUCH_KEY,
-            OriginError::Throttled => Self::SLOW_DOWN,
+            OriginError::Throttled(_) => Self::SLOW_DOWN,
             OriginError::Changed | OriginError::Unavailable(_) => Self::UNAVAILABLE,
             _ => Self::ACCESS_DENIED,
         };

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use url::Url;
 
 use super::{Location, SHORT_BYTES};
-use crate::{options::MirrorKind, upstream::Upstream};
+use crate::{spec::MirrorKind, upstream::Upstream};
 
 /// The retries of a registry until it has sent a byte. Its clients have another host to try.
 const FIRST_RETRIES: u32 = 3;
@@ -158,7 +158,7 @@ impl Requests {
         match self.follow(url.clone(), request).await {
             Ok(response) if self.offset_of(&response, range).is_some() => Ok(Some(response)),
             // A new link would only use up the upstream's limit too.
-            Err(error @ OriginError::Throttled) => Err(error),
+            Err(error @ OriginError::Throttled(_)) => Err(error),
             // Servers report an expired link in many different ways.
             _ => {
                 self.link.lock().take_if(|it| *it == url);

@@ -8,18 +8,22 @@ use http::{HeaderName, HeaderValue, Method, header::CONTENT_TYPE};
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::route::{Operation, Route};
+use super::{
+    image, listing,
+    route::{Operation, Route, is_commit},
+    xet,
+};
 use crate::{
     answer::{Answer, MAX_BODY_BYTES},
-    answers::Question,
+    answers::{Question, Stored},
     credentials::Caller,
-    digest::{is_hex, name_of},
+    digest::name_of,
     error::MirrorError,
     upstream::{self, Upstream},
 };
 
 /// The headers that clients get.
-const HEADERS: [&str; 5] = [
+pub(super) const HEADERS: [&str; 5] = [
     "content-type",
     "x-repo-commit",
     "x-error-code",
@@ -36,6 +40,8 @@ pub(super) struct HubQuestion {
     pub(super) route: Route,
     pub(super) query: Option<String>,
     pub(super) form: Option<Arc<Form>>,
+    /// The kind of client, if the answer depends on it.
+    pub(super) agent: Option<image::Agent>,
 }
 
 /// The body of a `POST`.
@@ -46,11 +52,16 @@ pub(super) struct Form {
     pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
-fn is_commit(revision: &str) -> bool {
-    is_hex(revision, 40)
-}
-
 impl HubQuestion {
+    pub(super) fn new(route: Route, query: Option<&str>) -> Self {
+        Self {
+            route,
+            query: query.map(Into::into),
+            form: None,
+            agent: None,
+        }
+    }
+
     fn target(&self) -> String {
         let query = self.query.as_ref().map(|it| format!("?{it}"));
         self.route.path() + &query.unwrap_or_default()
@@ -130,7 +141,7 @@ impl HubQuestion {
                 .headers
                 .insert(CONTENT_TYPE, form.content_type.clone());
         }
-        let response = upstream.ask(caller, request).await?;
+        let response = upstream.send(&upstream.api, caller, request).await?;
         upstream::check(&response)?;
         let mut answer = Answer::of(&response, &HEADERS);
         answer.next = upstream.next_page(&response, &target);
@@ -139,7 +150,7 @@ impl HubQuestion {
             return Ok(answer);
         }
         let document = serde_json::from_slice(&answer.body);
-        let mut document: Value =
+        let document: Value =
             document.map_err(|_| MirrorError::invalid("the hub's answer is not JSON"))?;
         if self.route.operation == Operation::Info {
             answer.version = document["sha"]
@@ -147,26 +158,9 @@ impl HubQuestion {
                 .filter(|it| is_commit(it))
                 .map(Into::into);
         }
-        if remove_xet(&mut document) {
-            answer.body = document.to_string().into();
-        }
+        answer.body = xet::remove_fields(&answer.body);
         Ok(answer)
     }
-}
-
-/// Removes the hashes with which a client would download from Xet. Returns whether there were any.
-fn remove_xet(document: &mut Value) -> bool {
-    let (found, children): (_, Vec<_>) = match document {
-        Value::Array(items) => (false, items.iter_mut().collect()),
-        Value::Object(fields) => (
-            fields.remove("xetHash").is_some(),
-            fields.values_mut().collect(),
-        ),
-        _ => return false,
-    };
-    children
-        .into_iter()
-        .fold(found, |found, it| remove_xet(it) | found)
 }
 
 impl Question for HubQuestion {
@@ -175,16 +169,18 @@ impl Question for HubQuestion {
             .form
             .as_ref()
             .map(|it| name_of([it.content_type.as_bytes(), &it.body]));
-        format!("{} {}", self.target(), form.unwrap_or_default())
+        let agent = self.agent.map(|it| it.name().to_owned());
+        format!("{} {}", self.target(), form.or(agent).unwrap_or_default())
     }
 
     fn is_immutable(&self) -> bool {
-        self.route.revision.as_deref().is_some_and(is_commit)
+        self.route.operation == Operation::Blob
+            || self.route.revision.as_deref().is_some_and(is_commit)
     }
 
     /// The hub hides the hashes of a gated repository's files from those who may not read them.
     fn is_personal(&self) -> bool {
-        self.route.operation != Operation::File
+        !matches!(self.route.operation, Operation::File | Operation::Blob)
     }
 
     fn branch(&self) -> Option<&str> {
@@ -210,23 +206,15 @@ impl Question for HubQuestion {
     ) -> BoxFuture<'a, Result<Answer, MirrorError>> {
         match self.route.operation {
             Operation::File => self.describe_file(upstream, caller).boxed(),
+            Operation::Manifest => {
+                image::manifest(&self.route, self.agent, upstream, caller).boxed()
+            }
+            Operation::Blob => image::describe_blob(&self.route, upstream, caller).boxed(),
             _ => self.call_api(upstream, caller).boxed(),
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn xet_hashes_are_removed_at_any_depth() {
-        let mut document =
-            json!([{"path": "xetHash", "xetHash": "a"}, {"files": [{"xetHash": "b"}]}]);
-        assert!(remove_xet(&mut document));
-        assert_eq!(document, json!([{"path": "xetHash"}, {"files": [{}]}]));
-        assert!(!remove_xet(&mut document));
+    fn derive<'a>(&'a self, stored: &'a Stored<'a>) -> BoxFuture<'a, Option<Answer>> {
+        listing::derive(self, stored).boxed()
     }
 }

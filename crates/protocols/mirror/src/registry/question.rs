@@ -114,7 +114,7 @@ async fn head(
     };
     match upstream.ask(caller, request).await {
         Ok(response) => Ok(Some(response)),
-        Err(error @ OriginError::Throttled) => Err(error),
+        Err(error @ OriginError::Throttled(_)) => Err(error),
         // Repeating a wrong password could lock the account.
         Err(error @ OriginError::Denied(_)) if caller.credentials.is_some() => Err(error),
         Err(_) => Ok(None),

@@ -1,4 +1,4 @@
-//! The paths of a registry that the mirror serves.
+//! The paths of a registry that the mirror caches, and the repositories of other paths.
 
 use crate::{digest::Digest, path};
 
@@ -33,6 +33,19 @@ pub(crate) fn parse(path: &str) -> Option<(String, Resource)> {
     Some((name.join("/"), resource))
 }
 
+/// Splits a path that is not cached, without `/v2/`, into a name and the rest. The name is empty
+/// if the path is about the whole registry, and is not checked.
+pub(crate) fn split_name(path: &str) -> (&str, &str) {
+    if path.starts_with('_') {
+        return ("", path);
+    }
+    // Extensions start with an underscore, which no part of a name does.
+    let markers = ["/manifests/", "/blobs/", "/tags/", "/referrers/"];
+    let last = markers.iter().filter_map(|it| path.rfind(it)).max();
+    let end = last.into_iter().chain(path.find("/_")).min();
+    end.map_or(("", path), |it| (&path[..it], &path[it + 1..]))
+}
+
 pub(crate) fn is_tag(text: &str) -> bool {
     let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
     (1..=128).contains(&text.len()) && !text.starts_with(['.', '-']) && text.bytes().all(is_allowed)
@@ -65,6 +78,20 @@ impl Resource {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_end_at_the_last_known_word() {
+        for (path, name) in [
+            ("_catalog", ""),
+            ("a/b", ""),
+            ("a/b/_oci/ext/discover", "a/b"),
+            ("a/manifests/_tag", "a"),
+            ("a/blobs/b/manifests/md5:0", "a/blobs/b"),
+            ("a/blobs/uploads/1", "a"),
+        ] {
+            assert_eq!(split_name(path).0, name, "{path}");
+        }
+    }
 
     #[test]
     fn only_pulls_from_valid_names_are_served() {

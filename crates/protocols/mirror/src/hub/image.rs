@@ -1,0 +1,120 @@
+//! The paths below `/v2/`, where a hub shows a model as an image to Ollama and llama.cpp.
+
+use http::{
+    HeaderMap, HeaderValue, Method, StatusCode,
+    header::{ACCEPT, RANGE, USER_AGENT},
+};
+
+use super::{question::HEADERS, route::Route, xet};
+use crate::{
+    answer::{Answer, MAX_BODY_BYTES},
+    credentials::Caller,
+    digest::Digest,
+    error::MirrorError,
+    registry::question::{MANIFEST_TYPES, accepting},
+    upstream::{self, Upstream},
+};
+
+const DIGEST: &str = "docker-content-digest";
+
+/// A client for which the hub writes other manifests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Agent {
+    LlamaCpp,
+    Ollama,
+}
+
+impl Agent {
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+        let agent = headers.get(USER_AGENT)?.to_str().ok()?.to_ascii_lowercase();
+        [Self::LlamaCpp, Self::Ollama]
+            .into_iter()
+            .find(|it| agent.contains(it.name()))
+    }
+
+    /// Returns its `User-Agent` without a version, so that all versions share their answers.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::LlamaCpp => "llama-cpp",
+            Self::Ollama => "ollama",
+        }
+    }
+}
+
+/// Fetches a manifest, whose bytes are the answer's body.
+pub(super) async fn manifest(
+    route: &Route,
+    agent: Option<Agent>,
+    upstream: &Upstream,
+    caller: &Caller,
+) -> Result<Answer, MirrorError> {
+    let mut request = upstream.request(Method::GET, &route.path());
+    request.headers = accepting(&MANIFEST_TYPES.join(", "));
+    if let Some(agent) = agent {
+        let accepted = match agent {
+            Agent::LlamaCpp => "application/json",
+            Agent::Ollama => "application/vnd.docker.distribution.manifest.v2+json",
+        };
+        request
+            .headers
+            .insert(ACCEPT, HeaderValue::from_static(accepted));
+        request
+            .headers
+            .insert(USER_AGENT, HeaderValue::from_static(agent.name()));
+    }
+    let response = upstream.send(&upstream.api, caller, request).await?;
+    upstream::check(&response)?;
+    let mut answer = Answer::of(&response, &[&HEADERS[..], &[DIGEST]].concat());
+    answer.body = response.bytes(MAX_BODY_BYTES).await?;
+    // Only this one describes files, and nobody checks its digest.
+    if agent == Some(Agent::LlamaCpp) {
+        answer.body = xet::remove_fields(&answer.body);
+    }
+    Ok(answer)
+}
+
+/// Finds the size of a blob, by a `GET` because its link may be signed for that method.
+pub(super) async fn describe_blob(
+    route: &Route,
+    upstream: &Upstream,
+    caller: &Caller,
+) -> Result<Answer, MirrorError> {
+    let whole = upstream.request(Method::GET, &route.path());
+    let mut first_byte = whole.clone();
+    first_byte
+        .headers
+        .insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+    let mut response = upstream.ask(caller, first_byte).await?;
+    if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+        drop(response);
+        response = upstream.ask(caller, whole).await?;
+    }
+    upstream::check(&response)?;
+    if !response.status().is_success() {
+        return Ok(Answer::of(&response, &HEADERS));
+    }
+    let size = match response.size() {
+        Some(size) => size,
+        None if response.status() == StatusCode::OK => {
+            response.bytes(MAX_BODY_BYTES).await?.len() as u64
+        }
+        None => {
+            return Err(MirrorError::invalid(
+                "the hub does not state the blob's size",
+            ));
+        }
+    };
+    let digest = route.file();
+    let headers = [
+        ("content-type", "application/octet-stream".to_owned()),
+        ("etag", format!("\"{digest}\"")),
+        (DIGEST, digest.clone()),
+    ];
+    Ok(Answer {
+        status: 200,
+        headers: headers.map(|(name, value)| (name.to_owned(), value)).into(),
+        version: Digest::parse(&digest).map(|_| digest),
+        size: Some(size),
+        ..Answer::default()
+    })
+}

@@ -1,0 +1,473 @@
+//! The description of one mirror: the value of `--mirror`.
+
+use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
+
+use infinicache_daemon::parse_duration;
+use infinicache_origin::{HostPattern, OriginSettings};
+use url::{Host, Url};
+
+use crate::{path, repositories::Pattern};
+
+const PUBLIC_HUB: &str = "huggingface.co";
+const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
+
+/// The name of Docker Hub in image references.
+pub(crate) const DOCKER_HUB: &str = "docker.io";
+
+/// The longest time for which an upstream's permission is remembered.
+const MAX_AUTH_TTL: Duration = Duration::from_secs(3600);
+
+/// The hosts to which public upstreams send clients for downloads and tokens. S3 has the region in
+/// the middle of its names, so only the whole domain covers it.
+const PUBLIC_HOSTS: [(&str, &[&str]); 6] = [
+    (PUBLIC_HUB, &["*.huggingface.co", "*.hf.co"]),
+    (
+        DOCKER_HUB_HOST,
+        &[
+            "*.docker.io",
+            "*.docker.com",
+            "*.r2.cloudflarestorage.com",
+            "*.amazonaws.com",
+        ],
+    ),
+    ("ghcr.io", &["pkg-containers.githubusercontent.com"]),
+    ("quay.io", &["*.quay.io", "*.amazonaws.com"]),
+    ("public.ecr.aws", &["*.cloudfront.net", "*.amazonaws.com"]),
+    (
+        "registry.k8s.io",
+        &[
+            "*.registry.k8s.io",
+            "*.pkg.dev",
+            "*.amazonaws.com",
+            "*.cloudfront.net",
+            "storage.googleapis.com",
+        ],
+    ),
+];
+
+/// The protocol of a mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MirrorKind {
+    /// A Hugging Face hub.
+    HuggingFace,
+    /// An OCI registry.
+    Oci,
+}
+
+/// An error in the description of a mirror. It never repeats a URL, which may contain a password.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SpecError(String);
+
+pub(crate) fn invalid(message: impl Into<String>) -> SpecError {
+    SpecError(message.into())
+}
+
+/// One mirror: `huggingface[=URL]` or `oci=URL`, followed by any number of `,SETTING=VALUE`.
+///
+/// Parsing it validates every setting, and reads no file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorSpec {
+    text: String,
+    pub(crate) kind: MirrorKind,
+    pub(crate) url: Url,
+    /// The registry's name in image references.
+    pub(crate) namespace: String,
+    /// What precedes the name of each repository at a registry: nothing, or a path and a slash.
+    pub(crate) project: String,
+    /// How long a branch or tag is served without asking the upstream, at most.
+    pub(crate) ttl: Duration,
+    /// How long after a branch or tag has moved every new request sees that. `None` is never.
+    pub(crate) revalidate_after: Option<Duration>,
+    /// How long the upstream's permission is remembered.
+    pub(crate) auth_ttl: Duration,
+    pub(crate) credentials_file: Option<PathBuf>,
+    allow: Vec<Pattern>,
+    publish: Vec<Pattern>,
+    pub(crate) settings: OriginSettings,
+}
+
+impl MirrorSpec {
+    /// Returns the protocol.
+    pub fn kind(&self) -> MirrorKind {
+        self.kind
+    }
+
+    /// Returns the upstream's URL, without a slash at the end.
+    pub fn upstream(&self) -> &str {
+        self.url.as_str().trim_end_matches('/')
+    }
+
+    /// Returns whether it has the setting `publish`, and so serves private content to any client.
+    pub fn publishes(&self) -> bool {
+        !self.publish.is_empty()
+    }
+
+    /// Returns whether the upstream is Docker Hub, whose official images are under `library/`.
+    pub(crate) fn is_docker_hub(&self) -> bool {
+        self.url.authority() == DOCKER_HUB_HOST
+    }
+
+    /// Returns whether the upstream is the public hub.
+    pub(crate) fn is_public_hub(&self) -> bool {
+        self.url.authority() == PUBLIC_HUB
+    }
+
+    /// Returns whether `name` is the upstream's namespace or host, in any spelling.
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        let name = canonical_host(name);
+        name == canonical_host(&self.namespace) || name == canonical_host(self.url.authority())
+    }
+
+    /// Returns the path by which a client of the mirror would ask for `url`, if the upstream has it.
+    pub(crate) fn path_of(&self, url: &Url) -> Option<String> {
+        let (own, path) = (&self.url, path::merge_slashes(url.path()));
+        let rest = path.strip_prefix(own.path().trim_end_matches('/'))?;
+        let is_own = url.host() == own.host() && url.port() == own.port();
+        (is_own && rest.starts_with('/')).then(|| rest.to_owned())
+    }
+
+    /// Returns whether only some repositories are served.
+    pub(crate) fn is_restricted(&self) -> bool {
+        !self.allow.is_empty()
+    }
+
+    /// Returns whether a repository is served. The name is that of a [`Caller`](crate::credentials::Caller).
+    pub(crate) fn is_allowed(&self, repository: &str) -> bool {
+        !self.is_restricted() || self.matches(&self.allow, repository)
+    }
+
+    /// Returns whether any client may read what the mirror's credentials can in a repository.
+    pub(crate) fn is_published(&self, repository: &str) -> bool {
+        self.matches(&self.publish, repository)
+    }
+
+    fn matches(&self, patterns: &[Pattern], repository: &str) -> bool {
+        let name = repository.strip_prefix(&self.project);
+        name.is_some_and(|name| patterns.iter().any(|it| it.matches(name)))
+    }
+
+    fn set(&mut self, name: &str, value: &str) -> Result<(), SpecError> {
+        let duration = || {
+            let expected = |_| invalid(format!("{name}: expected a duration such as 30s"));
+            parse_duration(value).map_err(expected)
+        };
+        match name {
+            "ttl" => self.ttl = duration()?,
+            "revalidate-after" if value.eq_ignore_ascii_case("never") => {
+                self.revalidate_after = None
+            }
+            "revalidate-after" => {
+                let expected =
+                    |_| invalid("revalidate-after: expected a duration such as 2s, or never");
+                self.revalidate_after = Some(duration().map_err(expected)?);
+            }
+            "auth-ttl" if duration()? > MAX_AUTH_TTL => {
+                return Err(invalid("auth-ttl must be at most 1h"));
+            }
+            "auth-ttl" => self.auth_ttl = duration()?,
+            "namespace" if self.kind == MirrorKind::Oci => {
+                if value.starts_with('*') || value.parse::<HostPattern>().is_err() {
+                    return Err(invalid("namespace: expected a name such as docker.io"));
+                }
+                self.namespace = value.to_ascii_lowercase();
+            }
+            "credentials-file" if value.is_empty() => {
+                return Err(invalid("credentials-file: expected a path"));
+            }
+            "credentials-file" => self.credentials_file = Some(value.into()),
+            "allow" | "publish" => {
+                let pattern = Pattern::parse(value, self);
+                let pattern = pattern.map_err(|error| invalid(format!("{name}: {error}")))?;
+                let list = if name == "allow" {
+                    &mut self.allow
+                } else {
+                    &mut self.publish
+                };
+                list.push(pattern);
+            }
+            "origin-redirect-host" | "origin-proxy" | "origin-concurrency" | "origin-timeout" => {
+                let set = self.settings.set(name, value);
+                set.map_err(|error| invalid(format!("{name}: {error}")))?;
+            }
+            "huggingface" | "oci" => {
+                return Err(invalid(
+                    "expected one mirror: repeat --mirror, or start a new line",
+                ));
+            }
+            _ => {
+                return Err(invalid(
+                    "unknown setting: expected allow, publish, credentials-file, ttl, \
+                     revalidate-after, auth-ttl, namespace (for oci), origin-redirect-host, \
+                     origin-proxy, origin-concurrency or origin-timeout",
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns one spelling for all names of a hub or a registry.
+pub(crate) fn canonical_host(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    match name.strip_suffix(":443").unwrap_or(&name) {
+        "index.docker.io" | "hub.docker.com" | "registry.hub.docker.com" | DOCKER_HUB_HOST => {
+            DOCKER_HUB
+        }
+        "hf.co" | "www.huggingface.co" => PUBLIC_HUB,
+        other => other,
+    }
+    .to_owned()
+}
+
+/// Removes the white space, byte order marks and quotes around `text`. The quotes need not match,
+/// because a pair may enclose several lines.
+fn bare(text: &str) -> &str {
+    text.trim_matches(|it: char| it.is_whitespace() || "\u{feff}\"'".contains(it))
+}
+
+/// Returns `line` without a comment, which starts at a `#` that does not continue a word.
+pub(crate) fn without_comment(line: &str) -> &str {
+    let mut starts = line.match_indices('#').map(|it| &line[..it.0]);
+    let content = starts.find(|it| it.is_empty() || it.ends_with(char::is_whitespace));
+    content.unwrap_or(line)
+}
+
+/// Returns what a line of `--mirror` says, which is empty if it is blank or a comment.
+pub(crate) fn content_of(line: &str) -> &str {
+    bare(without_comment(bare(line)))
+}
+
+/// Parses a URL that may lack a scheme. As in Docker, only this machine defaults to HTTP.
+fn parse_address(text: &str) -> Option<Url> {
+    let rest = match text.split_once("://") {
+        Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "docker" | "oci") => rest,
+        Some(_) => {
+            return Url::parse(text)
+                .ok()
+                .filter(|it| matches!(it.scheme(), "http" | "https"));
+        }
+        // The URL parser accepts these with fewer slashes.
+        None if text.starts_with("http:") || text.starts_with("https:") => {
+            return Url::parse(text).ok();
+        }
+        None if text.starts_with(['/', '.']) => return None,
+        None => text,
+    };
+    let secure = Url::parse(&format!("https://{rest}")).ok()?;
+    let is_local = match secure.host()? {
+        Host::Domain(name) => name == "localhost",
+        Host::Ipv4(address) => address.is_loopback(),
+        Host::Ipv6(address) => address.is_loopback(),
+    };
+    if is_local {
+        return Url::parse(&format!("http://{rest}")).ok();
+    }
+    Some(secure)
+}
+
+/// Returns the upstream's URL, and the project that it names at a registry.
+fn parse_url(text: &str, kind: MirrorKind) -> Result<(Url, String), SpecError> {
+    let url = parse_address(text);
+    let mut url =
+        url.ok_or_else(|| invalid("expected a URL such as https://registry.example.com"))?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(invalid(
+            "the URL must not contain credentials: use credentials-file",
+        ));
+    } else if url.query().is_some() || url.fragment().is_some() {
+        return Err(invalid("the URL must not have a query or a fragment"));
+    }
+    // The other names of these two do not serve the API themselves.
+    let public = match &*canonical_host(url.authority()) {
+        DOCKER_HUB => Some(DOCKER_HUB_HOST),
+        PUBLIC_HUB => Some(PUBLIC_HUB),
+        _ => None,
+    };
+    if let Some(host) = public {
+        let _ = url.set_host(Some(host));
+    }
+    let path = path::merge_slashes(url.path());
+    let path = path.trim_end_matches('/');
+    let (base, project) = match kind {
+        MirrorKind::HuggingFace => (path, String::new()),
+        MirrorKind::Oci if let Some(base) = path.strip_suffix("/v2") => (base, String::new()),
+        MirrorKind::Oci if let Some(project) = path.strip_prefix("/v2/") => {
+            ("", format!("{project}/"))
+        }
+        // This is how `docker login` names Docker Hub.
+        MirrorKind::Oci if public.is_some() && path == "/v1" => ("", String::new()),
+        MirrorKind::Oci => (path, String::new()),
+    };
+    url.set_path(base);
+    Ok((url, project))
+}
+
+impl FromStr for MirrorSpec {
+    type Err = SpecError;
+
+    fn from_str(text: &str) -> Result<Self, SpecError> {
+        let text = content_of(text);
+        if text.contains(|it: char| it.is_control() && it != '\t') {
+            return Err(invalid("expected one mirror on one line"));
+        }
+        let mut parts = text
+            .split(',')
+            .filter(|it| !bare(it).is_empty())
+            .map(|part| {
+                let (name, value) = part
+                    .split_once('=')
+                    .map_or((part, None), |it| (it.0, Some(it.1)));
+                (bare(name).to_ascii_lowercase(), value.map(bare))
+            });
+        let (name, url) = parts.next().unwrap_or_default();
+        let (kind, url) = match (&*name, url) {
+            ("huggingface", url) => (MirrorKind::HuggingFace, url.unwrap_or(PUBLIC_HUB)),
+            ("oci", Some(url)) => (MirrorKind::Oci, url),
+            _ => return Err(invalid("expected huggingface, huggingface=URL or oci=URL")),
+        };
+        let (url, project) = parse_url(url, kind)?;
+        let public = PUBLIC_HOSTS.iter().filter(|it| it.0 == url.authority());
+        let hosts = public.flat_map(|it| it.1).filter_map(|it| it.parse().ok());
+        let mut spec = Self {
+            text: text.to_owned(),
+            kind,
+            namespace: match url.authority() {
+                DOCKER_HUB_HOST => DOCKER_HUB.to_owned(),
+                authority => authority.to_owned(),
+            },
+            project,
+            ttl: Duration::from_secs(10),
+            revalidate_after: Some(Duration::from_secs(2)),
+            auth_ttl: Duration::from_secs(60),
+            credentials_file: None,
+            allow: Vec::new(),
+            publish: Vec::new(),
+            settings: OriginSettings {
+                redirect_hosts: hosts.collect(),
+                ..OriginSettings::default()
+            },
+            url,
+        };
+        let mut settings = Vec::from_iter(parts);
+        // Patterns depend on the namespace.
+        settings.sort_by_key(|it| it.0 != "namespace");
+        for (name, value) in settings {
+            spec.set(&name, value.unwrap_or_default())?;
+        }
+        if spec.publishes() && spec.credentials_file.is_none() {
+            return Err(invalid("publish requires credentials-file"));
+        }
+        Ok(spec)
+    }
+}
+
+/// Formats the text that was parsed, without its comment.
+impl fmt::Display for MirrorSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_origin::{OriginMetrics, OriginOptions, WebClient};
+
+    use super::*;
+
+    #[test]
+    fn every_spelling_of_an_upstream_is_understood() {
+        let (hub, docker) = ("https://huggingface.co", "https://registry-1.docker.io");
+        for (text, upstream, namespace) in [
+            ("huggingface\r", hub, PUBLIC_HUB),
+            ("huggingface=hf.co/", hub, PUBLIC_HUB),
+            ("HuggingFace = 'HTTPS://HF.CO:443'", hub, PUBLIC_HUB),
+            (
+                "huggingface=http://h:1//a/, TTL = 0s,",
+                "http://h:1/a",
+                "h:1",
+            ),
+            ("oci=docker.io", docker, DOCKER_HUB),
+            ("oci=https://index.docker.io/v1/", docker, DOCKER_HUB),
+            (
+                "oci=docker://Registry-1.Docker.io:443/v2",
+                docker,
+                DOCKER_HUB,
+            ),
+            (
+                "oci=r.example:5000",
+                "https://r.example:5000",
+                "r.example:5000",
+            ),
+            (
+                "oci=localhost:5000/",
+                "http://localhost:5000",
+                "localhost:5000",
+            ),
+            (
+                "oci=https://r/v2/,namespace=Quay.io # mine",
+                "https://r",
+                "quay.io",
+            ),
+            ("oci=https://r/api/docker/v2/", "https://r/api/docker", "r"),
+            ("oci=https://r/v2/project/", "https://r", "r"),
+        ] {
+            let spec: MirrorSpec = text.parse().unwrap();
+            assert_eq!((spec.upstream(), &*spec.namespace), (upstream, namespace));
+            assert_eq!(spec.project == "project/", text.contains("project"));
+            assert_eq!(spec.to_string().parse(), Ok(spec));
+        }
+    }
+
+    #[test]
+    fn public_registries_may_redirect_to_s3() {
+        for (registry, host, is_followed) in [
+            (
+                "docker.io",
+                "docker-images-prod.s3.dualstack.us-east-1.amazonaws.com",
+                true,
+            ),
+            ("docker.io", "docker-images-prod.s3.amazonaws.com", true),
+            ("quay.io", "quayio-production-s3.s3.amazonaws.com", true),
+            ("quay.io", "s3.us-east-1.amazonaws.com", true),
+            ("quay.io", "amazonaws.com.example", false),
+            ("r.example", "s3.us-east-1.amazonaws.com", false),
+        ] {
+            let spec: MirrorSpec = format!("oci={registry}").parse().unwrap();
+            let (options, metrics) = (OriginOptions::default(), OriginMetrics::default());
+            let client = WebClient::new(&spec.settings, &options, metrics);
+            let target = client.resolve(&spec.url, &format!("https://{host}/blob"));
+            assert_eq!(target.is_ok(), is_followed, "{registry} to {host}");
+        }
+    }
+
+    #[test]
+    fn invalid_specs_are_rejected_without_their_secrets() {
+        for text in [
+            "",
+            "oci",
+            "oci=",
+            "oci=/directory",
+            "npm=https://r",
+            "oci=ftp://r",
+            "oci=https://user:secret@r",
+            "oci=user:secret@r",
+            "oci=https://r?token=secret",
+            "oci=https://r,token=secret",
+            "oci=https://r,ttl=soon",
+            "oci=https://r,revalidate-after=",
+            "oci=https://r,auth-ttl=2h",
+            "oci=https://r,namespace=a/b",
+            "oci=https://r,allow=",
+            "oci=https://r,allow=a,b",
+            "oci=https://r,publish=a",
+            "oci=https://r,credentials-file=",
+            "huggingface,namespace=a",
+            "huggingface,oci=https://r",
+            "huggingface\noci=https://r",
+        ] {
+            let error = text.parse::<MirrorSpec>().expect_err(text);
+            assert!(!error.to_string().contains("secret"), "{text}");
+        }
+    }
+}
