@@ -24,7 +24,7 @@ API = re.compile(
     rf"/api/(?P<kind>model|dataset)s/{NAME}"
     r"(?:/(?P<action>revision|tree|paths-info|xet-read-token|refs|auth-check)(?:/(?P<revision>[^/]+)(?:/(?P<path>.*))?)?)?"
 )
-RESOLVE = re.compile(rf"/(?:(?P<kind>dataset)s/)?{NAME}/(?P<action>resolve)/(?P<revision>[^/]+)/(?P<path>.+)")
+RESOLVE = re.compile(rf"/(?:(?P<kind>dataset)s/)?{NAME}/(?P<action>resolve|raw)/(?P<revision>[^/]+)/(?P<path>.+)")
 RESOLVED = re.compile(
     rf"/api/(?P<action>resolve-cache)/(?P<kind>model|dataset)s/{NAME}/(?P<revision>[0-9a-f]{{40}})/(?P<path>.+)"
 )
@@ -135,6 +135,11 @@ class Hub(Upstream):
         user = self.users.get(token)
         if token and not user:
             return error(401, None, "Invalid credentials in Authorization header")
+        if request.path == "/api/whoami-v2":
+            auth = {"type": "access_token", "accessToken": {"displayName": "tests", "role": "read"}}
+            return json_reply({"name": user, "orgs": [], "auth": auth}) if user else error(401, None, "Log in")
+        if request.path == "/api/models":
+            return self.search(request)
         route = RESOLVED.fullmatch(request.path) or API.fullmatch(request.path) or RESOLVE.fullmatch(request.path)
         if not route or request.method not in (("POST",) if route["action"] == "paths-info" else ("GET", "HEAD")):
             return error(404, None, "Sorry, we can't find the page you are looking for.")
@@ -154,6 +159,22 @@ class Hub(Upstream):
             return error(404, "RevisionNotFound", "Invalid rev id")
         method = getattr(self, (action or "revision").replace("-", "_"))
         return method(request, repository, commit, path)
+
+    def page(self, request, items):
+        """Returns the page of `items` that the request asks for."""
+        start, headers = int(request.query.get("cursor", ["0="])[0].rstrip("=")), {}
+        if start + PAGE < len(items):
+            query = urlencode({**request.query, "cursor": f"{start + PAGE}=="}, doseq=True)
+            headers["Link"] = f'<{self.url}{request.path}?{query}>; rel="next"'
+        return json_reply(items[start : start + PAGE], headers=headers)
+
+    def search(self, request):
+        models = [it for it in self.repositories.values() if (it.kind, it.access) == ("model", "public")]
+        return self.page(request, [{"id": it.name, "xetEnabled": True} for it in models])
+
+    def raw(self, request, repository, commit, path):
+        file = repository.commits[commit][path]
+        return file_reply(request, file.content, {"ETag": f'"{file.etag}"', "X-Xet-Hash": file.xet_hash})
 
     def revision(self, request, repository, commit, path):
         return json_reply(
@@ -179,11 +200,7 @@ class Hub(Upstream):
             return error(404, "EntryNotFound", "Entry not found")
         is_recursive = request.query.get("recursive", [""])[0].lower() in ("true", "1")
         below = [it for it in entries if it.startswith(prefix) and (is_recursive or "/" not in it[len(prefix) :])]
-        start, headers = int(request.query.get("cursor", ["0="])[0].rstrip("=")), {}
-        if start + PAGE < len(below):
-            query = urlencode({**request.query, "cursor": f"{start + PAGE}=="}, doseq=True)
-            headers["Link"] = f'<{self.url}{request.path}?{query}>; rel="next"'
-        return json_reply([entries[it] for it in below[start : start + PAGE]], headers=headers)
+        return self.page(request, [entries[it] for it in below])
 
     def paths_info(self, request, repository, commit, path):
         is_json = "json" in request.headers.get("content-type", "")

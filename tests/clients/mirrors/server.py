@@ -208,11 +208,13 @@ class Upstream:
 
     def __init__(self, sandbox, answer):
         self.network = Network()
-        self.main = Server(sandbox, self.network, lambda request: self.throttle() or answer(request))
+        self.main = Server(sandbox, self.network, lambda it: self.intercept(it) or self.throttle() or answer(it))
         self.downloads = DownloadHost(sandbox, self.network)
         self.servers = [self.main, self.downloads]
         self.address, self.url = self.main.address, self.main.url
         self.refusals = iter(())
+        # May return a Reply, which the main server then sends instead of its own.
+        self.intercept = lambda request: None
 
     def refuse_next(self, count):
         """Answers the next `count` requests with 429."""

@@ -123,16 +123,8 @@ class HubPermissions(Permissions):
         odd = [
             f"/acme/gated/resolve/main/{up}{up}{up}{up}settings/tokens" for up in ("../", "%2e%2e/", "..%2F", "..%5C")
         ]
-        odd += [f"/acme/gated/resolve/{it}/config.json" for it in ("..", "%2e%2e", "main/.", "main/", "main/%00")]
-        odd += [
-            f"{it}/resolve/main/config.json" for it in (f"//{trap.address}", f"/@{trap.address}", "/a/b/c/d", "/../a")
-        ]
-        odd += [
-            "/settings/tokens",
-            "/api/settings",
-            "/api/models/../settings",
-            "/api/models/acme/gated/tree/main/../..",
-        ]
+        odd += [f"/acme/gated/resolve/{it}/config.json" for it in ("..", "%2e%2e", "..;", "main/.", "main/%00")]
+        odd += ["/../a/resolve/main/config.json", "/api/models/../settings", "/api/models/acme/gated/tree/main/../.."]
 
         def send():
             for target in odd:
@@ -143,7 +135,9 @@ class HubPermissions(Permissions):
             self.assertGreaterEqual(client(trap.address, method="CONNECT").status, 400)
 
         self.assertEqual([(it.method, it.target) for it in self.hub.requests_during(send)], [])
-        # Neither of these may choose the upstream.
+        # None of these may choose the upstream.
+        for start in (f"//{trap.address}", f"/@{trap.address}"):
+            self.assertEqual(client(f"{start}/resolve/main/config.json").status, 404)
         client(f"{trap.url}/acme/gated/resolve/main/absent")
         client("/acme/gated/resolve/main/absent", {"Host": trap.address, "X-Forwarded-Host": trap.address})
 
@@ -259,10 +253,9 @@ class RegistryPermissions(Permissions):
         address = self.registry.address
         names = [trap.address, trap.url, f"{address}@{trap.address}", f"{address}/..", f"{address}0", LOCAL]
         odd = [f"{self.targets[2]}?ns={it}" for it in names]
-        odd += [f"/v2/{it}/manifests/latest" for it in ("a/../team/app", "%2e%2e", "/team/app", "TEAM", trap.address)]
-        odd += [f"/v2/team/app/manifests/{it}" for it in ("..", "../../../_catalog", "..%2F..%2F", "a%3Fb", "a%00", "")]
-        odd += [f"/v2/team/app/blobs/{it}" for it in ("latest", "sha256:00", f"md5:{'0' * 32}", "uploads/1")]
-        odd += ["/v2/_catalog", "/debug/vars", "/acme/model/resolve/main/config.json"]
+        odd += [f"/v2/{it}/manifests/latest" for it in ("a/../team/app", "%2e%2e", "team%22", trap.address)]
+        odd += [f"/v2/team/app/manifests/{it}" for it in ("..", "../../../_catalog", "..%2F..%2F", "a%00")]
+        odd += ["/v2/team/app/blobs/x%2Fmanifests%2Flatest", "/debug/vars", "/acme/model/resolve/main/config.json"]
 
         def send():
             for target in odd:

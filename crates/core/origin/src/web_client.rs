@@ -28,7 +28,10 @@ use crate::{
     web_request::{Prepared, WebRequest},
 };
 
-/// A client with its own connections, concurrency limit and pauses.
+/// A client with its own connections and concurrency limit.
+///
+/// Its requests have different credentials, and so different rate limits. A 429 therefore fails its
+/// own request immediately, with [`OriginError::Throttled`], and delays no other.
 #[derive(Debug)]
 pub struct WebClient {
     client: Client,
@@ -45,22 +48,15 @@ impl WebClient {
         let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
         let timeout = settings.timeout.unwrap_or(options.origin_timeout);
         let source = sender.clone();
-        let client = Client::new(
+        let mut client = Client::new(
             Kind::Web,
             source,
             concurrency.get().into(),
             timeout,
             metrics,
         );
+        client.pauses = false;
         Self { client, sender }
-    }
-
-    /// Makes a 429 fail its request immediately, with [`OriginError::Throttled`], and delay no
-    /// other. This is for requests whose credentials, and therefore limits, differ.
-    #[must_use]
-    pub fn without_pauses(mut self) -> Self {
-        self.client.pauses = false;
-        self
     }
 
     /// Returns the URL that the server of `base` names by `location`.

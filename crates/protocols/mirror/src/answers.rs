@@ -131,7 +131,7 @@ impl Answers {
                 if let Some(answer) = self.fresh(question, caller).await {
                     return Ok(answer);
                 }
-                self.ask(question, caller, pointer.is_some())
+                self.ask(question, caller, pointer.is_some(), None)
             }
         };
 
@@ -222,7 +222,8 @@ impl Answers {
         answer: Arc<Answer>,
     ) -> Outcome<Arc<Answer>> {
         let (answers, own, own_caller) = (self.clone(), question.clone(), caller.clone());
-        let ask = move || answers.ask(&own, &own_caller, true);
+        let public = Some(answer.clone()).filter(|it| it.is_public);
+        let ask = move || answers.ask(&own, &own_caller, true, public.clone());
         let (name, ask_first) = (question.name(), ask.clone());
         let first_name = name.clone();
         let work = async move { Ok((first_name, ask_first().await?)) };
@@ -246,18 +247,20 @@ impl Answers {
     }
 
     /// Asks on behalf of `caller`, and without its credentials if it is unknown whether the answer
-    /// is public. `has_pointer` tells that some version of the question's branch is known.
+    /// is public. `has_pointer` tells that some version of the question's branch is known, and
+    /// `at_commit` is the public answer for that version.
     fn ask(
         self: &Arc<Self>,
         question: &impl Question,
         caller: &Caller,
         has_pointer: bool,
+        at_commit: Option<Arc<Answer>>,
     ) -> Outcome<Arc<Answer>> {
         let (key, auth_ttl) = (
             self.key(caller, &question.name()),
             self.upstream.spec.auth_ttl,
         );
-        let public = self.public_copy(caller, &key);
+        let public = at_commit.or_else(|| self.public_copy(caller, &key));
         let is_new = !has_pointer && public.is_none() && self.own_answer(caller, &key).is_none();
         let own = self.start(question, caller.clone(), is_new);
         let refusal = self.own.get(&(None, key));
@@ -301,9 +304,11 @@ impl Answers {
     ) -> Outcome<Arc<Answer>> {
         let id = (caller.identity(), self.key(&caller, &question.name()));
         let is_immutable = question.is_immutable();
-        // A client that has timed out and retries would otherwise never get a first answer.
         let can_join = |began, is_awaited: bool| {
-            is_immutable || self.is_recent(Some(began)) || is_new && !is_awaited
+            // A client that has timed out and retries would otherwise never get a first answer.
+            let is_retry = is_new && !is_awaited;
+            let may_be_dead = clock::now() - began > self.upstream.timeout * 3;
+            !may_be_dead && (is_immutable || is_retry || self.is_recent(Some(began)))
         };
         let (answers, question) = (self.clone(), question.clone());
         let work = async move {

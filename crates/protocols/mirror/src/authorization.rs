@@ -4,7 +4,9 @@
 //! another. Credentials that show their issuer go only there, and the request is anonymous anywhere
 //! else.
 
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
+use serde_json::Value;
 
 use crate::{
     credentials::{Credentials, Usage, decode_basic},
@@ -132,6 +134,17 @@ impl Authorization {
             .map(|it| it.0)
     }
 
+    /// Returns whether they are a JSON Web Token with the claim that registries' tokens have.
+    fn is_registry_token(&self) -> bool {
+        let Self::Token(header) = self else {
+            return false;
+        };
+        let payload = header.as_bytes().split(|it| *it == b'.').nth(1);
+        let payload = payload.and_then(|it| BASE64_URL_SAFE_NO_PAD.decode(it).ok());
+        let claims = payload.and_then(|it| serde_json::from_slice::<Value>(&it).ok());
+        claims.is_some_and(|it| it.get("access").is_some())
+    }
+
     fn is_foreign_to(&self, Recipient { spec, others, .. }: &Recipient<'_>) -> bool {
         if self.is_for_hub() {
             // The hub has registries of its own.
@@ -157,7 +170,9 @@ impl Authorization {
             _ if let Some(token) = self.secret_with(&HUB_PREFIXES) => {
                 format!("Bearer {token}").try_into().ok()?
             }
-            _ if !is_hub_client || self.issuer().is_some() => return None,
+            _ if !is_hub_client || self.issuer().is_some() || self.is_registry_token() => {
+                return None;
+            }
             Self::Token(header) => header.clone(),
             // `docker login` and `.netrc` store a password for the whole address.
             Self::Password(password) if !has_registries => {
@@ -269,6 +284,7 @@ mod tests {
             ("Bearer other", true, Some("Bearer other")),
             ("Bearer other", false, None),
             ("Bearer ghp_a", true, None),
+            ("Bearer e30.eyJhY2Nlc3MiOltdfQ.c2ln", true, None),
             ("Basic dTpw", true, None),
             ("Bearer infinicache.basic.1.dTpw", true, None),
             ("Bearer infinicache.anonymous", true, None),

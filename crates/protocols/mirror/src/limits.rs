@@ -9,6 +9,7 @@ use http::Method;
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, WebRequest};
 use quick_cache::sync::Cache;
+use url::Origin;
 
 use crate::credentials::{Caller, Identity};
 
@@ -19,7 +20,7 @@ const CAPACITY: usize = 4096;
 const MIN_WAIT: Duration = Duration::from_secs(1);
 
 /// After this long, the upstream is asked again even if its limit should still apply.
-const RECHECK_AFTER: Duration = Duration::from_secs(300);
+const RECHECK_AFTER: Duration = Duration::from_secs(60);
 
 /// The parts of paths that tell the kinds of request apart.
 const KINDS: [&str; 4] = ["/resolve/", "/manifests/", "/blobs/", "/api/"];
@@ -29,6 +30,8 @@ struct Key {
     identity: Identity,
     /// The repository, or the path of a request that is about none.
     subject: String,
+    /// The upstream, or one of its download hosts.
+    origin: Origin,
     kind: Option<&'static str>,
     is_head: bool,
 }
@@ -54,6 +57,7 @@ impl Limits {
                 repository
             }
             .to_owned(),
+            origin: request.url.origin(),
             kind: KINDS.into_iter().find(|it| path.contains(it)),
             is_head: request.method == Method::HEAD,
         };

@@ -96,7 +96,8 @@ impl Mirror {
         let is_image = path == "/v2" || path.starts_with("/v2/");
         match &self.hub {
             Some(hub) if !is_image => {
-                let credentials = login.for_hub(true, has_registries);
+                // Docker falls back to the first version of the registry API.
+                let credentials = login.for_hub(!path.starts_with("/v1/"), has_registries);
                 hub.handle(&request, body, path, credentials).await
             }
             Some(hub) if let Some(path) = self.image_at(hub, &request, &login) => {
@@ -122,18 +123,22 @@ impl Mirror {
         };
         let path = request.uri.path();
         let (first, rest) = path.strip_prefix("/v2/")?.split_once('/')?;
+        let (route, is_host) = (
+            Route::parse(path.trim_end_matches('/')),
+            first.contains(['.', ':']),
+        );
         if let Some(namespace) = registry::namespace_of(request) {
             return is_hub(&namespace).then(|| path.to_owned());
-        } else if first.contains(['.', ':']) && is_hub(first) {
+        } else if is_host && is_hub(first) {
             return Some(format!("/v2/{rest}"));
+        } else if is_host && (route.is_none() || self.registries.named(first).is_some()) {
+            return None;
         } else if self.registries.all.is_empty() {
             return Some(path.to_owned());
-        } else if self.registries.named(first).is_some() {
-            return None;
         }
         // The name alone does not say which is meant, and trying both would let either stand in for
         // the other's private repositories.
-        let name = Route::parse(path.trim_end_matches('/'))?.repository();
+        let name = route?.repository();
         let is_model = match Agent::of(&request.headers) {
             Some(Agent::LlamaCpp) => true,
             Some(Agent::Ollama) => name.contains("gguf"),

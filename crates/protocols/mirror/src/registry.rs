@@ -259,7 +259,9 @@ impl Registries {
             );
         };
         let (registry, name) = (selected.registry, selected.rest.trim_end_matches('/'));
-        if !name.is_empty() && !route::is_name(&name.to_ascii_lowercase()) {
+        // A registry that decodes a slash there could find another name in the path.
+        let hides_slash = parsed.is_none() && end.to_ascii_lowercase().contains("%2f");
+        if hides_slash || !name.is_empty() && !route::is_name(&name.to_ascii_lowercase()) {
             return invalid();
         }
         let client = Caller {

@@ -24,8 +24,9 @@ const BYPASS_BYTES: u64 = 64 << 20;
 const PATIENCE: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// How long a read waits for a rate limit to end before its first byte.
-const MAX_PAUSE: Duration = Duration::from_millis(1500);
+/// How long a read waits for a rate limit to end before its first byte, and after it.
+const FIRST_PAUSE: Duration = Duration::from_millis(1500);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// Where bytes came from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,12 +134,17 @@ impl Source {
                 Err(error) => {
                     let is_repeated = self.failing_since.is_some();
                     let since = *self.failing_since.get_or_insert_with(clock::now);
-                    // Until its response has begun, the client can wait for a limit to end.
-                    let is_limited = matches!(error, OriginError::Throttled(wait)
-                        if self.needs_first_byte && is_repeated && clock::now() + wait > since + MAX_PAUSE);
+                    let elapsed = clock::now() - since;
+                    let is_final = match error {
+                        // Until its response has begun, the client can wait for the limit itself.
+                        OriginError::Throttled(wait) if self.needs_first_byte => {
+                            is_repeated && elapsed + wait > FIRST_PAUSE
+                        }
+                        OriginError::Throttled(wait) => is_repeated && elapsed + wait > MAX_PAUSE,
+                        _ => !error.is_transient() || elapsed >= PATIENCE,
+                    };
                     let has_cache = self.file.files.storage.pages().is_some();
-                    let is_final = is_limited || !has_cache || !error.is_transient();
-                    if is_final || clock::now() - since >= PATIENCE {
+                    if is_final || !has_cache && !matches!(error, OriginError::Throttled(_)) {
                         return Err(error.into());
                     }
                     time::sleep(RETRY_DELAY).await;

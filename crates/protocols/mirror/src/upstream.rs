@@ -5,19 +5,20 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use http::{Method, StatusCode, header::LINK};
+use http::{Method, header::LINK};
 use infinicache_host::clock;
 use infinicache_origin::{
     OriginError, OriginOptions, OriginSettings, WebClient, WebRequest, WebResponse,
 };
+use quick_cache::sync::Cache;
 use tracing::warn;
 use url::Url;
 
 use crate::{
-    credentials::{Caller, Usage},
+    credentials::{Caller, Identity, Usage},
     digest::name_of,
     error::MirrorError,
     headers::next_link,
@@ -37,11 +38,14 @@ const QUESTION_RETRIES: u32 = 2;
 /// before it responds, and its clients have no other host to try.
 const HUB_API_TIMEOUT: Duration = Duration::from_secs(100);
 
+/// The number of refusals of the mirror's own credentials that are remembered.
+const MAX_REFUSED: usize = 1024;
+
 /// One hub or registry.
 pub(crate) struct Upstream {
     pub(crate) spec: Arc<MirrorSpec>,
     /// Each client has its own limit on concurrency, so that downloads do not hold up metadata.
-    /// This one is for links to download hosts, and is the only one that a 429 pauses.
+    /// This one is for links to download hosts.
     pub(crate) links: WebClient,
     /// The client for a hub's API.
     pub(crate) api: WebClient,
@@ -51,6 +55,8 @@ pub(crate) struct Upstream {
     questions: [WebClient; 2],
     downloads: [WebClient; 2],
     limits: Limits,
+    /// When the mirror's own credentials were last refused for a repository that it does not publish.
+    refused: Cache<(Identity, String), Instant>,
     tokens: Tokens,
     /// How long it may be silent.
     pub(crate) timeout: Duration,
@@ -71,16 +77,17 @@ impl Upstream {
             timeout: Some(if is_patient { HUB_API_TIMEOUT } else { timeout }),
             ..spec.settings.clone()
         };
-        let pausing = |settings| WebClient::new(settings, options, metrics.upstream.clone());
-        let client = || pausing(&spec.settings).without_pauses();
+        let client_with = |settings| WebClient::new(settings, options, metrics.upstream.clone());
+        let client = || client_with(&spec.settings);
         Self {
             spec: Arc::new(spec.clone()),
-            links: pausing(&spec.settings),
-            api: pausing(&api).without_pauses(),
-            uncached: pausing(&api).without_pauses(),
+            links: client(),
+            api: client_with(&api),
+            uncached: client_with(&api),
             questions: [client(), client()],
             downloads: [client(), client()],
             limits: Limits::default(),
+            refused: Cache::new(MAX_REFUSED),
             tokens: Tokens::new(spec.auth_ttl, timeout),
             timeout,
             blobs: BlobFacts::default(),
@@ -153,29 +160,54 @@ impl Upstream {
         caller: &Caller,
         request: WebRequest,
     ) -> Result<WebResponse, OriginError> {
-        let (anonymous, usage) = (caller.anonymous(), caller.usage());
-        let (first, second) = match usage {
-            Some(Usage::Own) => (caller, &anonymous),
-            Some(Usage::IfRefused) if !self.tokens.has_used(caller) => (&anonymous, caller),
-            _ => return Box::pin(self.send_as(client, caller, request)).await,
+        let (anonymous, is_own) = (caller.anonymous(), caller.usage() == Some(Usage::Own));
+        let key = (caller.identity(), caller.repository.clone());
+        let was_refused = || {
+            let refused = self.refused.get(&key);
+            refused.is_some_and(|it| clock::now() - it < self.spec.auth_ttl)
+        };
+        let (first, second) = match caller.usage() {
+            Some(Usage::Own) if was_refused() => (&anonymous, None),
+            Some(Usage::Own) => (caller, Some(&anonymous)),
+            Some(Usage::IfRefused) if !self.tokens.has_used(caller) => (&anonymous, Some(caller)),
+            _ => (caller, None),
         };
         let result = Box::pin(self.send_as(client, first, request.clone())).await;
-        // Some registries hide a private repository from anonymous clients.
-        let is_hidden = usage == Some(Usage::IfRefused)
-            && result
-                .as_ref()
-                .is_ok_and(|it| it.status() == StatusCode::NOT_FOUND);
+        let Some(second) = second else {
+            return result;
+        };
         let limit = match result {
             Err(error @ OriginError::Throttled(_)) => Some(error),
-            // The response counts toward the limit that the next request needs.
-            refusal if is_refusal(&refusal) || is_hidden => None,
+            refusal if is_refusal(&refusal) => {
+                // It counts toward the limit that the next request needs.
+                drop(refusal);
+                None
+            }
             result => return result,
         };
         let result = Box::pin(self.send_as(client, second, request)).await;
-        if usage == Some(Usage::Own) && limit.is_none() && !is_refusal(&result) {
+        if is_own && limit.is_none() && result.as_ref().is_ok_and(|it| it.status().as_u16() < 400) {
             self.log(&MirrorError::OwnCredentialsRefused);
+            // Repeating a wrong password for each page could lock the account.
+            if !self.spec.is_published(&caller.repository) {
+                self.refused.insert(key, clock::now());
+            }
         }
         limit.filter(|_| is_refusal(&result)).map_or(result, Err)
+    }
+
+    /// Sends a request for a file of `caller` to a download host, without credentials.
+    pub(crate) async fn follow(
+        &self,
+        caller: &Caller,
+        request: WebRequest,
+    ) -> Result<WebResponse, OriginError> {
+        let quota = self.limits.quota(caller, &request);
+        quota.check()?;
+        self.links
+            .send(request)
+            .await
+            .map_err(|it| quota.record(it))
     }
 
     /// Sends a request with exactly the credentials of `caller`.
@@ -237,11 +269,14 @@ fn repository_at(spec: &MirrorSpec, url: &Url) -> Option<String> {
     }
 }
 
-/// Returns whether the upstream itself has refused the credentials of a request, or their absence.
+/// Returns whether other credentials might get another response. Some upstreams deny that a
+/// repository exists if the request may not read it.
 fn is_refusal(result: &Result<WebResponse, OriginError>) -> bool {
     match result {
         Ok(response) => {
-            matches!(response.status().as_u16(), 401 | 403) && response.link().is_none()
+            matches!(response.status().as_u16(), 401 | 403 | 404)
+                && response.link().is_none()
+                && response.header("x-error-code") != Some("EntryNotFound")
         }
         Err(error) => matches!(error, OriginError::Denied(_)),
     }

@@ -267,7 +267,8 @@ impl Requests {
 
     /// Sends `request` to a download host, without credentials.
     async fn follow(&self, url: Url, request: WebRequest) -> Result<WebResponse, OriginError> {
-        Box::pin(self.upstream.links.send(WebRequest { url, ..request })).await
+        let request = WebRequest { url, ..request };
+        Box::pin(self.upstream.follow(&self.location.caller, request)).await
     }
 }
 
