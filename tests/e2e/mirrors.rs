@@ -36,6 +36,26 @@ fn permissions() {
 }
 
 #[test]
+fn routing() {
+    run("test_routing");
+}
+
+#[test]
+fn own_credentials() {
+    run("test_own_credentials");
+}
+
+#[test]
+fn limits() {
+    run("test_limits");
+}
+
+#[test]
+fn versions() {
+    run("test_versions");
+}
+
+#[test]
 fn failures() {
     run("test_failures");
 }

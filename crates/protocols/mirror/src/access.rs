@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::{
     answer::Answer,
     answers::{Answers, Question},
-    credentials::Caller,
+    credentials::{Caller, Usage},
     credentials_file::CredentialsFile,
     error::MirrorError,
     spec::MirrorSpec,
@@ -58,7 +58,7 @@ impl Access {
             // As for any credentials, the answer stays in this process unless it is public.
             let result = self.answers.get(question, &mirror).await;
             let is_final = match &result {
-                Ok(answer) => answer.is_granted() && !answer.replaces_429,
+                Ok(answer) => answer.is_granted() && !answer.replaces_429(),
                 Err(error) => !error.is_throttled(),
             };
             if is_final || client.credentials.is_none() {
@@ -69,7 +69,8 @@ impl Access {
             }
         }
         let answer = self.answers.get(question, client).await?;
-        let mirror = mirror.filter(|_| answer.is_public && client.credentials.is_none());
+        let has_login = client.usage() == Some(Usage::Always);
+        let mirror = mirror.filter(|_| answer.is_public && !has_login);
         let downloader = mirror.unwrap_or_else(|| client.clone());
         Ok(Grant { answer, downloader })
     }

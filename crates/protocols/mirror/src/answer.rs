@@ -13,6 +13,8 @@ use infinicache_origin::WebResponse;
 use quick_cache::{Weighter, sync::Cache};
 use serde::{Deserialize, Serialize};
 
+use crate::error::MirrorError;
+
 /// The maximum size of an answer's body in bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 32 << 20;
 
@@ -41,9 +43,9 @@ pub(crate) struct Answer {
     /// When the upstream was asked, if this process did that.
     #[serde(skip)]
     pub(crate) began: Option<Instant>,
-    /// True if it is an older answer that stands in for a 429.
+    /// The failure that it stands in for, if it is an older answer.
     #[serde(skip)]
-    pub(crate) replaces_429: bool,
+    pub(crate) replaces: Option<MirrorError>,
     #[serde(skip)]
     pub(crate) body: Bytes,
 }
@@ -96,6 +98,13 @@ impl Answer {
     /// Returns whether it is younger than `limit`. It may come from a host whose clock is ahead.
     pub(crate) fn is_within(&self, limit: Duration) -> bool {
         Duration::from_millis(clock::unix_ms().abs_diff(self.at_ms)) < limit
+    }
+
+    /// Returns whether it is an older answer that stands in for a 429.
+    pub(crate) fn replaces_429(&self) -> bool {
+        self.replaces
+            .as_ref()
+            .is_some_and(MirrorError::is_throttled)
     }
 
     /// Returns whether both describe the same content.

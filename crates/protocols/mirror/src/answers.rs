@@ -168,7 +168,7 @@ impl Answers {
         };
         self.metrics.stale.inc();
         Ok(Arc::new(Answer {
-            replaces_429: result.is_some_and(|it| it.is_throttled()),
+            replaces: Some(result.unwrap_or(MirrorError::TimedOut)),
             ..Answer::clone(&answer)
         }))
     }

@@ -9,6 +9,8 @@ use http::{
 
 use crate::path;
 
+pub(crate) const PREFIX_HEADER: &str = "x-forwarded-prefix";
+
 /// Returns the first item of a header, which is the one that describes the client's own request.
 fn first<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
     let item = request
@@ -34,13 +36,16 @@ fn forwarded<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
 
 /// Returns the path under which an ingress offers the mirror, without a slash at the end.
 pub(crate) fn prefix(request: &Parts) -> String {
-    let given = first(request, "x-forwarded-prefix").unwrap_or_default();
+    let given = first(request, PREFIX_HEADER).and_then(parse_prefix);
+    given.unwrap_or_default()
+}
+
+/// Returns a path prefix with a slash only at its start, or an empty one for the root.
+pub(crate) fn parse_prefix(given: &str) -> Option<String> {
     let prefix = path::merge_slashes(&format!("/{given}"));
     let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"/-._~%".contains(&it);
-    if !prefix.bytes().all(is_allowed) || !path::is_valid(&prefix, None) {
-        return String::new();
-    }
-    prefix.trim_end_matches('/').to_owned()
+    let is_valid = prefix.bytes().all(is_allowed) && path::is_valid(&prefix, None);
+    is_valid.then(|| prefix.trim_end_matches('/').to_owned())
 }
 
 /// Returns the URL by which the client has reached the mirror, without a slash at the end.

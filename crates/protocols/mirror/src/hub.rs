@@ -186,7 +186,7 @@ impl Hub {
         let mut result = self.access.get(&question, &client).await;
         let is_throttled = result
             .as_ref()
-            .map_or_else(MirrorError::is_throttled, |it| it.answer.replaces_429);
+            .map_or_else(MirrorError::is_throttled, |it| it.answer.replaces_429());
         if is_throttled && let Some(grant) = Box::pin(self.get_if_open(&question, &client)).await {
             result = Ok(grant);
         }
@@ -247,7 +247,7 @@ impl Hub {
             .get(&HubQuestion::new(route, None), &mirror)
             .await
             .ok()?;
-        let is_open = listing::is_open(&info) && !info.replaces_429;
+        let is_open = listing::is_open(&info) && info.replaces.is_none();
         is_open.then_some(Grant {
             answer,
             downloader: mirror,

@@ -6,7 +6,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
-use http::{StatusCode, request::Parts};
+use http::{HeaderValue, StatusCode, request::Parts};
 use infinicache_http::{Handler, Request, Response, Store};
 use infinicache_origin::OriginOptions;
 
@@ -33,6 +33,8 @@ pub struct Mirror {
     hub: Option<Hub>,
     registries: Registries,
     credentials: Vec<Arc<CredentialsFile>>,
+    /// The value of `X-Forwarded-Prefix` for requests without that header.
+    prefix: Option<HeaderValue>,
 }
 
 impl Mirror {
@@ -74,6 +76,10 @@ impl Mirror {
             hub,
             registries,
             credentials,
+            prefix: options
+                .mirror_path_prefix
+                .as_ref()
+                .and_then(|it| it.parse().ok()),
         }))
     }
 
@@ -90,7 +96,7 @@ impl Mirror {
             return hub::error(StatusCode::BAD_REQUEST, "the mirror is not a proxy");
         }
         let (mut request, body) = request.into_parts();
-        normalize(&mut request);
+        normalize(&mut request, self.prefix.as_ref());
         let (path, login) = (request.uri.path(), Authorization::of(&request.headers));
         let has_registries = !self.registries.all.is_empty();
         let is_image = path == "/v2" || path.starts_with("/v2/");
@@ -150,17 +156,24 @@ impl Mirror {
 }
 
 /// Removes repeated slashes from the path, and the prefix of an ingress that has left it there.
-fn normalize(request: &mut Parts) {
+fn normalize(request: &mut Parts, configured: Option<&HeaderValue>) {
+    let is_announced = request.headers.contains_key(endpoint::PREFIX_HEADER);
+    if let Some(prefix) = configured.filter(|_| !is_announced) {
+        request
+            .headers
+            .insert(endpoint::PREFIX_HEADER, prefix.clone());
+    }
     let (path, prefix) = (
         path::merge_slashes(request.uri.path()),
         endpoint::prefix(request),
     );
-    // Most ingresses remove their prefix, and an owner at the hub may have the same name.
+    // An ingress that announces its prefix has usually removed it, and an owner at the hub may have
+    // the same name.
     let bare = path.trim_end_matches('/');
     let is_complete = Route::parse(bare).is_some() || registry::route::parse(bare).is_some();
     let rest = path
         .strip_prefix(&prefix)
-        .filter(|it| it.starts_with('/') && !is_complete);
+        .filter(|it| it.starts_with('/') && !(is_announced && is_complete));
     let path = rest.unwrap_or(&path);
     if path != request.uri.path() {
         let query = request.uri.query().map(|it| format!("?{it}"));

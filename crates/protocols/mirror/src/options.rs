@@ -10,6 +10,7 @@ use infinicache_daemon::{parse_duration, units::format_duration};
 
 use crate::{
     credentials_file::CredentialsFile,
+    endpoint,
     spec::{MirrorKind, MirrorSpec, SpecError, content_of, invalid},
 };
 
@@ -83,9 +84,18 @@ pub struct MirrorOptions {
     #[arg(long, env = "INFINICACHE_MIRROR_PORT", default_value_t = DEFAULT_PORT, value_name = "PORT")]
     pub mirror_port: u16,
 
+    /// Path under which an ingress offers the mirror port, if it sends no X-Forwarded-Prefix
+    #[arg(long, env = "INFINICACHE_MIRROR_PATH_PREFIX", value_name = "PATH", value_parser = parse_path_prefix)]
+    pub mirror_path_prefix: Option<String>,
+
     /// How long the cache may be silent before a mirror streams from its upstream instead
     #[arg(long, env = "INFINICACHE_MIRROR_CACHE_TIMEOUT", default_value = "4s", value_name = "TIME", value_parser = parse_cache_timeout)]
     pub mirror_cache_timeout: Duration,
+}
+
+fn parse_path_prefix(text: &str) -> Result<String, SpecError> {
+    let prefix = endpoint::parse_prefix(content_of(text));
+    prefix.ok_or_else(|| invalid("expected a path such as /mirror"))
 }
 
 fn parse_cache_timeout(text: &str) -> Result<Duration, SpecError> {
@@ -100,6 +110,7 @@ impl Default for MirrorOptions {
         Self {
             mirrors: MirrorList::default(),
             mirror_port: DEFAULT_PORT,
+            mirror_path_prefix: None,
             mirror_cache_timeout: Duration::from_secs(4),
         }
     }
@@ -156,6 +167,9 @@ impl MirrorOptions {
                 format_duration(self.mirror_cache_timeout),
             ),
         ];
+        let prefix = self.mirror_path_prefix.clone();
+        let prefix = prefix.map(|it| ("INFINICACHE_MIRROR_PATH_PREFIX", it));
+        let variables = variables.into_iter().chain(prefix);
         self.is_enabled().then_some(variables).into_iter().flatten()
     }
 }
