@@ -1,18 +1,20 @@
-"""Tests downloads from upstreams that refuse HEAD, sign their links, lack ranges or are slow."""
+"""Tests downloads from upstreams that refuse HEAD, sign their links, lack ranges, throttle or are slow."""
 
 import io
 import itertools
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 from .cache import mirror_of
 from .case import Case
-from .clients import Skopeo, fetch, fetch_from_registry
+from .clients import Skopeo, bearer, fetch, fetch_from_registry
 from .hub import Hub, random_model
 from .images import Image, digest
 from .registry import Registry
 from .server import Reply
-from .system import MIB
+from .system import MIB, PATIENCE
 
 WEIGHTS = "model.safetensors"
 TARGET = f"/acme/model/resolve/main/{WEIGHTS}"
@@ -175,8 +177,8 @@ class Hubs(Case):
         super().setUp()
         self.hub = Hub(self.sandbox)
 
-    def mirror(self):
-        self.start(*mirror_of("huggingface", self.hub)).wake()
+    def mirror(self, settings=""):
+        self.start(*mirror_of("huggingface", self.hub, settings)).wake()
 
     def test_one_link_serves_all_pages_of_a_file(self):
         bind_links(self.hub)
@@ -204,3 +206,69 @@ class Hubs(Case):
         statuses = [it.status for it in gets(self.hub.main, "/api/resolve-cache/")]
         self.assertEqual(statuses.count(206), 3)
         self.assertLessEqual(statuses.count(200), 2)
+
+    def test_a_download_follows_no_redirect_to_a_repository_that_is_not_allowed(self):
+        def rename(request, answer):
+            if request.method == "GET" and request.path.startswith("/acme/model/"):
+                return Reply(307, {"Location": request.target.replace("/acme/", "/other/")})
+            return answer(request)
+
+        repository = self.hub.add("acme/model", random_model("renamed"))
+        self.hub.repositories["model", "other/model"] = repository
+        intercept(self.hub.main, rename)
+        self.mirror("allow=acme/*")
+        self.assertEqual(fetch(self.cache.url, TARGET, method="HEAD").status, 200)
+        self.assertEqual(fetch(self.cache.url, TARGET).status, 403)
+        self.assertEqual(gets(self.hub.main, "/other/"), [])
+
+
+class Limits(Case):
+    """The download host limits Alice's links after her first page."""
+
+    def setUp(self):
+        super().setUp()
+        self.hub, files = Hub(self.sandbox), random_model("limited", 25 * MIB)
+        self.hub.add("acme/model", files)
+        self.content, self.alice, self.bob = files[WEIGHTS], self.hub.token("alice"), self.hub.token("bob")
+        self.is_limited, self.waits = threading.Event(), itertools.repeat(300)
+
+        def sign(request, answer):
+            reply = answer(request)
+            if self.alice in request.headers.get("authorization", "") and reply.status == 302:
+                reply.headers["Location"] += "&User=alice"
+            return reply
+
+        def limit(request, answer):
+            is_later = not request.headers["range"].startswith("bytes=0-")
+            if "User" in request.query and is_later and (wait := next(self.waits, None)):
+                self.is_limited.set()
+                return Reply(429, {"Retry-After": wait})
+            return answer(request)
+
+        intercept(self.hub.main, sign)
+        intercept(self.hub.downloads, limit)
+        self.start(*mirror_of("huggingface", self.hub)).wake()
+
+    def get(self, token, headers={}):
+        return fetch(self.cache.url, TARGET, bearer(token) | headers)
+
+    def test_a_client_learns_how_long_to_wait_and_still_gets_cached_bytes(self):
+        response = self.get(self.alice, {"Range": "bytes=-9"})
+        self.assertEqual(response.status, 429)
+        self.assertIn(int(response.headers["Retry-After"]), range(300 - PATIENCE, 301))
+        self.assert_same(self.get(self.bob).body, self.content)
+        self.assert_same(self.get(self.alice).body, self.content)
+
+    def test_a_download_that_has_begun_waits_and_holds_up_nobody(self):
+        with ThreadPoolExecutor() as pool:
+            has_begun = threading.Event()
+            limited = pool.submit(fetch, self.cache.url, TARGET, bearer(self.alice), midway=has_begun.set)
+            self.assertTrue(self.is_limited.wait(PATIENCE) and has_begun.wait(PATIENCE))
+            self.assert_same(self.get(self.bob).body, self.content)
+            # It continues with the pages that Bob has fetched.
+            self.assert_same(limited.result().body, self.content)
+
+    def test_a_download_continues_after_its_limit(self):
+        self.waits = iter([4])
+        self.assert_same(self.get(self.alice).body, self.content)
+        self.assertTrue(self.is_limited.is_set())

@@ -173,6 +173,10 @@ impl Source for Sender {
                 }
             }
             target = next?;
+            if request.returns_links && !target.gets_credentials {
+                *link.lock() = Some(target.url);
+                return Ok(response);
+            }
             let filter = request.redirect_filter.as_ref();
             if target.gets_credentials && filter.is_some_and(|it| !it(&target.url)) {
                 return Err(OriginError::Denied(StatusCode::FORBIDDEN));

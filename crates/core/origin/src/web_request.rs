@@ -34,6 +34,8 @@ pub struct WebRequest {
     pub redirect_filter: Option<RedirectFilter>,
     /// Whether a redirect to a host that is not allowed is returned, instead of being an error.
     pub returns_other_redirects: bool,
+    /// Whether a redirect to another server is returned, with its target as the response's link.
+    pub returns_links: bool,
     /// The priority.
     pub priority: Priority,
     /// The maximum number of retries, if it should be lower than for an origin.
@@ -52,6 +54,7 @@ impl WebRequest {
             final_header: None,
             redirect_filter: None,
             returns_other_redirects: false,
+            returns_links: false,
             priority: Priority::Demand,
             max_retries: None,
         }

@@ -151,7 +151,7 @@ impl Answers {
             let answer = Stored::open(self, caller).await?.latest(question).await?;
             answer.is_within(max_age).then_some(answer)
         };
-        let older = clock::within(STALE_TIMEOUT, older.boxed());
+        let older = clock::within(STALE_TIMEOUT.max(self.storage.timeout()), older.boxed());
         let older = match result {
             Some(_) => older.await,
             None => {

@@ -2,7 +2,7 @@
 
 use std::{
     io, mem,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
     vec,
 };
@@ -93,6 +93,7 @@ impl Content {
         }
         let is_hit = self.is_hit.get() == Some(&true) || file.size == 0;
         files.metrics.record_read(is_hit);
+        file.has_begun.store(true, Relaxed);
         Ok(is_hit)
     }
 

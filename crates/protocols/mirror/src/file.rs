@@ -4,7 +4,10 @@
 //! stored and match the digest, a *seal* names them. Reads under a seal hash nothing, and never
 //! store anything, so the public repositories of an upstream share their seals.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use infinicache_engine::Error;
 use infinicache_host::clock;
@@ -82,6 +85,7 @@ impl Files {
             rejection_key: upstream.key("rejection", &[&key]),
             size: location.size,
             digest,
+            has_begun: AtomicBool::new(false),
             opened_ms: clock::unix_ms(),
             fetcher: Fetcher::new(upstream.clone(), &self.downloads, key.clone(), location),
             key,
@@ -98,6 +102,8 @@ pub(crate) struct File {
     pub(crate) size: u64,
     pub(crate) digest: Option<Digest>,
     pub(crate) fetcher: Arc<Fetcher>,
+    /// True once the client has been sent a status.
+    pub(crate) has_begun: AtomicBool,
     opened_ms: u64,
 }
 

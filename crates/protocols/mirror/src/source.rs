@@ -2,7 +2,7 @@
 
 use std::{
     ops::Range,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -24,8 +24,13 @@ const BYPASS_BYTES: u64 = 64 << 20;
 const PATIENCE: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// How long a read waits for a rate limit to end before its first byte.
-const MAX_PAUSE: Duration = Duration::from_millis(1500);
+/// How long a read waits for the end of a rate limit while its client can still be told to wait,
+/// and afterwards. A hub's limits last for five minutes.
+const SHORT_PAUSE: Duration = Duration::from_millis(2500);
+const LONG_PAUSE: Duration = Duration::from_secs(330);
+
+/// How often a read that waits for a rate limit looks for pages that other clients have fetched.
+const PAUSE_POLL: Duration = Duration::from_secs(1);
 
 /// Where bytes came from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,6 +60,8 @@ pub(crate) struct Source {
     pub(crate) object: Option<SuppliedObject>,
     /// Whether all of the file was cached when the read began.
     pub(crate) is_hit: Option<bool>,
+    /// True if other clients wait for this read, so that it must not wait long for a rate limit.
+    pub(crate) is_shared: bool,
     needs_first_byte: bool,
     failing_since: Option<Instant>,
 }
@@ -67,6 +74,7 @@ impl Source {
             stage: Stage::Find(Need::Optional, true),
             object: None,
             is_hit: None,
+            is_shared: false,
             needs_first_byte: true,
             failing_since: None,
         }
@@ -108,7 +116,11 @@ impl Source {
                     Some(Some(Ok(pieces))) => return Ok(Some((*supply, pieces))),
                     Some(Some(Err(PageError::Refused(reason)))) => {
                         let error = self.file.fetcher.last_error();
-                        return Err(error.unwrap_or(OriginError::Unavailable(reason)).into());
+                        let Some(OriginError::Throttled(wait)) = error else {
+                            return Err(error.unwrap_or(OriginError::Unavailable(reason)).into());
+                        };
+                        self.pause(wait).await?;
+                        Stage::Find(Need::Optional, true)
                     }
                     // A sealed page has been evicted.
                     Some(Some(Err(PageError::Changed))) if *supply == Supply::Sealed => {
@@ -130,15 +142,18 @@ impl Source {
                     return Ok(Some((Supply::Upstream, vec![piece])));
                 }
                 Ok(None) => Stage::Find(Need::Optional, true),
+                // After the first failure, the cache gets another chance immediately.
+                Err(OriginError::Throttled(wait)) => {
+                    match self.failing_since {
+                        Some(_) => self.pause(wait).await?,
+                        None => self.failing_since = Some(clock::now()),
+                    }
+                    Stage::Find(Need::Required, true)
+                }
                 Err(error) => {
-                    let is_repeated = self.failing_since.is_some();
                     let since = *self.failing_since.get_or_insert_with(clock::now);
-                    // Until its response has begun, the client can wait for a limit to end.
-                    let is_limited = matches!(error, OriginError::Throttled(wait)
-                        if self.needs_first_byte && is_repeated && clock::now() + wait > since + MAX_PAUSE);
                     let has_cache = self.file.files.storage.pages().is_some();
-                    let is_final = is_limited || !has_cache || !error.is_transient();
-                    if is_final || clock::now() - since >= PATIENCE {
+                    if !has_cache || !error.is_transient() || clock::now() - since >= PATIENCE {
                         return Err(error.into());
                     }
                     time::sleep(RETRY_DELAY).await;
@@ -147,6 +162,21 @@ impl Source {
             },
         };
         Ok(None)
+    }
+
+    /// Sleeps for a part of a rate limit that lasts for `wait`, or fails if that is too long.
+    async fn pause(&mut self, wait: Duration) -> Result<(), OriginError> {
+        let since = *self.failing_since.get_or_insert_with(clock::now);
+        let limit = if self.file.has_begun.load(Relaxed) && !self.is_shared {
+            LONG_PAUSE
+        } else {
+            SHORT_PAUSE
+        };
+        if clock::now() + wait > since + limit {
+            return Err(OriginError::Throttled(wait));
+        }
+        time::sleep(wait.clamp(RETRY_DELAY, PAUSE_POLL)).await;
+        Ok(())
     }
 
     async fn find(&mut self, need: Need, uses_seals: bool) -> Stage {

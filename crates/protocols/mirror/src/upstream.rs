@@ -41,8 +41,8 @@ const HUB_API_TIMEOUT: Duration = Duration::from_secs(100);
 pub(crate) struct Upstream {
     pub(crate) spec: Arc<MirrorSpec>,
     /// Each client has its own limit on concurrency, so that downloads do not hold up metadata.
-    /// This one is for links to download hosts, and is the only one that a 429 pauses.
-    pub(crate) links: WebClient,
+    /// This one is for links to download hosts.
+    links: WebClient,
     /// The client for a hub's API.
     pub(crate) api: WebClient,
     /// The client for requests that are passed on.
@@ -75,7 +75,7 @@ impl Upstream {
         let client = || pausing(&spec.settings).without_pauses();
         Self {
             spec: Arc::new(spec.clone()),
-            links: pausing(&spec.settings),
+            links: client(),
             api: pausing(&api).without_pauses(),
             uncached: pausing(&api).without_pauses(),
             questions: [client(), client()],
@@ -176,6 +176,19 @@ impl Upstream {
             self.log(&MirrorError::OwnCredentialsRefused);
         }
         limit.filter(|_| is_refusal(&result)).map_or(result, Err)
+    }
+
+    /// Sends a request for a link of `caller` to a download host, without credentials. Fails as
+    /// [`Self::send`] does while a rate limit applies.
+    pub(crate) async fn follow(
+        &self,
+        caller: &Caller,
+        request: WebRequest,
+    ) -> Result<WebResponse, OriginError> {
+        let quota = self.limits.quota(caller, &request);
+        quota.check()?;
+        let result = self.links.send(request).await;
+        result.map_err(|error| quota.record(error))
     }
 
     /// Sends a request with exactly the credentials of `caller`.

@@ -135,8 +135,11 @@ impl CheckedRead {
             Check::Deferred { verdict, bypassed } => {
                 match verdict {
                     Some(verdict) => match verdict.await {
-                        // This read may have joined a check just as it was abandoned.
-                        Err(MirrorError::Overloaded) => verify(file).await?,
+                        // This read may have joined a check just as it was abandoned, or one that
+                        // failed with another client's credentials.
+                        Err(MirrorError::Overloaded | MirrorError::Upstream(_)) => {
+                            verify(file).await?
+                        }
                         verdict => verdict?,
                     },
                     None if self.extent == Extent::Inner => {}
@@ -221,6 +224,7 @@ fn verify(file: &Arc<File>) -> Outcome<()> {
         };
         let _turn = turn(&file, &file.files.verifying_turns).await;
         let mut read = CheckedRead::new(file.clone(), 0..file.size, Extent::Last);
+        read.source.is_shared = true;
         // Even if the file has been sealed since, because a deferred check would wait for this one.
         read.check = Check::Inline(Box::new(digest.hasher(file.size)));
         while file.files.verifying.is_awaited(&file.key) {

@@ -15,7 +15,7 @@ use std::{
 
 use http::{
     HeaderValue, Method, StatusCode,
-    header::{ACCEPT, LOCATION, RANGE},
+    header::{ACCEPT, RANGE},
 };
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, Priority, WebRequest, WebResponse};
@@ -27,9 +27,6 @@ use crate::{spec::MirrorKind, upstream::Upstream};
 
 /// The retries of a registry until it has sent a byte. Its clients have another host to try.
 const FIRST_RETRIES: u32 = 3;
-
-/// The maximum number of redirects within the upstream.
-const MAX_REDIRECTS: usize = 5;
 
 /// The body of a redirect is read up to this length, so that its connection is reused.
 const MAX_REDIRECT_BYTES: usize = 64 << 10;
@@ -232,30 +229,21 @@ impl Requests {
 
     /// Sends `request` to the upstream, and follows only the redirects that stay there.
     async fn ask(&self, mut request: WebRequest, is_short: bool) -> Result<Handling, OriginError> {
-        request.final_header = Some(LOCATION);
-        for _ in 0..=MAX_REDIRECTS {
-            let response = self.send(request.clone(), is_short).await?;
-            let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-            let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) else {
-                return Ok(Handling::Responds(Box::new(response)));
-            };
-            let location = String::from_utf8_lossy(location.as_bytes());
-            let url = self.upstream.links.resolve(&request.url, &location)?;
-            let _ = response.bytes(MAX_REDIRECT_BYTES).await;
-            self.record_progress();
-            if !is_same_server(&request.url, &url) {
-                return Ok(Handling::Links(url));
-            }
-            request.url = url;
-        }
-        let text = "too many redirects from the origin";
-        Err(OriginError::InvalidResponse(text.into()))
+        request.returns_links = true;
+        let response = self.send(request, is_short).await?;
+        let Some(url) = response.link().cloned() else {
+            return Ok(Handling::Responds(Box::new(response)));
+        };
+        let _ = response.bytes(MAX_REDIRECT_BYTES).await;
+        self.record_progress();
+        Ok(Handling::Links(url))
     }
 
-    /// Sends `request` to the upstream with the client's credentials.
+    /// Sends `request` to the upstream with the client's credentials. It does not wait for a rate
+    /// limit, because other clients may be waiting for the same page.
     async fn send(&self, request: WebRequest, is_short: bool) -> Result<WebResponse, OriginError> {
         let (upstream, caller) = (&self.upstream, &self.location.caller);
-        // Docker Hub limits the downloads of manifests, which must not pause those of blobs.
+        // A manifest must not queue behind the downloads of blobs.
         let is_manifest = request.headers.contains_key(ACCEPT);
         let client = if is_short || is_manifest {
             upstream.questions(caller)
@@ -267,15 +255,9 @@ impl Requests {
 
     /// Sends `request` to a download host, without credentials.
     async fn follow(&self, url: Url, request: WebRequest) -> Result<WebResponse, OriginError> {
-        Box::pin(self.upstream.links.send(WebRequest { url, ..request })).await
+        let request = WebRequest { url, ..request };
+        Box::pin(self.upstream.follow(&self.location.caller, request)).await
     }
-}
-
-/// Returns whether `to` may get the credentials for `from`. With default ports, that includes the
-/// step from `http` to `https`.
-fn is_same_server(from: &Url, to: &Url) -> bool {
-    from.origin() == to.origin()
-        || from.host() == to.host() && from.port().is_none() && to.port().is_none()
 }
 
 /// Returns whether a request for a valid range may have got `status` because of its `Range` header.

@@ -11,6 +11,7 @@ use http::{
     HeaderMap, HeaderValue, Method, StatusCode,
     header::{ACCEPT, RANGE},
 };
+use infinicache_host::clock;
 use infinicache_origin::{OriginError, WebRequest, WebResponse};
 use quick_cache::sync::Cache;
 
@@ -199,7 +200,7 @@ async fn describe_manifest(
     request: WebRequest,
     expected: Option<&Digest>,
 ) -> Result<Answer, MirrorError> {
-    let mut refusal = None;
+    let (mut refusal, began) = (None, clock::now());
     if let Some(response) = head(upstream, caller, &request).await? {
         let stated = || Digest::parse(response.header(DIGEST)?);
         let digest = expected.cloned().or_else(stated);
@@ -210,6 +211,9 @@ async fn describe_manifest(
         let is_refused =
             response.link().is_none() && matches!(response.status().as_u16(), 401 | 403 | 404);
         refusal = is_refused.then(|| Answer::of(&response, &[]));
+    } else if clock::now() - began >= upstream.timeout {
+        // A pull starts here, and must not wait twice for a registry that is down.
+        return Err(MirrorError::TimedOut);
     }
     let response = match upstream.ask(caller, request).await {
         Ok(response) => response,
