@@ -46,7 +46,7 @@ pub(crate) struct Upstream {
     pub(crate) spec: Arc<MirrorSpec>,
     /// Each client has its own limit on concurrency, so that downloads do not hold up metadata.
     /// This one is for links to download hosts.
-    pub(crate) links: WebClient,
+    links: WebClient,
     /// The client for a hub's API.
     pub(crate) api: WebClient,
     /// The client for requests that are passed on.
