@@ -28,7 +28,10 @@ class HubLimits(Case):
 
     def test_clients_learn_the_wait_and_the_hub_is_not_asked_meanwhile(self):
         url = self.mirror().url
-        for target, headers in [(CONFIG, {"RateLimit": '"resolvers";r=0;t=300'}), ("/api/models", {"Retry-After": 300})]:
+        for target, headers in [
+            (CONFIG, {"RateLimit": '"resolvers";r=0;t=300'}),
+            ("/api/models", {"Retry-After": 300}),
+        ]:
             self.hub.intercept = lambda _: Reply(429, headers)
 
             def ask():
@@ -78,7 +81,9 @@ class HubLimits(Case):
         with self.hub.down():
             self.assertEqual(load(cache.url), expected)
             info = hf.HfApi(endpoint=cache.url).dataset_info("acme/squares", files_metadata=True)
-            self.assertEqual({it.rfilename: it.size for it in info.siblings}, {a: len(b) for a, b in data_set().items()})
+            self.assertEqual(
+                {it.rfilename: it.size for it in info.siblings}, {a: len(b) for a, b in data_set().items()}
+            )
         self.hub.intercept = lambda _: Reply(429, {"Retry-After": 600})
         self.assertEqual(load(cache.url), expected)
 
@@ -106,7 +111,8 @@ class HubLimits(Case):
 class RegistryLimits(Case):
     def test_a_pull_limit_stops_only_new_images(self):
         registry, skopeo = Registry(self.sandbox), Skopeo(self.sandbox)
-        image, alice = registry.push("team/app", Image("cached", [10]), readers=["alice"]), registry.credentials("alice")
+        image = registry.push("team/app", Image("cached", [10]), readers=["alice"])
+        alice = registry.credentials("alice")
         registry.push("team/app", Image("new", [10]), tag="new")
         cache = self.start(*mirror_of("oci", registry, "ttl=0s,auth-ttl=0s")).wake()
 

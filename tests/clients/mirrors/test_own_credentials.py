@@ -163,7 +163,11 @@ class RegistryCredentials(OwnCredentials):
         self.start(*mirror_of("oci", self.registry, settings)).wake()
         self.assert_pulls("team/app")
         self.assertEqual([self.statuses("secret/app"), self.statuses("public")], [{401}, {403}])
-        for target, status in [("/v2/_catalog", 403), ("/v2/public/_oci/ext", 403), ("/v2/team/app/blobs/uploads/1", 401)]:
+        for target, status in [
+            ("/v2/_catalog", 403),
+            ("/v2/public/_oci/ext", 403),
+            ("/v2/team/app/blobs/uploads/1", 401),
+        ]:
             self.assertEqual(fetch_from_registry(self.cache.url, target).status, status, target)
 
         self.registry.revoke(self.login)

@@ -194,7 +194,9 @@ class Addresses(Case):
         ingress = Server(self.sandbox, Network(), forward)
         for prefix in ("/removed", "/kept", "/configured"):
             with self.subTest(prefix):
-                self.assert_same(self.snapshot("acme/squares", repo_type="dataset", endpoint=ingress.url + prefix), files)
+                self.assert_same(
+                    self.snapshot("acme/squares", repo_type="dataset", endpoint=ingress.url + prefix), files
+                )
                 response = fetch_from_registry(ingress.url, f"{prefix}/v2/app/tags/list", registry.credentials("alice"))
                 self.assertEqual(response.status, 200)
                 paths = [it.target for it in ingress.requests if it.path.startswith(prefix)]

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use crate::{
     answer::Answer,
-    answers::{Answers, Question},
+    answers::Answers,
     credentials::{Caller, Usage},
     credentials_file::CredentialsFile,
     error::MirrorError,
+    question::Question,
     spec::MirrorSpec,
 };
 

@@ -1,87 +1,45 @@
 //! Decides which answer of an upstream a client gets, and thereby what it may read.
 //!
-//! An answer is *public* if the upstream gave it to an anonymous request. Only those are stored in
-//! the cache, and outlive their time while the upstream is down. Any other answer stays in this
-//! process, for the credentials that obtained it, and never for longer than `auth-ttl`.
-//!
 //! An answer about a branch or a tag is served only if its request began less than
 //! `revalidate-after` ago, so a download that starts later than that after a change sees only the
 //! new version. Any answer about a branch confirms its commit, and so all answers about that commit.
-
-mod stored;
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use futures_util::{
-    FutureExt,
-    future::{self, BoxFuture},
-};
+use futures_util::FutureExt;
 use infinicache_host::clock;
 use infinicache_origin::OriginError;
 use parking_lot::Mutex;
 
-pub(crate) use self::stored::Stored;
 use crate::{
-    answer::{Answer, AnswerMap, answer_map},
+    answer::Answer,
+    answer_store::AnswerStore,
     credentials::{Caller, Identity},
     error::MirrorError,
     health::Health,
     metrics::MirrorMetrics,
+    question::{Question, Stored, branch_name},
     shared_work::{Outcome, SharedWork},
     storage::Storage,
     upstream::Upstream,
 };
 
-/// How long a request waits for the cache while the upstream is down.
+/// The minimum wait for the cache while the upstream is down.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a client that has its own answer waits to learn whether that is public.
 const PUBLIC_WAIT: Duration = Duration::from_secs(1);
 
-/// A request for metadata.
-pub(crate) trait Question: Clone + Send + Sync + 'static {
-    /// Returns a name for it that is unique within its repository.
-    fn name(&self) -> String;
-
-    /// Returns whether it names a commit or a digest.
-    fn is_immutable(&self) -> bool;
-
-    /// Returns whether clients with credentials may get more than the public answer.
-    fn is_personal(&self) -> bool {
-        false
-    }
-
-    /// Returns the branch that it names, if other questions name that too.
-    fn branch(&self) -> Option<&str> {
-        None
-    }
-
-    /// Returns the same question about the commit or digest `version`.
-    fn pinned(&self, version: &str) -> Option<Self>;
-
-    /// Asks the upstream.
-    fn ask<'a>(
-        &'a self,
-        upstream: &'a Upstream,
-        caller: &'a Caller,
-    ) -> BoxFuture<'a, Result<Answer, MirrorError>>;
-
-    /// Returns the answer that follows from the stored answers to other questions, if one does.
-    fn derive<'a>(&'a self, _: &'a Stored<'a>) -> BoxFuture<'a, Option<Answer>> {
-        future::ready(None).boxed()
-    }
-}
-
 /// The answers of one upstream.
 pub(crate) struct Answers {
     upstream: Arc<Upstream>,
-    storage: Arc<Storage>,
+    store: AnswerStore,
+    /// How long a request waits for the cache while the upstream is down.
+    stale_timeout: Duration,
     metrics: MirrorMetrics,
-    /// The answers that are not public. Those for anonymous clients are refusals.
-    own: AnswerMap<(Identity, String)>,
     asking: SharedWork<(Identity, String), Arc<Answer>>,
     /// The request that is confirming each branch. Its outcome includes the name of its question.
     confirming: SharedWork<(Identity, String), (String, Arc<Answer>)>,
@@ -96,10 +54,10 @@ impl Answers {
     ) -> Arc<Self> {
         Arc::new(Self {
             health: Mutex::new(Health::new(upstream.timeout)),
+            stale_timeout: STALE_TIMEOUT.max(storage.timeout()),
+            store: AnswerStore::new(upstream.clone(), storage),
             upstream,
-            storage,
             metrics,
-            own: answer_map(),
             asking: SharedWork::default(),
             confirming: SharedWork::default(),
         })
@@ -148,10 +106,13 @@ impl Answers {
             _ => Duration::MAX,
         };
         let older = async {
-            let answer = Stored::open(self, caller).await?.latest(question).await?;
+            let answer = Stored::open(&self.store, caller)
+                .await?
+                .latest(question)
+                .await?;
             answer.is_within(max_age).then_some(answer)
         };
-        let older = clock::within(STALE_TIMEOUT.max(self.storage.timeout()), older.boxed());
+        let older = clock::within(self.stale_timeout, older.boxed());
         let older = match result {
             Some(_) => older.await,
             None => {
@@ -189,25 +150,23 @@ impl Answers {
 
     /// Returns the answer to exactly this question, if the upstream need not be asked.
     async fn fresh(&self, question: &impl Question, caller: &Caller) -> Option<Arc<Answer>> {
-        let key = self.key(caller, &question.name());
+        let name = question.name();
         let is_fresh = |it: &Answer| self.is_fresh(it, question.is_immutable());
-        let own = self.own_answer(caller, &key).filter(|it| is_fresh(it));
+        let own = self.store.own(caller, &name).filter(|it| is_fresh(it));
         let is_personal = question.is_personal() && caller.credentials.is_some();
         if is_personal && own.is_some() {
             return own;
         }
-        let denial = self.storage.copy(&self.denial_key(caller));
-        let is_usable = |it: &Answer| is_fresh(it) && is_still_public(it, denial.as_deref());
-        let public = self.storage.get_unless(&key, is_usable).await;
-        public.filter(|it| !is_personal && is_usable(it)).or(own)
+        let public = self.store.fresh_public(caller, &name, is_fresh).await;
+        public.filter(|_| !is_personal).or(own)
     }
 
     /// Returns the last answer in this process that names the commit of the question's branch.
     fn pointer(&self, question: &impl Question, caller: &Caller) -> Option<Arc<Answer>> {
-        let key = self.key(caller, &branch_name(question.branch()?));
+        let name = branch_name(question.branch()?);
         let known = [
-            self.public_copy(caller, &key),
-            self.own_answer(caller, &key),
+            self.store.public_copy(caller, &name),
+            self.store.own(caller, &name),
         ];
         known.into_iter().flatten().max_by_key(|it| it.at_ms)
     }
@@ -227,7 +186,9 @@ impl Answers {
         let (name, ask_first) = (question.name(), ask.clone());
         let first_name = name.clone();
         let work = async move { Ok((first_name, ask_first().await?)) };
-        let key = self.key(caller, &branch_name(question.branch().unwrap_or_default()));
+        let key = self
+            .store
+            .key(caller, &branch_name(question.branch().unwrap_or_default()));
         let can_join = |began, _| self.is_recent(Some(began));
         let shared = self
             .confirming
@@ -256,15 +217,11 @@ impl Answers {
         has_pointer: bool,
         at_commit: Option<Arc<Answer>>,
     ) -> Outcome<Arc<Answer>> {
-        let (key, auth_ttl) = (
-            self.key(caller, &question.name()),
-            self.upstream.spec.auth_ttl,
-        );
-        let public = at_commit.or_else(|| self.public_copy(caller, &key));
-        let is_new = !has_pointer && public.is_none() && self.own_answer(caller, &key).is_none();
+        let (name, auth_ttl) = (question.name(), self.upstream.spec.auth_ttl);
+        let public = at_commit.or_else(|| self.store.public_copy(caller, &name));
+        let is_new = !has_pointer && public.is_none() && self.store.own(caller, &name).is_none();
         let own = self.start(question, caller.clone(), is_new);
-        let refusal = self.own.get(&(None, key));
-        if caller.credentials.is_none() || refusal.is_some_and(|it| it.is_within(auth_ttl)) {
+        if caller.credentials.is_none() || self.store.is_private(caller, &name) {
             return own;
         }
         let (answers, question, anonymous) = (self.clone(), question.clone(), caller.anonymous());
@@ -302,7 +259,7 @@ impl Answers {
         caller: Caller,
         is_new: bool,
     ) -> Outcome<Arc<Answer>> {
-        let id = (caller.identity(), self.key(&caller, &question.name()));
+        let id = (caller.identity(), self.store.key(&caller, &question.name()));
         let is_immutable = question.is_immutable();
         let can_join = |began, is_awaited: bool| {
             // A client that has timed out and retries would otherwise never get a first answer.
@@ -336,79 +293,26 @@ impl Answers {
     }
 
     fn record(&self, question: &impl Question, caller: &Caller, answer: &Arc<Answer>) {
-        let keep = |name: &str, answer: Arc<Answer>| {
-            let key = self.key(caller, name);
-            let id = (caller.identity(), key.clone());
-            let known = [
-                self.own.get(&id),
-                self.storage.copy(&key).filter(|_| answer.is_public),
-            ];
-            // A slow request may end after a later one.
-            if known.iter().flatten().any(|it| it.began > answer.began) {
-                return;
+        self.store.put(caller, &question.name(), answer.clone());
+        if !answer.is_granted() {
+            if caller.credentials.is_none() {
+                self.store.withdraw(caller, &question.name(), answer);
             }
-            if answer.is_public {
-                self.own.remove(&id);
-                self.storage.put(key, answer);
-            } else {
-                self.own.insert(id, answer);
-            }
+            return;
+        }
+        let Some(version) = answer.version.as_ref().filter(|_| !question.is_immutable()) else {
+            return;
         };
-        keep(&question.name(), answer.clone());
-        if answer.is_granted() {
-            let Some(version) = answer.version.as_ref().filter(|_| !question.is_immutable()) else {
-                return;
+        if let Some(pinned) = question.pinned(version) {
+            self.store.put(caller, &pinned.name(), answer.clone());
+        }
+        if let Some(branch) = question.branch() {
+            let pointer = Answer {
+                body: bytes::Bytes::new(),
+                ..Answer::clone(answer)
             };
-            if let Some(pinned) = question.pinned(version) {
-                keep(&pinned.name(), answer.clone());
-            }
-            if let Some(branch) = question.branch() {
-                let pointer = Answer {
-                    body: bytes::Bytes::new(),
-                    ..Answer::clone(answer)
-                };
-                keep(&branch_name(branch), Arc::new(pointer));
-            }
-        } else if caller.credentials.is_none() {
-            if answer.is_denied() {
-                self.storage.put(self.denial_key(caller), answer.clone());
-            }
-            // The request that led here has copied the cache's answer, if it has one.
-            let key = self.key(caller, &question.name());
-            if self.storage.copy(&key).is_some_and(|it| it.is_public) {
-                self.storage.put(key, answer.clone());
-            }
+            self.store
+                .put(caller, &branch_name(branch), Arc::new(pointer));
         }
     }
-
-    /// Returns the last answer that the upstream granted to the credentials of `caller`.
-    fn own_answer(&self, caller: &Caller, key: &str) -> Option<Arc<Answer>> {
-        let answer = self.own.get(&(caller.identity(), key.to_owned()));
-        answer.filter(|it| it.is_granted())
-    }
-
-    /// Returns this process's copy of a public answer, of any age.
-    fn public_copy(&self, caller: &Caller, key: &str) -> Option<Arc<Answer>> {
-        let denial = self.storage.copy(&self.denial_key(caller));
-        self.storage
-            .copy(key)
-            .filter(|it| is_still_public(it, denial.as_deref()))
-    }
-
-    fn key(&self, caller: &Caller, name: &str) -> String {
-        self.upstream.key("answer", &[&caller.repository, name])
-    }
-
-    /// Returns the key of the last refusal of an anonymous request for the caller's repository.
-    fn denial_key(&self, caller: &Caller) -> String {
-        self.upstream.key("denial", &[&caller.repository])
-    }
-}
-
-fn branch_name(branch: &str) -> String {
-    format!("branch {branch}")
-}
-
-fn is_still_public(answer: &Answer, denial: Option<&Answer>) -> bool {
-    answer.is_public && denial.is_none_or(|it| it.at_ms < answer.at_ms)
 }

@@ -13,7 +13,7 @@
 //! - `hub` and `registry`: the two protocols; `path`, `headers` and `reply`: what they share;
 //! - `pass_on`: the requests that are not cached;
 //! - `authorization`, `credentials`, `credentials_file` and `access`: whose credentials go where;
-//! - `answers`, `answer` and `health`: metadata and permission;
+//! - `answers`, `question`, `answer`, `answer_store` and `health`: metadata and permission;
 //! - `selection` and `content`: the ranges that a request asks for, and the body that has them;
 //! - `file` and `source`: where a file's bytes are; `verify`, `digest` and `held_back`: their check;
 //! - `fetcher`, `upstream`, `limits` and `tokens`: requests to an upstream;
@@ -24,6 +24,7 @@
 
 mod access;
 mod answer;
+mod answer_store;
 mod answers;
 mod authorization;
 mod content;
@@ -46,6 +47,7 @@ mod mirror;
 mod options;
 mod pass_on;
 mod path;
+mod question;
 mod registry;
 mod reply;
 mod repositories;

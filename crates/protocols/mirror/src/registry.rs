@@ -1,5 +1,6 @@
 //! The pull-through mirror of OCI registries.
 
+pub(crate) mod blob_facts;
 mod login;
 pub(crate) mod question;
 pub(crate) mod route;

@@ -2,27 +2,38 @@
 
 use infinicache_host::text::excerpt;
 
-use crate::spec::{DOCKER_HUB, MirrorKind, MirrorSpec, canonical_host};
-
 /// The kinds of a hub's repositories. All but models have their name in the paths of files.
 pub(crate) const HUB_KINDS: [&str; 4] = ["models", "datasets", "spaces", "kernels"];
 
 const MAX_LEN: usize = 255;
+
+/// How an upstream's short names are completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Names {
+    /// A name without a kind is a model's.
+    Hub,
+    /// A name without a slash is in `library/`.
+    DockerHub,
+    Registry,
+}
 
 /// A repository's name in which `*` stands for any text, including slashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     /// The lower-case pattern for a full name. At a hub, that starts with the kind.
     text: String,
-    /// Whether a name without a slash is short for one in `library/`.
-    has_library: bool,
+    names: Names,
 }
 
 impl Pattern {
-    /// Parses a pattern for the upstream of `spec`, whose host it may start with.
-    pub(crate) fn parse(given: &str, spec: &MirrorSpec) -> Result<Self, String> {
+    /// Parses a pattern that may start with a host that `is_upstream` accepts.
+    pub(crate) fn parse(
+        given: &str,
+        names: Names,
+        is_upstream: impl Fn(&str) -> bool,
+    ) -> Result<Self, String> {
         let lower = given.to_ascii_lowercase();
-        let is_host = |it: &str| it.contains(['.', ':']) && spec.is_named(it);
+        let is_host = |it: &str| it.contains(['.', ':']) && is_upstream(it);
         let name = lower.split_once('/').filter(|it| is_host(it.0));
         let name = name.map_or(&*lower, |it| it.1);
         let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"-_.*".contains(&it);
@@ -33,22 +44,21 @@ impl Pattern {
                 excerpt(given)
             ));
         }
-        let has_library = canonical_host(&spec.namespace) == DOCKER_HUB;
         let has_kind = name
             .split_once('/')
             .is_some_and(|it| HUB_KINDS.contains(&it.0));
-        let text = match spec.kind {
+        let text = match names {
             _ if name.bytes().all(|it| it == b'*') => "*".to_owned(),
-            MirrorKind::HuggingFace if !has_kind => format!("models/{name}"),
-            MirrorKind::Oci if has_library && !name.contains('/') => format!("library/{name}"),
+            Names::Hub if !has_kind => format!("models/{name}"),
+            Names::DockerHub if !name.contains('/') => format!("library/{name}"),
             _ => name.to_owned(),
         };
-        Ok(Self { text, has_library })
+        Ok(Self { text, names })
     }
 
     /// Returns whether it matches all of a full name, in any letter case.
     pub(crate) fn matches(&self, name: &str) -> bool {
-        let is_short = self.has_library && !name.contains('/');
+        let is_short = self.names == Names::DockerHub && !name.contains('/');
         let name = [if is_short { "library/" } else { "" }, name]
             .concat()
             .to_ascii_lowercase();
@@ -74,6 +84,7 @@ mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
+    use crate::spec::MirrorSpec;
 
     #[test]
     fn patterns_match_whole_names_of_their_kind() {
@@ -101,11 +112,13 @@ mod tests {
             assert_eq!(spec.is_allowed(name), expected, "{pattern} and {name}");
             assert!(!spec.is_published(name));
         }
-        let spec = "oci=r.example".parse().unwrap();
         for pattern in [
             "", "/a", "a/", "a//b", "a/../b", "a:v1", "a@main", "a b", "a?", "a%2Fb",
         ] {
-            assert!(Pattern::parse(pattern, &spec).is_err(), "{pattern}");
+            assert!(
+                Pattern::parse(pattern, Names::Registry, |_| false).is_err(),
+                "{pattern}"
+            );
         }
     }
 
@@ -127,7 +140,7 @@ mod tests {
         #[test]
         fn stars_match_any_text(text in "[ab/*]{0,6}", name in "[ab/]{0,6}") {
             let expected = matches_by_backtracking(text.as_bytes(), name.as_bytes());
-            prop_assert_eq!(Pattern { text, has_library: false }.matches(&name), expected);
+            prop_assert_eq!(Pattern { text, names: Names::Registry }.matches(&name), expected);
         }
     }
 }

@@ -6,7 +6,10 @@ use infinicache_daemon::parse_duration;
 use infinicache_origin::{HostPattern, OriginSettings};
 use url::{Host, Url};
 
-use crate::{path, repositories::Pattern};
+use crate::{
+    path,
+    repositories::{Names, Pattern},
+};
 
 const PUBLIC_HUB: &str = "huggingface.co";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
@@ -177,7 +180,14 @@ impl MirrorSpec {
             }
             "credentials-file" => self.credentials_file = Some(value.into()),
             "allow" | "publish" => {
-                let pattern = Pattern::parse(value, self);
+                let names = match self.kind {
+                    MirrorKind::HuggingFace => Names::Hub,
+                    MirrorKind::Oci if canonical_host(&self.namespace) == DOCKER_HUB => {
+                        Names::DockerHub
+                    }
+                    MirrorKind::Oci => Names::Registry,
+                };
+                let pattern = Pattern::parse(value, names, |it| self.is_named(it));
                 let pattern = pattern.map_err(|error| invalid(format!("{name}: {error}")))?;
                 let list = if name == "allow" {
                     &mut self.allow

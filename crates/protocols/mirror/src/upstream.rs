@@ -22,11 +22,11 @@ use crate::{
     digest::name_of,
     error::MirrorError,
     headers::next_link,
-    hub,
+    hub::route::repository_of_content,
     limits::Limits,
     metrics::MirrorMetrics,
     path,
-    registry::{self, question::BlobFacts},
+    registry::{blob_facts::BlobFacts, route::parse as parse_image_path},
     spec::{MirrorKind, MirrorSpec},
     tokens::Tokens,
 };
@@ -264,8 +264,8 @@ fn repository_at(spec: &MirrorSpec, url: &Url) -> Option<String> {
     let path = spec.path_of(url)?;
     let path = path.trim_end_matches('/');
     match spec.kind {
-        MirrorKind::HuggingFace => hub::route::repository_of_content(path),
-        MirrorKind::Oci => registry::route::parse(path).map(|it| it.0),
+        MirrorKind::HuggingFace => repository_of_content(path),
+        MirrorKind::Oci => parse_image_path(path).map(|it| it.0),
     }
 }
 

@@ -5,7 +5,7 @@ use http::{
     header::{ACCEPT, RANGE, USER_AGENT},
 };
 
-use super::{question::HEADERS, route::Route, xet};
+use super::{route::Route, xet};
 use crate::{
     answer::{Answer, MAX_BODY_BYTES},
     credentials::Caller,
@@ -16,6 +16,9 @@ use crate::{
 };
 
 const DIGEST: &str = "docker-content-digest";
+
+/// The headers that clients get.
+const HEADERS: [&str; 4] = ["content-type", DIGEST, "x-error-code", "x-error-message"];
 
 /// A client for which the hub writes other manifests.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,7 +67,7 @@ pub(super) async fn manifest(
     }
     let response = upstream.send(&upstream.api, caller, request).await?;
     upstream::check(&response)?;
-    let mut answer = Answer::of(&response, &[&HEADERS[..], &[DIGEST]].concat());
+    let mut answer = Answer::of(&response, &HEADERS);
     answer.body = response.bytes(MAX_BODY_BYTES).await?;
     // Only this one describes files, and nobody checks its digest.
     if agent == Some(Agent::LlamaCpp) {

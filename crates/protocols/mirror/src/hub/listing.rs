@@ -5,16 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use http::HeaderValue;
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
-use super::{
-    question::{Form, HubQuestion},
-    route::{Operation, Route, is_commit},
-};
+use super::route::{Operation, Route, is_commit};
 use crate::{
     answer::{Answer, MAX_BODY_BYTES},
-    answers::Stored,
+    question::{Question, Stored},
 };
 
 /// The query with which `warm` and `snapshot_download` list a commit.
@@ -26,11 +24,26 @@ const MAX_PAGES: usize = 1000;
 /// A description that names more files than this may have left some out.
 const MAX_SIBLINGS: usize = 10_000;
 
+/// A request for a hub's API, or for the metadata of a file.
+pub(super) struct Request<'a> {
+    pub(super) route: &'a Route,
+    pub(super) query: &'a str,
+    /// The type and the bytes of its body.
+    pub(super) form: Option<(&'a HeaderValue, &'a [u8])>,
+}
+
+/// Creates the question for a route and a query.
+type NewQuestion<Q> = fn(Route, Option<&str>) -> Q;
+
 /// Returns the answer that the hub would give, if what is stored implies it.
-pub(super) async fn derive(question: &HubQuestion, stored: &Stored<'_>) -> Option<Answer> {
-    let route = &question.route;
+pub(super) async fn derive<Q: Question>(
+    request: Request<'_>,
+    stored: &Stored<'_>,
+    question: NewQuestion<Q>,
+) -> Option<Answer> {
+    let Request { route, query, form } = request;
     if route.operation == Operation::AuthCheck {
-        let info = HubQuestion::new(route.at("main").with(Operation::Info, ""), None);
+        let info = question(route.at("main").with(Operation::Info, ""), None);
         let info = stored
             .latest(&info)
             .await
@@ -43,7 +56,6 @@ pub(super) async fn derive(question: &HubQuestion, stored: &Stored<'_>) -> Optio
         });
     }
     let commit = route.revision.as_deref().filter(|it| is_commit(it))?;
-    let query = question.query.as_deref().unwrap_or_default();
     let parameter = |name: &str| {
         let mut pairs = form_urlencoded::parse(query.as_bytes());
         pairs
@@ -51,8 +63,11 @@ pub(super) async fn derive(question: &HubQuestion, stored: &Stored<'_>) -> Optio
             .map(|it| it.1.to_ascii_lowercase())
     };
     let is_set = |name| matches!(parameter(name).as_deref(), Some("true" | "1"));
-    let info = HubQuestion::new(route.with(Operation::Info, ""), None);
-    let (info, listing) = (stored.get(&info).await, Listing::load(route, stored).await);
+    let info = question(route.with(Operation::Info, ""), None);
+    let (info, listing) = (
+        stored.get(&info).await,
+        Listing::load(route, stored, question).await,
+    );
     let info = info.filter(|it| it.status == 200);
     let times = [
         info.as_ref().map(|it| it.at_ms),
@@ -84,10 +99,7 @@ pub(super) async fn derive(question: &HubQuestion, stored: &Stored<'_>) -> Optio
         Operation::Tree if parameter("cursor").is_none() => {
             (200, listing?.tree(&file, is_set("recursive"))?)
         }
-        Operation::PathsInfo => (
-            200,
-            listing?.paths_info(&wanted_paths(question.form.as_ref()?)?),
-        ),
+        Operation::PathsInfo => (200, listing?.paths_info(&wanted_paths(form?)?)),
         Operation::Info if is_set("blobs") => (200, listing?.with_sizes(description?)?),
         Operation::Info => (200, description?),
         _ => return None,
@@ -143,15 +155,12 @@ fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
 }
 
 /// Returns the paths in the body of a `paths-info` request.
-fn wanted_paths(form: &Form) -> Option<BTreeSet<String>> {
-    if !form.content_type.to_str().ok()?.contains("json") {
-        let pairs = form_urlencoded::parse(&form.body).filter(|it| it.0 == "paths");
+fn wanted_paths((content_type, body): (&HeaderValue, &[u8])) -> Option<BTreeSet<String>> {
+    if !content_type.to_str().ok()?.contains("json") {
+        let pairs = form_urlencoded::parse(body).filter(|it| it.0 == "paths");
         return Some(pairs.map(|it| it.1.into_owned()).collect());
     }
-    match serde_json::from_slice::<Value>(&form.body)
-        .ok()?
-        .get("paths")?
-    {
+    match serde_json::from_slice::<Value>(body).ok()?.get("paths")? {
         Value::Array(paths) => paths.iter().map(|it| it.as_str().map(Into::into)).collect(),
         path => Some([path.as_str()?.into()].into()),
     }
@@ -166,8 +175,13 @@ struct Listing {
 
 impl Listing {
     /// Returns `None` unless all pages are stored.
-    async fn load(route: &Route, stored: &Stored<'_>) -> Option<Self> {
-        let mut question = HubQuestion::new(route.with(Operation::Tree, ""), Some(QUERY));
+    async fn load<Q: Question>(
+        route: &Route,
+        stored: &Stored<'_>,
+        question: NewQuestion<Q>,
+    ) -> Option<Self> {
+        let tree = route.with(Operation::Tree, "");
+        let mut next_page = question(tree.clone(), Some(QUERY));
         let (mut listing, mut bytes) = (
             Self {
                 entries: Vec::new(),
@@ -176,7 +190,7 @@ impl Listing {
             0,
         );
         for _ in 0..MAX_PAGES {
-            let page = stored.get(&question).await.filter(|it| it.status == 200)?;
+            let page = stored.get(&next_page).await.filter(|it| it.status == 200)?;
             bytes += page.body.len();
             if bytes > MAX_BODY_BYTES {
                 break;
@@ -188,7 +202,7 @@ impl Listing {
             let Some(next) = &page.next else {
                 return Some(listing);
             };
-            question.query = Some(next.split_once('?')?.1.to_owned());
+            next_page = question(tree.clone(), Some(next.split_once('?')?.1));
         }
         None
     }

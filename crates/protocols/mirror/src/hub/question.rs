@@ -15,15 +15,15 @@ use super::{
 };
 use crate::{
     answer::{Answer, MAX_BODY_BYTES},
-    answers::{Question, Stored},
     credentials::Caller,
     digest::name_of,
     error::MirrorError,
+    question::{Question, Stored},
     upstream::{self, Upstream},
 };
 
 /// The headers that clients get.
-pub(super) const HEADERS: [&str; 5] = [
+const HEADERS: [&str; 5] = [
     "content-type",
     "x-repo-commit",
     "x-error-code",
@@ -215,6 +215,11 @@ impl Question for HubQuestion {
     }
 
     fn derive<'a>(&'a self, stored: &'a Stored<'a>) -> BoxFuture<'a, Option<Answer>> {
-        listing::derive(self, stored).boxed()
+        let request = listing::Request {
+            route: &self.route,
+            query: self.query.as_deref().unwrap_or_default(),
+            form: self.form.as_ref().map(|it| (&it.content_type, &*it.body)),
+        };
+        listing::derive(request, stored, Self::new).boxed()
     }
 }

@@ -4,7 +4,7 @@
 //! Some registries and download hosts refuse that and serve a `GET`, so only a `GET` proves a
 //! refusal.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{
@@ -13,16 +13,15 @@ use http::{
 };
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, WebRequest, WebResponse};
-use quick_cache::sync::Cache;
 
 use super::route::Resource;
 use crate::{
     answer::{Answer, MAX_BODY_BYTES},
-    answers::Question,
     credentials::Caller,
     digest::Digest,
     error::MirrorError,
     fetcher::refuses_range,
+    question::Question,
     upstream::{self, Upstream},
 };
 
@@ -35,9 +34,6 @@ pub(crate) const MANIFEST_TYPES: [&str; 4] = [
 ];
 
 const MAX_MANIFEST_BYTES: usize = 4 << 20;
-
-/// The number of counted sizes that are remembered.
-const MAX_COUNTED: usize = 4096;
 
 const DIGEST: &str = "docker-content-digest";
 
@@ -82,23 +78,6 @@ pub(super) struct RegistryQuestion {
     pub(super) resource: Resource,
     /// The accepted types for a tag, the query for a list, and otherwise empty.
     pub(super) variant: String,
-}
-
-/// What a registry has shown about its blobs.
-pub(crate) struct BlobFacts {
-    /// True if it has challenged a `HEAD` and served the `GET`. Each challenge costs a new token.
-    challenges_head: AtomicBool,
-    /// The sizes that it does not state, by digest.
-    counted: Cache<String, u64>,
-}
-
-impl Default for BlobFacts {
-    fn default() -> Self {
-        Self {
-            challenges_head: AtomicBool::new(false),
-            counted: Cache::new(MAX_COUNTED),
-        }
-    }
 }
 
 /// Sends `request` as a `HEAD`. Returns `None` after a failure that a `GET` may not have.

@@ -1,13 +1,59 @@
-//! Finds the older answer that a client gets while the upstream cannot be asked.
+//! A request for metadata, and the older answer that it gets while the upstream cannot be asked.
 
 use std::sync::Arc;
 
-use super::{Answers, Question, branch_name, is_still_public};
-use crate::{answer::Answer, credentials::Caller, storage::Need};
+use futures_util::{
+    FutureExt,
+    future::{self, BoxFuture},
+};
+
+use crate::{
+    answer::Answer, answer_store::AnswerStore, credentials::Caller, error::MirrorError,
+    upstream::Upstream,
+};
+
+/// A request for metadata.
+pub(crate) trait Question: Clone + Send + Sync + 'static {
+    /// Returns a name for it that is unique within its repository.
+    fn name(&self) -> String;
+
+    /// Returns whether it names a commit or a digest.
+    fn is_immutable(&self) -> bool;
+
+    /// Returns whether clients with credentials may get more than the public answer.
+    fn is_personal(&self) -> bool {
+        false
+    }
+
+    /// Returns the branch that it names, if other questions name that too.
+    fn branch(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the same question about the commit or digest `version`.
+    fn pinned(&self, version: &str) -> Option<Self>;
+
+    /// Asks the upstream.
+    fn ask<'a>(
+        &'a self,
+        upstream: &'a Upstream,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Answer, MirrorError>>;
+
+    /// Returns the answer that follows from the stored answers to other questions, if one does.
+    fn derive<'a>(&'a self, _: &'a Stored<'a>) -> BoxFuture<'a, Option<Answer>> {
+        future::ready(None).boxed()
+    }
+}
+
+/// Returns the name of the answer that says which commit a branch has.
+pub(crate) fn branch_name(branch: &str) -> String {
+    format!("branch {branch}")
+}
 
 /// The answers that one caller may still have: its own recent ones, and the public ones.
 pub(crate) struct Stored<'a> {
-    answers: &'a Answers,
+    store: &'a AnswerStore,
     caller: &'a Caller,
     /// The last refusal of an anonymous request for the repository.
     denial: Option<Arc<Answer>>,
@@ -16,11 +62,10 @@ pub(crate) struct Stored<'a> {
 impl<'a> Stored<'a> {
     /// Returns `None` if the cache fails. It is then unknown whether another process has seen a
     /// refusal.
-    pub(super) async fn open(answers: &'a Answers, caller: &'a Caller) -> Option<Self> {
-        let key = answers.denial_key(caller);
-        let denial = answers.storage.get(&key, Need::Required).await.ok()?;
+    pub(crate) async fn open(store: &'a AnswerStore, caller: &'a Caller) -> Option<Self> {
+        let denial = store.last_denial(caller).await.ok()?;
         Some(Self {
-            answers,
+            store,
             caller,
             denial,
         })
@@ -29,7 +74,7 @@ impl<'a> Stored<'a> {
     /// Returns the last answer to exactly this question.
     pub(crate) async fn get(&self, question: &impl Question) -> Option<Arc<Answer>> {
         let name = question.name();
-        match self.own(&name) {
+        match self.store.recent_own(self.caller, &name) {
             Some(own) => Some(own),
             None => self.public(&name).await,
         }
@@ -40,7 +85,10 @@ impl<'a> Stored<'a> {
     pub(crate) async fn latest(&self, question: &impl Question) -> Option<Arc<Answer>> {
         let pointer = match question.branch().map(branch_name) {
             Some(name) => {
-                let known = [self.public(&name).await, self.own(&name)];
+                let known = [
+                    self.public(&name).await,
+                    self.store.recent_own(self.caller, &name),
+                ];
                 known.into_iter().flatten().max_by_key(|it| it.at_ms)
             }
             None => None,
@@ -65,17 +113,9 @@ impl<'a> Stored<'a> {
         derived.or(last.filter(|it| it.version.is_none() || it.version == pointer.version))
     }
 
-    fn own(&self, name: &str) -> Option<Arc<Answer>> {
-        let (answers, caller) = (self.answers, self.caller);
-        let answer = answers.own_answer(caller, &answers.key(caller, name))?;
-        answer
-            .is_within(answers.upstream.spec.auth_ttl)
-            .then_some(answer)
-    }
-
     async fn public(&self, name: &str) -> Option<Arc<Answer>> {
-        let key = self.answers.key(self.caller, name);
-        let answer = self.answers.storage.get(&key, Need::Required).await.ok()?;
-        answer.filter(|it| is_still_public(it, self.denial.as_deref()))
+        self.store
+            .last_public(self.caller, name, self.denial.as_deref())
+            .await
     }
 }
