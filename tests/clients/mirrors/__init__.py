@@ -5,7 +5,7 @@
 - `hub`: a Hugging Face hub;
 - `images`, `registry`: container images, and Debian's docker-registry with a token server;
 - `clients`: huggingface_hub, skopeo, containerd, Ollama and plain HTTP;
-- `models`: small models for transformers and Ollama, and a hub that serves GGUF files as images;
+- `models`: small models for transformers and Ollama, and the hubs that their clients need;
 - `cache`: `infinicache up` with mirrors;
 - `case`, `test_*`: the tests, which `tests/e2e/mirrors.rs` runs.
 

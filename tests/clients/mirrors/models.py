@@ -1,4 +1,4 @@
-"""Small models for transformers and Ollama, and a hub that serves GGUF files as images."""
+"""Small models for transformers and Ollama, and the hubs that their clients need."""
 
 import json
 import math
@@ -8,7 +8,7 @@ import struct
 
 from .hub import Hub, error
 from .images import DOCKER, descriptor, digest, document
-from .server import Reply
+from .server import Reply, json_reply
 
 WORDS = ["<unk>", "the", "mirror", "serves", "models"]
 
@@ -61,6 +61,14 @@ class OllamaImage:
         self.digest = digest(self.manifest)
         self.manifests = {self.digest: (DOCKER[1], self.manifest)}
         self.blobs = {digest(it): it for it in (config, *layers.values())}
+
+
+class DescribingHub(Hub):
+    """A hub whose descriptions have the fields that old clients require."""
+
+    def revision(self, *arguments):
+        description = json.loads(super().revision(*arguments).body)
+        return json_reply({"downloads": 0, "likes": 0, "tags": [], **description})
 
 
 class GgufHub(Hub):

@@ -1,6 +1,6 @@
 """Tests downloads while the cache hibernates, fails over or has no room."""
 
-from .cache import mirror_of
+from .cache import IMPATIENT, mirror_of
 from .case import Case
 from .clients import Containerd, Skopeo, fetch_from_registry, hf_download, midway_progress, take_files
 from .hub import Hub, random_model, real_model
@@ -12,6 +12,9 @@ WEIGHTS = "model.safetensors"
 
 
 class Failures(Case):
+    def start(self, *flags, **options):
+        return super().start(*flags, *IMPATIENT, **options)
+
     def test_a_download_wakes_a_hibernating_cache(self):
         hub, files = Hub(self.sandbox), random_model("asleep")
         hub.add("acme/model", files)

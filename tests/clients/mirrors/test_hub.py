@@ -210,8 +210,9 @@ class HubMirror(Case):
         self.hub.add("acme/gated", files, access="gated", readers=["alice"])
         self.hub.add("acme/squares", data_set(), kind="dataset")
         cache = self.mirror()
-        self.assertNotEqual(cache.warm("hf://acme/gated", check=False).returncode, 0)
-        self.assertNotEqual(cache.warm("hf://acme/absent", check=False).returncode, 0)
+        for name in ("hf://acme/gated", "hf://acme/absent"):
+            refused = cache.warm(name, check=False)
+            self.assertTrue(refused.returncode and "401" in refused.stdout, refused.stdout)
         cache.warm("hf://acme/gated", "hf://datasets/acme/squares", HF_TOKEN=token)
 
         def download():

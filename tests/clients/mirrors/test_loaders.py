@@ -8,7 +8,7 @@ from .cache import mirror_of
 from .case import Case
 from .clients import HUB_SETTINGS, Ollama, take_files
 from .hub import Hub, data_set, random_model
-from .models import WORDS, GgufHub, OllamaImage, tiny_llama
+from .models import WORDS, DescribingHub, GgufHub, OllamaImage, tiny_llama
 from .registry import Registry
 from .system import MIB, PATIENCE, TOOLS
 
@@ -73,10 +73,9 @@ class HubVersions(Loader):
         return {path: content for path, content in files.items() if not path.startswith(".huggingface/")}
 
     def test_clients_log_in_and_download(self):
-        hub, files = Hub(self.sandbox), random_model("versions")
+        hub, files = DescribingHub(self.sandbox), random_model("versions")
         hub.add("acme/gated", files, access="gated", readers=["alice"])
-        # Old versions do not escape a question mark in every request.
-        squares = {path.replace("?", ""): content for path, content in data_set().items()}
+        squares = data_set()
         hub.add("acme/squares", squares, kind="dataset")
         self.start(*mirror_of("huggingface", hub)).wake()
         expected = {"user": "alice", "files": sorted(squares), "exists": [True, False], "text": "# Squares\n"}
@@ -89,7 +88,7 @@ class HubVersions(Loader):
         self.assertEqual(hub.xet.requests, [])
 
     def test_clients_get_a_warmed_model_while_the_hub_is_down(self):
-        hub, files = Hub(self.sandbox), random_model("warmed", MIB)
+        hub, files = DescribingHub(self.sandbox), random_model("warmed", MIB)
         hub.add("acme/model", files)
         self.start(*mirror_of("huggingface", hub, "ttl=0s,auth-ttl=0s")).wake().warm("hf://acme/model")
         expected = {"listed": [f"acme/model/{it}" for it in sorted(files)], "exists": False}

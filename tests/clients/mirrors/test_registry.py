@@ -2,7 +2,7 @@
 
 import json
 
-from .cache import IMPATIENT, mirror_of
+from .cache import mirror_of
 from .case import Case, together
 from .clients import Containerd, Skopeo, fetch_from_registry
 from .images import DOCKER, Image
@@ -160,10 +160,10 @@ class RegistryMirror(Case):
         """A runtime does not fall back once a reply has begun."""
         image = self.registry.push("app", Image("limited", SMALL))
         self.registry.redirects = True
-        self.registry.downloads.answer = lambda _: Reply(429, {"Retry-After": 25})
-        self.mirror("", *IMPATIENT)
+        self.registry.downloads.answer = lambda _: Reply(429, {"Retry-After": 600})
+        self.mirror()
         self.assertEqual(self.get(f"app/blobs/{image.layer}", method="HEAD").status, 200)
-        self.assertIn(self.get(f"app/blobs/{image.layer}").status, (429, 504))
+        self.assertEqual(self.get(f"app/blobs/{image.layer}").status, 429)
 
     def test_containerd_falls_back_for_a_registry_without_a_mirror(self):
         other = Registry(self.sandbox)
