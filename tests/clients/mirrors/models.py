@@ -74,6 +74,12 @@ class DescribingHub(Hub):
 class GgufHub(Hub):
     """A hub that also serves the GGUF file of each public repository under /v2/."""
 
+    def add(self, *arguments, **options):
+        repository = super().add(*arguments, **options)
+        for path, file in repository.commits[repository.refs["main"]].items():
+            file.is_large |= path.endswith(".gguf")
+        return repository
+
     def answer(self, request):
         route = re.fullmatch(r"/v2/([^/]+/[^/]+)/(manifests|blobs)/([^/]+)", request.path)
         if not route:

@@ -6,7 +6,7 @@ import sys
 
 from .cache import mirror_of
 from .case import Case
-from .clients import HUB_SETTINGS, Ollama, take_files
+from .clients import HUB_SETTINGS, Ollama, fetch, take_files
 from .hub import Hub, data_set, random_model
 from .models import WORDS, DescribingHub, GgufHub, OllamaImage, tiny_llama
 from .registry import Registry
@@ -146,3 +146,14 @@ class OllamaPulls(Case):
         hub.add("Acme/Model-GGUF", {"model-Q4_K_M.gguf": weights})
         self.start(*mirror_of("huggingface", hub)).wake()
         self.check(hub, "Acme/Model-GGUF:Q4_K_M", OllamaImage(weights))
+
+    def test_a_warmed_gguf_repository_is_pulled_while_the_hub_is_down(self):
+        hub, weights = GgufHub(self.sandbox), random.Random("warmed").randbytes(9 * MIB)
+        hub.add("acme/model", {"model-q4_k_m.gguf": weights})
+        cache = self.start(*mirror_of("huggingface", hub, "ttl=0s,auth-ttl=0s")).wake()
+        self.assertLessEqual(hub.cost(lambda: cache.warm("hf://acme/model")), 1.05 * len(weights))
+        with hub.down():
+            contents = Ollama(self.sandbox).pull(f"{cache.address}/acme/model:Q4_K_M")
+            manifest = fetch(cache.url, "/v2/acme/model/manifests/latest", {"User-Agent": "llama-cpp"})
+        self.assert_same(contents, set(OllamaImage(weights).blobs.values()))
+        self.assertEqual(json.loads(manifest.body)["ggufFile"]["rfilename"], "model-q4_k_m.gguf")

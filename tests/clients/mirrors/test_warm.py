@@ -41,6 +41,17 @@ class Warm(Case):
             self.assertIn(f"{name}: expected", result.stdout)
             self.assertNotIn("secret", result.stdout)
 
+    def test_a_gguf_repository_is_warmed_even_if_the_hub_refuses_its_manifests(self):
+        hub = Hub(self.sandbox)
+        hub.add("acme/model", {"model-Q8_0.gguf": b"GGUF"})
+        hub.intercept = lambda request: request.path.startswith("/v2/") and Reply(401)
+        cache = self.start(*mirror_of("huggingface", hub)).wake()
+        cache.warm("hf://acme/model")
+        self.assertIn(401, [it.status for it in hub.requests()])
+        with hub.down():
+            for target in ("/api/models/acme/model/revision/main", "/acme/model/resolve/main/model-Q8_0.gguf"):
+                self.assertEqual(fetch(cache.url, target).status, 200, target)
+
     def test_the_mirror_may_be_below_a_path_of_an_ingress(self):
         hub = Hub(self.sandbox)
         hub.add("acme/squares", data_set(), kind="dataset")

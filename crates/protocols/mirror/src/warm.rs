@@ -5,6 +5,7 @@
 
 mod artifact;
 mod client;
+mod gguf;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -108,7 +109,7 @@ impl Warmer {
     /// Fails if the mirror does, or if nothing matches.
     pub async fn list(&self, artifact: &Artifact, platform: &str) -> Result<Vec<Item>, WarmError> {
         match &artifact.kind {
-            Kind::Repository { info, path } => self.list_files(info, path).await,
+            Kind::Repository { info, path } => self.list_repository(info, path).await,
             Kind::Image {
                 registry,
                 name,
@@ -121,6 +122,22 @@ impl Warmer {
                 self.list_blobs(target, manifest.clone(), platform).await
             }
         }
+    }
+
+    async fn list_repository(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
+        let files = self.list_files(info, wanted).await?;
+        let repository = info.repository();
+        // Manifests describe only the default branch.
+        let is_default = info.revision.as_deref() == Some("main");
+        let name = repository.strip_prefix("models/");
+        let Some(name) = name.filter(|_| is_default && gguf::has_gguf(&files)) else {
+            return Ok(files);
+        };
+        let blobs = gguf::list_blobs(&self.client, name, &files).await;
+        // A hub that has refused a manifest has thereby withdrawn its earlier answers.
+        let mut items = self.list_files(info, wanted).await?;
+        items.extend(blobs);
+        Ok(items)
     }
 
     async fn list_files(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
