@@ -1,6 +1,10 @@
 //! What an upstream has said about a file, a revision or a tag, in the form that is cached.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -8,6 +12,8 @@ use infinicache_host::clock;
 use infinicache_origin::WebResponse;
 use quick_cache::{Weighter, sync::Cache};
 use serde::{Deserialize, Serialize};
+
+use crate::error::MirrorError;
 
 /// The maximum size of an answer's body in bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 32 << 20;
@@ -34,6 +40,12 @@ pub(crate) struct Answer {
     pub(crate) is_public: bool,
     /// When the upstream was asked, in Unix milliseconds.
     pub(crate) at_ms: u64,
+    /// When the upstream was asked, if this process did that.
+    #[serde(skip)]
+    pub(crate) began: Option<Instant>,
+    /// The failure that it stands in for, if it is an older answer.
+    #[serde(skip)]
+    pub(crate) replaces: Option<MirrorError>,
     #[serde(skip)]
     pub(crate) body: Bytes,
 }
@@ -86,6 +98,19 @@ impl Answer {
     /// Returns whether it is younger than `limit`. It may come from a host whose clock is ahead.
     pub(crate) fn is_within(&self, limit: Duration) -> bool {
         Duration::from_millis(clock::unix_ms().abs_diff(self.at_ms)) < limit
+    }
+
+    /// Returns whether it is an older answer that stands in for a 429.
+    pub(crate) fn replaces_429(&self) -> bool {
+        self.replaces
+            .as_ref()
+            .is_some_and(MirrorError::is_throttled)
+    }
+
+    /// Returns whether both describe the same content.
+    pub(crate) fn agrees_with(&self, other: &Self) -> bool {
+        (self.status, &self.version) == (other.status, &other.version)
+            && (self.version.is_some() || self.body == other.body)
     }
 
     pub(crate) fn encode(&self) -> Bytes {

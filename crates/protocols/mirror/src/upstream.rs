@@ -1,37 +1,66 @@
 //! Sends requests to one hub or registry on behalf of clients.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
 
 use http::{Method, header::LINK};
 use infinicache_host::clock;
-use infinicache_origin::{OriginError, OriginOptions, WebClient, WebRequest, WebResponse};
+use infinicache_origin::{
+    OriginError, OriginOptions, OriginSettings, WebClient, WebRequest, WebResponse,
+};
+use quick_cache::sync::Cache;
 use tracing::warn;
 use url::Url;
 
 use crate::{
-    credentials::Caller,
+    credentials::{Caller, Identity, Usage},
     digest::name_of,
     error::MirrorError,
     headers::next_link,
+    hub::route::repository_of_content,
+    limits::Limits,
     metrics::MirrorMetrics,
-    options::{MirrorKind, MirrorSpec},
     path,
+    registry::{blob_facts::BlobFacts, route::parse as parse_image_path},
+    spec::{MirrorKind, MirrorSpec},
     tokens::Tokens,
 };
 
 /// The retries of a request for metadata. They take 0.3 s at most.
 const QUESTION_RETRIES: u32 = 2;
 
+/// How long a hub's API may be silent, unless a timeout is configured. It computes long listings
+/// before it responds, and its clients have no other host to try.
+const HUB_API_TIMEOUT: Duration = Duration::from_secs(100);
+
+/// The number of refusals of the mirror's own credentials that are remembered.
+const MAX_REFUSED: usize = 1024;
+
 /// One hub or registry.
 pub(crate) struct Upstream {
-    pub(crate) spec: MirrorSpec,
-    /// Each client has its own limit and pauses, so that neither downloads nor the rate limit of
-    /// anonymous requests hold up the others. This one is for links to download hosts.
-    pub(crate) links: WebClient,
+    pub(crate) spec: Arc<MirrorSpec>,
+    /// Each client has its own limit on concurrency, so that downloads do not hold up metadata.
+    /// This one is for links to download hosts.
+    links: WebClient,
+    /// The client for a hub's API.
+    pub(crate) api: WebClient,
+    /// The client for requests that are passed on.
+    pub(crate) uncached: WebClient,
     /// The clients for anonymous callers, and for those with credentials.
     questions: [WebClient; 2],
     downloads: [WebClient; 2],
+    limits: Limits,
+    /// When the mirror's own credentials were last refused for a repository that it does not publish.
+    refused: Cache<(Identity, String), Instant>,
     tokens: Tokens,
+    /// How long it may be silent.
+    pub(crate) timeout: Duration,
+    pub(crate) blobs: BlobFacts,
     /// True if the last request for a range was answered with one.
     pub(crate) has_ranges: AtomicBool,
     /// The Unix time of the last logged failure, in seconds.
@@ -40,13 +69,28 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     pub(crate) fn new(spec: &MirrorSpec, options: &OriginOptions, metrics: &MirrorMetrics) -> Self {
-        let client = || WebClient::new(&spec.settings, options, metrics.upstream.clone());
+        let timeout = spec.settings.timeout.unwrap_or(options.origin_timeout);
+        let is_default = spec.settings.timeout.is_none()
+            && options.origin_timeout == OriginOptions::default().origin_timeout;
+        let is_patient = is_default && spec.kind == MirrorKind::HuggingFace;
+        let api = OriginSettings {
+            timeout: Some(if is_patient { HUB_API_TIMEOUT } else { timeout }),
+            ..spec.settings.clone()
+        };
+        let client_with = |settings| WebClient::new(settings, options, metrics.upstream.clone());
+        let client = || client_with(&spec.settings);
         Self {
-            spec: spec.clone(),
+            spec: Arc::new(spec.clone()),
             links: client(),
+            api: client_with(&api),
+            uncached: client_with(&api),
             questions: [client(), client()],
             downloads: [client(), client()],
-            tokens: Tokens::new(spec.auth_ttl),
+            limits: Limits::default(),
+            refused: Cache::new(MAX_REFUSED),
+            tokens: Tokens::new(spec.auth_ttl, timeout),
+            timeout,
+            blobs: BlobFacts::default(),
             has_ranges: AtomicBool::new(false),
             warned: AtomicU64::new(0),
         }
@@ -104,19 +148,95 @@ impl Upstream {
         self.send(self.questions(caller), caller, request).await
     }
 
-    /// Sends a request through `client` with the credentials of `caller`.
+    /// Sends a request through `client` on behalf of `caller`.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Throttled`] immediately while a rate limit applies to it, and
+    /// [`OriginError::Denied`] if it is redirected to a repository that it may not read.
     pub(crate) async fn send(
+        &self,
+        client: &WebClient,
+        caller: &Caller,
+        request: WebRequest,
+    ) -> Result<WebResponse, OriginError> {
+        let (anonymous, is_own) = (caller.anonymous(), caller.usage() == Some(Usage::Own));
+        let key = (caller.identity(), caller.repository.clone());
+        let was_refused = || {
+            let refused = self.refused.get(&key);
+            refused.is_some_and(|it| clock::now() - it < self.spec.auth_ttl)
+        };
+        let (first, second) = match caller.usage() {
+            Some(Usage::Own) if was_refused() => (&anonymous, None),
+            Some(Usage::Own) => (caller, Some(&anonymous)),
+            Some(Usage::IfRefused) if !self.tokens.has_used(caller) => (&anonymous, Some(caller)),
+            _ => (caller, None),
+        };
+        let result = Box::pin(self.send_as(client, first, request.clone())).await;
+        let Some(second) = second else {
+            return result;
+        };
+        let limit = match result {
+            Err(error @ OriginError::Throttled(_)) => Some(error),
+            refusal if is_refusal(&refusal) => {
+                // It counts toward the limit that the next request needs.
+                drop(refusal);
+                None
+            }
+            result => return result,
+        };
+        let result = Box::pin(self.send_as(client, second, request)).await;
+        if is_own && limit.is_none() && result.as_ref().is_ok_and(|it| it.status().as_u16() < 400) {
+            self.log(&MirrorError::OwnCredentialsRefused);
+            // Repeating a wrong password for each page could lock the account.
+            if !self.spec.is_published(&caller.repository) {
+                self.refused.insert(key, clock::now());
+            }
+        }
+        limit.filter(|_| is_refusal(&result)).map_or(result, Err)
+    }
+
+    /// Sends a request for a file of `caller` to a download host, without credentials.
+    pub(crate) async fn follow(
+        &self,
+        caller: &Caller,
+        request: WebRequest,
+    ) -> Result<WebResponse, OriginError> {
+        let quota = self.limits.quota(caller, &request);
+        quota.check()?;
+        self.links
+            .send(request)
+            .await
+            .map_err(|it| quota.record(it))
+    }
+
+    /// Sends a request with exactly the credentials of `caller`.
+    async fn send_as(
         &self,
         client: &WebClient,
         caller: &Caller,
         mut request: WebRequest,
     ) -> Result<WebResponse, OriginError> {
+        let quota = self.limits.quota(caller, &request);
+        quota.check()?;
+        let spec = self.spec.clone();
+        let publishes = caller.usage() == Some(Usage::Own) && spec.is_published(&caller.repository);
+        // A repository that was renamed must be on the same lists under its new name.
+        request.redirect_filter.get_or_insert(Arc::new(move |url| {
+            repository_at(&spec, url)
+                .is_none_or(|it| spec.is_allowed(&it) && (!publishes || spec.is_published(&it)))
+        }));
         let credentials = caller.credentials.as_ref();
-        if self.spec.kind == MirrorKind::Oci && credentials.is_none_or(|it| it.is_basic()) {
-            return Box::pin(self.tokens.send(client, &self.spec.url, caller, request)).await;
-        }
-        request.authorization = credentials.map(|it| it.header());
-        client.send(request).await
+        let result =
+            if self.spec.kind == MirrorKind::Oci && credentials.is_none_or(|it| it.is_basic()) {
+                self.tokens
+                    .send(client, &self.spec.url, caller, request)
+                    .await
+            } else {
+                request.authorization = credentials.map(|it| it.header());
+                client.send(request).await
+            };
+        result.map_err(|error| quota.record(error))
     }
 
     /// Returns the path and query of the page after `response`, as a client of the mirror needs it.
@@ -136,6 +256,29 @@ impl Upstream {
             let upstream = self.spec.upstream();
             warn!(event = "mirror_upstream_failed", upstream, %error, "a request to a mirror's upstream failed");
         }
+    }
+}
+
+/// Returns the repository whose content or metadata a URL of the upstream names.
+fn repository_at(spec: &MirrorSpec, url: &Url) -> Option<String> {
+    let path = spec.path_of(url)?;
+    let path = path.trim_end_matches('/');
+    match spec.kind {
+        MirrorKind::HuggingFace => repository_of_content(path),
+        MirrorKind::Oci => parse_image_path(path).map(|it| it.0),
+    }
+}
+
+/// Returns whether other credentials might get another response. Some upstreams deny that a
+/// repository exists if the request may not read it.
+fn is_refusal(result: &Result<WebResponse, OriginError>) -> bool {
+    match result {
+        Ok(response) => {
+            matches!(response.status().as_u16(), 401 | 403 | 404)
+                && response.link().is_none()
+                && response.header("x-error-code") != Some("EntryNotFound")
+        }
+        Err(error) => matches!(error, OriginError::Denied(_)),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod artifact;
 mod client;
+mod gguf;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -68,6 +69,15 @@ pub struct Item {
     headers: HeaderMap,
 }
 
+/// Returns a value without what files and shells leave around it: a byte order mark, white space
+/// and a pair of quotes.
+pub fn unquote(text: &str) -> &str {
+    let text = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    let quoted = ['"', '\''].into_iter().find_map(inside);
+    quoted.map_or(text, str::trim)
+}
+
 fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> HeaderMap {
     headers.extend(login.cloned().map(|it| (AUTHORIZATION, it)));
     headers
@@ -99,7 +109,7 @@ impl Warmer {
     /// Fails if the mirror does, or if nothing matches.
     pub async fn list(&self, artifact: &Artifact, platform: &str) -> Result<Vec<Item>, WarmError> {
         match &artifact.kind {
-            Kind::Repository { info, path } => self.list_files(info, path).await,
+            Kind::Repository { info, path } => self.list_repository(info, path).await,
             Kind::Image {
                 registry,
                 name,
@@ -114,9 +124,29 @@ impl Warmer {
         }
     }
 
+    async fn list_repository(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
+        let files = self.list_files(info, wanted).await?;
+        let repository = info.repository();
+        // Manifests describe only the default branch.
+        let is_default = info.revision.as_deref() == Some("main");
+        let name = repository.strip_prefix("models/");
+        let Some(name) = name.filter(|_| is_default && gguf::has_gguf(&files)) else {
+            return Ok(files);
+        };
+        let blobs = gguf::list_blobs(&self.client, name, &files).await;
+        // A hub that has refused a manifest has thereby withdrawn its earlier answers.
+        let mut items = self.list_files(info, wanted).await?;
+        items.extend(blobs);
+        Ok(items)
+    }
+
     async fn list_files(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
         let headers = with_login(HeaderMap::new(), self.logins.hub.as_ref());
         let (description, _) = self.client.get_json(&info.path(), &headers).await?;
+        // llama.cpp finds the commit there. Not every hub has this list.
+        let mut refs = info.with(Operation::Refs, "");
+        refs.revision = None;
+        let _ = self.client.get_json(&refs.path(), &headers).await;
         let commit = description["sha"].as_str();
         let at = info.at(commit.ok_or(WarmError::Invalid("the hub names no commit"))?);
         let tree = at.with(Operation::Tree, "").path();
@@ -224,6 +254,11 @@ impl Warmer {
 
 /// Returns whether an entry of an index with the platform `stated` is one that is `wanted`.
 fn is_for(stated: &Value, wanted: &str) -> bool {
+    let wanted = unquote(wanted).trim_end_matches('/').to_ascii_lowercase();
+    // These are the names that `uname -m` prints.
+    let wanted = wanted
+        .replace("x86_64", "amd64")
+        .replace("aarch64", "arm64");
     let mut fields = wanted.split('/').zip(["os", "architecture", "variant"]);
     wanted == "all" || stated.is_null() || fields.all(|(value, name)| stated[name] == value)
 }
