@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure: measure-valkey measure-origin measure-s3 measure-mirrors
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-mirrors
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -54,6 +54,11 @@ measure-origin *ARGUMENTS:
     mkdir -p target/measured
     tests/measure/origin {{ARGUMENTS}} >target/measured/origin.md
     @cat target/measured/origin.md
+
+# Measure what revalidation costs warm Parquet queries
+measure-revalidation *ARGUMENTS: tools
+    cargo build --release --locked
+    target/tools/s3/bin/python tests/measure/revalidation target/release/infinicache {{ARGUMENTS}}
 
 # Compare the S3 gateway with MinIO and nginx
 measure-s3 *ARGUMENTS: tools

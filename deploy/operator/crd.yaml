@@ -451,6 +451,12 @@ spec:
                       description: Erasure code, such as 4+2, or copies
                       pattern: ^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$
                       type: string
+                    etag:
+                      description: >-
+                        MD5 makes the ETag of every object its MD5 digest, which slows down large
+                        uploads
+                      pattern: ^(MD5|md5)$
+                      type: string
                     name:
                       description: Bucket name. Redis clients see the objects under the key prefix NAME/
                       maxLength: 63
@@ -575,6 +581,17 @@ spec:
                         rule: >-
                           self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
                           *([kmgtp]i?b?|e[+]?[0-9]+))$')
+                    revalidateAfter:
+                      description: >-
+                        Age at which a read checks an object at the origin again, or never. Defaults to
+                        2s in a bucket
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "revalidateAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     staleIfError:
                       description: How long after its ttl a value may still be read while the origin is down
                       maxLength: 40
@@ -606,10 +623,12 @@ spec:
                   x-kubernetes-validations:
                   - message: writeThrough requires an s3://, gs:// or az:// origin
                     rule: "!has(self.writeThrough) || !self.writeThrough || has(self.origin) && !self.origin.startsWith('http')"
-                  - message: originProxy, originConcurrency, originTimeout and staleIfError require origin
+                  - message: >-
+                      originProxy, originConcurrency, originTimeout, staleIfError and revalidateAfter
+                      require origin
                     rule: >-
                       has(self.origin) || !(has(self.originProxy) || has(self.originConcurrency) ||
-                      has(self.originTimeout) || has(self.staleIfError))
+                      has(self.originTimeout) || has(self.staleIfError) || has(self.revalidateAfter))
                   - message: >-
                       originEndpoint, originRegion, originCredentialsSecretRef and originAnonymous
                       require an s3://, gs:// or az:// origin
@@ -758,8 +777,19 @@ spec:
               mirrors:
                 description: A model hub and container registries that the cache mirrors on port 9001
                 items:
-                  description: "A pull-through mirror. It has no credentials: each client sends its own."
+                  description: >-
+                    A pull-through mirror. By default it has no credentials, and each client sends
+                    its own.
                   properties:
+                    allow:
+                      description: Repositories that the mirror serves, such as library/*. Defaults to all
+                      items:
+                        maxLength: 255
+                        pattern: ^[-._/*a-zA-Z0-9]+$
+                        type: string
+                      maxItems: 64
+                      minItems: 1
+                      type: array
                     authTtl:
                       description: How long the upstream's permission for a client is remembered. Defaults to 60s
                       maxLength: 40
@@ -767,6 +797,23 @@ spec:
                       x-kubernetes-validations:
                       - message: "authTtl: a duration such as 90s, 1h30m or 7d, at most 1h"
                         rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    credentialsSecretRef:
+                      description: "The mirror's own credentials: a hub's token, or USER:PASSWORD or a Docker config.json"
+                      properties:
+                        key:
+                          description: Key in the Secret
+                          maxLength: 253
+                          pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                          type: string
+                        name:
+                          description: Name of the Secret
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
                     originConcurrency:
                       description: >-
                         Maximum number of concurrent requests from each proxy to the upstream. Defaults
@@ -795,13 +842,37 @@ spec:
                       x-kubernetes-validations:
                       - message: "originTimeout: a duration such as 90s, 1h30m or 7d, from 1ms to 1h"
                         rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) > duration('0s') && duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                    publish:
+                      description: >-
+                        Private or gated repositories that any client may read with the mirror's
+                        credentials
+                      items:
+                        maxLength: 255
+                        pattern: ^[-._/*a-zA-Z0-9]+$
+                        type: string
+                      maxItems: 64
+                      minItems: 1
+                      type: array
                     registry:
                       description: Name of the registry in image references. Defaults to the host and port of url
                       maxLength: 260
                       pattern: ^[-._:a-zA-Z0-9\[\]]+$
                       type: string
+                    revalidateAfter:
+                      description: >-
+                        Age at which a branch or tag is checked at the upstream again, or never.
+                        Defaults to 2s
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "revalidateAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     ttl:
-                      description: How long a branch or tag is served without asking the upstream. Defaults to 10s
+                      description: >-
+                        Limit on the age of a branch or tag that applies even if revalidateAfter is
+                        never. Defaults to 10s
                       maxLength: 40
                       type: string
                       x-kubernetes-validations:
@@ -826,6 +897,8 @@ spec:
                     rule: self.type != 'OCI' || has(self.url)
                   - message: registry requires the type OCI
                     rule: self.type == 'OCI' || !has(self.registry)
+                  - message: publish requires credentialsSecretRef
+                    rule: "!has(self.publish) || has(self.credentialsSecretRef)"
                 maxItems: 16
                 type: array
                 x-kubernetes-list-type: atomic
@@ -1054,6 +1127,17 @@ spec:
                         rule: >-
                           self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
                           *([kmgtp]i?b?|e[+]?[0-9]+))$')
+                    revalidateAfter:
+                      description: >-
+                        Age at which a read checks an object at the origin again, or never. Defaults to
+                        2s in a bucket
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "revalidateAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     staleIfError:
                       description: How long after its ttl a value may still be read while the origin is down
                       maxLength: 40
@@ -1107,10 +1191,12 @@ spec:
                   - prefix
                   type: object
                   x-kubernetes-validations:
-                  - message: originProxy, originConcurrency, originTimeout and staleIfError require origin
+                  - message: >-
+                      originProxy, originConcurrency, originTimeout, staleIfError and revalidateAfter
+                      require origin
                     rule: >-
                       has(self.origin) || !(has(self.originProxy) || has(self.originConcurrency) ||
-                      has(self.originTimeout) || has(self.staleIfError))
+                      has(self.originTimeout) || has(self.staleIfError) || has(self.revalidateAfter))
                   - message: >-
                       originEndpoint, originRegion, originCredentialsSecretRef and originAnonymous
                       require an s3://, gs:// or az:// origin
@@ -1288,6 +1374,8 @@ spec:
                 !has(it.backupAfter) && !has(it.parkAfter))
             - message: "idle.hibernateAfter: cannot be combined with a public bucket, because all pods of the cluster can connect to the doorman"
               rule: "!has(self.idle.hibernateAfter) || !has(self.buckets) || self.buckets.all(it, !has(it.public) || !it.public)"
+            - message: "idle.hibernateAfter: cannot be combined with a mirror's publish, because all pods of the cluster can connect to the doorman"
+              rule: "!has(self.idle.hibernateAfter) || !has(self.mirrors) || self.mirrors.all(it, !has(it.publish))"
             - message: "classes: max must be greater than code.parity"
               rule: "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)"
           status:

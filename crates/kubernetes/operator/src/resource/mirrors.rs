@@ -56,7 +56,7 @@ pub struct Mirror {
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("revalidateAfter")))]
     pub revalidate_after: Option<String>,
 
-    /// Upper limit for revalidateAfter. Defaults to 10s
+    /// Limit on the age of a branch or tag that applies even if revalidateAfter is never. Defaults to 10s
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend(
         "x-kubernetes-validations" = duration("ttl", "true", "or 0s"),
