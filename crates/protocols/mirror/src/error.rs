@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use http::{StatusCode, header::RETRY_AFTER};
+use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
 use infinicache_http::Response;
 use infinicache_origin::OriginError;
-
-use crate::reply;
 
 /// A failure to get an answer or a file. Its message is safe to log and to show to clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,11 +74,9 @@ impl MirrorError {
         };
         let seconds = (wait.as_millis().div_ceil(1000) as u64).max(1);
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
-        reply::set(
-            &mut response,
-            "ratelimit",
-            &format!("\"{quota}\";r=0;t={seconds}"),
-        );
+        if let Ok(limit) = HeaderValue::try_from(format!("\"{quota}\";r=0;t={seconds}")) {
+            response.headers_mut().insert("ratelimit", limit);
+        }
         response
     }
 }
