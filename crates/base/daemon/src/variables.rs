@@ -11,6 +11,7 @@ use clap::{
     builder::{PossibleValue, StyledStr},
     error::{ContextKind, ContextValue, ErrorKind},
 };
+use infinicache_host::text::unquote;
 
 /// The variable whose every character counts.
 const SECRET: &str = "INFINICACHE_SECRET";
@@ -59,7 +60,7 @@ pub fn parse<P: Parser>() -> Result<P, clap::Error> {
 /// Returns the clean value of a variable that belongs to no flag, or `None` if it is unset or blank.
 pub fn text(name: &str) -> Option<String> {
     let value = env::var(name).ok()?;
-    let value = trim(&value);
+    let value = unquote(&value);
     (!value.is_empty()).then(|| value.to_owned())
 }
 
@@ -67,20 +68,20 @@ pub fn text(name: &str) -> Option<String> {
 pub fn clean(flag: &Arg, value: &str) -> Option<String> {
     let name = flag.get_env().unwrap_or_default();
     if name == SECRET {
-        return (!trim(value).is_empty()).then(|| value.to_owned());
+        return (!unquote(value).is_empty()).then(|| value.to_owned());
     }
     let value = match flag
         .get_value_delimiter()
         .or((name == ADVERTISE).then_some(','))
     {
         Some(delimiter) => {
-            let lines = trim(value).split(['\n', '\r']).map(trim);
+            let lines = unquote(value).split(['\n', '\r']).map(unquote);
             let lines = lines.filter(|line| !line.starts_with('#'));
             let items = lines.flat_map(|line| without_comment(line).split(delimiter));
-            let items = items.map(trim).filter(|item| !item.is_empty());
+            let items = items.map(unquote).filter(|item| !item.is_empty());
             items.collect::<Vec<_>>().join(&delimiter.to_string())
         }
-        None => respell(flag, trim(value)).into_owned(),
+        None => respell(flag, unquote(value)).into_owned(),
     };
     let is_set = !value.is_empty() || ACCESS_CONTROL.iter().any(|it| name == *it);
     is_set.then_some(value)
@@ -127,17 +128,6 @@ fn restart_with(changes: BTreeMap<String, Option<String>>) {
     let _ = restart.args(arguments).exec();
 }
 
-/// Removes byte order marks, whitespace and pairs of quotes from both ends.
-fn trim(text: &str) -> &str {
-    let text = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{FEFF}');
-    let unquote = |quote| {
-        let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
-        // `"a","b"` is not one quoted text.
-        (!inner.contains(quote)).then_some(inner)
-    };
-    ['"', '\''].into_iter().find_map(unquote).map_or(text, trim)
-}
-
 /// Removes a comment, which starts with `#` between spaces. One with `@` in it could be the end of
 /// a URL's password, and stays.
 fn without_comment(text: &str) -> &str {
@@ -146,7 +136,7 @@ fn without_comment(text: &str) -> &str {
         let is_word = rest[1..].chars().next().is_none_or(char::is_whitespace);
         before.ends_with(char::is_whitespace) && is_word && !rest.contains('@')
     });
-    comment.map_or(text, |(before, _)| trim(before))
+    comment.map_or(text, |(before, _)| unquote(before))
 }
 
 /// Returns a spelling of `value` that `flag` accepts. A value that is valid as it is, such as a

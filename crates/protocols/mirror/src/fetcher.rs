@@ -16,7 +16,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream, stream::BoxStream};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use infinicache_host::{backoff::Backoff, hash::HashMap, task};
 use infinicache_origin::{OriginError, Priority, WebResponse};
 use infinicache_pages::{Body, PageError};
@@ -26,16 +26,13 @@ use parking_lot::Mutex;
 use tokio::time;
 
 use self::requests::Requests;
-pub(crate) use self::requests::refuses_range;
-use crate::{credentials::Caller, upstream::Upstream};
+pub(crate) use self::requests::{Location, SHORT_BYTES, refuses_range};
+use crate::upstream::Upstream;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// How often a response may break without having delivered a new byte.
 const MAX_BREAKS: u32 = 4;
-
-/// Ranges up to this length do not queue behind downloads.
-pub(crate) const SHORT_BYTES: u64 = 256;
 
 /// How many responses wait for the next page of their file, and for how long.
 const MAX_PAUSED: usize = 256;
@@ -76,16 +73,6 @@ impl PausedResponses {
         cursors.get(key).filter(|it| is_wanted(it))?;
         cursors.remove(key).map(|it| it.1)
     }
-}
-
-/// Where a file is, and who asks for it.
-#[derive(Clone)]
-pub(crate) struct Location {
-    pub(crate) caller: Caller,
-    /// The encoded path at the upstream.
-    pub(crate) path: String,
-    pub(crate) headers: HeaderMap,
-    pub(crate) size: u64,
 }
 
 /// What the downloads from one upstream share.

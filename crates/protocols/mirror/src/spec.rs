@@ -158,7 +158,7 @@ impl MirrorSpec {
         match name {
             "ttl" => self.ttl = duration()?,
             "revalidate-after" if value.eq_ignore_ascii_case("never") => {
-                self.revalidate_after = None
+                self.revalidate_after = None;
             }
             "revalidate-after" => {
                 let expected =

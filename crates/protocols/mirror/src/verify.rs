@@ -138,7 +138,7 @@ impl CheckedRead {
                         // This read may have joined a check just as it was abandoned, or one that
                         // failed with another client's credentials.
                         Err(MirrorError::Overloaded | MirrorError::Upstream(_)) => {
-                            verify(file).await?
+                            verify(file).await?;
                         }
                         verdict => verdict?,
                     },

@@ -6,6 +6,7 @@
 mod artifact;
 mod client;
 mod gguf;
+mod item;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,17 +14,19 @@ use http::{
     HeaderMap, HeaderValue,
     header::{AUTHORIZATION, RANGE},
 };
-use infinicache_host::backoff::Backoff;
+use infinicache_host::{backoff::Backoff, text::unquote};
 use serde_json::Value;
 use tokio::time;
 
 use self::{
     artifact::Kind,
     client::{Client, next_bytes},
+    item::array,
 };
 pub use self::{
     artifact::{Artifact, InvalidArtifact},
     client::WarmError,
+    item::Item,
 };
 use crate::{
     digest::Digest,
@@ -58,33 +61,9 @@ pub struct Warmer {
     logins: Logins,
 }
 
-/// A file or a blob to download.
-#[derive(Debug)]
-pub struct Item {
-    /// The file's path or the blob's digest.
-    pub name: String,
-    /// The size in bytes.
-    pub size: u64,
-    target: String,
-    headers: HeaderMap,
-}
-
-/// Returns a value without what files and shells leave around it: a byte order mark, white space
-/// and a pair of quotes.
-pub fn unquote(text: &str) -> &str {
-    let text = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
-    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    let quoted = ['"', '\''].into_iter().find_map(inside);
-    quoted.map_or(text, str::trim)
-}
-
 fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> HeaderMap {
     headers.extend(login.cloned().map(|it| (AUTHORIZATION, it)));
     headers
-}
-
-fn array(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 impl Warmer {

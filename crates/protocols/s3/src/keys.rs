@@ -119,10 +119,10 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<KeysById> {
     let is_no_comment = |word: &&str| !word.starts_with(['#', ';']);
     for (number, line) in (1..).zip(text.lines()) {
         let mut words = line.split_whitespace();
-        let Some(id) = words.next().filter(is_no_comment).map(unquoted) else {
+        let Some(id) = words.next().filter(is_no_comment).map(text::unquote) else {
             continue;
         };
-        let secret = unquoted(words.next().unwrap_or_default()).to_owned();
+        let secret = text::unquote(words.next().unwrap_or_default()).to_owned();
         let grants = words.take_while(is_no_comment).flat_map(|it| it.split(','));
         let grants = grants.filter(|it| !it.is_empty()).map(parse_grant);
         let grants = grants.collect::<Option<Vec<_>>>();
@@ -142,16 +142,6 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<KeysById> {
         ensure!(previous.is_none(), "line {number}: duplicate ID");
     }
     Ok(keys)
-}
-
-/// Returns `text` without the white space and the pair of quotes around it.
-pub(crate) fn unquoted(text: &str) -> &str {
-    let text = text.trim();
-    let inside = |quote| {
-        let inside = text.strip_prefix(quote)?.strip_suffix(quote)?;
-        (!inside.contains(quote)).then_some(inside)
-    };
-    inside('"').or(inside('\'')).unwrap_or(text)
 }
 
 fn parse_grant(word: &str) -> Option<(String, Access)> {

@@ -5,10 +5,10 @@ use std::{ffi::OsString, fmt, path::PathBuf, str::FromStr};
 use anyhow::{bail, ensure};
 use clap::Args;
 use infinicache_daemon::ByteSize;
-use infinicache_host::text::excerpt;
+use infinicache_host::text::{excerpt, unquote};
 
 use crate::{
-    keys::{self, KeyFile, unquoted},
+    keys::{self, KeyFile},
     names::is_valid_name,
 };
 
@@ -165,8 +165,8 @@ impl FromStr for BucketList {
 
     fn from_str(text: &str) -> Result<Self, InvalidBucket> {
         let text = text.replace('\u{feff}', "");
-        let lines = unquoted(&text).split(['\n', '\r']).map(without_comment);
-        let lines = lines.map(unquoted).filter(|line| !line.is_empty());
+        let lines = unquote(&text).split(['\n', '\r']).map(without_comment);
+        let lines = lines.map(unquote).filter(|line| !line.is_empty());
         lines.map(str::parse).collect::<Result<_, _>>().map(Self)
     }
 }
@@ -224,7 +224,7 @@ impl BucketSpec {
             let setting = excerpt(setting);
             return Err(format!("{setting}: expected SETTING=VALUE, such as ttl=1h"));
         };
-        let (name, value) = (name.to_ascii_lowercase(), unquoted(value));
+        let (name, value) = (name.to_ascii_lowercase(), unquote(value));
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
             ("write", "through") => self.writes_through = true,
             ("write", _) => return Err("the only value of write is \"through\"".into()),
@@ -255,7 +255,7 @@ impl FromStr for BucketSpec {
         let mut fields = fields(text).into_iter();
         let first = fields.next().unwrap_or_default();
         let (name, url) = match first.split_once('=') {
-            Some((name, url)) => (name, Some(unquoted(url))),
+            Some((name, url)) => (name, Some(unquote(url))),
             None => (&first[..], None),
         };
         if name.contains("://") {

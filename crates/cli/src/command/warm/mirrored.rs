@@ -7,7 +7,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use hyper::header::HeaderValue;
 use infinicache_engine::Error;
-use infinicache_mirror::warm::{Artifact, Logins, WarmError, Warmer, unquote};
+use infinicache_host::text::unquote;
+use infinicache_mirror::warm::{Artifact, Logins, WarmError, Warmer};
 
 use crate::{
     directory::batch::{Batch, Concurrency, with_retries},

@@ -392,12 +392,13 @@ async fn signed_link_is_reused_until_it_expires() {
 
 #[tokio::test]
 async fn credentials_file_is_read_however_it_was_saved() {
-    let endpoint = serve(
-        |_, it| match it.contains("credential=mine/") && it.contains("/eu-9/") {
-            true => ranged(it, ETAG),
-            false => reply(403, "", b""),
-        },
-    )
+    let endpoint = serve(|_, it| {
+        if it.contains("credential=mine/") && it.contains("/eu-9/") {
+            ranged(it, ETAG)
+        } else {
+            reply(403, "", b"")
+        }
+    })
     .await;
     let config = format!(
         "; ours\n[default]\noutput = json\naws_access_key_id = mine # read only\n\

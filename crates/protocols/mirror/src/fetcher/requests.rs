@@ -14,7 +14,7 @@ use std::{
 };
 
 use http::{
-    HeaderValue, Method, StatusCode,
+    HeaderMap, HeaderValue, Method, StatusCode,
     header::{ACCEPT, RANGE},
 };
 use infinicache_host::clock;
@@ -22,14 +22,26 @@ use infinicache_origin::{OriginError, Priority, WebRequest, WebResponse};
 use parking_lot::Mutex;
 use url::Url;
 
-use super::{Location, SHORT_BYTES};
-use crate::{spec::MirrorKind, upstream::Upstream};
+use crate::{credentials::Caller, spec::MirrorKind, upstream::Upstream};
 
 /// The retries of a registry until it has sent a byte. Its clients have another host to try.
 const FIRST_RETRIES: u32 = 3;
 
 /// The body of a redirect is read up to this length, so that its connection is reused.
 const MAX_REDIRECT_BYTES: usize = 64 << 10;
+
+/// Ranges up to this length do not queue behind downloads.
+pub(crate) const SHORT_BYTES: u64 = 256;
+
+/// Where a file is, and who asks for it.
+#[derive(Clone)]
+pub(crate) struct Location {
+    pub(crate) caller: Caller,
+    /// The encoded path at the upstream.
+    pub(crate) path: String,
+    pub(crate) headers: HeaderMap,
+    pub(crate) size: u64,
+}
 
 /// What the upstream itself does with a request for a file.
 enum Handling {

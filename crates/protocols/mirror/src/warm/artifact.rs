@@ -2,7 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
-use super::unquote;
+use infinicache_host::text::unquote;
+
 use crate::{
     digest::Digest,
     hub::route::Route,

@@ -6,12 +6,11 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode, header::LINK};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use infinicache_host::clock;
+use infinicache_host::{clock, text::unquote};
 use infinicache_origin::http::{HttpPool, RequestBody};
 use serde_json::Value;
 use url::Url;
 
-use super::unquote;
 use crate::{answer::MAX_BODY_BYTES, headers::next_link};
 
 /// How long the mirror may be silent. It reports a silent upstream itself, after an

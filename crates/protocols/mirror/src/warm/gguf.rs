@@ -9,7 +9,10 @@ use http::{
     header::{RANGE, USER_AGENT},
 };
 
-use super::{Item, array, client::Client};
+use super::{
+    client::Client,
+    item::{Item, array},
+};
 use crate::{digest::Digest, registry::route::is_tag};
 
 /// The maximum number of tags besides `latest`.
