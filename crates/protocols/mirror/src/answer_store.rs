@@ -108,7 +108,7 @@ impl AnswerStore {
         let is_usable = |it: &Answer| is_fresh(it) && is_still_public(it, denial.as_deref());
         let key = self.key(caller, name);
         self.storage
-            .get_unless(&key, &is_usable)
+            .get_unless(&key, is_usable)
             .await
             .filter(|it| is_usable(it))
     }

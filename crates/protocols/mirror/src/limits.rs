@@ -16,8 +16,10 @@ use crate::credentials::{Caller, Identity};
 /// The number of limits that are remembered.
 const CAPACITY: usize = 4096;
 
-/// The wait if the upstream states none, or a shorter one.
+/// The shortest wait. If the upstream states none, it triples with each 429 in a row, up to
+/// `MAX_GUESS`.
 const MIN_WAIT: Duration = Duration::from_secs(1);
+const MAX_GUESS: Duration = Duration::from_secs(9);
 
 /// After this long, the upstream is asked again even if its limit should still apply.
 const RECHECK_AFTER: Duration = Duration::from_secs(60);
@@ -81,13 +83,56 @@ impl Quota<'_> {
         Ok(())
     }
 
-    /// Records `error` if it reports a limit, and returns it with the wait that now applies.
-    pub(crate) fn record(self, error: OriginError) -> OriginError {
-        let OriginError::Throttled(wait) = error else {
-            return error;
+    /// Records the result of a request, and returns it with the wait that now applies.
+    pub(crate) fn record<T>(self, result: Result<T, OriginError>) -> Result<T, OriginError> {
+        let (limits, now) = (&self.0.0, clock::now());
+        let last = limits.get(&self.1);
+        let Err(OriginError::Throttled(stated)) = result else {
+            if last.is_some_and(|(since, wait)| now - since >= wait.min(RECHECK_AFTER)) {
+                limits.remove(&self.1);
+            }
+            return result;
         };
-        let wait = wait.max(MIN_WAIT);
-        self.0.0.insert(self.1, (clock::now(), wait));
-        OriginError::Throttled(wait)
+        let wait = match last {
+            _ if !stated.is_zero() => stated.max(MIN_WAIT),
+            // The other responses to the same burst do not raise it.
+            Some((since, wait)) if now - since < wait => wait.min(MAX_GUESS),
+            Some((since, wait)) if now - since < wait * 2 => (wait * 3).min(MAX_GUESS),
+            _ => MIN_WAIT,
+        };
+        limits.insert(self.1, (now, wait));
+        Err(OriginError::Throttled(wait))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unstated_wait_grows_until_a_request_succeeds() {
+        let limits = Limits::default();
+        let caller = Caller {
+            repository: "app".into(),
+            credentials: None,
+        };
+        let request = WebRequest::new(Method::GET, "http://r/v2/app/manifests/a".parse().unwrap());
+        let quota = || limits.quota(&caller, &request);
+        let throttled = |seconds| Err(OriginError::Throttled(Duration::from_secs(seconds)));
+        for seconds in [1, 3, 9, 9] {
+            assert_eq!(quota().record(throttled(0)), throttled(seconds));
+            assert_eq!(quota().record(throttled(0)), throttled(seconds));
+            assert_eq!(quota().check(), throttled(seconds));
+            time::advance(Duration::from_secs(seconds)).await;
+            assert_eq!(quota().check(), Ok(()));
+        }
+        assert_eq!(quota().record(Ok(())), Ok(()));
+        assert_eq!(quota().record(throttled(0)), throttled(1));
+
+        assert_eq!(quota().record(throttled(600)), throttled(600));
+        time::advance(RECHECK_AFTER).await;
+        assert_eq!(quota().check(), Ok(()));
     }
 }

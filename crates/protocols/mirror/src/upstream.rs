@@ -204,10 +204,7 @@ impl Upstream {
     ) -> Result<WebResponse, OriginError> {
         let quota = self.limits.quota(caller, &request);
         quota.check()?;
-        self.links
-            .send(request)
-            .await
-            .map_err(|it| quota.record(it))
+        quota.record(self.links.send(request).await)
     }
 
     /// Sends a request with exactly the credentials of `caller`.
@@ -236,7 +233,7 @@ impl Upstream {
                 request.authorization = credentials.map(|it| it.header());
                 client.send(request).await
             };
-        result.map_err(|error| quota.record(error))
+        quota.record(result)
     }
 
     /// Returns the path and query of the page after `response`, as a client of the mirror needs it.
