@@ -157,9 +157,12 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
             (Destination::Cache, Some(_)) if is_local => MD5_BYTES,
             (_, Some(_)) => u64::MAX,
         };
-        let finish = |digests: Digests| match is_local && size > md5_up_to {
-            true => Ok(Digests { etag, ..digests }),
-            false => Ok(digests),
+        let finish = |digests: Digests| {
+            if is_local && size > md5_up_to {
+                Ok(Digests { etag, ..digests })
+            } else {
+                Ok(digests)
+            }
         };
         let content = read(object, 0..size, algorithm, md5_up_to).await?;
         let stored = write::object(&call, destination, content, metadata, finish).await?;
