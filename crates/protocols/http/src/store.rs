@@ -27,7 +27,7 @@ use crate::{
 /// The backoff between attempts to reach a cache.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
-/// How often a delete is sent if its connection breaks.
+/// How often a delete of obsolete keys is sent if its connection breaks.
 const DELETE_ATTEMPTS: u32 = 3;
 
 /// Access to the keys of a cache. Clones share their connections.
@@ -164,16 +164,30 @@ impl Store {
         })
     }
 
-    /// Deletes `keys`, whether they exist or not.
+    /// Deletes `keys`, whether they exist or not. The request is sent at most once, because a second
+    /// one could delete a value that another client has written since the first.
     ///
     /// # Errors
     ///
     /// Fails if the leader does. Some keys may have been deleted.
     pub async fn delete(&self, keys: &[Bytes]) -> Result<(), Error> {
+        self.send_delete(keys, 1).await
+    }
+
+    /// Deletes `keys`, of which no later value is needed either. Continues across a failover.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does. Some keys may have been deleted.
+    pub async fn delete_obsolete(&self, keys: &[Bytes]) -> Result<(), Error> {
+        self.send_delete(keys, DELETE_ATTEMPTS).await
+    }
+
+    async fn send_delete(&self, keys: &[Bytes], max_attempts: u32) -> Result<(), Error> {
         let (leader, mut attempts) = (self.connect().await?, 1);
         while !keys.is_empty() {
             match leader.control().delete(keys.iter().cloned()).await {
-                Err(Error::Connection { is_sent: true, .. }) if attempts < DELETE_ATTEMPTS => {}
+                Err(Error::Connection { is_sent: true, .. }) if attempts < max_attempts => {}
                 result => return result.map(drop),
             }
             time::sleep(BACKOFF.wait(attempts)).await;

@@ -165,7 +165,7 @@ async fn store(call: &Call, upload: &Upload, number: u16, content: Content) -> R
         .await
         .is_err_and(|it| it == S3Error::NO_SUCH_UPLOAD)
     {
-        hidden.delete(&[key]).await?;
+        hidden.delete_obsolete(&[key]).await?;
         return Err(S3Error::NO_SUCH_UPLOAD);
     }
     stored.ok_or(S3Error::INTERNAL)

@@ -118,7 +118,9 @@ impl Upload {
 
     /// Deletes the upload and its parts.
     pub(crate) async fn delete(&self, store: &Store) -> Result<()> {
-        store.delete(std::slice::from_ref(&self.key)).await?;
+        store
+            .delete_obsolete(std::slice::from_ref(&self.key))
+            .await?;
         delete_all(store, self.parts.clone()).await
     }
 }
@@ -175,7 +177,7 @@ pub(crate) async fn delete_all(store: &Store, prefix: Bytes) -> Result<()> {
     loop {
         let page = store.leader().list_keys(&request).await?;
         let keys: Vec<_> = page.entries.into_iter().map(|it| it.key).collect();
-        store.delete(&keys).await?;
+        store.delete_obsolete(&keys).await?;
         request.after = page.next;
         if request.after.is_none() {
             return Ok(());
