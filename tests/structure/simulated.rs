@@ -78,6 +78,7 @@ fn simulated_crates_are_deterministic() {
         "client",
         "engine",
         "front",
+        "http",
         "membership",
         "node",
         "origin",
@@ -86,6 +87,7 @@ fn simulated_crates_are_deterministic() {
         "proxy",
         "redis",
         "remote",
+        "s3",
         "tiers",
     ] {
         scan(roots[name].parent().unwrap(), &mut found);

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::BoxFuture, stream};
 use infinicache_engine::{Error, Pool};
-use infinicache_host::clock;
+use infinicache_host::{clock, fail_point};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
 use infinicache_wire::{
     Version, WriteId,
@@ -156,8 +156,9 @@ impl SuppliedPages {
         let finding = find_page(leader, key, request, query.range, true);
         let found = clock::within(*timeout, finding).await.ok_or_else(silence)?;
         let (page, version): (_, Option<Version>) = found.map_err(interrupted)?;
+        let is_declared = version <= state.newest || fail_point("declared_pages_only");
         match page {
-            Page::Stored(chunks) if self.supplier.is_some() || version <= state.newest => {
+            Page::Stored(chunks) if self.supplier.is_some() || is_declared => {
                 Ok(Page::Stored(unless_silent(chunks, *timeout)))
             }
             Page::Relayed(_) => Ok(page),

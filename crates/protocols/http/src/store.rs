@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOptions, upload};
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
 use infinicache_wire::{Attributes, Version};
@@ -171,6 +171,9 @@ impl Store {
     ///
     /// Fails if the leader does. Some keys may have been deleted.
     pub async fn delete(&self, keys: &[Bytes]) -> Result<(), Error> {
+        if fail_point("delete_sent_once") {
+            return self.delete_obsolete(keys).await;
+        }
         self.send_delete(keys, 1).await
     }
 

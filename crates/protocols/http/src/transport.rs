@@ -42,7 +42,11 @@ impl Transport {
     ) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let mut first = [0];
-        time::timeout(stall_timeout, stream.peek(&mut first)).await??;
+        match tls {
+            Some(_) => _ = time::timeout(stall_timeout, stream.peek(&mut first)).await??,
+            // A simulated socket cannot peek.
+            None => time::timeout(stall_timeout, stream.readable()).await??,
+        }
         let stream = establish(stream, tls.filter(|_| first == [TLS_HANDSHAKE])).await?;
         Ok(Self {
             reader: stream.reader,

@@ -5,6 +5,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::request::Parts;
+use infinicache_engine::Pool;
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Object, Store};
 use infinicache_wire::listing::{ListEntry, ListPage, ListRequest};
@@ -38,6 +39,8 @@ pub(crate) struct Services {
     /// The hidden database, which has multipart uploads and created buckets.
     pub(crate) hidden: Store,
     pub(crate) buckets: Buckets,
+    /// The minimum size of each part of an upload except the last.
+    pub(crate) min_part_bytes: u64,
     /// The memory for documents, in bytes.
     documents: Arc<Semaphore>,
     /// Limits concurrent copies. Each needs buffers to read and to write, so with too many of them
@@ -47,11 +50,18 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    pub(crate) fn new(objects: Store, hidden: Store, buckets: Buckets, budget: usize) -> Self {
+    pub(crate) fn new(
+        objects: Store,
+        hidden: Store,
+        buckets: Buckets,
+        min_part_bytes: u64,
+    ) -> Self {
+        let budget = objects.leader().budget().capacity();
         Self {
             objects,
             hidden,
             buckets,
+            min_part_bytes,
             documents: Semaphore::new(8 * MAX_DOCUMENT_BYTES as usize).into(),
             copies: [(); 2].map(|()| Semaphore::new((budget / BUDGET_PER_COPY).max(1)).into()),
         }

@@ -8,7 +8,6 @@ use std::sync::{
 use futures_util::{FutureExt, future::BoxFuture};
 use http::header;
 use infinicache_daemon::follow;
-use infinicache_engine::Pool;
 use infinicache_host::random;
 use infinicache_http::{ByteStream, Handler, Request, Response, Store, content_range};
 use infinicache_origin::KeyOrigins;
@@ -56,11 +55,11 @@ impl Gateway {
         };
         let hidden = store.with_leader(store.leader().hidden(HiddenDatabase::Uploads));
         let buckets = Buckets::new(options, origins, hidden.clone())?;
-        let budget = store.leader().budget().capacity();
+        let services = Services::new(store, hidden, buckets, options.min_part_bytes);
         Ok(Arc::new(Self {
             authenticator,
             domains: options.domains().chain(["localhost".into()]).collect(),
-            services: Arc::new(Services::new(store, hidden, buckets, budget)),
+            services: Arc::new(services),
             next_request_id: AtomicU64::new(random::u64().unwrap_or(0)),
         }))
     }

@@ -61,6 +61,10 @@ pub struct S3Options {
     /// The last valid version of the key file, with which a restarted process begins.
     #[arg(skip)]
     pub last_good_keys: Option<PathBuf>,
+
+    /// The minimum size of each part of an upload except the last. Only the simulation changes it.
+    #[arg(skip = 5_u64 << 20)]
+    pub min_part_bytes: u64,
 }
 
 impl S3Options {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use infinicache_engine::{Condition, Error, WriteOptions};
-use infinicache_host::clock;
+use infinicache_host::{clock, fail_point};
 use infinicache_http::{Conditions, Store, etag_matches};
 use infinicache_origin::ForwardRequest;
 
@@ -139,7 +139,10 @@ pub(crate) async fn object(
 ) -> Result<Stored> {
     match destination {
         Destination::Cache => {
-            let (store, terms) = (&call.services.objects, terms(call).await?);
+            let (store, mut terms) = (&call.services.objects, terms(call).await?);
+            if fail_point("conditions_hold_at_commit") {
+                terms = WriteOptions::default();
+            }
             let key = call.stored_key();
             let stored = value(store, &key, content, metadata, finish, &terms);
             stored.await?.ok_or_else(|| condition_failed(call))

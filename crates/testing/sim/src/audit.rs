@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     clients::{self, FILLERS, KEYS},
-    history::{Completion, Invocation, name},
-    pages,
-    platform::start_proxy,
+    history::{Completion, Invocation},
+    mirror, pages,
+    platform::{leader_client, start_proxy},
     redis::Redis,
-    successor,
+    s3, successor,
     world::{Run, WAKES, World},
 };
 
@@ -213,12 +213,19 @@ pub(crate) async fn check_surplus_proxy(world: &Arc<World>) {
 /// Returns a violation for each node whose chunk count differs from the catalog.
 async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let run = leader(world).await.ok_or("there is no proxy")?;
+    if world.has_gateway {
+        // Unfinished uploads and pages are kept on purpose, but only keys are counted below.
+        let leader = leader_client(&run);
+        let text = |error: infinicache_engine::Error| error.to_string();
+        s3::delete_uploads(&leader).await.map_err(text)?;
+        mirror::discard_all(&leader).await.map_err(text)?;
+    }
     let text = |error: std::io::Error| error.to_string();
     let mut redis = Redis::connect(run.redis()).await.map_err(text)?;
     let view = view(&mut redis).await?;
     let mut listed: BTreeMap<_, u64> = BTreeMap::new();
     let mut keys = world.state().other_keys.clone();
-    keys.extend((0..KEYS + FILLERS).map(name));
+    keys.extend((0..KEYS + FILLERS).map(|key| world.key(key)));
     for key in keys {
         match redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await {
             Ok(BytesFrame::Null) => {}

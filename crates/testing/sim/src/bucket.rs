@@ -19,11 +19,7 @@ use infinicache_tiers::{
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::{
-    draw::chance,
-    history::{Millis, name},
-    log::Log,
-};
+use crate::{draw::chance, history::Millis, log::Log};
 
 /// Timeout of a request to the store.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -109,9 +105,9 @@ impl SimulatedBucket {
     }
 
     /// Returns the ID of a key's stored value, and its expiry in Unix milliseconds.
-    pub(crate) fn value(&self, key: u8) -> Option<(u64, Option<u64>)> {
+    pub(crate) fn value(&self, key: &str) -> Option<(u64, Option<u64>)> {
         let state = self.state();
-        let entry = state.index().get(name(key).as_bytes())?.clone();
+        let entry = state.index().get(key.as_bytes())?.clone();
         let id = u64::from_le_bytes(*state.blob(&entry)?.first_chunk()?);
         Some((id, Some(entry.expiry.at_ms).filter(|at| *at > 0)))
     }

@@ -1,6 +1,6 @@
 //! Simulated clients. Each sends one command at a time to the proxy that it is connected to.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use infinicache_client::{Client, ErrorKind, PutOptions};
 use infinicache_host::simulation::{Process, range};
@@ -15,10 +15,12 @@ use tracing::info;
 use crate::{
     attributes,
     draw::{chance, pick},
-    history::{Completion, Invocation, name, now},
+    history::{Completion, Invocation, now},
+    mirror,
     redis::Redis,
-    successor,
-    swarm::{CommandKind, Size},
+    s3, successor,
+    swarm::{CommandKind, Theme},
+    values::{bytes_of, id_of, value_id},
     world::{Run, World, client_address},
 };
 
@@ -27,6 +29,8 @@ pub(crate) const KEYS: u8 = 3;
 /// Number of additional keys, whose values create memory pressure.
 pub(crate) const FILLERS: u8 = 12;
 const CLIENTS: u32 = 4;
+/// The IDs of the clients that act as mirrors.
+const MIRRORS: [u32; 2] = [CLIENTS + 2, CLIENTS + 3];
 
 /// A proxy ID that matches whichever proxy runs the command.
 const ANY: u32 = u32::MAX;
@@ -44,6 +48,8 @@ enum Transport {
     Library(Box<Client>),
     /// The client that gateways use, which knows attributes.
     Remote(LeaderClient),
+    /// The address of an S3 gateway.
+    S3(SocketAddr),
 }
 
 /// Starts all clients, plus one that fills the cache if nodes have little memory.
@@ -53,6 +59,9 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
         .collect();
     if world.swarm.node_memory < 2 << 20 {
         clients.push(process(CLIENTS).spawn(fill(world.clone(), CLIENTS)));
+    }
+    if world.has_gateway && world.swarm.theme != Theme::IdlePool {
+        clients.extend(MIRRORS.map(|id| process(id).spawn(mirror::run(world.clone()))));
     }
     clients
 }
@@ -139,6 +148,17 @@ pub(crate) fn spawn_command(
     })
 }
 
+/// Sends one command to the S3 gateway of `run`, concurrently with the caller.
+pub(crate) fn spawn_s3_command(
+    world: &Arc<World>,
+    run: &Run,
+    command: Invocation,
+) -> JoinHandle<Completion> {
+    let mut connection = Some(connected(world, Transport::S3(run.s3()), run));
+    let world = world.clone();
+    reader().spawn(async move { ask(&world, CLIENTS + 1, &mut connection, command).await })
+}
+
 /// A client connection and the ID of its proxy.
 pub(crate) struct Connected(Transport, u32);
 
@@ -164,22 +184,15 @@ pub(crate) async fn ask(
     let Some(Connected(speaks, run)) = connect(world, connection).await else {
         return Completion::Failed;
     };
+    let mut command = match speaks {
+        Transport::S3(_) if world.directed.is_none() => s3::adapt(world, command),
+        _ => command,
+    };
     let operation = world.history().ask(command, *run, now());
     // Derive the value from the operation ID, so that every value is unique.
-    let command = match command {
-        Invocation::Set {
-            key,
-            if_absent,
-            after,
-            ..
-        } => Invocation::Set {
-            key,
-            value: value_id(operation, world.swarm.sizes.pick()),
-            if_absent,
-            after,
-        },
-        command => command,
-    };
+    if let Invocation::Set { value, .. } | Invocation::Replace { value, .. } = &mut command {
+        *value = value_id(operation, world.swarm.sizes.pick());
+    }
     world.history().set_command(operation, command);
     info!("client {id} sends operation {operation} to proxy {run}: {command:?}");
     let asking = async {
@@ -187,8 +200,9 @@ pub(crate) async fn ask(
             Transport::Redis(redis) if world.swarm.renamed > 0 && chance(world.swarm.renamed) => {
                 over_another_key(world, redis, command).await
             }
-            Transport::Redis(redis) => over_redis(redis, command).await,
-            Transport::Library(library) => over_library(library, command).await,
+            Transport::Redis(redis) => over_redis(world, redis, command).await,
+            Transport::Library(library) => over_library(world, library, command).await,
+            Transport::S3(gateway) => s3::run(world, *gateway, command).await,
             Transport::Remote(leader) => over_remote(world, leader, command).await,
         }
     };
@@ -202,7 +216,12 @@ pub(crate) async fn ask(
     // Without a reply the connection is out of sync and must be dropped. After an error, the client
     // usually tries another proxy.
     let is_lost = answer == Completion::Unknown;
-    if is_lost || (matches!(answer, Completion::Failed | Completion::Unsure) && chance(70)) {
+    // An S3 client has no session, and changes its proxy and its protocol more often.
+    let moves_on = world.has_gateway && chance(15);
+    if is_lost
+        || moves_on
+        || (matches!(answer, Completion::Failed | Completion::Unsure) && chance(70))
+    {
         *connection = None;
     }
     world.history().answer(operation, command, answer, now());
@@ -221,10 +240,15 @@ async fn connect<'a>(
         } else {
             pick(&runs)
         }?;
-        *connection = if world.has_attributes && chance(65) {
+        // After a failover, a follower may store the value of a Redis `SET` a second time, which
+        // changes its ETag. So S3 clients share their keys with Redis clients only without replicas.
+        let allows_redis = !(world.has_gateway && world.has_replicas());
+        *connection = if world.has_gateway && chance(80) {
+            Some(connected(world, Transport::S3(run.s3()), &run))
+        } else if world.has_attributes && chance(65) {
             let leader = timeout(CLIENT_TIMEOUT, attributes::connect(&run)).await;
             Some(connected(world, Transport::Remote(leader.ok()??), &run))
-        } else if chance(70) {
+        } else if chance(70) && allows_redis {
             let redis = timeout(CLIENT_TIMEOUT, Redis::connect(run.redis())).await;
             Some(connected(world, Transport::Redis(redis.ok()?.ok()?), &run))
         } else {
@@ -234,8 +258,12 @@ async fn connect<'a>(
     connection.as_mut()
 }
 
-async fn over_redis(redis: &mut Redis, command: Invocation) -> Result<Completion, String> {
-    let key = name(command.key());
+async fn over_redis(
+    world: &World,
+    redis: &mut Redis,
+    command: Invocation,
+) -> Result<Completion, String> {
+    let key = world.key(command.key());
     let key = key.as_bytes();
     let asked = match command {
         Invocation::Get { .. } => redis.ask(&[b"GET", key]).await,
@@ -255,6 +283,7 @@ async fn over_redis(redis: &mut Redis, command: Invocation) -> Result<Completion
             }
             redis.ask(&words).await
         }
+        Invocation::Replace { .. } => unreachable!("only S3 clients send this"),
         Invocation::Delete { .. } => redis.ask(&[b"DEL", key]).await,
         Invocation::Expire { after, .. } => {
             let after = if after == 0 { NEVER } else { after }.to_string();
@@ -293,9 +322,9 @@ async fn over_another_key(
         after,
     } = command
     else {
-        return over_redis(redis, command).await;
+        return over_redis(world, redis, command).await;
     };
-    let (key, other, after) = (name(key), format!("other {value}"), after.to_string());
+    let (key, other, after) = (world.key(key), format!("other {value}"), after.to_string());
     world.state().other_keys.push(other.clone());
     let (key, other, bytes) = (key.as_bytes(), other.as_bytes(), bytes_of(value));
     let mut words: Vec<&[u8]> = vec![b"SET", other, &bytes];
@@ -339,8 +368,12 @@ async fn over_another_key(
     Ok(answer)
 }
 
-async fn over_library(library: &Client, command: Invocation) -> Result<Completion, String> {
-    let key = name(command.key());
+async fn over_library(
+    world: &World,
+    library: &Client,
+    command: Invocation,
+) -> Result<Completion, String> {
+    let key = world.key(command.key());
     let answered = match command {
         Invocation::Get { .. } => match read(library, &key).await {
             Ok(value) => return Ok(Completion::Value(id_of(&value)?)),
@@ -367,6 +400,7 @@ async fn over_library(library: &Client, command: Invocation) -> Result<Completio
             };
             put.map(|_| true)
         }
+        Invocation::Replace { .. } => unreachable!("only S3 clients send this"),
         Invocation::Delete { .. } => library.delete(&key).await,
         Invocation::Expire { after, .. } => {
             let after = if after == 0 { NEVER } else { after };
@@ -391,7 +425,7 @@ async fn over_remote(
     leader: &LeaderClient,
     command: Invocation,
 ) -> Result<Completion, String> {
-    let key = name(command.key());
+    let key = world.key(command.key());
     let key = key.as_bytes();
     let existed = match command {
         Invocation::Get { .. } => {
@@ -421,6 +455,7 @@ async fn over_remote(
                 },
             );
         }
+        Invocation::Replace { .. } => unreachable!("only S3 clients send this"),
         Invocation::Delete { .. } => {
             let deleted = leader.control().delete([key.to_vec().into()]).await;
             deleted.map(|count| count > 0)
@@ -465,39 +500,5 @@ fn refusal(text: &str, otherwise: Completion) -> Completion {
         Completion::Failed
     } else {
         otherwise
-    }
-}
-
-/// Returns the ID of the value that an operation writes. Its low two bits are the size class.
-fn value_id(operation: u64, size: Size) -> u64 {
-    operation << 2 | size as u64
-}
-
-/// Generates the value with this ID. Its length and contents depend on the ID.
-fn bytes_of(id: u64) -> Vec<u8> {
-    let mixed = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-    let length = match id & 3 {
-        0 => 8 + mixed % 3_000,
-        1 => 5_000 + mixed % 60_000,
-        _ => 400_000 + mixed % 1_000_000,
-    };
-    let block: Vec<u8> = (0..=u8::MAX)
-        .map(|at| (id as u8).wrapping_mul(31).wrapping_add(at.wrapping_mul(7)))
-        .collect();
-    let mut bytes = block.repeat(length as usize / block.len() + 1);
-    bytes.truncate(length as usize);
-    bytes[..8].copy_from_slice(&id.to_le_bytes());
-    bytes
-}
-
-/// Returns the ID of a value, or an error if no client wrote these bytes.
-fn id_of(value: &[u8]) -> Result<u64, String> {
-    let id = value.first_chunk().map(|id| u64::from_le_bytes(*id));
-    match id {
-        Some(id) if id < 1 << 40 && bytes_of(id) == value => Ok(id),
-        id => Err(format!(
-            "read {} bytes that no client wrote, with ID {id:?}",
-            value.len()
-        )),
     }
 }

@@ -8,6 +8,7 @@
 //! - `changes`: keys change across leader restarts.
 //! - `departures`: chunks move because nodes leave or are lost.
 //! - `direct_links`: a client's units race with the leader's messages.
+//! - `gateway`: S3 requests, and the page requests of mirrors.
 //! - `internal_objects`: values written in parts, and flush markers.
 //! - `origins`: the objects of an origin change.
 //! - `silence`: nodes become unresponsive and return.
@@ -18,6 +19,7 @@
 mod changes;
 mod departures;
 mod direct_links;
+mod gateway;
 mod internal_objects;
 mod origins;
 mod replicas;
@@ -57,6 +59,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             ..Swarm::directed((4, 2, 1), Size::Medium)
         },
         Directed::Pieces | Directed::ChangingOrigin | Directed::BusyOrigin => small((5, 2, 1)),
+        Directed::Multipart | Directed::SuppliedPages => Swarm::directed((5, 2, 1), Size::Medium),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -144,5 +147,10 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BusyOrigin => origins::busy(world).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,
+        Directed::ConditionalWrites => gateway::conditional_writes(world).await,
+        Directed::InterruptedDelete => gateway::interrupted_delete(world).await,
+        Directed::Multipart => gateway::multipart(world).await,
+        Directed::SuppliedPages => gateway::supplied_pages(world).await,
+        Directed::RefetchedPages => gateway::refetched_pages(world).await,
     }
 }

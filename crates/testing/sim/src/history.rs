@@ -19,13 +19,20 @@ pub(crate) fn now() -> Millis {
     elapsed().map_or(0, |it| it.as_millis() as u64)
 }
 
+/// The bucket of the keys, if the proxies serve S3.
+pub(crate) const BUCKET: &str = "bucket";
+
 /// Returns the name of the key with this index.
 pub(crate) fn name(key: u8) -> String {
     format!("k{key}")
 }
 
-/// Parses a key name into its index.
+/// Parses a key name, with or without its bucket, into its index.
 pub(crate) fn key_of(name: &str) -> Option<u8> {
+    let in_bucket = name
+        .strip_prefix(BUCKET)
+        .and_then(|it| it.strip_prefix('/'));
+    let name = in_bucket.unwrap_or(name);
     name.strip_prefix('k')?.parse().ok()
 }
 
@@ -50,6 +57,12 @@ pub(crate) enum Invocation {
         /// TTL in milliseconds, or 0 for no expiry.
         after: Millis,
     },
+    /// Sets a value without expiry, if the key has the value `expected`.
+    Replace {
+        key: u8,
+        value: u64,
+        expected: u64,
+    },
     Delete {
         key: u8,
     },
@@ -65,6 +78,7 @@ impl Invocation {
         match self {
             Self::Get { key }
             | Self::Set { key, .. }
+            | Self::Replace { key, .. }
             | Self::Delete { key }
             | Self::Expire { key, .. } => key,
         }
@@ -74,8 +88,12 @@ impl Invocation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Completion {
     Value(u64),
+    /// The key has a value, but the reply does not tell which.
+    Present,
     /// The key has no value.
     Absent,
+    /// A delete was acknowledged, but the reply does not tell whether the key had a value.
+    Deleted,
     /// The change was acknowledged.
     Done,
     /// The command's condition did not hold.
@@ -87,6 +105,17 @@ pub(crate) enum Completion {
     Unsure,
     /// There was no reply.
     Unknown,
+}
+
+impl Completion {
+    /// Returns whether a client may get this reply for a command whose result is `actual`.
+    fn admits(self, actual: Self) -> bool {
+        match self {
+            Self::Present => matches!(actual, Self::Value(_)),
+            Self::Deleted => matches!(actual, Self::Done | Self::Absent),
+            _ => self == actual,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +188,7 @@ impl PendingOperation {
     /// any possible effect of `other`.
     fn closes(&self, answer: Completion, other: &Self) -> bool {
         let is_change = match self.command {
-            Invocation::Set { .. } => answer == Completion::Done,
+            Invocation::Set { .. } | Invocation::Replace { .. } => answer == Completion::Done,
             Invocation::Delete { .. } => true,
             _ => false,
         };
@@ -216,6 +245,8 @@ pub(crate) struct History {
     pub(crate) unsafe_view_changes: u64,
     pub(crate) acknowledged: u64,
     pub(crate) hits: u64,
+    /// Number of successful S3 and page requests of each kind.
+    pub(crate) served: BTreeMap<&'static str, u64>,
 }
 
 impl History {
@@ -251,7 +282,7 @@ impl History {
         at: Millis,
     ) {
         match answer {
-            Completion::Done => self.acknowledged += 1,
+            Completion::Done | Completion::Deleted => self.acknowledged += 1,
             Completion::Value(_) => self.hits += 1,
             _ => {}
         }
@@ -292,15 +323,15 @@ impl History {
 
     /// Records the completion time of a write and the start time of an acknowledged change.
     fn record_change(&mut self, asked: &PendingOperation, answer: Completion, at: Millis) {
-        use Completion::{Absent, Done, Unknown};
+        use Completion::{Absent, Deleted, Done, Unknown};
         let key = asked.command.key();
-        if let Invocation::Set { value, .. } = asked.command {
+        if let Invocation::Set { value, .. } | Invocation::Replace { value, .. } = asked.command {
             let done = Some(at).filter(|_| answer != Unknown);
             self.written.insert(value, (asked.run, done));
         }
         let is_change = match asked.command {
-            Invocation::Set { .. } => answer == Done,
-            Invocation::Delete { .. } => matches!(answer, Done | Absent),
+            Invocation::Set { .. } | Invocation::Replace { .. } => answer == Done,
+            Invocation::Delete { .. } => matches!(answer, Done | Absent | Deleted),
             _ => false,
         };
         if is_change {
@@ -365,8 +396,8 @@ impl History {
 
     /// Returns whether a proxy served a command that was sent after another proxy took over.
     fn is_served_by_stale_leader(&mut self, asked: &PendingOperation, answer: Completion) -> bool {
-        use Completion::{Absent, Done, Refused, Value};
-        if !matches!(answer, Value(_) | Absent | Done | Refused) {
+        use Completion::{Failed, Unknown, Unsure};
+        if matches!(answer, Failed | Unsure | Unknown) {
             return false;
         }
         if let Some(epoch) = self.candidates.remove(&asked.run) {
@@ -460,8 +491,10 @@ impl Key {
             return true;
         }
         self.pending.remove(&operation);
-        self.states
-            .retain_mut(|state| state.answers.remove(&operation) == Some(answer));
+        self.states.retain_mut(|state| {
+            let actual = state.answers.remove(&operation);
+            actual.is_some_and(|it| answer.admits(it))
+        });
         for state in &mut self.states {
             state.acknowledge(operation, &asked, at);
         }
@@ -479,7 +512,7 @@ impl Key {
     fn may_change(&self) -> bool {
         let mut pending = self.pending.values();
         let is_harmless = |it: &PendingOperation| match it.command {
-            Invocation::Get { .. } => true,
+            Invocation::Get { .. } | Invocation::Replace { .. } => true,
             Invocation::Set { after, .. } => after == 0,
             _ => false,
         };
@@ -590,6 +623,24 @@ impl KeyState {
                     next.push(with(self.value, Completion::Refused));
                 }
             }
+            Invocation::Replace {
+                value, expected, ..
+            } => {
+                let is_expected = self.value.is_some_and(|it| it.id == expected);
+                if is_expected && may_be_present {
+                    let value = Value {
+                        id: value,
+                        is_faint: false,
+                        deleter: None,
+                        expires: (u64::MAX, u64::MAX),
+                        expirer: None,
+                    };
+                    next.push(with(Some(value), Completion::Done));
+                }
+                if !is_expected || may_be_absent {
+                    next.push(with(self.value, Completion::Refused));
+                }
+            }
             Invocation::Delete { .. } => {
                 let faint = self.value.map(|value| Value {
                     is_faint: true,
@@ -679,6 +730,41 @@ mod tests {
             (set(1), Done),
             (DELETE, Done),
             (GET, Value(1))
+        ]));
+    }
+
+    #[test]
+    fn replace_succeeds_exactly_if_the_value_is_the_expected_one() {
+        use Completion::{Done, Refused, Value};
+        let replace = |value, expected| Invocation::Replace {
+            key: 0,
+            value,
+            expected,
+        };
+        let won = [(set(1), Done), (replace(2, 1), Done)];
+        assert!(is_sound(&[
+            won[0],
+            won[1],
+            (replace(3, 1), Refused),
+            (GET, Value(2))
+        ]));
+        assert!(!is_sound(&[won[0], won[1], (replace(3, 1), Done)]));
+        assert!(!is_sound(&[won[0], (replace(2, 1), Refused)]));
+        assert!(!is_sound(&[(replace(2, 1), Done)]));
+    }
+
+    #[test]
+    fn partial_replies_are_checked() {
+        use Completion::{Deleted, Done, Present};
+        assert!(is_sound(&[
+            (DELETE, Deleted),
+            (set(1), Done),
+            (GET, Present)
+        ]));
+        assert!(!is_sound(&[
+            (set(1), Done),
+            (DELETE, Deleted),
+            (GET, Present)
         ]));
     }
 

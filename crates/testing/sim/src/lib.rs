@@ -11,9 +11,10 @@
 //! - `witness`, `bucket` and `origin` simulate the witness, the backing store and an origin.
 //! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
 //! - `clients` sends commands, and `faults` injects faults.
-//! - `attributes` writes and checks the attributes of values.
+//! - `values` generates the bytes of values, and `attributes` writes and checks their attributes.
+//! - `s3` sends commands as S3 requests, and `mirror` makes the page requests of a mirror.
 //! - `directed` has scripted scenarios for specific histories.
-//! - `history` checks the replies.
+//! - `history` checks the replies, and `etags` the ETags in them.
 //! - `successor` checks what a new leader would recover at any moment.
 //! - `audit` checks at the end that all values are complete and no chunks have leaked.
 //! - `log` captures and interprets the programs' log events.
@@ -25,18 +26,22 @@ mod bucket;
 mod clients;
 mod directed;
 mod draw;
+mod etags;
 mod faults;
 mod history;
 mod log;
+mod mirror;
 mod origin;
 mod pages;
 mod panics;
 mod platform;
 mod redis;
 mod rules;
+mod s3;
 mod scenario;
 mod successor;
 mod swarm;
+mod values;
 mod witness;
 mod world;
 
@@ -76,6 +81,8 @@ pub struct Outcome {
     pub unsafe_view_changes: u64,
     /// Number of violations ignored because an unsafe view change voids the guarantees.
     pub excused: u64,
+    /// Number of successful S3 and page requests of each kind.
+    pub served: BTreeMap<&'static str, u64>,
     /// Number of times each fail point was reached.
     pub reached: BTreeMap<&'static str, u64>,
 }
@@ -92,6 +99,9 @@ impl Outcome {
         self.undecided += other.undecided;
         self.unsafe_view_changes += other.unsafe_view_changes;
         self.excused += other.excused;
+        for (kind, times) in &other.served {
+            *self.served.entry(kind).or_default() += times;
+        }
         for (point, times) in &other.reached {
             *self.reached.entry(point).or_default() += times;
         }
@@ -112,6 +122,7 @@ fn play(scenario: &Scenario) -> Outcome {
         async || {
             let swarm = match scenario.directed {
                 None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
+                None if scenario.has_gateway => Swarm::draw(scenario.faults).with_gateway(),
                 None => Swarm::draw(scenario.faults),
                 Some(script) => directed::swarm(script),
             };
@@ -185,6 +196,7 @@ fn play(scenario: &Scenario) -> Outcome {
         undecided: history.undecided,
         unsafe_view_changes: history.unsafe_view_changes,
         excused: excused as u64,
+        served: history.served,
         reached: ran.reached,
     }
 }

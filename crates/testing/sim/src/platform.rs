@@ -3,28 +3,31 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use clap::Parser;
+use infinicache_engine::Budget;
 use infinicache_host::{
     simulation::{Process, range},
     task,
 };
 use infinicache_node::{Node, config::memory_for_disk};
 use infinicache_proxy::replica::{ReplicaOptions, beside_peers};
+use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::simulation::{
     Listener, SimulatedStream, connect, partition, register_name, switch_off,
 };
 use infinicache_tiers::policy::parse_delay;
+use infinicache_wire::Secret;
 use tokio::{io::copy_bidirectional, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
     draw::chance,
-    history::now,
+    history::{BUCKET, now},
     scenario::Faults,
     successor,
     swarm::Theme,
     world::{
-        ADMIN, Instance, NODES, PEERS, REDIS, Run, WAKES, World, instance_address, name_of,
+        ADMIN, Instance, NODES, PEERS, REDIS, Run, S3, WAKES, World, instance_address, name_of,
         run_address, service,
     },
 };
@@ -39,6 +42,9 @@ const PROXIES: &str = "proxies:6383";
 
 /// The DNS name at which nodes find a proxy once the one that woke them is gone.
 const LEADERS: &str = "proxies:6379";
+
+/// How long a [`leader_client`] waits for the next leader.
+const FAILOVER_WAIT: Duration = Duration::from_secs(15);
 
 #[derive(Parser)]
 struct ProxyFlags {
@@ -227,7 +233,14 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         format!("--advertise={address}:{NODES},{LEADERS}"),
     ];
     let replica_flags = replica_flags.into_iter().filter(|_| world.has_replicas());
-    let mut options = ProxyFlags::parse_from(flags.into_iter().chain(replica_flags)).options;
+    let gateway_flags = [format!("--bucket={BUCKET}"), format!("--s3-port={S3}")];
+    let gateway_flags = gateway_flags.into_iter().filter(|_| world.has_gateway);
+    let flags = flags.into_iter().chain(replica_flags).chain(gateway_flags);
+    let mut options = ProxyFlags::parse_from(flags).options;
+    if world.has_gateway {
+        options.proxy.gateway.s3.min_part_bytes = 1;
+        options.proxy.tiers.page_bytes = Some(crate::origin::PAGE_BYTES);
+    }
     // Simulated clients time out sooner than real ones.
     options.proxy.scale_up_wait = Duration::from_secs(3);
     if world.swarm.is_elastic {
@@ -265,6 +278,16 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         process.spawn(restart(world, ended_run));
     });
     run
+}
+
+/// Returns a client with the pool secret that reaches the leader through `run`, as a front does.
+pub(crate) fn leader_client(run: &Run) -> LeaderClient {
+    let options = ProxyOptions {
+        secret: Secret::new(SECRET.as_bytes()).ok(),
+        ..ProxyOptions::default()
+    };
+    let budget = Budget::new(16 << 20);
+    LeaderClient::with_failover(run.redis().into(), &options, None, budget, FAILOVER_WAIT)
 }
 
 /// Updates the proxies' DNS records. Crashed proxies stay listed until they are reaped.

@@ -43,6 +43,11 @@ pub const RULES: &[Rule] = &[
         "a blob is deleted only after its withdrawal is durable in the log",
     ),
     rule(
+        "conditions_hold_at_commit",
+        Directed::ConditionalWrites,
+        "an S3 write is committed only if its If-Match or If-None-Match condition still holds",
+    ),
+    rule(
         "conflicts_are_read",
         Directed::FencedWriter,
         "a log writer whose batch number is taken reads that batch to check whether it is its own",
@@ -58,9 +63,19 @@ pub const RULES: &[Rule] = &[
         "a write overwrites a value in place only if each holder has the same chunk index of both",
     ),
     rule(
+        "declared_pages_only",
+        Directed::RefetchedPages,
+        "a read of a mirror's verified pages fails at a page that has been fetched again",
+    ),
+    rule(
         "delete_quorum",
         Directed::Changes,
         "a delete, or an overwrite that is not in place, waits until the members can no longer recover the old value",
+    ),
+    rule(
+        "delete_sent_once",
+        Directed::InterruptedDelete,
+        "the S3 gateway does not send a delete again that may have taken effect",
     ),
     rule(
         "distinct_epochs",

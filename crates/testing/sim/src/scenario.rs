@@ -17,6 +17,8 @@ pub struct Scenario {
     pub is_elastic: bool,
     /// True if some clients write values with attributes.
     pub has_attributes: bool,
+    /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
+    pub has_gateway: bool,
     /// The script to run instead of random commands and faults.
     pub directed: Option<Directed>,
     /// Names of the rules to disable through their fail points.
@@ -36,6 +38,7 @@ impl Scenario {
             has_classes: false,
             is_elastic: false,
             has_attributes: false,
+            has_gateway: false,
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -84,11 +87,21 @@ impl Scenario {
         }
     }
 
+    /// Adds the S3 gateway, its clients, and the page requests of mirrors.
+    #[must_use]
+    pub fn with_gateway(self) -> Self {
+        Self {
+            has_gateway: true,
+            ..self
+        }
+    }
+
     /// Creates a scripted scenario.
     pub fn directed(directed: Directed) -> Self {
         Self {
             directed: Some(directed),
             replicas: directed.replicas(),
+            has_gateway: directed.has_gateway(),
             ..Self::random(directed.faults())
         }
     }
@@ -229,6 +242,17 @@ pub enum Directed {
     BusyOrigin,
     /// A parked value is deleted while the store is full, and everything is killed.
     FullStore,
+    /// S3 clients of both replicas race to create and to replace one object.
+    ConditionalWrites,
+    /// The leader is killed during an S3 delete, and the key is created again before the gateway
+    /// notices.
+    InterruptedDelete,
+    /// The leader and a node are killed between the steps of a multipart upload.
+    Multipart,
+    /// A mirror's pages outlive the leader and a node, and are then discarded.
+    SuppliedPages,
+    /// A mirror's pages are lost and fetched again while a reader has their earlier declaration.
+    RefetchedPages,
 }
 
 impl Directed {
@@ -283,7 +307,24 @@ impl Directed {
         Self::ChangingOrigin,
         Self::BusyOrigin,
         Self::FullStore,
+        Self::ConditionalWrites,
+        Self::InterruptedDelete,
+        Self::Multipart,
+        Self::SuppliedPages,
+        Self::RefetchedPages,
     ];
+
+    /// Returns whether this scenario has S3 clients or mirrors.
+    fn has_gateway(self) -> bool {
+        matches!(
+            self,
+            Self::ConditionalWrites
+                | Self::InterruptedDelete
+                | Self::Multipart
+                | Self::SuppliedPages
+                | Self::RefetchedPages
+        )
+    }
 
     /// Returns the number of proxy replicas in this scenario.
     pub(crate) fn replicas(self) -> usize {
@@ -300,6 +341,10 @@ impl Directed {
             | Self::BusyOrigin
             | Self::WithoutWitness
             | Self::HotReads
+            | Self::ConditionalWrites
+            | Self::InterruptedDelete
+            | Self::Multipart
+            | Self::SuppliedPages
             | Self::Uncommitted => 2,
             _ => 1,
         }
@@ -329,9 +374,13 @@ impl Directed {
             | Self::Pieces
             | Self::Flush
             | Self::WithoutWitness
+            | Self::ConditionalWrites
+            | Self::InterruptedDelete
+            | Self::Multipart
+            | Self::SuppliedPages
             | Self::Uncommitted => Faults::Within,
-            // This scenario depends on an order of events that long random delays would break.
-            Self::Overtaken => Faults::Beyond,
+            // These scenarios depend on an order of events that long random delays would break.
+            Self::Overtaken | Self::RefetchedPages => Faults::Beyond,
             _ => Faults::Often,
         }
     }

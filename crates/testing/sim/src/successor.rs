@@ -22,7 +22,7 @@ use infinicache_wire::{
 
 use crate::{
     attributes,
-    history::{Millis, name, now},
+    history::{Millis, now},
     scenario::Faults,
     world::{Instance, World, name_of},
 };
@@ -118,7 +118,7 @@ pub(crate) fn chunk_ids(instance: &Instance) -> Vec<String> {
 
 /// Returns the instances that hold chunks of a key.
 pub(crate) fn holders(world: &World, key: u8) -> Vec<Instance> {
-    let name = name(key);
+    let name = world.key(key);
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
     let responders = instances
         .into_iter()
@@ -157,7 +157,7 @@ pub(crate) fn check_recovery(world: &World, key: u8) {
         ));
     }
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
-    let name = name(key);
+    let name = world.key(key);
     let responders = instances.into_iter();
     let responders = responders.filter_map(|it| Responder::of(it, name.as_bytes()));
     let mut responders: Vec<Responder> = responders.collect();

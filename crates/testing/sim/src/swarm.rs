@@ -255,6 +255,14 @@ impl Swarm {
         }
     }
 
+    /// Leaves more time between faults, because an S3 write can take several requests.
+    pub(crate) fn with_gateway(self) -> Self {
+        Self {
+            pause: self.pause.max(2_500),
+            ..self
+        }
+    }
+
     pub(crate) fn has_disk(&self, name: usize) -> bool {
         name + self.disks >= self.names
     }

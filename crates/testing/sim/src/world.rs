@@ -11,12 +11,14 @@ use std::{
 
 use infinicache_host::simulation::Process;
 use infinicache_node::LocalLink;
+use infinicache_wire::Version;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     bucket::SimulatedBucket,
     draw::chance,
-    history::{History, Millis},
+    etags::Etags,
+    history::{BUCKET, History, Millis, name},
     log::Log,
     origin::SimulatedOrigin,
     scenario::{Directed, Faults, Scenario},
@@ -32,6 +34,8 @@ pub(crate) const ADMIN: u16 = 6380;
 pub(crate) const PEERS: u16 = 6383;
 /// A proxy's port for node links.
 pub(crate) const NODES: u16 = 6379;
+/// A proxy's port for S3 clients.
+pub(crate) const S3: u16 = 9000;
 /// A node's port for wakes.
 pub(crate) const WAKES: u16 = 8080;
 
@@ -62,6 +66,10 @@ impl Run {
         SocketAddr::new(self.process.address(), REDIS)
     }
 
+    pub(crate) fn s3(&self) -> SocketAddr {
+        SocketAddr::new(self.process.address(), S3)
+    }
+
     pub(crate) fn admin(&self) -> SocketAddr {
         SocketAddr::new(self.process.address(), ADMIN)
     }
@@ -82,6 +90,11 @@ pub(crate) struct WorldState {
     pub(crate) other_keys: Vec<String>,
     /// The IDs of the values that were written with attributes.
     pub(crate) with_attributes: BTreeSet<u64>,
+    pub(crate) etags: Etags,
+    /// Number of requests that mirrors have sent to their upstream.
+    pub(crate) fetches: u64,
+    /// The marks that mirrors have read from stored pages, by declaration and offset.
+    pub(crate) marks: BTreeMap<(Version, Version, usize), u8>,
     /// Number of instances that are frozen, partitioned or about to exit.
     pub(crate) impaired: u64,
 }
@@ -90,11 +103,14 @@ pub(crate) struct WorldState {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) faults: Faults,
+    pub(crate) directed: Option<Directed>,
     pub(crate) swarm: Swarm,
     /// Number of proxy replicas.
     pub(crate) replicas: usize,
     /// True if some clients write values with attributes.
     pub(crate) has_attributes: bool,
+    /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
+    pub(crate) has_gateway: bool,
     pub(crate) witness: Arc<SimulatedWitness>,
     pub(crate) bucket: Option<SimulatedBucket>,
     pub(crate) origin: Option<Arc<SimulatedOrigin>>,
@@ -114,6 +130,7 @@ impl World {
         };
         Arc::new(Self {
             faults,
+            directed: scenario.directed,
             bucket: swarm
                 .store
                 .map(|it| SimulatedBucket::new(it.faults, log.clone())),
@@ -125,6 +142,7 @@ impl World {
             swarm,
             replicas: scenario.replicas,
             has_attributes: scenario.has_attributes,
+            has_gateway: scenario.has_gateway,
             witness: Arc::new(SimulatedWitness::new()),
             is_calm: AtomicBool::new(false),
             log,
@@ -140,6 +158,20 @@ impl World {
         } else {
             25_000
         }
+    }
+
+    /// Returns the cache's key for the key with this index.
+    pub(crate) fn key(&self, key: u8) -> String {
+        if self.has_gateway {
+            format!("{BUCKET}/{}", name(key))
+        } else {
+            name(key)
+        }
+    }
+
+    /// Counts a successful request, so that tests can check that each kind occurs.
+    pub(crate) fn count(&self, kind: &'static str) {
+        *self.history().served.entry(kind).or_default() += 1;
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, WorldState> {
@@ -162,7 +194,7 @@ impl World {
 
     /// Returns a key's value in the backing store. See [`SimulatedBucket::value`].
     pub(crate) fn stored(&self, key: u8) -> Option<(u64, Option<u64>)> {
-        self.bucket.as_ref()?.value(key)
+        self.bucket.as_ref()?.value(&self.key(key))
     }
 
     pub(crate) fn is_sound(&self) -> bool {

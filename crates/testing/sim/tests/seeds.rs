@@ -38,8 +38,29 @@ const SEEDS: Seeds = Seeds {
 /// Seeds per fault severity, with replicas, a store or classes.
 const REPLICA_SEEDS: Seeds = Seeds { short: 3, full: 40 };
 
+/// Seeds per fault severity and number of replicas, with a gateway.
+const GATEWAY_SEEDS: Seeds = Seeds { short: 1, full: 30 };
+
 /// Seeds per directed scenario. Some scenarios reach a fail point with only half of their seeds.
 const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 16 };
+
+/// The kinds of requests in scenarios with a gateway.
+const REQUEST_KINDS: [&str; 14] = [
+    "put",
+    "multipart",
+    "copy",
+    "if-match",
+    "if-none-match",
+    "get",
+    "ranged get",
+    "head",
+    "list",
+    "delete",
+    "read pages",
+    "read stored pages",
+    "fetch pages",
+    "discard pages",
+];
 
 fn check_random(faults: Faults) {
     if chosen_faults().is_some_and(|chosen| chosen != faults) {
@@ -182,14 +203,46 @@ fn attributes_move_with_their_bytes() {
     );
 }
 
+/// Runs scenarios with a gateway, and checks that every kind of request has succeeded in some.
+fn check_gateway(replicas: &[usize], world: impl Fn(Scenario) -> Scenario) {
+    let (count, mut sum) = (GATEWAY_SEEDS.count(), Outcome::default());
+    for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
+        if chosen_faults().is_none_or(|chosen| chosen == faults) {
+            for replicas in replicas {
+                let scenario = Scenario::random(faults).with_replicas(*replicas);
+                sum.count(&search_or_panic(count, &world(scenario.with_gateway())));
+            }
+        }
+    }
+    let is_served = |kind| sum.served.contains_key(kind);
+    assert!(
+        count < GATEWAY_SEEDS.full || REQUEST_KINDS.into_iter().all(is_served),
+        "{sum:?}"
+    );
+}
+
+#[test]
+fn s3_and_mirrors_are_consistent() {
+    check_gateway(&[1, 2], |it| it);
+}
+
+#[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn s3_and_mirrors_are_consistent_with_a_backing_store() {
+    check_gateway(&[2], Scenario::with_store);
+}
+
 #[test]
 fn same_seed_gives_the_same_run() {
-    // The last has both a store and classes.
-    for first in if is_full() { 0..10 } else { 9..10 } {
+    // 9 has both a store and classes, and those above it have a gateway and replicas.
+    for first in if is_full() { 0..14 } else { 9..11 } {
         let mut runs = (first..100).step_by(10).map(|seed| {
             let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
-            scenario.has_store = first >= 4;
-            scenario.has_classes = first >= 8;
+            scenario.has_store = (4..10).contains(&first);
+            scenario.has_classes = (8..10).contains(&first);
+            if first >= 10 {
+                scenario = scenario.with_gateway().with_replicas(2);
+            }
             (seed, run(&scenario), scenario)
         });
         let (seed, one, scenario) = runs

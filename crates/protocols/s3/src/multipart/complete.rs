@@ -29,9 +29,6 @@ use crate::{
     xml::Xml,
 };
 
-/// The minimum size of each part except the last.
-const MIN_PART_BYTES: u64 = 5 << 20;
-
 /// The attribute with the ID of the upload that an object came from, by which a retry is recognized.
 const UPLOAD_ID: &str = "upload-id";
 
@@ -100,6 +97,10 @@ async fn assemble(
     let (upload, hidden) = (Upload::find(call).await?, &call.services.hidden);
     let (stored, _) = upload.parts(hidden, 0, MAX_PARTS.into()).await?;
     let parts = select(listed, stored.into_iter().collect())?;
+    let mut all_but_last = parts.iter().rev().skip(1);
+    if all_but_last.any(|it| it.size < call.services.min_part_bytes) {
+        return Err(S3Error::ENTITY_TOO_SMALL);
+    }
     let size: u64 = parts.iter().map(|it| it.size).sum();
     if call
         .header("x-amz-mp-object-size")
@@ -166,14 +167,6 @@ fn select(listed: &[Record], mut stored: BTreeMap<u16, ListEntry>) -> Result<Vec
         let part = u16::try_from(number).ok().and_then(|it| stored.remove(&it));
         let invalid = || S3Error::INVALID_PART.with_detail("PartNumber", number);
         parts.push(part.filter(is_same).ok_or_else(invalid)?);
-    }
-    if parts
-        .iter()
-        .rev()
-        .skip(1)
-        .any(|it| it.size < MIN_PART_BYTES)
-    {
-        return Err(S3Error::ENTITY_TOO_SMALL);
     }
     Ok(parts)
 }

@@ -90,7 +90,7 @@ pub(super) async fn needed_member(world: &Arc<World>) {
 }
 
 /// Starts two replicas and stores a value through the follower, so that the pool has members.
-async fn begin_with_members(world: &Arc<World>) -> [Run; 2] {
+pub(super) async fn begin_with_members(world: &Arc<World>) -> [Run; 2] {
     let mut runs = begin(world).await;
     // Until there are members, a slow witness makes leadership alternate.
     for _ in 0..20 {

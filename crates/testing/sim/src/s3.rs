@@ -1,0 +1,109 @@
+//! Sends the clients' commands as S3 requests, so that the history checks the gateway.
+//!
+//! Each command has several forms, of which the seed picks one:
+//!
+//! - `read`: a GET, a download in ranges, a HEAD or a listing;
+//! - `write`: a PUT, a multipart upload or a copy, each with or without a condition.
+//!
+//! `request` is the HTTP client.
+
+mod read;
+mod request;
+mod write;
+
+use std::net::SocketAddr;
+
+use infinicache_engine::Error;
+use infinicache_remote::LeaderClient;
+use infinicache_wire::{HiddenDatabase, listing::ListRequest};
+
+use self::request::Request;
+pub(crate) use self::{request::Failure, write::Upload};
+use crate::{
+    draw::chance,
+    history::{Completion, Invocation, name},
+    world::World,
+};
+
+/// Returns a command that S3 can express in place of a random one. S3 has no TTLs, but `If-Match`.
+pub(crate) fn adapt(world: &World, command: Invocation) -> Invocation {
+    let key = command.key();
+    let replace = world
+        .state()
+        .etags
+        .last_seen(key)
+        .map(|expected| Invocation::Replace {
+            key,
+            value: 0,
+            expected,
+        });
+    match command {
+        Invocation::Expire { .. } => replace.unwrap_or(Invocation::Get { key }),
+        Invocation::Set { if_absent, .. } => {
+            let set = Invocation::Set {
+                key,
+                value: 0,
+                if_absent,
+                after: 0,
+            };
+            replace.filter(|_| !if_absent && chance(30)).unwrap_or(set)
+        }
+        command => command,
+    }
+}
+
+/// Runs `command` on `gateway`. An error describes a violation.
+pub(crate) async fn run(
+    world: &World,
+    gateway: SocketAddr,
+    command: Invocation,
+) -> Result<Completion, String> {
+    match command {
+        Invocation::Get { key } => read::run(world, gateway, key).await,
+        Invocation::Set {
+            key,
+            value,
+            if_absent,
+            after: 0,
+        } => {
+            let condition = if_absent.then(|| ("if-none-match", "*".to_owned()));
+            write::run(world, gateway, key, value, condition).await
+        }
+        Invocation::Replace {
+            key,
+            value,
+            expected,
+        } => {
+            let etag = world.state().etags.of(expected);
+            let condition = ("if-match", etag.expect("a client has seen the ETag"));
+            write::run(world, gateway, key, value, Some(condition)).await
+        }
+        Invocation::Delete { key } => delete(world, gateway, key).await,
+        Invocation::Set { .. } | Invocation::Expire { .. } => unreachable!("S3 has no TTLs"),
+    }
+}
+
+async fn delete(world: &World, gateway: SocketAddr, key: u8) -> Result<Completion, String> {
+    let request = if chance(70) {
+        Request::new("DELETE", &name(key))
+    } else {
+        let document = format!("<Delete><Object><Key>{}</Key></Object></Delete>", name(key));
+        Request::new("POST", "?delete").body(document)
+    };
+    match request.send(gateway).await {
+        Ok(_) => {
+            world.count("delete");
+            Ok(Completion::Deleted)
+        }
+        Err(failure) => failure.of_change(),
+    }
+}
+
+/// Deletes what is left of unfinished uploads, which would otherwise expire after a day.
+pub(crate) async fn delete_uploads(leader: &LeaderClient) -> Result<(), Error> {
+    let uploads = leader.hidden(HiddenDatabase::Uploads);
+    for entry in uploads.list_keys(&ListRequest::default()).await?.entries {
+        uploads.control().delete([entry.key]).await?;
+    }
+    Ok(())
+}
