@@ -36,7 +36,8 @@
 //!   `second_cache`.
 //! - Capacity and memory: `eviction`, `room`, `bounded`, `resident`.
 //! - Scaling: `growth`, `scale_to_zero`, `sessions`, `hibernation`, `http_ports`.
-//! - Consistency under concurrency and faults: `mixing`, `model`, [`faults`], `feature_pairs`.
+//! - Consistency under concurrency and faults: `mixing`, `model`, [`faults`], `feature_pairs`,
+//!   `s3_history`.
 //! - Kubernetes: [`kubernetes`] (against a simulated API), `manifest_addresses`.
 //! - Observability and tools: `pages`, `status_page`, `monitoring`, `traces`, `measured` (`bench`
 //!   and `replay`).
@@ -113,6 +114,7 @@ mod restart;
 mod room;
 mod rust_clients;
 mod s3_clients;
+mod s3_history;
 mod scale_to_zero;
 mod script_limits;
 mod scripts;
