@@ -184,6 +184,9 @@ impl Subscriber for Log {
             let level = event.metadata().level();
             let mut text = format!("{:>6} {name} {level} {}", now(), line.message);
             for (field, value) in &line.fields {
+                // tokio numbers tasks across all runs of a process.
+                let has_task_id = value.starts_with("task ") && value.ends_with(" was cancelled");
+                let value = if has_task_id { "cancelled" } else { value };
                 let _ = write!(text, " {field}={value}");
             }
             self.0
