@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use super::{
     buckets::{head, leader_client},
     pages::{start, until_metric},
+    server::GATED_FROM,
     start_with_site, writer_of,
 };
 use crate::{cluster::until, processes::kill, replicas::roles};
@@ -125,4 +126,36 @@ async fn revalidation_keeps_what_the_origin_confirms_or_cannot_check() {
         head(&client, key).await.unwrap().attributes,
         Some(attributes)
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn object_without_a_validator_is_replaced_once_it_has_one() {
+    let (cluster, server, _files) = start(1, "ttl=1h revalidate-after=0s", false).await;
+    let (client, key) = (leader_client(&cluster).await, "o/young-1000");
+    assert_eq!(writer_of(&cluster, key).await, Ok(Some(0)));
+    let version = head(&client, key).await.unwrap().version;
+    assert_eq!(head(&client, key).await.unwrap().version, version);
+    server.writer.store(1, SeqCst);
+    assert_eq!(writer_of(&cluster, key).await, Ok(Some(1)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revalidation_does_not_wait_for_downloads() {
+    let settings = "ttl=1h revalidate-after=0s origin-concurrency=1 origin-timeout=1h";
+    let (cluster, server, _files) = start(1, settings, false).await;
+    assert_eq!(writer_of(&cluster, "o/model-1000").await, Ok(Some(0)));
+    until_metric(&cluster, "objects_bytes", 1000).await;
+    server.traffic();
+    let (gate, large) = (
+        server.gate.write().await,
+        format!("o/unranged-{}", 2 * GATED_FROM),
+    );
+    let cached = async {
+        let is_held = async || (server.sent.load(SeqCst) >= GATED_FROM).then_some(());
+        until("the download has the only connection", is_held).await;
+        assert_eq!(writer_of(&cluster, "o/model-1000").await, Ok(Some(0)));
+        drop(gate);
+    };
+    let (downloaded, ()) = tokio::join!(writer_of(&cluster, &large), cached);
+    assert_eq!(downloaded, Ok(Some(0)));
 }

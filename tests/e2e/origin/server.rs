@@ -76,7 +76,7 @@ async fn respond(
         return response.status(status).body(Body::empty()).unwrap();
     }
     let mut range = 0..size;
-    if !matches!(kind, "untagged" | "chunked") {
+    if !matches!((kind, writer), ("untagged" | "chunked", _) | ("young", 0)) {
         response = response
             .header("etag", etag)
             .header("accept-ranges", "bytes");

@@ -93,8 +93,8 @@ struct SourceState {
     pending: Arc<Semaphore>,
     /// The Unix time of the last logged failure, in seconds.
     warned: AtomicU64,
-    /// When a read last waited in vain for the origin.
-    found_down: Mutex<Option<Instant>>,
+    /// When a read last waited in vain for an origin that was down before.
+    probed_at: Mutex<Option<Instant>>,
     listings: Mutex<ListingCache>,
     busy_keys: Mutex<BusyKeys>,
 }
@@ -145,7 +145,7 @@ impl OriginSource {
             max_listing_age: stale_if_error.saturating_add(policy.ttl.unwrap_or_default()),
             pending: Arc::new(Semaphore::new(MAX_PENDING)),
             warned: AtomicU64::new(0),
-            found_down: Mutex::default(),
+            probed_at: Mutex::default(),
             listings: Mutex::default(),
             busy_keys: Mutex::default(),
         }))
@@ -217,6 +217,19 @@ impl OriginSource {
         }
     }
 
+    /// Returns whether the origin shows no change of `record`, which has no validator. A web server's
+    /// file gets one once its time is long enough ago to be trusted.
+    async fn seems_unchanged(&self, name: &[u8], record: &Record) -> Result<bool, PageError> {
+        match self.0.origin.revalidate(name, &ObjectInfo::default()).await {
+            Ok(Revalidation::Changed(info)) => {
+                Ok(validator(&info).is_none() && info.size.is_none_or(|it| it == record.size))
+            }
+            Ok(Revalidation::Unchanged) => Ok(true),
+            Err(OriginError::NotFound) => Ok(false),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
     /// Returns whether the origin confirms that `record` is current and has these `attributes`.
     pub(crate) async fn confirms(
         &self,
@@ -225,7 +238,7 @@ impl OriginSource {
         attributes: &Attributes,
     ) -> Result<bool, PageError> {
         let Some(known) = info(record) else {
-            return Ok(false);
+            return self.seems_unchanged(name, record).await;
         };
         let has_attributes = |it| origin_attributes::of_object(&it, record) == *attributes;
         match self.compare(name, known, true).await {

@@ -1,10 +1,7 @@
 //! Sends a request until the origin answers it, within the limits of that origin.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -18,6 +15,7 @@ use tracing::debug;
 
 use crate::{
     error::OriginError,
+    health::Health,
     limiter::{Limiter, Slot},
     metrics::OriginMetrics,
     object::Priority,
@@ -34,6 +32,9 @@ const RETRIES: u32 = 6;
 /// For this long after a request has used up its retries, new ones get only one. Callers can then
 /// serve stale objects without waiting seconds each time.
 const DOWN_FOR: Duration = Duration::from_secs(5);
+
+/// The longest wait that an origin is believed to need.
+const MAX_REPORTED_WAIT: Duration = Duration::from_secs(3600);
 
 /// How often one request may be told to pause, even while others succeed.
 const MAX_PAUSES: u32 = 40;
@@ -54,13 +55,14 @@ pub(crate) struct Client {
     pub(crate) metrics: OriginMetrics,
     pub(crate) source: Arc<dyn Source>,
     limiter: Arc<Limiter>,
+    /// The limiter for [`Priority::Metadata`].
+    metadata_limiter: Arc<Limiter>,
     pub(crate) timeout: Duration,
     /// False if a 429 fails its own request, instead of pausing all of them.
     pub(crate) pauses: bool,
     /// When a request last gave up.
     gave_up: Mutex<Option<Instant>>,
-    /// True if the last request got no response, or one that is worth a retry.
-    pub(crate) is_failing: AtomicBool,
+    pub(crate) health: Health,
 }
 
 /// The failures of one operation since it last made progress.
@@ -116,10 +118,11 @@ impl Client {
             metrics,
             source,
             limiter: Limiter::new(concurrency, timeout),
+            metadata_limiter: Limiter::new(concurrency, timeout),
             timeout,
             pauses: true,
             gave_up: Mutex::default(),
-            is_failing: AtomicBool::new(false),
+            health: Health::default(),
         }
     }
 
@@ -140,23 +143,22 @@ impl Client {
     ) -> Result<Reply, OriginError> {
         loop {
             let (priority, since) = (attempts.priority, attempts.since);
-            let slot = self.limiter.acquire(priority, since).await?;
+            let limiter = match priority {
+                Priority::Metadata => &self.metadata_limiter,
+                Priority::Demand | Priority::ReadAhead => &self.limiter,
+            };
+            let slot = limiter.acquire(priority, since).await?;
             let began = clock::now();
             let response = clock::within(self.timeout, send()).await;
             let status = response
                 .as_ref()
                 .map(|it| it.as_ref().map(|it| it.status()));
             self.metrics.record_request(result_label(status));
-            let is_failing = status.is_none_or(|it| {
-                it.map_or_else(OriginError::is_transient, |it| {
-                    it == 429 || is_temporary(it)
-                })
-            });
-            self.is_failing.store(is_failing, Relaxed);
+            self.record_health(status, began);
             let error = match response {
                 None => {
                     // If other requests progress, only this connection may be dead.
-                    if !attempts.record_silence() || !self.limiter.has_progressed_since(began) {
+                    if !attempts.record_silence() || !self.has_progressed_since(began) {
                         return Err(self.give_up(silence(self.timeout)));
                     }
                     silence(self.timeout)
@@ -204,6 +206,7 @@ impl Client {
     ) {
         self.metrics
             .record_request(result_label(Some(response.map(|it| it.0))));
+        self.record_health(Some(response.map(|it| it.0)), clock::now());
         if let Ok((status, headers)) = response
             && self.pause_if_asked(status, headers, &mut Attempts::new(Priority::Demand))
                 == Ok(false)
@@ -234,14 +237,17 @@ impl Client {
             Some(asked) => return Err(OriginError::Throttled(asked)),
             // This is S3's request to slow down, but also how gateways report an outage.
             None if status == StatusCode::SERVICE_UNAVAILABLE => {
-                self.limiter.slow_down(Duration::ZERO);
+                self.slow_down(Duration::ZERO);
                 return Ok(false);
             }
             None => return Ok(false),
         };
         let pause = asked.max(delay(attempts.pauses));
         debug!(event = "origin_throttled", %status, ?pause, "pausing requests to the origin");
-        self.limiter.slow_down(pause);
+        self.slow_down(pause);
+        let now = clock::now();
+        self.health
+            .record_failure(now, now + asked.min(MAX_REPORTED_WAIT));
         attempts.pauses += 1;
         if attempts.pauses > MAX_PAUSES {
             return Err(OriginError::Throttled(asked));
@@ -256,9 +262,8 @@ impl Client {
         attempts: &mut Attempts,
     ) -> Result<(), OriginError> {
         let gave_up = *self.gave_up.lock();
-        let is_down = gave_up.is_some_and(|at| {
-            clock::now() < at + DOWN_FOR && !self.limiter.has_progressed_since(at)
-        });
+        let is_down = gave_up
+            .is_some_and(|at| clock::now() < at + DOWN_FOR && !self.has_progressed_since(at));
         let retries = if is_down && !attempts.is_resuming {
             1
         } else {
@@ -271,6 +276,29 @@ impl Client {
         time::sleep(delay(attempts.failures)).await;
         attempts.failures += 1;
         Ok(())
+    }
+
+    /// Records the result of a request from `began`, which is `None` after a timeout.
+    fn record_health(&self, result: Option<Result<StatusCode, &OriginError>>, began: Instant) {
+        let now = clock::now();
+        match result {
+            Some(Ok(status)) if status != 429 && !is_temporary(status) => {
+                self.health.record_response();
+            }
+            Some(Err(error)) if !error.is_transient() => self.health.record_response(),
+            None if !self.has_progressed_since(began) => self.health.record_failure(began, now),
+            _ => self.health.record_failure(now, now),
+        }
+    }
+
+    fn has_progressed_since(&self, instant: Instant) -> bool {
+        self.limiter.has_progressed_since(instant)
+            || self.metadata_limiter.has_progressed_since(instant)
+    }
+
+    fn slow_down(&self, pause: Duration) {
+        self.limiter.slow_down(pause);
+        self.metadata_limiter.slow_down(pause);
     }
 
     fn give_up(&self, error: OriginError) -> OriginError {

@@ -12,7 +12,7 @@
 //! - `listing_cache`: answers listings from earlier ones;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
-//! - `client`, `limiter`, `rate_limit`: retries, timeouts and the concurrency limit;
+//! - `client`, `health`, `limiter`, `rate_limit`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
@@ -37,6 +37,7 @@ mod error;
 mod forward;
 mod gzip;
 mod head;
+mod health;
 mod hosts;
 pub mod http;
 mod limiter;

@@ -122,7 +122,7 @@ impl Limiter {
     ) -> Result<Slot, OriginError> {
         let (queued, started) = (clock::now(), Arc::new(Notify::new()));
         let due = match priority {
-            Priority::Demand => since,
+            Priority::Demand | Priority::Metadata => since,
             Priority::ReadAhead => since + READ_AHEAD_DELAY,
         };
         let ticket = {

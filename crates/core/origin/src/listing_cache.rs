@@ -4,7 +4,7 @@
 //! would make a reader of a directory return part of its data without an error.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -18,6 +18,9 @@ const ENTRY_BYTES: usize = 128;
 
 /// The maximum number of pages, because each write scans them all.
 const MAX_PAGES: usize = 2_048;
+
+/// The maximum number of names in a page's range that may have been written since.
+const MAX_CHANGED: usize = 256;
 
 /// The recent listings of one origin, within a memory limit. The oldest are dropped first.
 #[derive(Debug, Default)]
@@ -40,6 +43,8 @@ struct CachedPage {
     query: ListQuery,
     page: ObjectPage,
     listed_at: Instant,
+    /// The names that may have been written or deleted since. The page is of no use for them.
+    changed: BTreeSet<String>,
     bytes: usize,
 }
 
@@ -63,6 +68,7 @@ impl CachedPage {
         let ends_later = |last: &String| last.as_bytes() > position && last >= prefix;
         if !prefix.starts_with(&self.query.prefix)
             || !begins_in_time
+            || self.changed.iter().any(|it| wanted.wants(it))
             || !self.page.next.as_ref().is_none_or(ends_later)
         {
             return false;
@@ -124,9 +130,14 @@ impl ListingCache {
             query,
             page,
             listed_at: now,
+            changed: BTreeSet::new(),
             bytes,
         };
         self.pages.insert(ticket, page);
+        self.shrink();
+    }
+
+    fn shrink(&mut self) {
         while (self.bytes > MAX_BYTES || self.pages.len() > MAX_PAGES)
             && let Some((_, oldest)) = self.pages.pop_first()
         {
@@ -134,11 +145,22 @@ impl ListingCache {
         }
     }
 
-    /// Drops what a write or a delete of the object `name` makes wrong.
+    /// Stops answering the queries that a write or a delete of the object `name` would change.
     pub fn invalidate(&mut self, name: &[u8]) {
         let pending = &mut self.pending;
         pending.retain(|_, prefix| !name.starts_with(prefix.as_bytes()));
-        self.remove(|it| it.is_changed_by(name));
+        // An origin's names are text.
+        let Ok(text) = str::from_utf8(name) else {
+            return;
+        };
+        for page in self.pages.values_mut().filter(|it| it.is_changed_by(name)) {
+            if page.changed.insert(text.to_owned()) {
+                page.bytes += text.len() + ENTRY_BYTES;
+                self.bytes += text.len() + ENTRY_BYTES;
+            }
+        }
+        self.remove(|it| it.changed.len() > MAX_CHANGED);
+        self.shrink();
     }
 
     fn remove(&mut self, should_remove: impl Fn(&CachedPage) -> bool) {
@@ -197,8 +219,6 @@ impl ListingCache {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::{collection, prelude::*, test_runner::RngSeed};
 
     use super::*;
@@ -279,6 +299,17 @@ mod tests {
             cache.invalidate(written.as_bytes());
             cache.insert(ticket, all.clone(), list(&model(), &all), Instant::now());
             assert_eq!(cache.page(&all, HOUR, Instant::now()).is_some(), is_stored);
+        }
+    }
+
+    #[test]
+    fn write_costs_only_the_listings_that_would_show_it() {
+        let (names, mut cache) = (model(), ListingCache::default());
+        remember(&mut cache, &names, query("", "", "", 9), 1);
+        cache.invalidate(b"logs/run");
+        for (prefix, is_known) in [("m/", true), ("logs/", false), ("", false)] {
+            let page = cache.page(&query(prefix, "/", "", 9), HOUR, Instant::now());
+            assert_eq!(page.is_some(), is_known, "{prefix}");
         }
     }
 

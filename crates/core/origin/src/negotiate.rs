@@ -23,7 +23,7 @@ pub(crate) struct Opened {
 
 /// Returns the metadata of the current version.
 pub(crate) async fn stat(client: &Client, name: &str) -> Result<ObjectInfo, OriginError> {
-    let mut attempts = Attempts::new(Priority::Demand);
+    let mut attempts = Attempts::new(Priority::Metadata);
     let request = Request {
         name: name.to_owned(),
         is_head: true,
@@ -60,7 +60,7 @@ pub(crate) async fn revalidate(
         ..Request::default()
     };
     let is_conditional = known.etag.is_some() || known.last_modified.is_some();
-    let Some(info) = probe(client, request, &mut Attempts::new(Priority::Demand)).await? else {
+    let Some(info) = probe(client, request, &mut Attempts::new(Priority::Metadata)).await? else {
         return is_conditional
             .then_some(Revalidation::Unchanged)
             .ok_or_else(|| OriginError::from_status(StatusCode::NOT_MODIFIED));

@@ -61,6 +61,9 @@ pub enum Priority {
     /// No client is waiting yet. For its first seconds in the queue, the request lets later demand
     /// requests pass, and leaves a quarter of the origin's connections to them.
     ReadAhead,
+    /// A client is waiting for a short response. These requests have a limit of their own, so that
+    /// the read of a cached object does not wait for downloads.
+    Metadata,
 }
 
 /// What to read of an object. The default is all of its current version.

@@ -1,9 +1,6 @@
 //! The operations on one origin.
 
-use std::{
-    fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{fmt, sync::Arc, time::Instant};
 
 use crate::{
     body::{Body, Transfer},
@@ -101,9 +98,10 @@ impl Origin {
         &self.config
     }
 
-    /// Returns whether the last attempt to read or list failed, timed out or was throttled.
-    pub fn is_failing(&self) -> bool {
-        self.client.is_failing.load(Relaxed)
+    /// Returns `Some` if all requests have failed, timed out or been throttled for over a second.
+    /// The result is the time of the last failure, or the end of the wait that the origin asks for.
+    pub fn down_until(&self) -> Option<Instant> {
+        self.client.health.down_until()
     }
 
     /// Starts reading an object. A well-behaved origin gets one request, so there is no need to

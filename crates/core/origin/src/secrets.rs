@@ -61,7 +61,11 @@ impl SecretFile {
         let failed = |why: &str| format!("{} {}: {why}", self.setting, self.path.display());
         let bytes = text::read_bytes(&self.path, MAX_FILE_BYTES).and_then(|it| text::decode(&it));
         let bytes = bytes.map_err(|error| failed(&error.to_string()))?;
-        let text = String::from_utf8(bytes).map_err(|_| failed("invalid UTF-8"))?;
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        // Other encodings are harmless in comments.
+        if lines(&text).any(|(_, it)| plain_value(it, &['#', ';']).contains('\u{FFFD}')) {
+            return Err(failed("invalid UTF-8"));
+        }
         if text.trim().is_empty() {
             return Err(failed("the file is empty"));
         }

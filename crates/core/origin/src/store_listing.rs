@@ -143,7 +143,7 @@ impl StoreListing<'_> {
         &self,
         send: impl Fn() -> F,
     ) -> Result<Option<String>, OriginError> {
-        let mut attempts = Attempts::new(Priority::Demand);
+        let mut attempts = Attempts::new(Priority::Metadata);
         let (status, body) = loop {
             let mut reply = self.client.retry(&send, &mut attempts).await?;
             match reply.read_to_end(MAX_DOCUMENT_BYTES).await {

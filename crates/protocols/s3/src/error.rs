@@ -20,6 +20,8 @@ pub(crate) struct S3Error {
     message: Cow<'static, str>,
     /// A further element of the document, which some clients read.
     pub(crate) detail: Option<(&'static str, String)>,
+    /// The seconds for which the client should wait.
+    pub(crate) retry_after: Option<u64>,
 }
 
 macro_rules! errors {
@@ -30,6 +32,7 @@ macro_rules! errors {
                 code: Cow::Borrowed($code),
                 message: Cow::Borrowed($message),
                 detail: None,
+                retry_after: None,
             };)*
         }
     };
@@ -83,6 +86,7 @@ impl S3Error {
             code: code.into(),
             message: format!("The origin replied: {message}").into(),
             detail: None,
+            retry_after: None,
         }
     }
 

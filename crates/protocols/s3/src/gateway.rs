@@ -5,10 +5,11 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use http::header;
+use http::{StatusCode, header};
 use infinicache_daemon::follow;
-use infinicache_host::random;
+use infinicache_host::{clock, random};
 use infinicache_http::{ByteStream, Handler, Request, Response, Store, content_range};
 use infinicache_origin::KeyOrigins;
 use infinicache_wire::HiddenDatabase;
@@ -102,7 +103,19 @@ impl Gateway {
             target,
             request,
         };
-        run(operation, call, body).await
+        let (bucket, key) = (call.bucket.clone(), call.target.key.clone());
+        run(operation, call, body).await.map_err(|mut error| {
+            if error.status() == StatusCode::SERVICE_UNAVAILABLE {
+                error.retry_after = self.requested_wait(&bucket.stored_key(&key));
+            }
+            error
+        })
+    }
+
+    /// Returns the seconds for which the origin of a stored key has asked this process to wait.
+    fn requested_wait(&self, key: &Bytes) -> Option<u64> {
+        let until = self.services.buckets.origin(key)?.origin.down_until()?;
+        Some(until.checked_duration_since(clock::now())?.as_secs() + 1)
     }
 }
 
@@ -140,6 +153,11 @@ fn error_response(error: &S3Error, request_id: &str) -> Response {
     xml.text("RequestId", request_id);
     let mut response = response::document(xml);
     *response.status_mut() = error.status();
+    if let Some(seconds) = error.retry_after {
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, seconds.into());
+    }
     if let Some((get::ACTUAL_SIZE, size)) = &error.detail {
         let range = content_range(&(0..0), size.parse().unwrap_or(0));
         response.headers_mut().insert(header::CONTENT_RANGE, range);

@@ -312,6 +312,7 @@ impl Through {
             412 if self.request.headers.contains_key(header::IF_NONE_MATCH) => {
                 S3Error::condition("If-None-Match")
             }
+            429 => S3Error::SLOW_DOWN.because("The origin is limiting requests"),
             ..=399 | 401 | 403 => S3Error::ACCESS_DENIED
                 .because(format!("The origin refused the cache: {status}, {code}")),
             _ => S3Error::of_origin(status, code, &message),

@@ -9,14 +9,14 @@ use infinicache_host::clock;
 
 use super::OriginSource;
 
-/// How long a failing origin is retried before it counts as down.
-const GRACE: Duration = Duration::from_secs(1);
+/// How often a waiting read checks whether the origin has gone down.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a read checks after that whether a slow origin has begun to fail.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a sign of an outage counts. Failing requests are retried at shorter intervals.
+const DOWN_FOR: Duration = Duration::from_millis(2_500);
 
-/// How long reads do not wait for an origin that is down, unless it responds again.
-const DOWN_FOR: Duration = Duration::from_secs(2);
+/// How long a read waits for a silent origin that was down before, in case it has recovered.
+const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// How long a read waits for a slow origin if its policy has `stale-if-error`.
 const STALE_AFTER: Duration = Duration::from_secs(2);
@@ -30,28 +30,31 @@ impl OriginSource {
         request: impl Future<Output = T>,
     ) -> Option<T> {
         let mut request = pin!(request);
-        let found_down = *self.0.found_down.lock();
-        if self.0.origin.is_failing() && found_down.is_some_and(|at| clock::now() < at + DOWN_FOR) {
-            return None;
-        }
-        let mut wait = (began + GRACE).saturating_duration_since(clock::now());
-        loop {
-            if let Some(output) = clock::within(wait, &mut request).await {
+        while !self.is_down(began) {
+            if !self.0.stale_if_error.is_zero() && clock::now() >= began + STALE_AFTER {
+                break;
+            }
+            if let Some(output) = clock::within(POLL_INTERVAL, &mut request).await {
                 return Some(output);
             }
-            if self.0.origin.is_failing() {
-                self.record_outage();
-                return None;
-            }
-            if !self.0.stale_if_error.is_zero() && clock::now() >= began + STALE_AFTER {
-                return None;
-            }
-            wait = POLL_INTERVAL;
         }
+        None
     }
 
-    /// Records that a read has waited in vain, so that the next ones do not.
-    pub(crate) fn record_outage(&self) {
-        *self.0.found_down.lock() = Some(clock::now());
+    /// Returns whether the origin is in an outage, given that a request has been unanswered since
+    /// `began`.
+    fn is_down(&self, began: Instant) -> bool {
+        let Some(failed_at) = self.0.origin.down_until() else {
+            return false;
+        };
+        let (now, mut probed_at) = (clock::now(), self.0.probed_at.lock());
+        if now < probed_at.map_or(failed_at, |it| it.max(failed_at)) + DOWN_FOR {
+            return true;
+        }
+        let has_probe_failed = now >= began + PROBE_TIME;
+        if has_probe_failed {
+            *probed_at = Some(now);
+        }
+        has_probe_failed
     }
 }

@@ -135,13 +135,16 @@ impl Fills {
             if attempt > 0 && !token.is_held && !fail_point("fills_persist") {
                 token.is_persistent.store(true, SeqCst);
             }
-            let fall_back = || miss.fall_back().filter(|_| !token.revoked.is_cancelled());
+            let fall_back = |has_failed| {
+                let stale = miss.fall_back(has_failed);
+                stale.filter(|_| !token.revoked.is_cancelled())
+            };
             if !source.stale_if_error().is_zero()
                 && source
                     .unless_down(token.created, token.ended.cancelled())
                     .await
                     .is_none()
-                && let Some(stale) = fall_back()
+                && let Some(stale) = fall_back(source.origin().down_until().is_some())
             {
                 cache.metrics().origins.stale_reads.inc();
                 return Ok(stale);
@@ -156,8 +159,7 @@ impl Fills {
                         return Ok(Some(found));
                     }
                 }
-                Some(Err(PageError::Unavailable(_))) if let Some(stale) = fall_back() => {
-                    source.record_outage();
+                Some(Err(PageError::Unavailable(_))) if let Some(stale) = fall_back(true) => {
                     cache.metrics().origins.stale_reads.inc();
                     return Ok(stale);
                 }
@@ -331,8 +333,8 @@ impl Fills {
 
 impl Miss<'_> {
     /// Returns the result that the policy allows while the origin is unavailable, if it has one:
-    /// the expired version, or a miss if a listing lacked the key.
-    fn fall_back(self) -> Option<Option<ObjectRef>> {
+    /// the expired version, or a miss if the origin `has_failed` and a listing lacked the key.
+    fn fall_back(self, has_failed: bool) -> Option<Option<ObjectRef>> {
         let (metadata, allowed) = (self.cache.metadata(), self.source.stale_if_error());
         if allowed.is_zero() {
             return None;
@@ -340,7 +342,7 @@ impl Miss<'_> {
         let Some(record) = metadata.origin_records.current(self.key) else {
             // An origin that is only slow may have got the object since.
             let (source, name) = metadata.policies.origin(self.key)?;
-            return (source.origin().is_failing() && source.was_absent(name)).then_some(None);
+            return (has_failed && source.was_absent(name)).then_some(None);
         };
         let (expires_at, is_confirmed) = {
             let state = record.state();

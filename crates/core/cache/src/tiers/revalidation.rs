@@ -62,9 +62,7 @@ impl Freshness {
 
 /// Returns whether a read may use `found` without a check, and without starting one.
 pub(super) fn is_recent(found: &ObjectRef, freshness: Freshness) -> bool {
-    // Without a validator, only another download could show a change.
     let record = found.0.origin_record();
-    let record = record.filter(|it| it.record.validator.is_some());
     freshness.max_age == Duration::MAX
         || record.is_none_or(|it| is_confirmed(it, freshness.early()))
 }
@@ -91,10 +89,10 @@ pub(super) async fn confirm(
     // An event loop polls this future once, and must not get the check's task.
     tokio::task::yield_now().await;
     if is_confirmed(record, freshness) {
-        join_check(cache, source, record, freshness.early());
+        join_check(cache, record, freshness.early());
         return true;
     }
-    let check = join_check(cache, source, record, freshness);
+    let check = join_check(cache, record, freshness);
     source
         .unless_down(check.began, check.ended.cancelled())
         .await;
@@ -113,12 +111,7 @@ pub(super) async fn confirm(
 }
 
 /// Returns a check that `freshness` accepts, after starting one if there is none.
-fn join_check(
-    cache: &Cache,
-    source: &OriginSource,
-    record: &Arc<OriginRecord>,
-    freshness: Freshness,
-) -> Arc<Check> {
+fn join_check(cache: &Cache, record: &Arc<OriginRecord>, freshness: Freshness) -> Arc<Check> {
     let check = {
         let mut state = record.state();
         match &state.check {
@@ -126,13 +119,12 @@ fn join_check(
             _ => state.check.insert(Arc::new(Check::new())).clone(),
         }
     };
-    let (cache, source) = (cache.without_locks(), source.clone());
+    let cache = cache.without_locks();
     let (record, running) = (record.clone(), check.clone());
     task::spawn(async move {
         let result = is_current(&cache, &record).await;
-        match result {
-            Ok(is_current) => _ = running.is_current.set(is_current),
-            Err(_) => source.record_outage(),
+        if let Ok(is_current) = result {
+            let _ = running.is_current.set(is_current);
         }
         // Before the key is locked, because a waiting command may hold its lock.
         running.ended.cancel();
@@ -176,7 +168,9 @@ pub(crate) async fn revalidate(cache: &Cache, key: &Bytes) -> Result<(), PageErr
     let Some(version) = found.map(|it| version_of(&it)) else {
         return Ok(());
     };
-    match metadata.origin_records.find(key, version) {
+    // Without a validator, only another download can show every change.
+    let record = metadata.origin_records.find(key, version);
+    match record.filter(|it| it.record.validator.is_some()) {
         Some(record) if is_current(cache, &record).await? => {}
         _ => expire(cache, key, version).await,
     }

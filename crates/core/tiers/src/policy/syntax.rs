@@ -8,7 +8,7 @@ use infinicache_daemon::{
     units::{AmbiguousSize, parse_date},
 };
 use infinicache_erasure::UNIT_MAX;
-use infinicache_host::text::excerpt;
+use infinicache_host::text::{excerpt, unquote};
 use infinicache_origin::OriginSettings;
 
 use super::settings::{CodeChoice, KeyPolicy};
@@ -128,8 +128,9 @@ fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
             value.push_str(more);
             rest = after;
         }
-        policy.set(&name, &value)?;
-        warnings.extend(warn_about(&name, &value));
+        let value = unquote(&value);
+        policy.set(&name, value)?;
+        warnings.extend(warn_about(&name, value));
     }
     let is_whole_prefix = !policy.prefix.is_empty() && policy.database.is_none();
     ensure!(
@@ -280,6 +281,10 @@ mod tests {
             (
                 "a* Revalidate-After=NEVER origin=http://h/{key}",
                 "a* origin=http://h/{key} revalidate-after=never",
+            ),
+            (
+                "a* ttl='1h 1s' origin=\"http://h/{key}\"",
+                "a* ttl=3601s origin=http://h/{key}",
             ),
             ("a* class=Disk code=COPIES", "a* class=disk code=copies"),
             (

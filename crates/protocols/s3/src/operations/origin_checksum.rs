@@ -29,7 +29,11 @@ pub(crate) async fn add(call: &Call, object: Object) -> Object {
     // The same bytes can be written again with another algorithm.
     let modified = metadata::modified(attributes, located.version);
     let id = VersionId::new(&key.stored_key, &format!("{etag} {modified}"));
-    let fetching = (!key.origin.is_failing()).then(|| fetch(call, key, &etag).boxed());
+    let fetching = key
+        .origin
+        .down_until()
+        .is_none()
+        .then(|| fetch(call, key, &etag).boxed());
     let Some(Checksum { algorithm, value }) = checksums.get(id, fetching).await else {
         return object;
     };

@@ -92,9 +92,10 @@ async fn upload(
         let number = range(1, 4) as usize;
         upload.put_part(gateway, number, "obsolete".into()).await?;
     }
-    let source = match chance(20) {
-        true => Some(put_source(world, gateway, id, bytes.clone()).await?),
-        false => None,
+    let source = if chance(20) {
+        Some(put_source(world, gateway, id, bytes.clone()).await?)
+    } else {
+        None
     };
     let part_bytes = bytes.len().div_ceil(range(1, 4) as usize);
     let starts = (0..bytes.len()).step_by(part_bytes);

@@ -1,0 +1,60 @@
+//! Tracks since when the requests to an origin have failed.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Failures for longer than this are an outage. Retries hide shorter ones.
+const MAX_BLIP: Duration = Duration::from_secs(1);
+
+/// The failures since an origin's last usable response.
+#[derive(Debug, Default)]
+pub(crate) struct Health(Mutex<Option<Failures>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Failures {
+    since: Instant,
+    /// The time of the last one, or the end of the wait that the origin has asked for.
+    until: Instant,
+}
+
+impl Health {
+    pub(crate) fn record_response(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Records that the origin is unusable from `since` to `until`.
+    pub(crate) fn record_failure(&self, since: Instant, until: Instant) {
+        let mut failures = self.0.lock();
+        let failures = failures.get_or_insert(Failures { since, until });
+        failures.until = failures.until.max(until);
+    }
+
+    /// See [`Origin::down_until`](crate::Origin::down_until).
+    pub(crate) fn down_until(&self) -> Option<Instant> {
+        let failures = (*self.0.lock())?;
+        (failures.until - failures.since > MAX_BLIP).then_some(failures.until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_failures_for_over_a_second_are_an_outage() {
+        let (health, start) = (Health::default(), Instant::now());
+        let at = |millis| start + Duration::from_millis(millis);
+        for millis in [0, 300, 900] {
+            health.record_failure(at(millis), at(millis));
+            assert_eq!(health.down_until(), None);
+        }
+        health.record_failure(at(1_500), at(1_500));
+        assert_eq!(health.down_until(), Some(at(1_500)));
+        health.record_response();
+        health.record_failure(at(2_000), at(2_000));
+        assert_eq!(health.down_until(), None);
+        health.record_failure(at(2_100), at(9_000));
+        assert_eq!(health.down_until(), Some(at(9_000)));
+    }
+}
