@@ -1,14 +1,16 @@
 """Tests downloads from upstreams that refuse HEAD, sign their links, lack ranges, throttle or are slow."""
 
+import hashlib
 import io
 import itertools
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
-from .cache import mirror_of
-from .case import Case
+from .cache import IMPATIENT, mirror_of
+from .case import Case, together
 from .clients import Skopeo, bearer, fetch, fetch_from_registry
 from .hub import Hub, random_model
 from .images import Image, digest
@@ -18,6 +20,11 @@ from .system import MIB, PATIENCE
 
 WEIGHTS = "model.safetensors"
 TARGET = f"/acme/model/resolve/main/{WEIGHTS}"
+ALWAYS_ASKS = "ttl=0s,auth-ttl=0s"
+
+
+def page(status, headers={}):
+    return Reply(status, {"Content-Type": "text/html", **headers}, b"<html>Please come back later")
 
 
 def intercept(server, change):
@@ -135,6 +142,58 @@ class Registries(Case):
                 response = fetch_from_registry(self.cache.url, target, headers={"Range": "bytes=-9"})
                 self.assertEqual(response.body, image.blobs[image.layer][-9:])
 
+    def test_a_maintenance_page_replaces_nothing(self):
+        self.mirror(ALWAYS_ASKS)
+        name, image = self.pull()
+        expected = {f"blobs/{image.layer}": image.blobs[image.layer]}
+        expected |= {f"manifests/{it}": image.index for it in ("latest", image.digest)}
+        expected["tags/list"] = fetch_from_registry(self.cache.url, f"/v2/{name}/tags/list").body
+
+        def read():
+            for path, content in expected.items():
+                self.assert_same(fetch_from_registry(self.cache.url, f"/v2/{name}/{path}").body, content)
+
+        self.registry.until_cached(read)
+        self.registry.intercept = lambda _: page(200)
+        read()
+        self.assertEqual(fetch_from_registry(self.cache.url, f"/v2/{name}/manifests/other").status, 502)
+
+    def test_a_tag_is_resolved_again_if_its_manifest_is_not_found(self):
+        target = "/v2/app/manifests/latest"
+        self.registry.push("app", Image("old", [10]))
+        self.mirror("ttl=1h,revalidate-after=never")
+        self.assertEqual(fetch_from_registry(self.cache.url, target, method="HEAD").status, 200)
+        image = self.registry.push("app", Image("new", [10]))
+        self.registry.intercept = lambda it: "/manifests/sha256" in it.path and Reply(404)
+        self.assert_same(fetch_from_registry(self.cache.url, target).body, image.index)
+
+    def test_a_registry_may_challenge_only_at_its_root(self):
+        def hide(request, answer):
+            reply = answer(request)
+            return Reply(status) if reply.status == 401 and request.path != "/v2/" else reply
+
+        intercept(self.registry.main, hide)
+        self.mirror()
+        for status in (401, 403, 404):
+            with self.subTest(status):
+                self.pull()
+                name, image = self.pull(credentials=self.registry.credentials("alice"), readers=["alice"])
+                self.assertEqual(fetch_from_registry(self.cache.url, f"/v2/{name}/blobs/{image.layer}").status, status)
+
+    def test_a_download_host_may_redirect_often_and_state_no_total(self):
+        def download(request, answer):
+            if request.target.count("&hop") < 9:
+                return Reply(302, {"Location": f"{request.target}&hop"})
+            reply = answer(request)
+            if reply.status == 206:
+                reply.headers["Content-Range"] = re.sub(r"/\d+", "/*", reply.headers["Content-Range"])
+            return reply
+
+        self.registry.redirects = True
+        intercept(self.registry.downloads, download)
+        self.mirror()
+        self.pull([9 * MIB])
+
     def test_a_blob_may_be_empty(self):
         image = Image("empty", [10])
         image.blobs[digest(b"")] = b""
@@ -177,8 +236,62 @@ class Hubs(Case):
         super().setUp()
         self.hub = Hub(self.sandbox)
 
-    def mirror(self, settings=""):
-        self.start(*mirror_of("huggingface", self.hub, settings)).wake()
+    def mirror(self, settings="", *flags):
+        self.start(*mirror_of("huggingface", self.hub, settings), *flags).wake()
+
+    def cached_model(self, settings):
+        """Returns the weights of a small model, once they are cached."""
+        self.hub.add("acme/model", files := random_model("cached", 1000))
+        self.mirror(settings)
+        self.hub.until_cached(lambda: fetch(self.cache.url, TARGET))
+        return files[WEIGHTS]
+
+    def test_only_a_refusal_that_may_be_the_hubs_own_withdraws_a_file(self):
+        self.cached_model(ALWAYS_ASKS)
+        # Each has the status during the refusal, and the one during an outage after it.
+        for refusal, statuses in [
+            (page(404), [404, 200]),
+            (page(401), [401, 502]),
+            (page(403), [403, 502]),
+            (page(404, {"X-Error-Code": "RepoNotFound"}), [404, 502]),
+            (page(403, {"X-Error-Code": "GatedRepo", "Retry-After": 1}), [403, 502]),
+            (page(403, {"Retry-After": 1}), [200, 200]),
+        ]:
+            with self.subTest(refusal):
+                self.hub.intercept = lambda _: None
+                self.assertEqual(fetch(self.cache.url, TARGET).status, 200)
+                self.hub.intercept = lambda _, refusal=refusal: refusal
+                during = fetch(self.cache.url, TARGET).status
+                with self.hub.down("503"):
+                    self.assertEqual([during, fetch(self.cache.url, TARGET).status], statuses)
+
+    def test_a_cached_file_does_not_wait_for_a_long_timeout(self):
+        content = self.cached_model(f"{ALWAYS_ASKS},origin-timeout=1h")
+        with self.hub.down("silent"):
+            self.assert_same(fetch(self.cache.url, TARGET).body, content)
+
+    def test_a_branch_is_resolved_again_if_its_commit_is_deleted(self):
+        repository = self.hub.add("acme/model", random_model("old", 1000))
+        self.mirror("ttl=1h,revalidate-after=never")
+        self.assertEqual(fetch(self.cache.url, TARGET, method="HEAD").status, 200)
+        repository.commits.clear()
+        repository.commit(files := random_model("new", 1000))
+        self.assert_same(fetch(self.cache.url, TARGET).body, files[WEIGHTS])
+
+    def test_an_etag_may_be_a_plain_sha1(self):
+        repository = self.hub.add("acme/model", {"right.json": b"[1]", "wrong.json": b"[2]"})
+        for file in repository.commits[repository.refs["main"]].values():
+            file.etag = hashlib.sha1(b"[1]").hexdigest()
+        self.mirror()
+        self.assertEqual(fetch(self.cache.url, "/acme/model/resolve/main/wrong.json").status, 502)
+        self.assertEqual(fetch(self.cache.url, "/acme/model/resolve/main/right.json").body, b"[1]")
+
+    def test_clients_share_a_download_whose_first_byte_is_late(self):
+        self.hub.add("acme/model", files := random_model("late", MIB))
+        intercept(self.hub.downloads, lambda it, answer: time.sleep(5) or answer(it))
+        self.mirror("origin-timeout=100s", *IMPATIENT)
+        self.assert_same(set(together(8, lambda _: fetch(self.cache.url, TARGET).body)), {files[WEIGHTS]})
+        self.assertLess(len(self.hub.downloads.requests), 8)
 
     def test_one_link_serves_all_pages_of_a_file(self):
         bind_links(self.hub)

@@ -27,7 +27,14 @@ use crate::{
     template::WebLocation,
 };
 
-pub(crate) const MAX_REDIRECTS: usize = 5;
+pub(crate) const MAX_REDIRECTS: usize = 10;
+
+/// Returns the error for a request that is redirected more often than that.
+pub(crate) fn too_many_redirects() -> OriginError {
+    OriginError::InvalidResponse(format!(
+        "too many redirects from the origin: the limit is {MAX_REDIRECTS}"
+    ))
+}
 
 /// How many redirect targets are remembered, and for how long.
 const MAX_LINKS: usize = 256;
@@ -232,9 +239,7 @@ impl Source for WebServer {
             }
             return Ok(response);
         }
-        Err(OriginError::InvalidResponse(
-            "too many redirects from the origin".into(),
-        ))
+        Err(too_many_redirects())
     }
 }
 

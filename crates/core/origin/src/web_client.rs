@@ -1,6 +1,6 @@
 //! A client for the API of a web server, with the limits, retries and redirects of an origin.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -18,13 +18,13 @@ use crate::{
     config::OriginSettings,
     error::OriginError,
     gzip::Gunzip,
-    head::Head,
+    head::{self, Head},
     hosts::HostPattern,
     http::HttpPool,
     metrics::OriginMetrics,
     options::OriginOptions,
     source::{Request, Response, Source},
-    web::{MAX_REDIRECTS, Target},
+    web::{MAX_REDIRECTS, Target, too_many_redirects},
     web_request::{Prepared, WebRequest},
 };
 
@@ -145,7 +145,7 @@ impl Source for Sender {
             url: request.url.clone(),
             gets_credentials: true,
         };
-        let mut extensions = HeaderMap::new();
+        let (mut extensions, _waiting) = (HeaderMap::new(), request.waiting.upgrade());
         for _ in 0..=MAX_REDIRECTS {
             let mut response = self.send_to(&target, request).await?;
             let headers = response.headers();
@@ -178,9 +178,7 @@ impl Source for Sender {
                 return Err(OriginError::Denied(StatusCode::FORBIDDEN));
             }
         }
-        Err(OriginError::InvalidResponse(
-            "too many redirects from the origin".into(),
-        ))
+        Err(too_many_redirects())
     }
 }
 
@@ -220,8 +218,26 @@ impl WebResponse {
 
     /// Returns the offset of the body in the object, or `None` for a 206 without a valid range.
     pub fn offset(&self) -> Option<u64> {
-        let part = self.head.part.as_ref().filter(|_| !self.head.is_gzip);
-        self.head.is_whole.then_some(0).or(part.map(|it| it.start))
+        let start = self.head.part.as_ref().map(|it| it.start);
+        let start = start.or_else(|| self.start_without_size());
+        let start = start.filter(|_| !self.head.is_gzip);
+        self.head.is_whole.then_some(0).or(start)
+    }
+
+    /// Returns `FIRST` of `Content-Range: bytes FIRST-LAST/*`, if that agrees with the length.
+    fn start_without_size(&self) -> Option<u64> {
+        let span = self.header("content-range")?.strip_prefix("bytes ")?;
+        let (first, last) = span.strip_suffix("/*")?.split_once('-')?;
+        let number = |it: &str| it.trim().parse::<u64>().ok();
+        let first = number(first)?;
+        let length = number(last)?.checked_sub(first)?.checked_add(1)?;
+        let stated = self.header("content-length").and_then(number);
+        stated.is_none_or(|it| it == length).then_some(first)
+    }
+
+    /// Returns the pause that `Retry-After` asks for.
+    pub fn retry_after(&self) -> Option<Duration> {
+        head::retry_after(self.headers())
     }
 
     /// Returns the next bytes of the decoded body, or `None` at its end.

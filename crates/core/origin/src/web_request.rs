@@ -1,6 +1,9 @@
 //! A request that a caller builds itself, with credentials of its own choice.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use hyper::{
@@ -40,6 +43,9 @@ pub struct WebRequest {
     pub priority: Priority,
     /// The maximum number of retries, if it should be lower than for an origin.
     pub max_retries: Option<u32>,
+    /// Has another strong reference while the request waits for its server, but not while it is
+    /// queued.
+    pub waiting: Weak<()>,
 }
 
 impl WebRequest {
@@ -57,6 +63,7 @@ impl WebRequest {
             returns_links: false,
             priority: Priority::Demand,
             max_retries: None,
+            waiting: Weak::new(),
         }
     }
 }

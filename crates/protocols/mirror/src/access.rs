@@ -48,6 +48,36 @@ impl Access {
         question: &impl Question,
         client: &Caller,
     ) -> Result<Grant, MirrorError> {
+        self.grant(question, client, false).await
+    }
+
+    /// Like [`Self::get`], but uses no earlier answer.
+    pub(crate) async fn renew(
+        &self,
+        question: &impl Question,
+        client: &Caller,
+    ) -> Result<Grant, MirrorError> {
+        Box::pin(self.grant(question, client, true)).await
+    }
+
+    async fn answer(
+        &self,
+        question: &impl Question,
+        caller: &Caller,
+        is_renewal: bool,
+    ) -> Result<Arc<Answer>, MirrorError> {
+        if is_renewal {
+            return self.answers.renew(question, caller).await;
+        }
+        self.answers.get(question, caller).await
+    }
+
+    async fn grant(
+        &self,
+        question: &impl Question,
+        client: &Caller,
+        is_renewal: bool,
+    ) -> Result<Grant, MirrorError> {
         if !self.spec.is_allowed(&client.repository) {
             return Err(MirrorError::NotAllowed);
         }
@@ -57,7 +87,7 @@ impl Access {
             .filter(|it| self.spec.is_published(&it.repository))
         {
             // As for any credentials, the answer stays in this process unless it is public.
-            let result = self.answers.get(question, &mirror).await;
+            let result = self.answer(question, &mirror, is_renewal).await;
             let is_final = match &result {
                 Ok(answer) => answer.is_granted() && !answer.replaces_429(),
                 Err(error) => !error.is_throttled(),
@@ -69,7 +99,7 @@ impl Access {
                 });
             }
         }
-        let answer = self.answers.get(question, client).await?;
+        let answer = self.answer(question, client, is_renewal).await?;
         let has_login = client.usage() == Some(Usage::Always);
         let mirror = mirror.filter(|_| answer.is_public && !has_login);
         let downloader = mirror.unwrap_or_else(|| client.clone());

@@ -13,7 +13,7 @@ use infinicache_origin::WebResponse;
 use quick_cache::{Weighter, sync::Cache};
 use serde::{Deserialize, Serialize};
 
-use crate::error::MirrorError;
+use crate::{error::MirrorError, intermediary};
 
 /// The maximum size of an answer's body in bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 32 << 20;
@@ -46,6 +46,9 @@ pub(crate) struct Answer {
     /// The failure that it stands in for, if it is an older answer.
     #[serde(skip)]
     pub(crate) replaces: Option<MirrorError>,
+    /// True if the response was text without any sign of a hub or a registry.
+    #[serde(skip)]
+    pub(crate) is_page: bool,
     #[serde(skip)]
     pub(crate) body: Bytes,
 }
@@ -62,6 +65,7 @@ impl Answer {
         Self {
             status: response.status().as_u16(),
             headers: names.iter().filter_map(header).collect(),
+            is_page: intermediary::is_page(response),
             ..Self::default()
         }
     }

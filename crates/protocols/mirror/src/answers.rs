@@ -134,6 +134,15 @@ impl Answers {
         }))
     }
 
+    /// Like [`Self::get`], but uses no earlier answer.
+    pub(crate) fn renew(
+        self: &Arc<Self>,
+        question: &impl Question,
+        caller: &Caller,
+    ) -> Outcome<Arc<Answer>> {
+        self.ask(question, caller, true, None)
+    }
+
     /// Returns whether `answer` may be served without asking the upstream.
     fn is_fresh(&self, answer: &Answer, is_immutable: bool) -> bool {
         let spec = &self.upstream.spec;
@@ -292,7 +301,21 @@ impl Answers {
         self.asking.run_unless(id, can_join, work.boxed())
     }
 
+    /// Returns whether `answer` is a refusal by an intermediary that says nothing about the content.
+    fn is_incidental(&self, answer: &Answer) -> bool {
+        answer.is_page
+            && match answer.status {
+                // In front of a private installation, it may come from a login proxy.
+                403 => self.upstream.spec.is_public_hub(),
+                401 | 410 | 451 => false,
+                status => status >= 400,
+            }
+    }
+
     fn record(&self, question: &impl Question, caller: &Caller, answer: &Arc<Answer>) {
+        if caller.credentials.is_none() && self.is_incidental(answer) {
+            return;
+        }
         self.store.put(caller, &question.name(), answer.clone());
         if !answer.is_granted() {
             if caller.credentials.is_none() {

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256, Sha512};
 pub(crate) enum Digest {
     Sha256(String),
     Sha512(String),
-    /// The ID of a blob in git.
+    /// The ID of a blob in git. Some hubs state the plain SHA-1 instead, which looks the same.
     Git(String),
 }
 
@@ -72,7 +72,11 @@ impl Digest {
         match self {
             Self::Sha256(_) => Hasher::default(),
             Self::Sha512(_) => Hasher::Sha512(Sha512::new()),
-            Self::Git(_) => Hasher::Git(Sha1::new_with_prefix(format!("blob {size}\0"))),
+            Self::Git(expected) => Hasher::Git {
+                blob: Sha1::new_with_prefix(format!("blob {size}\0")),
+                plain: Sha1::new(),
+                expected: expected.clone(),
+            },
         }
     }
 }
@@ -82,7 +86,11 @@ impl Digest {
 pub(crate) enum Hasher {
     Sha256(Sha256),
     Sha512(Sha512),
-    Git(Sha1),
+    Git {
+        blob: Sha1,
+        plain: Sha1,
+        expected: String,
+    },
 }
 
 impl Default for Hasher {
@@ -97,7 +105,10 @@ impl Hasher {
             match self {
                 Self::Sha256(hash) => hash.update(piece),
                 Self::Sha512(hash) => hash.update(piece),
-                Self::Git(hash) => hash.update(piece),
+                Self::Git { blob, plain, .. } => {
+                    blob.update(piece);
+                    plain.update(piece);
+                }
             }
         }
     }
@@ -106,7 +117,14 @@ impl Hasher {
         match self {
             Self::Sha256(hash) => Digest::Sha256(hex(&hash.finalize())),
             Self::Sha512(hash) => Digest::Sha512(hex(&hash.finalize())),
-            Self::Git(hash) => Digest::Git(hex(&hash.finalize())),
+            Self::Git {
+                blob,
+                plain,
+                expected,
+            } => {
+                let plain = Some(hex(&plain.finalize())).filter(|it| *it == expected);
+                Digest::Git(plain.unwrap_or_else(|| hex(&blob.finalize())))
+            }
         }
     }
 }
@@ -116,9 +134,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests_match_those_of_git_and_sha256sum() {
+    fn digests_match_those_of_git_sha1sum_and_sha256sum() {
         for etag in [
             "ce013625030ba8dba906f756967f9e9ca394464a",
+            "f572d396fae9206628714fb2ce00f72e94f2258f",
             "5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03",
         ] {
             let digest = Digest::of_etag(etag).unwrap();

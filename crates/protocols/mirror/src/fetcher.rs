@@ -23,10 +23,11 @@ use infinicache_pages::{Body, PageError};
 use infinicache_remote::Supplier;
 use infinicache_wire::pages::Intent;
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use tokio::time;
 
-use self::requests::Requests;
 pub(crate) use self::requests::{Location, SHORT_BYTES, refuses_range};
+use self::requests::{Requests, Waiting};
 use crate::upstream::Upstream;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
@@ -37,6 +38,9 @@ const MAX_BREAKS: u32 = 4;
 /// How many responses wait for the next page of their file, and for how long.
 const MAX_PAUSED: usize = 256;
 const PAUSE_TIME: Duration = Duration::from_secs(20);
+
+/// The number of files whose downloads are counted.
+const MAX_COUNTED: usize = 4096;
 
 /// A response, and the part of it that has not been used.
 struct Cursor {
@@ -76,16 +80,27 @@ impl PausedResponses {
 }
 
 /// What the downloads from one upstream share.
-#[derive(Default)]
 pub(crate) struct Downloads {
     paused: Arc<PausedResponses>,
     expects_link: Arc<AtomicBool>,
+    waiting: Cache<String, Arc<Waiting>>,
+}
+
+impl Default for Downloads {
+    fn default() -> Self {
+        Self {
+            paused: Arc::default(),
+            expects_link: Arc::default(),
+            waiting: Cache::new(MAX_COUNTED),
+        }
+    }
 }
 
 /// One client's way to the bytes of a file.
 pub(crate) struct Fetcher {
     requests: Requests,
     paused: Arc<PausedResponses>,
+    waiting: Arc<Waiting>,
     key: String,
     last_error: Mutex<Option<OriginError>>,
 }
@@ -97,7 +112,10 @@ impl Fetcher {
         key: String,
         location: Location,
     ) -> Arc<Self> {
+        let create = || Ok::<_, ()>(Arc::default());
+        let waiting = downloads.waiting.get_or_insert_with(&key, create);
         Arc::new(Self {
+            waiting: waiting.unwrap_or_default(),
             requests: Requests::new(upstream, location, downloads.expects_link.clone()),
             paused: downloads.paused.clone(),
             key,
@@ -108,6 +126,11 @@ impl Fetcher {
     /// Returns when the upstream last sent something useful, or else when the file was opened.
     pub(crate) fn last_progress(&self) -> Instant {
         self.requests.last_progress()
+    }
+
+    /// Returns whether this process is waiting for the upstream to begin a download of the file.
+    pub(crate) fn awaits_upstream(&self) -> bool {
+        self.waiting.is_any()
     }
 
     /// Returns the error with which a download last ended.
@@ -172,12 +195,20 @@ impl Transfer {
         while !self.range.is_empty() {
             let (fetcher, start) = (&self.fetcher, self.range.start);
             let paused = || fetcher.paused.take(&fetcher.key, |it| it.1.at <= start);
+            let mut _waiting = None;
             let cursor = match self.cursor.take().or_else(paused) {
                 Some(cursor) => Some(cursor),
                 None => {
-                    let opening = fetcher.requests.open(&self.range, self.priority);
+                    let counter = fetcher
+                        .waiting
+                        .counter(&self.range, fetcher.requests.location.size);
+                    let opening =
+                        fetcher
+                            .requests
+                            .open(&self.range, self.priority, counter.clone());
                     let rest = Bytes::new();
                     let opened = Box::pin(opening).await?;
+                    _waiting = counter.upgrade();
                     opened.map(|(response, at)| Cursor { response, at, rest })
                 }
             };

@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 const IMMUTABLE_WAIT: Duration = Duration::from_secs(2);
 const SLOW_WAIT: Duration = Duration::from_millis(250);
 
-/// The wait for any other answer while the upstream is silent.
+/// The longest wait for any other answer. A hub's client gives up after 10 s.
+const MAX_MUTABLE_WAIT: Duration = Duration::from_secs(6);
+
+/// The wait for such an answer while the upstream is silent.
 const SILENT_WAIT: Duration = Duration::from_millis(500);
 
 /// How long the upstream counts as slow or silent after the last sign of that.
@@ -25,11 +28,10 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// `timeout` is how long the upstream may be silent. By default, a hub's client gives up just
-    /// as soon, so the older answer must come earlier.
+    /// `timeout` is how long the upstream may be silent. The older answer must come earlier.
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
-            mutable_wait: timeout * 3 / 5,
+            mutable_wait: MAX_MUTABLE_WAIT.min(timeout * 3 / 5),
             answered: None,
             slow_until: None,
             silent_until: None,

@@ -6,13 +6,17 @@ mod question;
 pub(crate) mod route;
 pub(crate) mod xet;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::BytesMut;
 use futures_util::TryStreamExt;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header::CONTENT_TYPE, request::Parts};
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Response};
+use infinicache_origin::OriginError;
 use serde_json::json;
 use tokio::sync::Semaphore;
 use url::Url;
@@ -31,7 +35,9 @@ use crate::{
     fetcher::Location,
     file::Files,
     pass_on::pass_on,
-    path, reply,
+    path,
+    question::Question,
+    reply,
     spec::MirrorSpec,
 };
 
@@ -190,7 +196,24 @@ impl Hub {
         if is_throttled && let Some(grant) = Box::pin(self.get_if_open(&question, &client)).await {
             result = Ok(grant);
         }
-        let Grant { answer, downloader } = result?;
+        match self.reply(request, &question.route, result?, began).await {
+            // The branch has moved, and its old commit is deleted.
+            Err(MirrorError::Upstream(OriginError::NotFound)) if !question.is_immutable() => {
+                let grant = self.access.renew(&question, &client).await?;
+                self.reply(request, &question.route, grant, began).await
+            }
+            result => result,
+        }
+    }
+
+    /// Sends the answer of a grant, or the file that it describes.
+    async fn reply(
+        &self,
+        request: &Parts,
+        route: &Route,
+        Grant { answer, downloader }: Grant,
+        began: Instant,
+    ) -> Result<Response, MirrorError> {
         let (Some(size), Some(version)) = (answer.size, &answer.version) else {
             let mut response = reply::of_answer(&answer);
             if let Some(next) = &answer.next {
@@ -203,15 +226,12 @@ impl Hub {
             }
             return Ok(response);
         };
-        let (route, digest) = if operation == Operation::Blob {
-            (question.route, Digest::parse(version))
+        let (route, digest) = if route.operation == Operation::Blob {
+            (route.clone(), Digest::parse(version))
         } else {
             let etag = answer.header("etag").unwrap_or_default();
             // The branch may move while the file is fetched.
-            (
-                question.route.at(version),
-                Digest::of_etag(etag.trim_matches('"')),
-            )
+            (route.at(version), Digest::of_etag(etag.trim_matches('"')))
         };
         let location = Location {
             caller: downloader,

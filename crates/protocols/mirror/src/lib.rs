@@ -41,6 +41,7 @@ mod headers;
 mod health;
 mod held_back;
 mod hub;
+mod intermediary;
 mod limits;
 mod metrics;
 mod mirror;

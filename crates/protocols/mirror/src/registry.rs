@@ -5,12 +5,16 @@ mod login;
 pub(crate) mod question;
 pub(crate) mod route;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
 use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Response};
+use infinicache_origin::OriginError;
 use serde_json::json;
 use url::{Url, form_urlencoded};
 
@@ -362,7 +366,34 @@ impl Registry {
             resource: resource.clone(),
             variant,
         };
-        let Grant { answer, downloader } = self.access.get(&question, client).await?;
+        let grant = self.access.get(&question, client).await?;
+        // The tag may move while its manifest is fetched.
+        let digest = grant.answer.version.as_deref().and_then(Digest::parse);
+        let Some(digest) = digest.filter(|_| matches!(resource, Resource::Tag(_))) else {
+            return self.reply(request, resource, grant, began).await;
+        };
+        match self
+            .reply(request, &Resource::Manifest(digest), grant, began)
+            .await
+        {
+            // The tag has moved and its old manifest is deleted, or the registry serves manifests
+            // only by tag.
+            Err(MirrorError::Upstream(OriginError::NotFound)) => {
+                let grant = self.access.renew(&question, client).await?;
+                self.reply(request, resource, grant, began).await
+            }
+            result => result,
+        }
+    }
+
+    /// Sends the answer of a grant, or the content of `resource` if the answer only describes that.
+    async fn reply(
+        &self,
+        request: &Parts,
+        resource: &Resource,
+        Grant { answer, downloader }: Grant,
+        began: Instant,
+    ) -> Result<Response, MirrorError> {
         if !answer.is_granted() {
             return Ok(failure(answer.status(), Some(resource), None));
         }
@@ -375,14 +406,14 @@ impl Registry {
             }
             return Ok(response);
         };
-        // The tag may move while its manifest is fetched.
-        let resource = match question.resource {
-            Resource::Tag(_) => Resource::Manifest(digest.clone()),
-            resource => resource,
-        };
         let location = Location {
-            path: resource.path(&client.repository),
-            headers: question::headers_for(&resource),
+            path: resource.path(&downloader.repository),
+            headers: match resource {
+                Resource::Tag(_) => {
+                    question::accepting(&question::accepted_types(&request.headers))
+                }
+                _ => question::headers_for(resource),
+            },
             caller: downloader,
             size,
         };

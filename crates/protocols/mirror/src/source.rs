@@ -106,9 +106,14 @@ impl Source {
             }
             Stage::Cache(supply, chunks) => {
                 // Another process may need long for the page. A few bytes that are fetched
-                // separately keep the client waiting.
+                // separately keep the client waiting, unless the upstream is slow to send any.
                 let read = if self.needs_first_byte && *supply == Supply::Pages {
-                    clock::within(self.file.files.storage.timeout(), chunks.next()).await
+                    let timeout = self.file.files.storage.timeout();
+                    let mut read = clock::within(timeout, chunks.next()).await;
+                    while read.is_none() && self.file.fetcher.awaits_upstream() {
+                        read = clock::within(RETRY_DELAY, chunks.next()).await;
+                    }
+                    read
                 } else {
                     Some(chunks.next().await)
                 };

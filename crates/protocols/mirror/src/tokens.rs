@@ -19,6 +19,7 @@ use url::{Url, form_urlencoded};
 use crate::{
     credentials::{Caller, Credentials, Identity},
     headers::Challenge,
+    intermediary::unless_throttled,
 };
 
 /// The number of tokens that are kept.
@@ -37,6 +38,8 @@ type Slot = Arc<Mutex<Option<(HeaderValue, Instant)>>>;
 /// The tokens for one registry, by client and repository. They stay in this process's memory.
 pub(crate) struct Tokens {
     slots: Cache<(Identity, String), Slot>,
+    /// The client for requests that are sent while a response of another is held.
+    spare: WebClient,
     /// How long a token may stand for a password, which may have been revoked since.
     auth_ttl: Duration,
     /// How long a request waits for the token that another is obtaining.
@@ -51,10 +54,11 @@ struct Issued {
 }
 
 impl Tokens {
-    pub(crate) fn new(auth_ttl: Duration, timeout: Duration) -> Self {
+    pub(crate) fn new(spare: WebClient, auth_ttl: Duration, timeout: Duration) -> Self {
         let slots = Cache::new(CAPACITY);
         Self {
             slots,
+            spare,
             auth_ttl,
             timeout,
         }
@@ -83,17 +87,26 @@ impl Tokens {
         let sent = lock().await.ok_or_else(silent)?.clone();
         let usable = sent.clone().filter(|it| clock::now() < it.1);
         request.authorization = usable.map(|it| it.0);
-        let response = client.send(request.clone()).await?;
-        let Some(challenge) = challenge_of(&response) else {
+        let response = unless_throttled(client.send(request.clone()).await?)?;
+        let mut challenge = challenge_of(&response);
+        if challenge.is_none() && may_lack_token(&request, &response) {
+            challenge = Box::pin(self.ping(base)).await;
+        }
+        let Some(challenge) = challenge else {
             return Ok(response);
         };
-        // It counts toward the client's limit, which the next request needs.
-        drop(response);
+        // A 404 may be meant, so it stands if there is no token to be had. Any other response is
+        // dropped, because it counts toward the client's limit, which the next request needs.
+        let absence = Some(response).filter(|it| it.status() == StatusCode::NOT_FOUND);
         {
             let mut token = lock().await.ok_or_else(silent)?;
             if *token == sent {
+                let client = absence.as_ref().map_or(client, |_| &self.spare);
                 let obtaining = obtain(client, base, caller, challenge, request.max_retries);
-                let (header, mut lifetime) = obtaining.await?;
+                let (header, mut lifetime) = match obtaining.await {
+                    Err(error) if !error.is_transient() => return absence.ok_or(error),
+                    result => result?,
+                };
                 if caller.credentials.is_some() {
                     lifetime = lifetime.min(self.auth_ttl);
                 }
@@ -101,8 +114,28 @@ impl Tokens {
             }
             request.authorization = token.clone().map(|it| it.0);
         }
+        drop(absence);
         client.send(request).await
     }
+
+    /// Returns the challenge at `/v2/`. Some registries state it nowhere else.
+    async fn ping(&self, base: &Url) -> Option<Challenge> {
+        let mut request = WebRequest::new(Method::GET, base.clone());
+        let path = format!("{}/v2/", base.path().trim_end_matches('/'));
+        request.url.set_path(&path);
+        request.max_retries = Some(0);
+        challenge_of(&self.spare.send(request).await.ok()?)
+    }
+}
+
+/// Returns whether `response` may be a refusal only because `request` had no valid token.
+fn may_lack_token(request: &WebRequest, response: &WebResponse) -> bool {
+    let is_refused = match response.status().as_u16() {
+        401 => true,
+        403 | 404 => request.authorization.is_none(),
+        _ => false,
+    };
+    is_refused && response.link().is_none()
 }
 
 fn challenge_of(response: &WebResponse) -> Option<Challenge> {
@@ -161,7 +194,7 @@ async fn obtain(
         request.url.query_pairs_mut().extend_pairs(parameters);
         request.authorization = password;
     }
-    let response = client.send(request).await?;
+    let response = unless_throttled(client.send(request).await?)?;
     if response.status().is_client_error() {
         return Err(denied);
     }

@@ -23,6 +23,7 @@ use crate::{
     error::MirrorError,
     headers::next_link,
     hub::route::repository_of_content,
+    intermediary::unless_throttled,
     limits::Limits,
     metrics::MirrorMetrics,
     path,
@@ -88,7 +89,7 @@ impl Upstream {
             downloads: [client(), client()],
             limits: Limits::default(),
             refused: Cache::new(MAX_REFUSED),
-            tokens: Tokens::new(spec.auth_ttl, timeout),
+            tokens: Tokens::new(client(), spec.auth_ttl, timeout),
             timeout,
             blobs: BlobFacts::default(),
             has_ranges: AtomicBool::new(false),
@@ -204,7 +205,7 @@ impl Upstream {
     ) -> Result<WebResponse, OriginError> {
         let quota = self.limits.quota(caller, &request);
         quota.check()?;
-        quota.record(self.links.send(request).await)
+        quota.record(self.links.send(request).await.and_then(unless_throttled))
     }
 
     /// Sends a request with exactly the credentials of `caller`.
@@ -233,7 +234,7 @@ impl Upstream {
                 request.authorization = credentials.map(|it| it.header());
                 client.send(request).await
             };
-        quota.record(result)
+        quota.record(result.and_then(unless_throttled))
     }
 
     /// Returns the path and query of the page after `response`, as a client of the mirror needs it.

@@ -7,7 +7,7 @@
 use std::{
     ops::Range,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Instant,
@@ -48,6 +48,29 @@ enum Handling {
     Responds(Box<WebResponse>),
     /// It redirects to this URL of another server.
     Links(Url),
+}
+
+/// Counts the downloads of one file whose first bytes the upstream owes to this process.
+#[derive(Default)]
+pub(super) struct Waiting(Arc<()>);
+
+impl Waiting {
+    /// Returns what counts a download of `range` for as long as it is upgraded. Short ranges do not
+    /// count, because no other client gets their bytes.
+    pub(super) fn counter(&self, range: &Range<u64>, size: u64) -> Weak<()> {
+        if is_short(range, size) {
+            return Weak::new();
+        }
+        Arc::downgrade(&self.0)
+    }
+
+    pub(super) fn is_any(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
+fn is_short(range: &Range<u64>, size: u64) -> bool {
+    *range != (0..size) && range.end - range.start <= SHORT_BYTES
 }
 
 /// One client's requests for one file.
@@ -102,15 +125,19 @@ impl Requests {
         &self,
         range: &Range<u64>,
         priority: Priority,
+        waiting: Weak<()>,
     ) -> Result<Option<(WebResponse, u64)>, OriginError> {
-        let whole = self.request_for_all(priority);
+        let whole = WebRequest {
+            waiting,
+            ..self.request_for_all(priority)
+        };
         let (mut request, is_part) = (whole.clone(), *range != (0..self.location.size));
         if is_part {
             let text = format!("bytes={}-{}", range.start, range.end - 1);
             let header = HeaderValue::try_from(text).map(|it| (RANGE, it));
             request.headers.extend(header);
         }
-        let is_short = is_part && range.end - range.start <= SHORT_BYTES;
+        let is_short = is_short(range, self.location.size);
         let response = match self.use_kept_link(range, &request).await? {
             Some(response) => response,
             None if is_part => self.request_part(request, whole, is_short).await?,

@@ -11,7 +11,8 @@ use crate::{
     credentials::Caller,
     digest::Digest,
     error::MirrorError,
-    registry::question::{MANIFEST_TYPES, accepting},
+    intermediary::is_html,
+    registry::question::{MANIFEST_TYPES, accepting, check_manifest},
     upstream::{self, Upstream},
 };
 
@@ -69,6 +70,9 @@ pub(super) async fn manifest(
     upstream::check(&response)?;
     let mut answer = Answer::of(&response, &HEADERS);
     answer.body = response.bytes(MAX_BODY_BYTES).await?;
+    if answer.status == 200 {
+        check_manifest(&answer.body)?;
+    }
     // Only this one describes files, and nobody checks its digest.
     if agent == Some(Agent::LlamaCpp) {
         answer.body = xet::remove_fields(&answer.body);
@@ -88,7 +92,9 @@ pub(super) async fn describe_blob(
         .headers
         .insert(RANGE, HeaderValue::from_static("bytes=0-0"));
     let mut response = upstream.ask(caller, first_byte).await?;
-    if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+    let is_unsized_part = response.status() == StatusCode::PARTIAL_CONTENT
+        && (response.size().is_none() || is_html(&response));
+    if is_unsized_part || response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
         drop(response);
         response = upstream.ask(caller, whole).await?;
     }
@@ -96,7 +102,16 @@ pub(super) async fn describe_blob(
     if !response.status().is_success() {
         return Ok(Answer::of(&response, &HEADERS));
     }
+    let digest = route.file();
     let size = match response.size() {
+        // It may be a maintenance page.
+        _ if is_html(&response) => {
+            let body = response.bytes(MAX_BODY_BYTES).await?;
+            if Digest::sha256_of(&body).to_text() != digest {
+                return Err(MirrorError::Mismatch);
+            }
+            body.len() as u64
+        }
         Some(size) => size,
         None if response.status() == StatusCode::OK => {
             response.bytes(MAX_BODY_BYTES).await?.len() as u64
@@ -107,7 +122,6 @@ pub(super) async fn describe_blob(
             ));
         }
     };
-    let digest = route.file();
     let headers = [
         ("content-type", "application/octet-stream".to_owned()),
         ("etag", format!("\"{digest}\"")),

@@ -18,6 +18,7 @@ use crate::{
     credentials::Caller,
     digest::name_of,
     error::MirrorError,
+    intermediary::is_html,
     question::{Question, Stored},
     upstream::{self, Upstream},
 };
@@ -145,8 +146,12 @@ impl HubQuestion {
         upstream::check(&response)?;
         let mut answer = Answer::of(&response, &HEADERS);
         answer.next = upstream.next_page(&response, &target);
+        // The hub confirms a permission with `OK`, under any media type.
+        let is_text = self.route.operation == Operation::AuthCheck;
+        let is_html = is_html(&response);
         answer.body = response.bytes(MAX_BODY_BYTES).await?;
-        if answer.status != 200 || self.route.operation == Operation::AuthCheck {
+        let is_markup = is_html && answer.body.contains(&b'<');
+        if answer.status != 200 || is_text && !is_markup {
             return Ok(answer);
         }
         let document = serde_json::from_slice(&answer.body);

@@ -13,6 +13,8 @@ use http::{
 };
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, WebRequest, WebResponse};
+use serde::de::IgnoredAny;
+use serde_json::Value;
 
 use super::route::Resource;
 use crate::{
@@ -21,6 +23,7 @@ use crate::{
     digest::Digest,
     error::MirrorError,
     fetcher::refuses_range,
+    intermediary::{is_html, is_page},
     question::Question,
     upstream::{self, Upstream},
 };
@@ -101,9 +104,10 @@ async fn head(
     }
 }
 
-/// Returns the size in a successful response. Some servers state 0 in response to any `HEAD`.
+/// Returns the size in a successful response. Some servers state 0 in response to any `HEAD`, and
+/// HTML may be a maintenance page.
 fn stated_size(response: &WebResponse) -> Option<u64> {
-    let is_success = response.status().is_success();
+    let is_success = response.status().is_success() && !is_html(response);
     response.size().filter(|it| is_success && *it > 0)
 }
 
@@ -144,7 +148,7 @@ async fn describe_blob(
     first_byte.headers.insert(RANGE, range);
     let mut response = upstream.ask(caller, first_byte).await?;
     let is_unsized_part =
-        response.status() == StatusCode::PARTIAL_CONTENT && response.size().is_none();
+        response.status() == StatusCode::PARTIAL_CONTENT && stated_size(&response).is_none();
     // An empty blob has no first byte.
     if is_unsized_part || refuses_range(response.status()) {
         drop(response);
@@ -155,7 +159,7 @@ async fn describe_blob(
         return Ok(Answer::of(&response, &[]));
     }
     facts.challenges_head.fetch_or(was_challenged, Relaxed);
-    let known = response.size();
+    let known = response.size().filter(|_| !is_html(&response));
     if let Some(size) = known.or_else(|| facts.counted.get(&digest.to_text())) {
         return of_size(size);
     }
@@ -183,6 +187,7 @@ async fn describe_manifest(
     if let Some(response) = head(upstream, caller, &request).await? {
         let stated = || Digest::parse(response.header(DIGEST)?);
         let digest = expected.cloned().or_else(stated);
+        let digest = digest.filter(|_| !is_page(&response));
         if let (Some(digest), Some(size)) = (digest, stated_size(&response)) {
             let answer = Answer::of(&response, &["content-type"]);
             return Ok(granted(answer, &digest, Some(size)));
@@ -215,8 +220,26 @@ async fn describe_manifest(
     );
     if expected.is_some_and(|it| *it != actual) {
         return Err(MirrorError::Mismatch);
+    } else if expected.is_none() {
+        check_manifest(&answer.body)?;
     }
     Ok(granted(answer, &actual, None))
+}
+
+/// Fails unless `body` is JSON with a field of some kind of manifest.
+pub(crate) fn check_manifest(body: &[u8]) -> Result<(), MirrorError> {
+    let document = serde_json::from_slice::<Value>(body).unwrap_or_default();
+    let fields = [
+        "schemaVersion",
+        "mediaType",
+        "layers",
+        "manifests",
+        "ggufFile",
+    ];
+    if fields.iter().any(|it| document.get(it).is_some()) {
+        return Ok(());
+    }
+    Err(MirrorError::invalid("the origin's answer is no manifest"))
 }
 
 impl RegistryQuestion {
@@ -247,6 +270,9 @@ impl RegistryQuestion {
         let mut answer = Answer::of(&response, &["content-type", "oci-filters-applied"]);
         answer.next = upstream.next_page(&response, &target);
         answer.body = response.bytes(MAX_BODY_BYTES).await?;
+        if answer.is_granted() && serde_json::from_slice::<IgnoredAny>(&answer.body).is_err() {
+            return Err(MirrorError::invalid("the registry's answer is not JSON"));
+        }
         Ok(answer)
     }
 }
