@@ -142,7 +142,7 @@ class Registries(Case):
                 response = fetch_from_registry(self.cache.url, target, headers={"Range": "bytes=-9"})
                 self.assertEqual(response.body, image.blobs[image.layer][-9:])
 
-    def test_a_maintenance_page_replaces_nothing(self):
+    def test_a_maintenance_or_error_page_replaces_nothing(self):
         self.mirror(ALWAYS_ASKS)
         name, image = self.pull()
         expected = {f"blobs/{image.layer}": image.blobs[image.layer]}
@@ -157,6 +157,12 @@ class Registries(Case):
         self.registry.intercept = lambda _: page(200)
         read()
         self.assertEqual(fetch_from_registry(self.cache.url, f"/v2/{name}/manifests/other").status, 502)
+
+        self.registry.intercept = lambda _: page(404)
+        self.assertEqual(fetch_from_registry(self.cache.url, f"/v2/{name}/manifests/latest").status, 404)
+        self.registry.intercept, self.registry.auth.answer = lambda _: None, lambda _: page(404)
+        self.registry.expire_tokens()
+        read()
 
     def test_a_tag_is_resolved_again_if_its_manifest_is_not_found(self):
         target = "/v2/app/manifests/latest"

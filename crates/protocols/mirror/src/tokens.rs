@@ -19,7 +19,7 @@ use url::{Url, form_urlencoded};
 use crate::{
     credentials::{Caller, Credentials, Identity},
     headers::Challenge,
-    intermediary::unless_throttled,
+    intermediary::{is_page, unless_throttled},
 };
 
 /// The number of tokens that are kept.
@@ -195,7 +195,9 @@ async fn obtain(
         request.authorization = password;
     }
     let response = unless_throttled(client.send(request).await?)?;
-    if response.status().is_client_error() {
+    // An ingress that has lost the token service refuses nobody.
+    let is_lost = response.status() == StatusCode::NOT_FOUND && is_page(&response);
+    if response.status().is_client_error() && (!is_lost || caller.credentials.is_some()) {
         return Err(denied);
     }
     let invalid =
