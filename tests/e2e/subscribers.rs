@@ -96,6 +96,10 @@ async fn check_client_caches(signal: Signal) {
                 run(&mut target, &[listen]).await;
                 let redirect = format!("{track} REDIRECT {}", &id[1..]);
                 let reader = client(address, &[&redirect, before_read, "GET key"]).await;
+                if listen == "HELLO 3" {
+                    // Its front learns of the redirection with the next reply at the latest.
+                    run(&mut target, &["PING"]).await;
+                }
                 closed.extend([target, reader]);
             }
         }

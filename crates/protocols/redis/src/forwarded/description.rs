@@ -114,8 +114,12 @@ pub(super) fn describe<R, W>(session: &RedisSession<R, W>) -> Option<Bytes> {
 
 fn describe_presence(presence: &Presence, description: &mut Description) -> Option<()> {
     // Its ID would change and no invalidation would reach it again. A client learns from the closed
-    // connection that it must empty its cache.
-    if presence.client.is_redirect_target.load(Relaxed) {
+    // connection that it must empty its cache. A subscription shows this before any client redirects
+    // to it, so its front knows even if the leader fails directly after that.
+    let channels = presence.names(Topic::Channel);
+    if presence.client.is_redirect_target.load(Relaxed)
+        || channels.iter().any(|it| it == "__redis__:invalidate")
+    {
         return None;
     }
     let (no_evict, no_touch) = {
