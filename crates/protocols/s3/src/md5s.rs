@@ -102,6 +102,11 @@ impl Md5s {
         needs_md5s: bool,
         subjects: &[Subject],
     ) -> Result<Vec<Option<String>>> {
+        // Most reads end here, and the futures below would cost them several percent.
+        let may_differ = |it: &Subject| it.is_misleading || it.file().is_some();
+        if !needs_md5s && !subjects.iter().any(may_differ) {
+            return Ok(vec![None; subjects.len()]);
+        }
         // Otherwise an MD5 is not worth failing a read of cached bytes.
         if let Err(error) = self.load_records(subjects).await
             && needs_md5s
