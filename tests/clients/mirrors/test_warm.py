@@ -1,5 +1,8 @@
 """Tests that `infinicache warm` reads its arguments and variables as people write them."""
 
+import contextlib
+import http.client
+
 from .cache import mirror_of
 from .case import Case
 from .clients import fetch
@@ -51,6 +54,23 @@ class Warm(Case):
         with hub.down():
             for target in ("/api/models/acme/model/revision/main", "/acme/model/resolve/main/model-Q8_0.gguf"):
                 self.assertEqual(fetch(cache.url, target).status, 200, target)
+
+    def test_an_answer_in_the_millisecond_of_a_refusal_outlasts_it(self):
+        hub = Hub(self.sandbox)
+        names = [f"acme/model{it}" for it in range(40)]
+        for name in names:
+            hub.add(name, {"config.json": b"{}"})
+        hub.intercept = lambda request: "/tree/" in request.path and Reply(401)
+        cache = self.start(*mirror_of("huggingface", hub)).wake()
+        with contextlib.closing(http.client.HTTPConnection(cache.address)) as connection:
+            for name in names:
+                for operation, status in (("tree", 401), ("revision", 200)):
+                    connection.request("GET", f"/api/models/{name}/{operation}/main")
+                    with connection.getresponse() as response:
+                        self.assertEqual(response.status, status, response.read())
+        with hub.down():
+            for name in names:
+                self.assertEqual(fetch(cache.url, f"/api/models/{name}/revision/main").status, 200, name)
 
     def test_the_mirror_may_be_below_a_path_of_an_ingress(self):
         hub = Hub(self.sandbox)

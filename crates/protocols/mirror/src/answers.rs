@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use infinicache_host::clock;
 use infinicache_origin::OriginError;
 use parking_lot::Mutex;
+use tokio::time;
 
 use crate::{
     answer::Answer,
@@ -295,6 +296,10 @@ impl Answers {
             answer.at_ms = at_ms;
             answer.is_public = caller.credentials.is_none() && answer.is_granted();
             let answer = Arc::new(answer);
+            // Answers are ordered by `at_ms`, so a request that follows this one needs a higher one.
+            if clock::unix_ms() == at_ms {
+                time::sleep(Duration::from_millis(1)).await;
+            }
             answers.record(&question, &caller, &answer);
             Ok(answer)
         };
