@@ -1,8 +1,12 @@
 //! Tests that clients of a front see a pause, not an error, when the proxy is lost.
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use futures_util::future::join_all;
@@ -29,18 +33,25 @@ const IN_DOUBT: &str = "-INDOUBT ";
 #[derive(Default)]
 pub(crate) struct Load {
     pub(crate) is_over: AtomicBool,
-    /// The rounds that all clients have completed in total.
-    pub(crate) rounds: AtomicU64,
+    /// The rounds that each client has completed.
+    rounds: Mutex<BTreeMap<usize, u64>>,
     /// The commands to which a front replied `INDOUBT`.
     pub(crate) in_doubt: AtomicU64,
 }
 
 impl Load {
-    /// Waits until the clients have completed `more` further rounds.
+    /// Waits until the clients have completed `more` further rounds in total, and each a whole one.
+    ///
+    /// A client that is left out could have one command in flight across two failovers. Its outcome
+    /// is then unknown, because the third leader cannot tell what the second has deleted.
     pub(crate) async fn until_more_rounds(&self, more: u64) {
-        let before = self.rounds.load(Relaxed);
-        until("the clients make progress", async || {
-            (self.rounds.load(Relaxed) >= before + more).then_some(())
+        let before = self.rounds.lock().unwrap().clone();
+        until("all clients make progress", async || {
+            let rounds = self.rounds.lock().unwrap();
+            let added = |(client, now): (_, &u64)| now - before.get(client).unwrap_or(&0);
+            let added = Vec::from_iter(rounds.iter().map(added));
+            // A client's first round may have begun before this call.
+            (added.iter().all(|it| *it >= 2) && added.iter().sum::<u64>() >= more).then_some(())
         })
         .await;
     }
@@ -48,6 +59,7 @@ impl Load {
 
 /// Writes and reads this client's own keys until the load stops, and checks every reply.
 pub(crate) async fn work(front: SocketAddr, client: usize, load: &Load) {
+    load.rounds.lock().unwrap().insert(client, 0);
     let mut redis = Raw::connect(front).await;
     let (mut round, mut count) = (0, 0);
     while !load.is_over.load(Relaxed) {
@@ -78,7 +90,7 @@ pub(crate) async fn work(front: SocketAddr, client: usize, load: &Load) {
             );
         }
         round += 1;
-        load.rounds.fetch_add(1, Relaxed);
+        load.rounds.lock().unwrap().insert(client, round);
     }
 }
 
