@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-mirrors
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-multipart measure-mirrors
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -66,6 +66,13 @@ measure-s3 *ARGUMENTS: tools
     cargo build --release --locked
     tests/measure/s3 target/release/infinicache {{ARGUMENTS}}
 
+# Measure multipart uploads, and the leader's CPU time for cached pages
+measure-multipart *ARGUMENTS: tools
+    cargo build --release --locked
+    mkdir -p target/measured
+    tests/measure/multipart target/release/infinicache {{ARGUMENTS}} >target/measured/multipart.md
+    @cat target/measured/multipart.md
+
 # Measure the mirrors with huggingface_hub and skopeo
 measure-mirrors *ARGUMENTS: tools
     cargo build --release --locked
@@ -73,12 +80,12 @@ measure-mirrors *ARGUMENTS: tools
     target/tools/venv/bin/python tests/measure/mirrors {{ARGUMENTS}} >target/measured/mirrors.md
     @cat target/measured/mirrors.md
 
-# Upgrade the proxies from COMMIT to this tree under load; needs root
-rolling-update COMMIT:
+# Upgrade the proxies from COMMIT to this tree under load, with --s3 also of S3 clients; needs root
+rolling-update COMMIT *ARGUMENTS:
     rm -rf target/before && mkdir -p target/before && git archive {{COMMIT}} | tar -x -C target/before
     cd target/before && cargo build --release --locked
     cargo build --release --locked
-    sudo tests/measure/failover target/release/infinicache --before target/before/target/release/infinicache --kinds resign --times 3
+    sudo tests/measure/failover target/release/infinicache --before target/before/target/release/infinicache --kinds resign --times 3 {{ARGUMENTS}}
 
 # Run a fuzz target for SECONDS
 fuzz TARGET SECONDS="60":

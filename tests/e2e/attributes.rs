@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Condition, Error, WriteOptions, upload};
-use infinicache_remote::{Found, LeaderClient, ProxyOptions, ProxySet, ValueReader};
+use infinicache_remote::{Found, LeaderClient, ProxyOptions, ProxySet, ReadOptions, ValueReader};
 use infinicache_wire::{Attributes, HiddenDatabase, MemberId, listing::ListRequest};
 use rustix::process::Signal;
 
 use crate::{
     backing_store::backing_up,
-    cluster::{Cluster, PATIENCE, until},
+    cluster::{Cluster, WAIT_TIMEOUT, until},
     processes::kill,
     replicas::roles,
     resp::query,
@@ -23,7 +23,7 @@ const SIZES: [u64; 4] = [0, 100, 200_000, 1_500_000];
 
 async fn connect(address: std::net::SocketAddr) -> LeaderClient {
     let (addresses, options) = (vec![address.into()], ProxyOptions::default());
-    let proxies = ProxySet::connect_with_failover(addresses, options, None, 32 << 20, PATIENCE);
+    let proxies = ProxySet::connect_with_failover(addresses, options, None, 32 << 20, WAIT_TIMEOUT);
     proxies.await.unwrap().all()[0].clone()
 }
 
@@ -109,12 +109,10 @@ async fn assert_all(leader: &LeaderClient) {
             };
             assert_eq!(found.located().attributes, entry.attributes);
             assert_eq!(found.located().version, entry.version);
-            let mut reader = ValueReader::new(leader, &key, &found, 0..size, PATIENCE);
-            let mut pieces = Vec::new();
-            while let Some(next) = reader.next().await.unwrap() {
-                pieces.extend(next);
-            }
-            assert!(pieces.concat() == bytes_of(size), "{key:?}");
+            let (name, options) = (Some(key.clone()), ReadOptions::new(WAIT_TIMEOUT));
+            let mut reader = ValueReader::new(leader.clone(), name, found, 0..size, options);
+            let bytes = reader.copy_next(size).await.unwrap();
+            assert!(bytes == bytes_of(size), "{key:?}");
         }
     }
 }

@@ -50,7 +50,7 @@ pub(crate) use run::{Replica, SECRET};
 
 /// The timeout for anything that is expected to happen. It allows for wakes and repairs with
 /// retries, on a machine that runs other tests concurrently.
-pub(crate) const PATIENCE: Duration = DEADLINE.saturating_mul(2);
+pub(crate) const WAIT_TIMEOUT: Duration = DEADLINE.saturating_mul(2);
 
 /// How often [`until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -87,7 +87,7 @@ impl Cluster {
             .spawn()
             .unwrap();
         let mut stdout = BufReader::new(up.stdout.take().unwrap());
-        let ready = time::timeout(PATIENCE, activator_address(&mut stdout)).await;
+        let ready = time::timeout(WAIT_TIMEOUT, activator_address(&mut stdout)).await;
         let Ok(Some(activator)) = ready else {
             panic!(
                 "the cache did not start: {}",
@@ -142,13 +142,13 @@ impl Cluster {
         redis::Client::open(format!("redis://{}", self.redis)).unwrap()
     }
 
-    /// Connects `client`, with [`PATIENCE`] as the connection and response timeout.
+    /// Connects `client`, with [`WAIT_TIMEOUT`] as the connection and response timeout.
     pub(crate) async fn connect(
         client: &redis::Client,
     ) -> redis::RedisResult<MultiplexedConnection> {
         let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(PATIENCE))
-            .set_response_timeout(Some(PATIENCE));
+            .set_connection_timeout(Some(WAIT_TIMEOUT))
+            .set_response_timeout(Some(WAIT_TIMEOUT));
         client
             .get_multiplexed_async_connection_with_config(&config)
             .await
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Fetches a page from the admin port, and returns its status and body.
     pub(crate) async fn page(&self, path: &str) -> (u16, String) {
-        let (status, body) = http::get(self.admin, path, PATIENCE).await.unwrap();
+        let (status, body) = http::get(self.admin, path, WAIT_TIMEOUT).await.unwrap();
         (status.as_u16(), String::from_utf8(body.to_vec()).unwrap())
     }
 
@@ -234,7 +234,7 @@ impl Cluster {
             .body(Body::from(body))
             .unwrap();
         let stream = http::connect(self.activator).await.unwrap();
-        let sent = time::timeout(PATIENCE, http::exchange(stream, request)).await;
+        let sent = time::timeout(WAIT_TIMEOUT, http::exchange(stream, request)).await;
         assert_eq!(sent.unwrap().unwrap().status(), 204, "{path}");
     }
 
@@ -258,13 +258,13 @@ impl Cluster {
 
     /// Waits until `up` exits by itself, and returns its status.
     pub(crate) async fn exit_status(&mut self) -> Option<i32> {
-        let status = time::timeout(PATIENCE, self.up.wait()).await;
+        let status = time::timeout(WAIT_TIMEOUT, self.up.wait()).await;
         status.expect("up exits").unwrap().code()
     }
 
     /// Fetches a JSON page from the activator.
     async fn activator_page(&self, path: &str) -> Json {
-        let (_, body) = http::get(self.activator, path, PATIENCE).await.unwrap();
+        let (_, body) = http::get(self.activator, path, WAIT_TIMEOUT).await.unwrap();
         serde_json::from_slice(&body).unwrap()
     }
 
@@ -310,16 +310,16 @@ impl Cluster {
 ///
 /// # Panics
 ///
-/// After [`PATIENCE`], with `what` as the description of the expected condition.
+/// After [`WAIT_TIMEOUT`], with `what` as the description of the expected condition.
 pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = check().await {
             return found;
         }
         assert!(
             Instant::now() < deadline,
-            "timed out after {PATIENCE:?} waiting until: {what}"
+            "timed out after {WAIT_TIMEOUT:?} waiting until: {what}"
         );
         time::sleep(POLL_INTERVAL).await;
     }

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::time;
 
 use crate::{
-    cluster::{Cluster, PATIENCE, SECRET, until},
+    cluster::{Cluster, SECRET, WAIT_TIMEOUT, until},
     fronts::Front,
     other_clients,
     resp::Raw,
@@ -169,7 +169,7 @@ async fn session_state_survives_a_failover() {
     })
     .await;
     let receiving = async { while listener.line().await != "hello" {} };
-    time::timeout(PATIENCE, receiving).await.unwrap();
+    time::timeout(WAIT_TIMEOUT, receiving).await.unwrap();
     std::fs::remove_file(&file).unwrap();
 }
 

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value as Json;
 
 use crate::{
-    cluster::{Cluster, Options, PATIENCE, Replica, SECRET, until},
+    cluster::{Cluster, Options, Replica, SECRET, WAIT_TIMEOUT, until},
     exposition::Metrics,
     outside,
     processes::{kill, ports},
@@ -46,7 +46,7 @@ fn events(cluster: &Cluster, event: &str) -> Vec<Json> {
 
 async fn until_metric(admin: SocketAddr, name: &str, value: f64) {
     until(&format!("{name} is {value}"), async || {
-        let (_, page) = http::get(admin, "/metrics", PATIENCE).await.ok()?;
+        let (_, page) = http::get(admin, "/metrics", WAIT_TIMEOUT).await.ok()?;
         let metrics = Metrics::parse(str::from_utf8(&page).unwrap()).unwrap();
         (metrics.names().contains(name) && metrics.total(name) == value).then_some(())
     })

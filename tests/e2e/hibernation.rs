@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Certificates, Cluster, Options, PATIENCE, SECRET, until},
+    cluster::{Certificates, Cluster, Options, SECRET, WAIT_TIMEOUT, until},
     fronts::Front,
     resp::Raw,
     scratch::Scratch,
@@ -54,7 +54,7 @@ async fn ask(stream: &mut TcpStream, line: &str) -> String {
         .unwrap();
     let (mut reply, mut buffer) = (String::new(), vec![0; 4096]);
     loop {
-        let reading = time::timeout(PATIENCE, stream.read(&mut buffer));
+        let reading = time::timeout(WAIT_TIMEOUT, stream.read(&mut buffer));
         let count = reading.await.unwrap().unwrap();
         assert!(count > 0, "{line}: connection closed after {reply:?}");
         reply.push_str(str::from_utf8(&buffer[..count]).unwrap());
@@ -153,7 +153,9 @@ async fn many_clients_are_held_during_a_slow_wake() {
         let mut clients = vec![cluster.raw().await];
         clients[0].send(b"GET key\r\n").await;
         until("the proxy is starting", async || {
-            http::get(cluster.admin(), "/healthz", PATIENCE).await.ok()
+            http::get(cluster.admin(), "/healthz", WAIT_TIMEOUT)
+                .await
+                .ok()
         })
         .await;
 

@@ -3,6 +3,7 @@
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::PathBuf,
 };
 
 use axum::Router;
@@ -11,10 +12,11 @@ use rustix::process::Signal;
 use tokio::{process::Command, time};
 
 use crate::{
-    cluster::{Certificates, Cluster, Options, PATIENCE, until},
+    cluster::{Certificates, Cluster, Options, Replica, WAIT_TIMEOUT, until},
     hibernation::{hibernating, until_an_idle_cache_sleeps},
     outside,
     processes::{kill, ports},
+    replicas::roles,
     resp::Raw,
     scratch::Scratch,
 };
@@ -52,7 +54,7 @@ async fn start(change: impl FnOnce(Options) -> Options) -> Served {
 }
 
 async fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let (status, body) = http::get(address, path, PATIENCE).await.unwrap();
+    let (status, body) = http::get(address, path, WAIT_TIMEOUT).await.unwrap();
     (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
 }
 
@@ -83,7 +85,7 @@ async fn requests_wake_the_cache_but_probes_do_not() {
     until("the cache hibernates", async || {
         for port in [it.s3, it.mirror] {
             // A stopping proxy may close the connection.
-            let probe = http::get(port, "/healthz", PATIENCE).await.ok()?;
+            let probe = http::get(port, "/healthz", WAIT_TIMEOUT).await.ok()?;
             assert_eq!(probe.0, 200);
         }
         it.cluster.replicas().await.is_empty().then_some(())
@@ -107,7 +109,7 @@ async fn running_request_prevents_hibernation_but_idle_connection_does_not() {
     let it = start(|up| hibernating(up).proxies(2).stall_timeout("10m")).await;
     // A value keeps the cache awake until the request has begun.
     assert_eq!(it.cluster.raw().await.ask("SET key value").await, "+OK");
-    let (_, followers) = crate::replicas::roles(&it.cluster).await;
+    let (_, followers) = roles(&it.cluster).await;
     let follower = &followers[0];
     // The leader knows nothing of this request until its body is complete.
     let (start, end) = ("<Delete><Object><Key>a", "</Key></Object></Delete>");
@@ -183,6 +185,73 @@ async fn common_ports_are_served_by_whichever_replica_runs() {
     }
 }
 
+/// Returns the number of TCP connections that `process` has opened to `server`.
+fn sockets_to(process: u64, server: SocketAddr) -> usize {
+    let files = fs::read_dir(format!("/proc/{process}/fd")).unwrap();
+    let files = files.filter_map(|it| fs::read_link(it.ok()?.path()).ok());
+    let files: Vec<PathBuf> = files.collect();
+    let port = format!(":{:04X}", server.port());
+    let is_match = |line: &&str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        fields[2].ends_with(&port) && files.contains(&format!("socket:[{}]", fields[9]).into())
+    };
+    let table = fs::read_to_string("/proc/net/tcp").unwrap();
+    table.lines().filter(is_match).count()
+}
+
+/// Writes and reads a value through the S3 port `s3`, and sends a request to `mirror`.
+async fn use_gateway(s3: SocketAddr, mirror: SocketAddr, value: &str) {
+    let mut client = Raw::connect(s3).await;
+    assert_eq!(ask(&mut client, "PUT /scratch/a", value).await, 200);
+    assert_eq!(get(s3, "/scratch/a").await, (200, value.into()));
+    assert_eq!(get(mirror, MIRROR_PATH).await.0, UPSTREAM_STATUS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateway_of_a_single_proxy_uses_no_socket() {
+    let it = start(|up| up).await;
+    for length in [1, 1 << 20] {
+        use_gateway(it.s3, it.mirror, &"v".repeat(length)).await;
+    }
+    let process = it.cluster.proxy().await;
+    assert_eq!(sockets_to(process, it.cluster.address()), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateway_uses_a_socket_only_while_another_proxy_leads() {
+    let it = start(|up| up.proxies(2)).await;
+    // A connection to the leader stays in the pool after its request.
+    let until_sockets = async |of: &Replica, leader: &Replica| {
+        // A write may meet the end of a term, and then gets 503.
+        until("the gateway has found the leader", async || {
+            let mut client = Raw::connect(of.s3.unwrap()).await;
+            let status = ask(&mut client, "PUT /scratch/a", "first").await;
+            assert!([200, 503].contains(&status), "{status}");
+            (status == 200).then_some(())
+        })
+        .await;
+        let needs_socket = of.process != leader.process;
+        until("the gateway uses the shortest way", async || {
+            use_gateway(of.s3.unwrap(), of.mirror.unwrap(), "value").await;
+            let has_socket = sockets_to(of.process, leader.redis) > 0;
+            (has_socket == needs_socket).then_some(())
+        })
+        .await;
+    };
+    let (first, followers) = roles(&it.cluster).await;
+    let second = &followers[0];
+    until_sockets(&first, &first).await;
+    until_sockets(second, &first).await;
+
+    kill(first.process, Signal::STOP);
+    until_sockets(second, second).await;
+    kill(first.process, Signal::CONT);
+    until_sockets(&first, second).await;
+
+    kill(second.process, Signal::TERM);
+    until_sockets(&first, &first).await;
+}
+
 #[tokio::test]
 async fn invalid_settings_are_refused_before_anything_starts() {
     let scratch = Scratch::new("http-refusals");
@@ -230,7 +299,7 @@ async fn invalid_settings_are_refused_before_anything_starts() {
             .envs([("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")])
             .kill_on_drop(true)
             .output();
-        let output = time::timeout(PATIENCE, output).await;
+        let output = time::timeout(WAIT_TIMEOUT, output).await;
         let output = output.expect(&flags).unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "{flags}");

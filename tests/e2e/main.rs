@@ -57,6 +57,7 @@ mod resp;
 mod scratch;
 mod stored;
 mod traffic;
+mod uploads;
 mod values;
 mod wire;
 

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Cluster, PATIENCE, dbsize, until},
+    cluster::{Cluster, WAIT_TIMEOUT, dbsize, until},
     processes::ports,
 };
 
@@ -57,7 +57,7 @@ impl Redis {
                 time::sleep(time::Duration::from_millis(10)).await;
             }
         };
-        time::timeout(PATIENCE, listening).await.unwrap();
+        time::timeout(WAIT_TIMEOUT, listening).await.unwrap();
         Self {
             _server: server,
             port,
@@ -114,7 +114,10 @@ pub(crate) async fn infinicache(words: &str, more: &[&str]) -> Output {
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    time::timeout(PATIENCE * 2, running).await.unwrap().unwrap()
+    time::timeout(WAIT_TIMEOUT * 2, running)
+        .await
+        .unwrap()
+        .unwrap()
 }
 
 pub(crate) fn assert_succeeded(output: &Output) -> String {
@@ -358,7 +361,7 @@ async fn bench_starts_and_stops_its_own_caches() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let ended = time::timeout(PATIENCE * 2, benchmark.wait()).await;
+    let ended = time::timeout(WAIT_TIMEOUT * 2, benchmark.wait()).await;
     assert!(ended.unwrap().unwrap().success());
     assert_eq!(marked(&mark), Vec::<String>::new());
 

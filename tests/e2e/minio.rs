@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use tokio::process::{Child, Command};
 
 use crate::{
-    cluster::{Options, PATIENCE, until},
+    cluster::{Options, WAIT_TIMEOUT, until},
     processes::{kill, ports},
     scratch::Scratch,
 };
@@ -48,7 +48,7 @@ impl Minio {
             let answer = http::get(
                 ([127, 0, 0, 1], port).into(),
                 "/minio/health/cluster",
-                PATIENCE,
+                WAIT_TIMEOUT,
             )
             .await;
             answer.ok().filter(|(status, _)| status.is_success())

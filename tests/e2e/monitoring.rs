@@ -8,7 +8,7 @@ use infinicache_operator::metrics::OperatorMetrics;
 use serde_json::{Value as Json, json};
 
 use crate::{
-    cluster::{Certificates, Cluster, PATIENCE, until},
+    cluster::{Certificates, Cluster, WAIT_TIMEOUT, until},
     exposition::Metrics,
     processes::ports,
     resp::Raw,
@@ -54,7 +54,7 @@ async fn alerts_and_dashboards_use_existing_metrics() {
     })
     .await;
     // Metrics by status appear only after a request, and those by command after a command.
-    let (_, proxies) = http::get(cluster.activator(), "/proxies", PATIENCE)
+    let (_, proxies) = http::get(cluster.activator(), "/proxies", WAIT_TIMEOUT)
         .await
         .unwrap();
     let proxies: Vec<Json> = serde_json::from_slice(&proxies).unwrap();
@@ -64,14 +64,16 @@ async fn alerts_and_dashboards_use_existing_metrics() {
         .unwrap();
     for port in ["s3", "mirror"] {
         let address = own[port].as_str().unwrap().parse().unwrap();
-        http::get(address, "/scratch", PATIENCE).await.unwrap();
+        http::get(address, "/scratch", WAIT_TIMEOUT).await.unwrap();
     }
     assert_eq!(
         Raw::connect(leader.redis).await.ask("GET none").await,
         "$-1"
     );
     let of_leader = until("the command is counted", async || {
-        let (_, page) = http::get(leader.admin, "/metrics", PATIENCE).await.unwrap();
+        let (_, page) = http::get(leader.admin, "/metrics", WAIT_TIMEOUT)
+            .await
+            .unwrap();
         String::from_utf8(page.to_vec())
             .ok()
             .filter(|it| it.contains("command_duration_seconds_count"))

@@ -11,7 +11,7 @@ use infinicache::http;
 use redis::AsyncCommands;
 
 use crate::{
-    cluster::{Cluster, PATIENCE, dbsize, until},
+    cluster::{Cluster, WAIT_TIMEOUT, dbsize, until},
     exposition::Metrics,
     outside,
     resp::Raw,
@@ -51,7 +51,7 @@ fn documented(sections: &[&str]) -> BTreeSet<String> {
 
 /// Returns the names of the metrics that a process serves.
 async fn served(address: SocketAddr) -> BTreeSet<String> {
-    let (_, text) = http::get(address, "/metrics", PATIENCE).await.unwrap();
+    let (_, text) = http::get(address, "/metrics", WAIT_TIMEOUT).await.unwrap();
     let text = String::from_utf8(text.to_vec()).unwrap();
     check(&text);
     Metrics::parse(&text).unwrap().names()

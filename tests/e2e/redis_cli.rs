@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Cluster, PATIENCE},
+    cluster::{Cluster, WAIT_TIMEOUT},
     values::Value,
 };
 
@@ -45,7 +45,7 @@ async fn run(cluster: &Cluster, args: &[&str], from: Stdio, to: &Path) {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let ended = time::timeout(PATIENCE, child.wait()).await.unwrap();
+    let ended = time::timeout(WAIT_TIMEOUT, child.wait()).await.unwrap();
     assert!(ended.unwrap().success(), "{args:?}");
 }
 
@@ -153,7 +153,7 @@ impl Terminal {
                 assert_ne!(screen.read_buf(&mut self.output).await.unwrap(), 0);
             }
         };
-        let is_seen = time::timeout(PATIENCE, seeing).await.is_ok();
+        let is_seen = time::timeout(WAIT_TIMEOUT, seeing).await.is_ok();
         assert!(
             is_seen,
             "{text:?} not found in: {}",

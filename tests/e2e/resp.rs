@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::PATIENCE,
+    cluster::WAIT_TIMEOUT,
     values::{Check, Value},
 };
 
@@ -60,7 +60,7 @@ impl Raw {
         self.0.get_mut().write_all(request.as_bytes()).await.ok()?;
         let mut line = String::new();
         let reading = self.0.read_line(&mut line);
-        time::timeout(PATIENCE, reading).await.unwrap().ok()?;
+        time::timeout(WAIT_TIMEOUT, reading).await.unwrap().ok()?;
         line.strip_suffix("\r\n").map(str::to_owned)
     }
 
@@ -139,7 +139,7 @@ impl Raw {
     pub(crate) async fn line(&mut self) -> String {
         let mut line = String::new();
         let reading = self.0.read_line(&mut line);
-        time::timeout(PATIENCE, reading).await.unwrap().unwrap();
+        time::timeout(WAIT_TIMEOUT, reading).await.unwrap().unwrap();
         assert!(line.ends_with("\r\n"), "truncated line: {line:?}");
         line.truncate(line.len() - 2);
         line
@@ -150,7 +150,7 @@ impl Raw {
         let mut rest = Vec::new();
         let reading = self.0.read_to_end(&mut rest);
         // A reset counts as closed too.
-        let _ = time::timeout(PATIENCE, reading)
+        let _ = time::timeout(WAIT_TIMEOUT, reading)
             .await
             .expect("the server should close the connection");
     }
@@ -162,13 +162,13 @@ impl Raw {
 
     async fn read(&mut self, bytes: &mut [u8]) {
         let reading = self.0.read_exact(bytes);
-        time::timeout(PATIENCE, reading).await.unwrap().unwrap();
+        time::timeout(WAIT_TIMEOUT, reading).await.unwrap().unwrap();
     }
 
     /// Sends raw bytes.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         let sending = self.0.get_mut().write_all(bytes);
-        time::timeout(PATIENCE, sending).await.unwrap().unwrap();
+        time::timeout(WAIT_TIMEOUT, sending).await.unwrap().unwrap();
     }
 }
 

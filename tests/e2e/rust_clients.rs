@@ -13,7 +13,7 @@ use redis::{AsyncCommands, Script, aio::transaction_async, cmd, pipe};
 use tokio::{task, time};
 
 use crate::{
-    cluster::{Cluster, PATIENCE},
+    cluster::{Cluster, WAIT_TIMEOUT},
     values::Value,
 };
 
@@ -235,12 +235,12 @@ async fn opendal() {
     with_stopped_clock(operations).await;
 }
 
-/// Stops tokio's clock while `work` runs, for at most [`PATIENCE`]. `opendal` has a fixed timeout
+/// Stops tokio's clock while `work` runs, for at most [`WAIT_TIMEOUT`]. `opendal` has a fixed timeout
 /// of 500 ms, which a busy machine exceeds.
 async fn with_stopped_clock(work: impl Future<Output = ()>) {
     let (done, is_done) = mpsc::sync_channel::<()>(0);
     // A paused clock advances by itself, except while a blocking task runs.
-    let holding = task::spawn_blocking(move || is_done.recv_timeout(PATIENCE));
+    let holding = task::spawn_blocking(move || is_done.recv_timeout(WAIT_TIMEOUT));
     time::pause();
     work.await;
     time::resume();

@@ -14,7 +14,7 @@ use serde_json::Value as Json;
 use tokio::time;
 
 use crate::{
-    cluster::{Cluster, PATIENCE, until},
+    cluster::{Cluster, WAIT_TIMEOUT, until},
     history::{Event, Operation, Outcome, Violation, check},
     processes::{kill, ports},
     random::Random,
@@ -81,7 +81,7 @@ async fn s3_clients_see_one_history_while_proxies_and_nodes_fail() {
 
 /// Returns the S3 address of each proxy.
 async fn gateways(cluster: &Cluster) -> Vec<SocketAddr> {
-    let page = http::get(cluster.activator(), "/proxies", PATIENCE).await;
+    let page = http::get(cluster.activator(), "/proxies", WAIT_TIMEOUT).await;
     let proxies: Vec<Json> = serde_json::from_slice(&page.unwrap().1).unwrap();
     let address = |proxy: &Json| proxy["s3"].as_str().unwrap().parse().unwrap();
     proxies.iter().map(address).collect()

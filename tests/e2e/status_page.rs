@@ -6,7 +6,7 @@ use infinicache_wire::cache_report::CacheReport;
 use tokio::{process::Command, time};
 
 use crate::{
-    cluster::{Cluster, PATIENCE, until},
+    cluster::{Cluster, WAIT_TIMEOUT, until},
     outside,
     replicas::roles,
     stored::holders,
@@ -39,7 +39,7 @@ async fn browse(admin: SocketAddr) -> String {
         .arg(format!("--user-data-dir={}", profile.display()))
         .arg(format!("http://{admin}/"))
         .kill_on_drop(true);
-    let output = time::timeout(2 * PATIENCE, browser.output()).await;
+    let output = time::timeout(2 * WAIT_TIMEOUT, browser.output()).await;
     let output = output.unwrap().unwrap();
     let _ = fs::remove_dir_all(profile);
     assert!(output.status.success(), "{}", outside::output_text(&output));

@@ -251,10 +251,10 @@ async fn try_put_window(
     window: &[Entry],
     options: PutOptions,
 ) -> Vec<Result<Version, Failure>> {
-    let (terms, checkpoint) = (options.write_options(), proxy.checkpoint());
+    let (write_options, checkpoint) = (options.write_options(), proxy.checkpoint());
     let size = |(key, value): &Entry| (key.clone(), value.len() as u64);
     let sizes: Vec<_> = window.iter().map(size).collect();
-    let writes: Vec<BatchedWrite> = proxy.open_many(&sizes, terms.is_blind()).await;
+    let writes: Vec<BatchedWrite> = proxy.open_many(&sizes, write_options.is_blind()).await;
 
     let mut sending = Vec::with_capacity(window.len());
     for ((key, value), pool) in window.iter().zip(&writes) {
@@ -268,7 +268,7 @@ async fn try_put_window(
         sent.extend(upload.as_ref().ok().map(|it| pool.commit_entry(it)));
     }
     let checkpoint = proxy.checkpoint();
-    proxy.commit_many(sent, &terms).await;
+    proxy.commit_many(sent, &write_options).await;
     let mut commits = Vec::with_capacity(window.len());
     for ((key, _), upload) in window.iter().zip(uploads) {
         commits.push(async move { commit(proxy, key, upload?, options, checkpoint).await });

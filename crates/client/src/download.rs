@@ -6,7 +6,6 @@ use std::{
     ops::Range,
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
@@ -14,17 +13,12 @@ use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use infinicache_engine::Error as EngineError;
-use infinicache_remote::{LeaderClient, LocatedValue, ValueReader};
-use tokio::{
-    io::{AsyncBufRead, AsyncRead, ReadBuf},
-    time,
-};
+use infinicache_remote::{ReadFailure, ValueReader, try_allocate};
+use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};
 
 use crate::{
     error::{Error, ErrorKind},
     metadata::Metadata,
-    relocate::Relocator,
 };
 
 /// A streaming read of a value, returned by [`Client::open`](crate::Client::open).
@@ -53,28 +47,17 @@ pub struct DownloadPieces {
 impl Download {
     /// Starts a download. Waits for the first stripe, so that an unreadable value fails here.
     pub(crate) async fn begin(
-        proxy: &LeaderClient,
-        key: &[u8],
-        found: &LocatedValue,
+        mut reader: ValueReader,
         metadata: Metadata,
-        range: Range<u64>,
-        deadline: Duration,
-    ) -> Result<Self, EngineError> {
-        let start = range.start.min(metadata.size);
-        let mut reader = ValueReader::new(proxy, key, found, range, deadline);
-        let end = start + reader.remaining();
+    ) -> Result<Self, ReadFailure> {
+        let range = reader.rest();
         let reading = StripeStream {
-            pieces: next_pieces(&mut reader, deadline).await?.into(),
-            proxy: proxy.clone(),
-            key: key.into(),
-            found: found.clone(),
+            pieces: reader.next().await?.into(),
             reader,
-            end,
-            deadline,
         };
         Ok(Self {
             metadata,
-            range: start..end,
+            range,
             pieces: DownloadPieces {
                 stream: stream::try_unfold(reading, StripeStream::next).boxed(),
                 rest: Bytes::new(),
@@ -129,70 +112,25 @@ impl Download {
     }
 }
 
-/// Allocates a buffer for `length` bytes. Returns an error instead of aborting if that fails.
-pub(crate) fn try_allocate(length: u64) -> Result<Vec<u8>, EngineError> {
-    let mut buffer = Vec::new();
-    let length = usize::try_from(length).unwrap_or(usize::MAX);
-    let failed = |_| EngineError::OutOfMemory(format!("failed to allocate {length} bytes"));
-    buffer.try_reserve_exact(length).map_err(failed)?;
-    Ok(buffer)
-}
-
-/// Returns the next pieces of `reader`, or none at its end.
-pub(crate) async fn next_pieces(
-    reader: &mut ValueReader,
-    deadline: Duration,
-) -> Result<Vec<Bytes>, EngineError> {
-    let pieces = time::timeout(deadline, reader.next()).await;
-    let timed_out = |_| EngineError::TimedOut("no data received for the value".into());
-    Ok(pieces.map_err(timed_out)??.unwrap_or_default())
-}
-
-/// A stripe reader and the pieces of the current stripe that have not been returned yet.
+/// A reader and the pieces of the current stripe that have not been returned yet.
 struct StripeStream {
-    proxy: LeaderClient,
-    key: Box<[u8]>,
-    found: LocatedValue,
     reader: ValueReader,
-    /// The offset at which the download ends.
-    end: u64,
     pieces: VecDeque<Bytes>,
-    deadline: Duration,
 }
 
 impl StripeStream {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
         if self.pieces.is_empty() {
-            self.pieces = self.read().await?.into();
+            let pieces = self.reader.next().await.map_err(|failure| match failure {
+                ReadFailure::Failed(error) => Error::from_engine(error),
+                ReadFailure::Replaced(_) | ReadFailure::Removed => {
+                    let text = "the value was replaced or removed during the download";
+                    Error::new(ErrorKind::Lost, text)
+                }
+            })?;
+            self.pieces = pieces.into();
         }
         Ok(self.pieces.pop_front().map(|piece| (piece, self)))
-    }
-
-    /// Reads the next pieces, from the value's new location if the old one fails.
-    async fn read(&mut self) -> Result<Vec<Bytes>, Error> {
-        let rest = self.end - self.reader.remaining()..self.end;
-        let mut relocator = Relocator::new(&self.proxy, &self.key, self.deadline);
-        loop {
-            let error = match next_pieces(&mut self.reader, self.deadline).await {
-                Ok(pieces) => return Ok(pieces),
-                Err(error) => error,
-            };
-            self.found = match relocator.after(&self.found, error).await {
-                Ok(found) if found.located().version == self.found.located().version => found,
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {
-                    let text = "the value was replaced or removed during the download";
-                    return Err(Error::new(ErrorKind::Lost, text));
-                }
-            };
-            self.reader = ValueReader::new(
-                &self.proxy,
-                &self.key,
-                &self.found,
-                rest.clone(),
-                self.deadline,
-            );
-        }
     }
 }
 

@@ -8,28 +8,22 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
-use infinicache_engine::{
-    Error as EngineError, Holders, Pool,
-    read::{fetch, read_into, reserve, stripe_memory},
+use bytes::Bytes;
+use infinicache_engine::ReadRetry;
+use infinicache_host::clock;
+use infinicache_remote::{
+    Found, LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader,
 };
-use infinicache_remote::{Found, LeaderClient, LocatedValue, ValueReader};
-use tokio::time;
 
 use crate::{
-    download::{Download, next_pieces, try_allocate},
+    download::Download,
     error::{Error, ErrorKind},
     handle::Client,
     metadata::Metadata,
-    relocate::Relocator,
 };
 
 /// The range that covers any value.
 pub(crate) const EVERYTHING: Range<u64> = 0..u64::MAX;
-
-/// Minimum length of a unit that is returned without copying. A smaller one may share a larger
-/// receive buffer, which it would keep alive.
-const ZERO_COPY_THRESHOLD: usize = infinicache_wire::decode::LARGE_PAYLOAD;
 
 impl Client {
     /// Returns the value of `key`.
@@ -164,18 +158,12 @@ impl Client {
                 return Ok(part.len());
             }
         };
-        let mut relocator = Relocator::new(proxy, key, deadline);
+        let mut read = Read::new(proxy, key, deadline);
         loop {
             check_fits(found.located().size)?;
-            let read = if found.located().record.is_some() {
-                let reader = ValueReader::new(proxy, key, &found, range.clone(), deadline);
-                read_to_slice(reader.eager(), buffer, deadline).await
-            } else {
-                read_into(proxy, &found, start, buffer, deadline).await
-            };
-            match read {
+            match read.reader(found, range.clone()).read_into(buffer).await {
                 Ok(length) => return Ok(length),
-                Err(error) => found = relocator.after(&found, error).await?,
+                Err(failure) => found = read.restart(failure)?,
             }
         }
     }
@@ -237,13 +225,12 @@ impl Client {
         let Found::Located(mut found) = look_up(proxy, key, expected, true).await? else {
             unreachable!("the lookup asked for a location");
         };
-        let mut relocator = Relocator::new(proxy, key, deadline);
+        let mut read = Read::new(proxy, key, deadline);
         loop {
             let metadata = Metadata::from_located(&found);
-            let range = range(&metadata);
-            match Download::begin(proxy, key, &found, metadata, range, deadline).await {
+            match Download::begin(read.reader(found, range(&metadata)), metadata).await {
                 Ok(download) => return Ok(download),
-                Err(error) => found = relocator.after(&found, error).await?,
+                Err(failure) => found = read.restart(failure)?,
             }
         }
     }
@@ -295,71 +282,46 @@ pub(crate) async fn read_found(
         Found::Value(value) => return Ok(clamp(&value, &range)),
         Found::Located(found) => found,
     };
-    let mut relocator = Relocator::new(proxy, key, deadline);
+    let mut read = Read::new(proxy, key, deadline);
     loop {
-        match read_to_bytes(proxy, key, found.clone(), range.clone(), deadline).await {
+        match read.reader(found, range.clone()).copy_next(u64::MAX).await {
             Ok(value) => return Ok(value),
-            Err(error) => found = relocator.after(&found, error).await?,
+            Err(failure) => found = read.restart(failure)?,
         }
     }
 }
 
-/// Copies all of `reader`, which must fit, into `buffer`. Returns the number of bytes.
-async fn read_to_slice(
-    mut reader: ValueReader,
-    buffer: &mut [u8],
+/// A read of a key. It starts again until the deadline if the value keeps being replaced.
+struct Read<'a> {
+    proxy: &'a LeaderClient,
+    key: Bytes,
     deadline: Duration,
-) -> Result<usize, EngineError> {
-    let mut length = 0;
-    while reader.remaining() > 0 {
-        for piece in next_pieces(&mut reader, deadline).await? {
-            buffer[length..][..piece.len()].copy_from_slice(&piece);
-            length += piece.len();
-        }
-    }
-    Ok(length)
+    retry: ReadRetry,
 }
 
-/// Reads a range into a newly allocated buffer.
-async fn read_to_bytes(
-    proxy: &LeaderClient,
-    key: &[u8],
-    found: LocatedValue,
-    range: Range<u64>,
-    deadline: Duration,
-) -> Result<Bytes, EngineError> {
-    let geometry = found.geometry();
-    let is_one_unit = geometry.size() > 0 && geometry.unit_len(0, 0) as u64 == geometry.size();
-    if is_one_unit
-        && found.located().record.is_none()
-        && range.start == 0
-        && range.end >= geometry.size()
-    {
-        let unit = time::timeout(deadline, read_single_unit(proxy, &found)).await;
-        return unit.map_err(|_| EngineError::TimedOut("no data received for the value".into()))?;
-    }
-    let mut reader = ValueReader::new(proxy, key, &found, range, deadline);
-    let mut value = try_allocate(reader.remaining())?;
-    while reader.remaining() > 0 {
-        for piece in next_pieces(&mut reader, deadline).await? {
-            value.extend_from_slice(&piece);
+impl<'a> Read<'a> {
+    fn new(proxy: &'a LeaderClient, key: &[u8], deadline: Duration) -> Self {
+        Self {
+            proxy,
+            key: Bytes::copy_from_slice(key),
+            deadline,
+            retry: ReadRetry::until(clock::now() + deadline),
         }
     }
-    Ok(value.into())
-}
 
-/// Reads a value that consists of a single unit. A large unit is not copied.
-async fn read_single_unit(
-    proxy: &LeaderClient,
-    found: &LocatedValue,
-) -> Result<Bytes, EngineError> {
-    let mut memory = reserve(proxy.budget(), stripe_memory(&found.geometry())).await?;
-    // The caller may keep the value indefinitely, so attach an empty reservation to it.
-    let empty = memory.split(0);
-    let units = fetch(proxy, found, 0, &[0], empty).await?;
-    let unit = units.into_iter().next().unwrap_or_default();
-    Ok(match unit.len() {
-        ZERO_COPY_THRESHOLD.. => unit,
-        _ => BytesMut::from(&unit[..]).freeze(),
-    })
+    fn reader(&self, found: LocatedValue, range: Range<u64>) -> ValueReader {
+        let (key, options) = (Some(self.key.clone()), ReadOptions::new(self.deadline));
+        ValueReader::new(self.proxy.clone(), key, found, range, options)
+    }
+
+    fn restart(&mut self, failure: ReadFailure) -> Result<LocatedValue, Error> {
+        failure.restart(&mut self.retry).map_err(|it| match it {
+            ReadFailure::Replaced(_) => {
+                let text = "the value was repeatedly replaced before it could be read";
+                Error::new(ErrorKind::Contended, text)
+            }
+            ReadFailure::Removed => Error::NOT_FOUND,
+            ReadFailure::Failed(error) => Error::from_engine(error),
+        })
+    }
 }

@@ -17,7 +17,6 @@ mod metadata;
 mod options;
 mod put;
 mod put_attempt;
-mod relocate;
 mod value_source;
 
 #[cfg(feature = "object_store")]

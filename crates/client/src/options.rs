@@ -218,8 +218,8 @@ mod tests {
             (Duration::ZERO, 1),
             (Duration::MAX, MAX_TTL_MS),
         ] {
-            let terms = options.ttl(ttl).write_options();
-            assert_eq!(terms.expiry, Expiry::After(millis));
+            let write_options = options.ttl(ttl).write_options();
+            assert_eq!(write_options.expiry, Expiry::After(millis));
         }
     }
 }

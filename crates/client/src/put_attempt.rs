@@ -104,8 +104,8 @@ pub(crate) async fn commit<P: Pool>(
     options: PutOptions,
     checkpoint: Checkpoint,
 ) -> Result<Version, Failure> {
-    let (write, terms) = (upload.write(), options.write_options());
-    let error = match upload.commit(&terms).await {
+    let (write, write_options) = (upload.write(), options.write_options());
+    let error = match upload.commit(&write_options).await {
         Ok(CommitOutcome::Stored { version, .. }) => return Ok(Version::from_wire(version)),
         Ok(CommitOutcome::ConditionFailed { .. }) => {
             let text = "the put's condition was not met";
@@ -118,7 +118,7 @@ pub(crate) async fn commit<P: Pool>(
     if error.kind() != ErrorKind::OutcomeUnknown {
         return Err(Failure::Final(error));
     }
-    match Box::pin(proxy.resolve_commit(key, write, &terms, checkpoint)).await {
+    match Box::pin(proxy.resolve_commit(key, write, &write_options, checkpoint)).await {
         Resolution::Stored(version) => Ok(Version::from_wire(version)),
         Resolution::NotStored => Err(Failure::Aborted(Error::WRITE_ABORTED)),
         Resolution::Unknown => Err(Failure::Final(error)),

@@ -21,7 +21,7 @@ use infinicache_host::{task, watch};
 use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
 use infinicache_redis::{Access, Metrics as RedisMetrics, Server, ServerSettings, SlowLog};
-use infinicache_socket::{Listener, client_listener::ClientListener};
+use infinicache_socket::{Listener, client_listener::ClientListener, local::LocalListener};
 use infinicache_tiers::TierMetrics;
 use infinicache_wire::Secret;
 use tokio::time;
@@ -117,6 +117,7 @@ async fn serve(
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
     let mut state = admin_state(&mut tasks, &config, &nodes, &cache, &secret);
     let mut shutdown = shutdown;
+    let local = ports.local.listen();
     // A replica runs the gateway itself, in any role.
     if term.is_none() && config.gateway.is_enabled() {
         let (policies, files) = config.follow_files(&tier_metrics)?;
@@ -146,6 +147,7 @@ async fn serve(
         max_connections,
         secret,
         slow_log,
+        local,
         has_peers: term.is_some(),
         shedder: term
             .as_ref()
@@ -183,19 +185,9 @@ async fn bind_pool(
     metrics: &TierMetrics,
 ) -> anyhow::Result<(Nodes, Cache, Listener)> {
     let witness = term.map(|it| it.witness.clone());
-    let proxies = term.map(|it| it.proxies.clone());
     let node_port = NodePort::bind(config).await?;
     let pool = settings::pool(config, code, secret, node_port.advertise, witness)?;
-    let proxies = proxies.unwrap_or_else(|| watch::channel(Vec::new()).1);
-    let hot_cache = term.map_or_else(|| config.hot_cache.create(), |it| it.hot_cache.clone());
-    let settings = settings::cache(
-        config,
-        code,
-        pool.epoch.clone(),
-        proxies,
-        hot_cache,
-        metrics,
-    )?;
+    let settings = settings::cache(config, code, pool.epoch.clone(), term, metrics)?;
     let nodes = Nodes::new(pool, config.nodes.clone());
     let cache = Cache::new(settings, nodes.clone());
     Ok((nodes, cache, node_port.listener))
@@ -359,6 +351,7 @@ struct Clients<'a> {
     max_connections: usize,
     secret: Secret,
     slow_log: Arc<SlowLog>,
+    local: LocalListener,
     has_peers: bool,
     shedder: Shedder,
 }
@@ -404,7 +397,7 @@ impl Clients<'_> {
                 resigning.await;
             }
         };
-        server.serve(listeners, ending, answered).await;
+        server.serve(listeners, self.local, ending, answered).await;
         over.into_inner().map_or(Ok(()), |why| Err(why.into()))
     }
 }

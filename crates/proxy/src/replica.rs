@@ -33,5 +33,5 @@ mod status;
 
 pub use self::{
     options::ReplicaOptions,
-    process::{beside_peers, run},
+    process::{run, run_with_witness},
 };

@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 from .clients import fetch
-from .system import LOCAL, MIB, PATIENCE, ROOT, kill, until
+from .system import LOCAL, MIB, ROOT, WAIT_TIMEOUT, kill, until
 
 BINARY = Path(os.environ.get("INFINICACHE_TEST_BINARY", ROOT / "target/release/infinicache")).resolve()
 SMALL_POOL = "--nodes 6 --data 4 --parity 2 --memory 64MiB"
@@ -50,7 +50,10 @@ class Cache:
 
     def redis(self, *commands):
         """Sends inline commands on one connection, and returns all replies."""
-        with socket.create_connection((LOCAL, self.port), PATIENCE) as connection, connection.makefile("rb") as replies:
+        with (
+            socket.create_connection((LOCAL, self.port), WAIT_TIMEOUT) as connection,
+            connection.makefile("rb") as replies,
+        ):
             connection.sendall(b"".join(it + b"\r\n" for it in [*commands, b"QUIT"]))
             return replies.read().removesuffix(b"+OK\r\n")
 

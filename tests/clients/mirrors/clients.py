@@ -13,7 +13,7 @@ from urllib.request import parse_http_list, parse_keqv_list
 
 from .images import ACCEPT
 from .registry import basic
-from .system import LOCAL, PATIENCE, TOOLS, Sandbox, until
+from .system import LOCAL, TOOLS, WAIT_TIMEOUT, Sandbox, until
 
 HUB_SETTINGS = {
     "HF_HUB_DISABLE_TELEMETRY": "1",
@@ -33,7 +33,7 @@ def hub_client():
         del os.environ[name]
     # Nothing listens at this endpoint: each call names its own.
     os.environ.update(HUB_SETTINGS, HF_HOME=str(sandbox.directory()), HF_ENDPOINT=f"http://{LOCAL}:{sandbox.port()}")
-    os.environ.update(HF_HUB_ETAG_TIMEOUT=str(PATIENCE), HF_HUB_DOWNLOAD_TIMEOUT=str(PATIENCE))
+    os.environ.update(HF_HUB_ETAG_TIMEOUT=str(WAIT_TIMEOUT), HF_HUB_DOWNLOAD_TIMEOUT=str(WAIT_TIMEOUT))
     import huggingface_hub.utils._runtime
 
     assert huggingface_hub.utils._runtime.is_xet_available(), "hf_xet must be installed"
@@ -185,7 +185,7 @@ class Response:
 
 def fetch(url, target, headers=None, method="GET", body=None, midway=None):
     """Sends one request exactly as given. `midway` is called after the first bytes of the response's body."""
-    connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=PATIENCE)
+    connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=WAIT_TIMEOUT)
     received = bytearray()
     try:
         connection.request(method, target, body, headers or {})

@@ -12,7 +12,7 @@ import time
 from urllib.parse import parse_qs
 
 from .server import Reply, Server, Upstream, json_reply
-from .system import PATIENCE, until
+from .system import WAIT_TIMEOUT, until
 
 SERVICE = "test-registry"
 
@@ -148,7 +148,7 @@ class Registry(Upstream):
         """Sends a request straight to the registry, and returns the response."""
         connection = http.client.HTTPConnection(self.address)
         with socket.socket(socket.AF_UNIX) as connection.sock:
-            connection.sock.settimeout(PATIENCE)
+            connection.sock.settimeout(WAIT_TIMEOUT)
             connection.sock.connect(str(self.directory / "socket"))
             connection.request(method, target, body, {**headers, "connection": "close"})
             return connection.getresponse()

@@ -16,12 +16,12 @@ TOOLS = ROOT / "target/tools"
 LOCAL = "127.0.0.1"
 MIB = 1 << 20
 # The timeout for anything that is expected to happen, in seconds.
-PATIENCE = 90
+WAIT_TIMEOUT = 90
 
 
 def until(holds, what, interval=0.05):
     """Returns the first true result of `holds`, which may raise OSError in the meantime."""
-    deadline, last = time.monotonic() + PATIENCE, None
+    deadline, last = time.monotonic() + WAIT_TIMEOUT, None
     while time.monotonic() < deadline:
         try:
             if found := holds():
@@ -113,7 +113,7 @@ class Sandbox(contextlib.ExitStack):
 
         return process
 
-    def run(self, words, check=True, timeout=2 * PATIENCE, **environment):
+    def run(self, words, check=True, timeout=2 * WAIT_TIMEOUT, **environment):
         """Runs a program. Its result has both output streams in `stdout`."""
         result = subprocess.run(
             list(map(str, words)),

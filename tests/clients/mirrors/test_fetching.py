@@ -11,7 +11,7 @@ from .clients import bearer, fetch, hub_client
 from .hub import Hub, random_model
 from .registry import Registry, basic
 from .server import Reply
-from .system import MIB, PATIENCE, until
+from .system import MIB, WAIT_TIMEOUT, until
 
 WEIGHTS = "model.safetensors"
 TARGET = f"/acme/model/resolve/main/{WEIGHTS}"
@@ -77,7 +77,7 @@ class Fetching(Case):
             if next(numbers):
                 return self.hub.downloads.download(request)
             is_fetching.set()
-            has_bob_asked.wait(PATIENCE)
+            has_bob_asked.wait(WAIT_TIMEOUT)
             self.hub.revoke(alice)
             return Reply(403)
 
@@ -85,7 +85,7 @@ class Fetching(Case):
         self.mirror()
         with ThreadPoolExecutor() as pool:
             pool.submit(fetch, self.cache.url, TARGET, bearer(alice))
-            self.assertTrue(is_fetching.wait(PATIENCE))
+            self.assertTrue(is_fetching.wait(WAIT_TIMEOUT))
             download = pool.submit(self.get, headers=bearer(bob))
             until(lambda: bob in str(self.hub.main.requests), "Bob's permission is checked")
             has_bob_asked.set()
@@ -97,14 +97,14 @@ class Fetching(Case):
         def answer(request):
             if not next(numbers):
                 is_fetching.set()
-                is_released.wait(PATIENCE)
+                is_released.wait(WAIT_TIMEOUT)
             return self.hub.downloads.download(request)
 
         self.hub.downloads.answer = answer
         leader, (follower,) = self.mirror("--proxies", "2", "--origin-timeout", "100s", *IMPATIENT).roles()
         with ThreadPoolExecutor() as pool:
             first = pool.submit(self.get, url=f"http://{leader['mirror']}")
-            self.assertTrue(is_fetching.wait(PATIENCE))
+            self.assertTrue(is_fetching.wait(WAIT_TIMEOUT))
             # The page arrives only after the other proxy has sent a byte without it.
             with hub_client().get_session().stream("GET", f"http://{follower['mirror']}{TARGET}") as response:
                 pieces = response.iter_raw()

@@ -11,7 +11,7 @@ from .hub import Hub, data_set, random_model
 from .images import Image
 from .registry import Registry
 from .server import Reply
-from .system import PATIENCE, until
+from .system import WAIT_TIMEOUT, until
 
 hf = hub_client()
 CONFIG = "/acme/model/resolve/main/config.json"
@@ -39,7 +39,7 @@ class HubLimits(Case):
                     response = fetch(url, target)
                     wait = hf.utils.parse_ratelimit_headers(response.headers).reset_in_seconds
                     self.assertEqual((response.status, response.headers["Retry-After"]), (429, str(wait)))
-                    self.assertTrue(300 - PATIENCE < wait <= 300, wait)
+                    self.assertTrue(300 - WAIT_TIMEOUT < wait <= 300, wait)
 
             self.assertEqual(len(self.hub.requests_during(ask)), 1)
 
@@ -89,7 +89,7 @@ class HubLimits(Case):
 
     def test_a_retry_gains_from_a_request_that_is_still_running(self):
         url, is_released = self.mirror("origin-timeout=100s,revalidate-after=100ms").url, threading.Event()
-        self.hub.intercept = lambda _: not is_released.wait(PATIENCE)
+        self.hub.intercept = lambda _: not is_released.wait(WAIT_TIMEOUT)
         with self.assertRaisesRegex(Exception, "timed out"):
             hf.get_session().head(url + CONFIG, timeout=0.5)
         until(lambda: self.hub.requests(), "the hub has the request")
@@ -128,7 +128,7 @@ class RegistryLimits(Case):
         for _ in range(2):
             response = fetch_from_registry(cache.url, "/v2/team/app/manifests/new", alice)
             self.assertEqual(response.status, 429)
-            self.assertGreater(int(response.headers["Retry-After"]), 600 - PATIENCE)
+            self.assertGreater(int(response.headers["Retry-After"]), 600 - WAIT_TIMEOUT)
         pull()
         self.assertEqual([it.status for it in registry.requests() if is_pull(it)].count(429), 1)
 

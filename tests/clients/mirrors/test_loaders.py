@@ -10,7 +10,7 @@ from .clients import HUB_SETTINGS, Ollama, fetch, take_files
 from .hub import Hub, data_set, random_model
 from .models import WORDS, DescribingHub, GgufHub, OllamaImage, tiny_llama
 from .registry import Registry
-from .system import MIB, PATIENCE, TOOLS
+from .system import MIB, TOOLS, WAIT_TIMEOUT
 
 # The variables that select each version of huggingface_hub.
 HUB_VERSIONS = {"0.23.5": {"PYTHONPATH": str(TOOLS / "old-hub")}, "2.8.0": {}}
@@ -60,7 +60,7 @@ class Loader(Case):
     def run_script(self, python, script, *arguments, **variables):
         """Runs a client that has no local copies. Returns the JSON that it prints."""
         variables |= {**HUB_SETTINGS, "HF_ENDPOINT": self.cache.url, "HF_HOME": str(self.sandbox.directory())}
-        variables |= {"HF_HUB_ETAG_TIMEOUT": str(PATIENCE), "HF_HUB_DOWNLOAD_TIMEOUT": str(PATIENCE)}
+        variables |= {"HF_HUB_ETAG_TIMEOUT": str(WAIT_TIMEOUT), "HF_HUB_DOWNLOAD_TIMEOUT": str(WAIT_TIMEOUT)}
         output = self.sandbox.run([python, "-c", script, *arguments], **variables).stdout
         (line,) = [it for it in output.splitlines() if it.startswith('{"')]
         return json.loads(line)

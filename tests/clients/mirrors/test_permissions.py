@@ -10,7 +10,7 @@ from .hub import Hub, random_model
 from .images import Image
 from .registry import Registry, basic
 from .server import Network, Reply, Server
-from .system import LOCAL, MIB, PATIENCE, until
+from .system import LOCAL, MIB, WAIT_TIMEOUT, until
 
 WEIGHTS = "model.safetensors"
 # A HEAD or a conditional request would tell a file's size and hash.
@@ -284,7 +284,7 @@ class Secrets(Permissions):
         flags = [*mirror_of("huggingface", hub, "ttl=0s,auth-ttl=0s"), *mirror_of("oci", registry, "auth-ttl=0s")]
         flags += ["--store", store, "--backup-after", "1s", "--bucket", "scratch", "--s3-create-buckets"]
         cache = self.start(*flags, INFINICACHE_LOG="trace").wake()
-        monitor = self.enterContext(socket.create_connection((LOCAL, cache.port), PATIENCE))
+        monitor = self.enterContext(socket.create_connection((LOCAL, cache.port), WAIT_TIMEOUT))
         monitored = self.enterContext(monitor.makefile("rb"))
         monitor.sendall(b"CONFIG SET slowlog-log-slower-than 0\r\nMONITOR\r\n")
         self.assertEqual([monitored.readline(), monitored.readline()], [b"+OK\r\n"] * 2)

@@ -10,7 +10,7 @@ from .case import Case
 from .clients import fetch_from_registry
 from .images import Image
 from .registry import Registry
-from .system import MIB, PATIENCE, until
+from .system import MIB, WAIT_TIMEOUT, until
 
 PAGE = 8 * MIB
 
@@ -63,7 +63,7 @@ class Ranges(Case):
         with ThreadPoolExecutor() as pool:
             try:
                 whole = pool.submit(self.get)
-                self.assertTrue(is_fetching.wait(PATIENCE))
+                self.assertTrue(is_fetching.wait(WAIT_TIMEOUT))
                 self.assertEqual(self.get(f"{len(self.content) - 9}-").body, self.content[-9:])
             finally:
                 is_released.set()

@@ -14,7 +14,7 @@ from .images import Image
 from .models import GgufHub
 from .registry import Registry, basic
 from .server import Network, Reply, Server, json_reply
-from .system import MIB, PATIENCE
+from .system import MIB, WAIT_TIMEOUT
 
 hf = hub_client()
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
@@ -124,7 +124,7 @@ class PassingOn(Case):
 
         class Slow(io.BytesIO):
             def read(self, _):
-                assert self.tell() == 0 or has_begun.wait(PATIENCE)
+                assert self.tell() == 0 or has_begun.wait(WAIT_TIMEOUT)
                 return super().read(5)
 
         replies = {

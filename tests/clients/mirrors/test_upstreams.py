@@ -16,7 +16,7 @@ from .hub import Hub, random_model
 from .images import Image, digest
 from .registry import Registry
 from .server import Reply
-from .system import MIB, PATIENCE
+from .system import MIB, WAIT_TIMEOUT
 
 WEIGHTS = "model.safetensors"
 TARGET = f"/acme/model/resolve/main/{WEIGHTS}"
@@ -374,7 +374,7 @@ class Limits(Case):
     def test_a_client_learns_how_long_to_wait_and_still_gets_cached_bytes(self):
         response = self.get(self.alice, {"Range": "bytes=-9"})
         self.assertEqual(response.status, 429)
-        self.assertIn(int(response.headers["Retry-After"]), range(300 - PATIENCE, 301))
+        self.assertIn(int(response.headers["Retry-After"]), range(300 - WAIT_TIMEOUT, 301))
         self.assert_same(self.get(self.bob).body, self.content)
         self.assert_same(self.get(self.alice).body, self.content)
 
@@ -382,7 +382,7 @@ class Limits(Case):
         with ThreadPoolExecutor() as pool:
             has_begun = threading.Event()
             limited = pool.submit(fetch, self.cache.url, TARGET, bearer(self.alice), midway=has_begun.set)
-            self.assertTrue(self.is_limited.wait(PATIENCE) and has_begun.wait(PATIENCE))
+            self.assertTrue(self.is_limited.wait(WAIT_TIMEOUT) and has_begun.wait(WAIT_TIMEOUT))
             self.assert_same(self.get(self.bob).body, self.content)
             # It continues with the pages that Bob has fetched.
             self.assert_same(limited.result().body, self.content)

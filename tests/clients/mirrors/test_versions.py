@@ -10,7 +10,7 @@ from .clients import bearer, fetch, fetch_from_registry
 from .hub import Hub
 from .images import Image
 from .registry import Registry
-from .system import PATIENCE, until
+from .system import WAIT_TIMEOUT, until
 
 NAMES = [f"part-{it}.bin" for it in range(6)]
 # The default of `revalidate-after`, and the value of the tests that set it.
@@ -65,7 +65,7 @@ class Versions(Case):
             reply = answer(request)
             if not is_answered.is_set():
                 is_answered.set()
-                is_released.wait(PATIENCE)
+                is_released.wait(WAIT_TIMEOUT)
             elif request.method == "HEAD" and request.path.endswith(f"main/{NAMES[0]}"):
                 # An answer about a commit would be replaced by an older one after 2 s.
                 time.sleep(2.5)
@@ -74,7 +74,7 @@ class Versions(Case):
         self.hub.main.answer = delay
         with ThreadPoolExecutor() as pool:
             early = pool.submit(self.read, NAMES[0])
-            self.assertTrue(is_answered.wait(PATIENCE))
+            self.assertTrue(is_answered.wait(WAIT_TIMEOUT))
             self.repository.commit(version("new"))
             time.sleep(SHORT)
             try:

@@ -11,7 +11,7 @@ use infinicache_socket::{Keepalive, tls::TlsClient};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::{io, time};
 
-use super::{Options, PATIENCE};
+use super::{Options, WAIT_TIMEOUT};
 use crate::resp::Raw;
 
 pub(crate) const DAY: Duration = Duration::from_hours(24);
@@ -67,7 +67,10 @@ impl Certificates {
             infinicache_socket::connect_to(address, Keepalive::INTERNAL, &|_| Ok(())).await;
         let client = TlsClient::new(Some(&self.ca_file)).unwrap();
         let handshake = client.connect(stream.unwrap(), "127.0.0.1");
-        let (reader, writer) = time::timeout(PATIENCE, handshake).await.unwrap().unwrap();
+        let (reader, writer) = time::timeout(WAIT_TIMEOUT, handshake)
+            .await
+            .unwrap()
+            .unwrap();
         Raw::over(io::join(reader, writer))
     }
 }

@@ -105,7 +105,7 @@ impl Cluster {
         let mut total = 0.0;
         for address in self.awake().await.iter().filter_map(|node| node.address) {
             if let Ok((_, page)) =
-                infinicache::http::get(address, "/metrics", super::PATIENCE).await
+                infinicache::http::get(address, "/metrics", super::WAIT_TIMEOUT).await
             {
                 let metrics =
                     crate::exposition::Metrics::parse(&String::from_utf8_lossy(&page)).unwrap();

@@ -81,7 +81,7 @@ impl Cluster {
     /// Returns the proxy that currently serves as the leader, if any.
     pub(crate) async fn find_leader(&self) -> Option<Replica> {
         for replica in self.replicas().await {
-            let page = http::get(replica.admin, "/report", super::PATIENCE).await;
+            let page = http::get(replica.admin, "/report", super::WAIT_TIMEOUT).await;
             let report = page
                 .ok()
                 .and_then(|(_, text)| serde_json::from_slice(&text).ok());
@@ -97,7 +97,7 @@ impl Cluster {
         until("all proxies are ready again", async || {
             let replicas = self.replicas().await;
             for replica in &replicas {
-                let page = http::get(replica.admin, "/readyz", super::PATIENCE).await;
+                let page = http::get(replica.admin, "/readyz", super::WAIT_TIMEOUT).await;
                 page.ok()
                     .filter(|(status, _)| *status == 200 && replica.process != killed)?;
             }
@@ -123,7 +123,7 @@ impl Cluster {
 
     /// Returns `Some` if the first proxy is ready, for use with [`until`].
     pub(crate) async fn is_ready(&self) -> Option<()> {
-        let page = http::get(self.admin, "/readyz", super::PATIENCE).await;
+        let page = http::get(self.admin, "/readyz", super::WAIT_TIMEOUT).await;
         page.ok().filter(|(status, _)| *status == 200).map(drop)
     }
 
@@ -188,13 +188,13 @@ impl Replica {
     /// Connects the Rust client to this proxy only.
     pub(crate) async fn client(&self) -> Client {
         // A failover can take longer than the default 10 s on a busy machine.
-        let options = ClientOptions::default().failover_wait(super::PATIENCE);
+        let options = ClientOptions::default().failover_wait(super::WAIT_TIMEOUT);
         options.connect([self.redis.to_string()]).await.unwrap()
     }
 
     /// Returns its metrics.
     pub(crate) async fn metrics(&self) -> Metrics {
-        let page = http::get(self.admin, "/metrics", super::PATIENCE).await;
+        let page = http::get(self.admin, "/metrics", super::WAIT_TIMEOUT).await;
         Metrics::parse(std::str::from_utf8(&page.unwrap().1).unwrap()).unwrap()
     }
 
@@ -225,7 +225,7 @@ impl Rival {
 
     /// Waits for it to exit. Returns whether it succeeded, and its log.
     pub(crate) async fn wait_for_exit(mut self) -> (bool, String) {
-        let status = time::timeout(super::PATIENCE, self.process.wait()).await;
+        let status = time::timeout(super::WAIT_TIMEOUT, self.process.wait()).await;
         let status = status.expect("the proxy exits by itself").unwrap();
         (
             status.success(),
@@ -235,7 +235,7 @@ impl Rival {
 
     /// Returns its metrics.
     pub(crate) async fn metrics(&self) -> Metrics {
-        let page = http::get(self.admin, "/metrics", super::PATIENCE).await;
+        let page = http::get(self.admin, "/metrics", super::WAIT_TIMEOUT).await;
         let (_, text) = page.unwrap();
         Metrics::parse(std::str::from_utf8(&text).unwrap()).unwrap()
     }

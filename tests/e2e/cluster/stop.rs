@@ -25,7 +25,7 @@ impl Cluster {
     /// Sends a signal to `up`, waits for its successful exit, and returns the log.
     pub(crate) async fn stop(&mut self, signal: Signal) -> String {
         self.signal(signal);
-        let status = tokio::time::timeout(super::PATIENCE, self.up.wait()).await;
+        let status = tokio::time::timeout(super::WAIT_TIMEOUT, self.up.wait()).await;
         assert!(status.expect("the cache stops").unwrap().success());
         self.logged()
     }

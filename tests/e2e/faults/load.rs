@@ -16,7 +16,7 @@ use tokio::{
 
 use super::way::AnyClient;
 use crate::{
-    cluster::{Cluster, PATIENCE},
+    cluster::{Cluster, WAIT_TIMEOUT},
     history::{History, Only, Operation, Outcome},
     random::Random,
     values::Value,
@@ -102,7 +102,7 @@ impl Load {
                 shared.progress.notified().await;
             }
         };
-        let in_time = time::timeout(2 * PATIENCE, done).await;
+        let in_time = time::timeout(2 * WAIT_TIMEOUT, done).await;
         in_time.expect("the workload makes progress");
     }
 

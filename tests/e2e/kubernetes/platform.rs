@@ -41,7 +41,7 @@ use tokio::{
 
 use super::api::Api;
 use crate::{
-    cluster::{Cluster, PATIENCE, until},
+    cluster::{Cluster, WAIT_TIMEOUT, until},
     exposition::Metrics,
     processes::{kill, ports, until_gone},
 };
@@ -478,7 +478,7 @@ impl Platform {
 
     /// Fetches a page. Returns `None` unless the response has status 200.
     async fn page(&self, address: SocketAddr, path: &str) -> Option<String> {
-        let (status, page) = http::get(address, path, PATIENCE).await.ok()?;
+        let (status, page) = http::get(address, path, WAIT_TIMEOUT).await.ok()?;
         let is_good = status == StatusCode::OK;
         is_good.then(|| String::from_utf8(page.to_vec()).unwrap())
     }

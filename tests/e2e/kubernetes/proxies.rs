@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 
 use super::{SECRET, platform::Platform};
 use crate::{
-    cluster::{PATIENCE, until},
+    cluster::{WAIT_TIMEOUT, until},
     exposition::Metrics,
     processes::ports,
     resp::Raw,
@@ -102,7 +102,7 @@ impl Proxy {
     /// Waits until `/readyz` returns this status.
     pub(super) async fn until_readiness(&self, expected: u16) {
         until("/readyz returns the expected status", async || {
-            let (status, _) = http::get(self.admin, "/readyz", PATIENCE).await.ok()?;
+            let (status, _) = http::get(self.admin, "/readyz", WAIT_TIMEOUT).await.ok()?;
             (status == expected).then_some(())
         })
         .await;
@@ -136,7 +136,7 @@ impl Proxy {
     }
 
     async fn page(&self, path: &str) -> String {
-        let (_, page) = http::get(self.admin, path, PATIENCE).await.unwrap();
+        let (_, page) = http::get(self.admin, path, WAIT_TIMEOUT).await.unwrap();
         String::from_utf8(page.to_vec()).unwrap()
     }
 }

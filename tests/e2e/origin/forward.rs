@@ -179,7 +179,7 @@ async fn multipart_upload_keeps_its_id_and_checksums() {
     }
     let of_upload = |method| request(method, &[("uploadId", &id)], &[]);
     let listed = send(&origin, KEY, of_upload("GET"), Vec::new()).await.1;
-    assert_eq!(xml::elements(&listed, "Part").count(), 2);
+    assert_eq!(xml::Document::parse(&listed).elements("Part").count(), 2);
     let parts = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
     let completed = send(&origin, KEY, of_upload("POST"), frames(&parts, None))
         .await

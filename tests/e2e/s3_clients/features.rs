@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Cluster, Options, PATIENCE, until},
+    cluster::{Cluster, Options, WAIT_TIMEOUT, until},
     fronts::Front,
     processes::ports,
     scratch::Scratch,
@@ -51,7 +51,7 @@ impl S3 {
             stream.read_to_end(&mut response).await?;
             std::io::Result::Ok(response)
         };
-        let response = time::timeout(PATIENCE, exchange).await.unwrap();
+        let response = time::timeout(WAIT_TIMEOUT, exchange).await.unwrap();
         let response = response.unwrap_or_default();
         let Some(end) = response.windows(4).position(|it| it == b"\r\n\r\n") else {
             return (0, Vec::new());

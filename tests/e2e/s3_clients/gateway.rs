@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use tokio::process::Command;
 
 use crate::{
-    cluster::{Certificates, Cluster, Options, PATIENCE, Replica},
+    cluster::{Certificates, Cluster, Options, Replica, WAIT_TIMEOUT},
     minio::{self, Minio},
     processes::ports,
     scratch::Scratch,
@@ -86,7 +86,7 @@ impl Gateway {
 
     /// Returns the S3 endpoint that only `replica` serves.
     pub(super) async fn url_of(&self, replica: &Replica) -> String {
-        let page = http::get(self.cluster.activator(), "/proxies", PATIENCE).await;
+        let page = http::get(self.cluster.activator(), "/proxies", WAIT_TIMEOUT).await;
         let proxies: Vec<Json> = serde_json::from_slice(&page.unwrap().1).unwrap();
         let proxy = proxies.iter().find(|it| it["pid"] == replica.process);
         format!("http://{}", proxy.unwrap()["s3"].as_str().unwrap())

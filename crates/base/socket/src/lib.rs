@@ -17,6 +17,7 @@ mod dual_stack;
 #[cfg(feature = "simulation")]
 mod either;
 mod keepalive;
+pub mod local;
 pub mod maybe_tls;
 pub mod shared;
 #[cfg(feature = "simulation")]

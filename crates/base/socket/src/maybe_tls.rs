@@ -9,7 +9,7 @@ use std::{
 };
 
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf, split},
+    io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, split},
     runtime::Handle,
 };
 use tokio_rustls::TlsStream;
@@ -23,6 +23,8 @@ pub enum MaybeTlsReader {
     Plain(ReadHalf),
     /// A TLS connection.
     Tls(tokio::io::ReadHalf<TlsStream<Stream>>),
+    /// A connection [within the process](crate::local).
+    Local(DuplexStream),
 }
 
 /// The write half of a plain or TLS connection.
@@ -32,6 +34,8 @@ pub enum MaybeTlsWriter {
     Plain(WriteHalf),
     /// A TLS connection.
     Tls(TlsWriter),
+    /// A connection [within the process](crate::local).
+    Local(DuplexStream),
 }
 
 /// The write half of a TLS connection.
@@ -82,6 +86,7 @@ pub fn migrate_maybe_tls(
             let writer = TlsWriter { stream, ..writer };
             Ok((MaybeTlsReader::Tls(reader), MaybeTlsWriter::Tls(writer)))
         }
+        halves @ (MaybeTlsReader::Local(_), MaybeTlsWriter::Local(_)) => Ok(halves),
         _ => Err(io::Error::other(
             "the halves belong to different connections",
         )),
@@ -97,6 +102,7 @@ impl AsyncRead for MaybeTlsReader {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_read(context, buffer),
             Self::Tls(half) => Pin::new(half).poll_read(context, buffer),
+            Self::Local(half) => Pin::new(half).poll_read(context, buffer),
         }
     }
 }
@@ -110,6 +116,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_write(context, bytes),
             Self::Tls(half) => half.write(context, &[io::IoSlice::new(bytes)]),
+            Self::Local(half) => Pin::new(half).poll_write(context, bytes),
         }
     }
 
@@ -121,6 +128,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_write_vectored(context, slices),
             Self::Tls(half) => half.write(context, slices),
+            Self::Local(half) => Pin::new(half).poll_write_vectored(context, slices),
         }
     }
 
@@ -132,6 +140,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_flush(context),
             Self::Tls(half) => Pin::new(&mut half.stream).poll_flush(context),
+            Self::Local(half) => Pin::new(half).poll_flush(context),
         }
     }
 
@@ -139,6 +148,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_shutdown(context),
             Self::Tls(half) => Pin::new(&mut half.stream).poll_shutdown(context),
+            Self::Local(half) => Pin::new(half).poll_shutdown(context),
         }
     }
 }

@@ -5,13 +5,14 @@
 //!
 //! ```text
 //! IC.NODES                                        -> PoolStatus
-//! IC.OPEN key size|? [member,...|-] [DIRECT] [BLIND]
+//! IC.OPEN key size|? [member,...|-] [DIRECT] [BLIND] [PART object]
 //!                                                 -> Opened        may propose a placement
 //! IC.RESERVE write bytes                          -> integer       extends the reservation, and
 //!                                                                  returns its new size in bytes
 //! IC.REPLACE write index [DIRECT]                 -> Placed        when a chunk's member failed
 //! IC.COMMIT write size [REPLACES version] [ATTRIBUTES bytes] [option ...]
 //!                                                 -> CommitReply   the options of SET, except GET
+//! IC.COMPOSE key sources [option ...]             -> ComposeReply  see the module `compose`
 //! IC.ABORT write                                  -> OK
 //! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]]
 //!                                                 -> Located, or nil
@@ -42,6 +43,9 @@
 //! A write is `BLIND` if its commit will be unconditional and will not keep the TTL. The key's
 //! current value may then be removed before the new one is committed.
 //!
+//! With `PART`, the key is a part of a multipart upload of `object`. The leader stores its bytes as
+//! an extent, so that `IC.COMPOSE` can complete the upload without copying them.
+//!
 //! Failures are Redis errors with these prefixes: `OOM` (out of space), `LOST` (too few chunks
 //! remain), `TRYAGAIN` (the pool is temporarily unavailable), `NOWRITE` (the write is unknown or
 //! was aborted) and `ERR` (anything else).
@@ -50,7 +54,7 @@ mod command;
 
 pub use command::{CommandError, ControlCommand, Verb};
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use serde::{Deserialize, Serialize};
 
@@ -153,6 +157,9 @@ pub struct Located {
     /// Set if the value is not one object on the nodes, and must be read [by pages](crate::pages).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<Box<Record>>,
+    /// The first extents of the requested range, if the value has a record and may have extents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extents: Option<Box<ExtentBatch>>,
     /// The value's attributes, unless it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<Attributes>,
@@ -166,12 +173,36 @@ pub struct Located {
     pub routes: Vec<Route>,
 }
 
+/// The locations of consecutive extents of a value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExtentBatch {
+    /// The extents in order. They end before the first one that is not on the nodes.
+    pub stored: Vec<StoredExtent>,
+    /// The offset up to which the following pages are cached too, so that none needs fetching ahead.
+    pub cached_until: u64,
+}
+
+/// A range of a value, and the object on the nodes that has its bytes.
+///
+/// That object never changes, so it has no lease. A reader asks again if a node lacks a chunk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredExtent {
+    /// The offsets in the value.
+    pub range: Range<u64>,
+    /// The offset of the first byte in the object.
+    pub skip: u64,
+    /// The object's location.
+    pub located: Located,
+}
+
 /// The reply to `IC.PAGE` and `IC.FETCH`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PageReply {
     /// The page is on the nodes.
     Stored(Located),
+    /// The first extents of [`FindPage::batch`](crate::pages::FindPage::batch) are on the nodes.
+    Extents(ExtentBatch),
     /// The caller should fetch the page. It stores the page if it got a lease.
     Missing(Option<u64>),
     /// The page is not available yet.

@@ -35,6 +35,7 @@ pub mod bye;
 pub mod cache_report;
 pub mod checksum;
 pub mod class;
+pub mod compose;
 pub mod control;
 pub mod copy;
 pub mod decode;

@@ -2,7 +2,7 @@
 //! object, and parked values.
 //!
 //! ```text
-//! IC.PAGE key FindPage          -> PageReply     locates a page
+//! IC.PAGE key FindPage          -> PageReply     locates a page, or a batch of extents
 //! IC.FETCH key FetchRequest     -> PageReply     leases a missing page, and stores it
 //! IC.READ key ReadRequest       -> bulk string   the leader streams a range of one version
 //! ```
@@ -41,7 +41,7 @@ pub const CHANGED: &str = "CHANGED";
 pub const UPSTREAM: &str = "UPSTREAM";
 
 /// The validator of an object whose readers supply its pages. No origin's validator equals it.
-pub const SUPPLIED: &str = "S";
+const SUPPLIED: &str = "S";
 
 /// The description of one version of an object. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub struct Record {
     pub size: u64,
     /// The size of each page except the last.
     pub page_bytes: u64,
-    /// A hash of the origin's URL, or `None` for a parked value.
+    /// A hash of the origin's URL, or `None` for a value of the cache itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<u64>,
     /// The origin's name for this version, such as its ETag.
@@ -60,26 +60,60 @@ pub struct Record {
     pub validator: Option<String>,
 }
 
+/// The source of the pages of an object that are not on the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageSource {
+    /// There is no other source than the cache's own extents or its backing store.
+    Cache,
+    /// An origin whose separately fetched ranges are known to belong together.
+    OriginRanges,
+    /// An origin from which the object must be read from its start.
+    OriginInOnePass,
+    /// The readers, who have the credentials. The leader cannot fetch any.
+    Readers,
+}
+
+impl PageSource {
+    /// Returns whether the object exists outside the cache.
+    pub fn is_external(self) -> bool {
+        self != Self::Cache
+    }
+
+    /// Returns whether missing pages can be fetched in any order.
+    pub fn has_ranges(self) -> bool {
+        matches!(self, Self::OriginRanges | Self::Readers)
+    }
+}
+
 impl Record {
     /// The first character of a validator by which separately fetched ranges can be combined.
     pub const STRONG: char = 'R';
 
-    /// Returns whether separately fetched ranges of the object are known to belong together.
-    pub fn has_ranges(&self) -> bool {
-        self.validator
-            .as_ref()
-            .is_some_and(|it| it.starts_with(Self::STRONG))
+    /// Returns the record of an object that was [declared](FetchRequest::Declare).
+    pub fn supplied(id: Version, size: u64, page_bytes: u64, origin: u64) -> Self {
+        Self {
+            id,
+            size,
+            page_bytes,
+            origin: Some(origin),
+            validator: Some(SUPPLIED.into()),
+        }
+    }
+
+    /// Returns where pages come from that are not on the nodes. Released processes and the keys of
+    /// stored pages encode that in `origin` and `validator`, which only this function interprets.
+    pub fn source(&self) -> PageSource {
+        match (self.origin, self.validator.as_deref()) {
+            (None, _) => PageSource::Cache,
+            (_, Some(SUPPLIED)) => PageSource::Readers,
+            (_, Some(validator)) if validator.starts_with(Self::STRONG) => PageSource::OriginRanges,
+            _ => PageSource::OriginInOnePass,
+        }
     }
 
     /// Returns whether the sizes are within their limits. The other methods require that.
     pub fn is_valid(&self) -> bool {
         (MIN_PAGE_BYTES..=PAGE_BYTES).contains(&self.page_bytes) && self.size <= MAX_OBJECT_BYTES
-    }
-
-    /// Returns whether the object was [declared](FetchRequest::Declare), so that the leader cannot
-    /// fetch its pages.
-    pub fn is_supplied(&self) -> bool {
-        self.validator.as_deref() == Some(SUPPLIED)
     }
 
     /// Returns the number of pages. An empty object has one empty page.
@@ -195,6 +229,18 @@ pub struct FindPage {
     pub length: u64,
     /// True to request direct routes to the members.
     pub direct: bool,
+    /// Requests a batch of extents instead of one stored page. An older leader ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<BatchRequest>,
+}
+
+/// A request for the locations of the next extents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchRequest {
+    /// The bytes that are left to read. They start in the requested page.
+    pub range: Range<u64>,
+    /// See [`ReadRequest::write`]. A record with an origin needs none.
+    pub write: Option<WriteId>,
 }
 
 /// The argument of `IC.FETCH`.

@@ -92,19 +92,19 @@ impl WriteOptions {
     ///
     /// Returns [`WriteOptionsError`] if Redis would reject them.
     pub fn parse(options: &[Bytes]) -> Result<Self, WriteOptionsError> {
-        let mut terms = Self::default();
+        let mut write_options = Self::default();
         let mut time: Option<(Time, &Bytes)> = None;
         let mut keep = false;
         let mut rest = options;
         while let [option, following @ ..] = rest {
             rest = following;
             let is = |word: &str| option.eq_ignore_ascii_case(word.as_bytes());
-            if is("NX") && terms.condition != Some(Condition::Present) {
-                terms.condition = Some(Condition::Absent);
-            } else if is("XX") && terms.condition != Some(Condition::Absent) {
-                terms.condition = Some(Condition::Present);
+            if is("NX") && write_options.condition != Some(Condition::Present) {
+                write_options.condition = Some(Condition::Absent);
+            } else if is("XX") && write_options.condition != Some(Condition::Absent) {
+                write_options.condition = Some(Condition::Present);
             } else if is("GET") {
-                terms.previous = true;
+                write_options.previous = true;
             } else if is("KEEPTTL") && time.is_none() {
                 keep = true;
             } else {
@@ -119,14 +119,14 @@ impl WriteOptions {
                 time = Some((unit, number));
             }
         }
-        terms.expiry = match time {
+        write_options.expiry = match time {
             Some((unit, number)) => {
                 unit.expiry(integer(number).ok_or(WriteOptionsError::NotAnInteger)?)?
             }
             None if keep => Expiry::Keep,
             None => Expiry::Never,
         };
-        Ok(terms)
+        Ok(write_options)
     }
 
     /// Encodes the options as arguments of `SET`.
@@ -197,7 +197,7 @@ pub(crate) mod tests {
         WriteOptions::parse(&options)
     }
 
-    pub(crate) fn terms() -> impl Strategy<Value = WriteOptions> {
+    pub(crate) fn write_options() -> impl Strategy<Value = WriteOptions> {
         let condition = prop_oneof![
             Just(None),
             Just(Some(Condition::Absent)),
@@ -220,8 +220,8 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn options_round_trip(terms in terms()) {
-            prop_assert_eq!(WriteOptions::parse(&terms.options()), Ok(terms));
+        fn options_round_trip(write_options in write_options()) {
+            prop_assert_eq!(WriteOptions::parse(&write_options.options()), Ok(write_options));
         }
     }
 
@@ -240,14 +240,14 @@ pub(crate) mod tests {
 
     #[test]
     fn options_parse_in_any_order() {
-        let terms = WriteOptions {
+        let write_options = WriteOptions {
             condition: Some(Condition::Present),
             expiry: Expiry::Keep,
             previous: true,
             replaces: None,
         };
-        assert_eq!(parsed("KEEPTTL get xx"), Ok(terms));
-        assert_eq!(parsed("XX KEEPTTL GET"), Ok(terms));
+        assert_eq!(parsed("KEEPTTL get xx"), Ok(write_options));
+        assert_eq!(parsed("XX KEEPTTL GET"), Ok(write_options));
     }
 
     #[test]

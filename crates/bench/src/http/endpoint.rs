@@ -2,18 +2,9 @@
 
 use std::{fmt, path::PathBuf};
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use infinicache_sigv4::IN_PATH;
+use percent_encoding::{percent_decode_str, percent_encode};
 use url::Url;
-
-/// The bytes that S3 expects to be encoded in a query parameter.
-pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-
-/// The bytes that S3 expects to be encoded in a path.
-pub(super) const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
 
 /// Where the objects are: `s3://[KEY:SECRET@]HOST:PORT/BUCKET[/PATH]` over HTTP,
 /// `s3://[KEY:SECRET@]BUCKET[/PATH]` at `AWS_ENDPOINT_URL`, or `http[s]://HOST[:PORT][/PATH]`.
@@ -100,7 +91,7 @@ impl Endpoint {
             is_tls: server.scheme() == "https",
             host: server.host_str().ok_or(url::ParseError::EmptyHost)?.into(),
             port: server.port_or_known_default().unwrap_or(80),
-            path: format!("{}/", percent_encode(&path, RESERVED_IN_PATH)),
+            path: format!("{}/", percent_encode(&path, IN_PATH)),
             credentials: credentials.transpose()?.flatten(),
             ca_file: ca_file.map(PathBuf::from),
         })

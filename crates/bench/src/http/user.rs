@@ -6,12 +6,10 @@ use std::sync::{
 };
 
 use futures_util::future::join_all;
+use infinicache_sigv4::{IN_PATH, IN_QUERY};
 use percent_encoding::{percent_encode, utf8_percent_encode};
 
-use super::{
-    connection::{Call, HttpConnection, Response, Server},
-    endpoint::{RESERVED, RESERVED_IN_PATH},
-};
+use super::connection::{Call, HttpConnection, Response, Server};
 use crate::{
     keys::Keys,
     request::{Failure, Multipart, Operation, Outcome, ReadMode, Request, RequestOutcome, Style},
@@ -57,7 +55,7 @@ impl HttpUser {
     ) -> Result<(), Failure> {
         for (index, request) in requests.iter().enumerate() {
             let mut path = self.server.endpoint.path.clone();
-            path.extend(percent_encode(&keys.name(request.key), RESERVED_IN_PATH));
+            path.extend(percent_encode(&keys.name(request.key), IN_PATH));
             let outcome = match request.operation {
                 Operation::Get => self.get(&path, request, style.read, pattern).await,
                 Operation::Set => {
@@ -158,7 +156,7 @@ impl HttpUser {
         }
         let created = self.call("POST", path, "uploads=", b"").await?;
         let id = element(&created, "UploadId").ok_or(Failure::Protocol)?;
-        let upload = format!("uploadId={}", utf8_percent_encode(id, RESERVED));
+        let upload = format!("uploadId={}", utf8_percent_encode(id, IN_QUERY));
         let completed = match self.send_parts(path, &upload, value, how).await {
             Ok(parts) => self.call("POST", path, &upload, parts.as_bytes()).await,
             failed => failed,

@@ -240,7 +240,7 @@ impl FakeProxy {
                 document(&pool.replace(id(write), index.parse().unwrap()).await?)
             }
             ["IC.COMMIT", write, size, ref options @ ..] => {
-                let terms = WriteOptions {
+                let write_options = WriteOptions {
                     condition: match options {
                         _ if options.contains(&"NX") => Some(Condition::Absent),
                         _ if options.contains(&"XX") => Some(Condition::Present),
@@ -251,7 +251,7 @@ impl FakeProxy {
                     previous: false,
                 };
                 let size = size.parse().unwrap();
-                let outcome = pool.commit(id(write), size, &terms).await?;
+                let outcome = pool.commit(id(write), size, &write_options).await?;
                 document(&CommitReply::from(outcome))
             }
             ["IC.ABORT", write] => {
@@ -360,6 +360,7 @@ fn located(found: &FakeFound) -> Located {
     Located {
         parked: false,
         record: None,
+        extents: None,
         attributes: None,
         level: 0,
         write: found.write,

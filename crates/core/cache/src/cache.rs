@@ -8,6 +8,7 @@
 //! - `open`: opens and aborts writes;
 //! - `placement`, `placement_group`: choose the members for a write;
 //! - `reservation`: reserves space on them, evicting if necessary;
+//! - `eviction`: decides what may be evicted for a write;
 //! - `room`: waits for the pool to grow instead of evicting;
 //! - `commit`: completes the chunks on the members, then updates the metadata;
 //! - `small`: stores a small value in one round trip;
@@ -23,6 +24,7 @@
 //!
 //! Special writes:
 //!
+//! - `listed`: stores and merges values that are lists of extents;
 //! - `pieces`: changes part of a value without rewriting it;
 //! - `duplicate`: copies a value to another key, on the members that hold it;
 //! - `handover`: commits a value that a front has sent to the nodes;
@@ -31,6 +33,7 @@
 //! Membership changes and recovery:
 //!
 //! - `chunk_holders`: updates objects when members drain, are lost or get rebuilt chunks;
+//! - `peers`: limits label formats to those that every proxy can recover;
 //! - `reconcile`: brings a member that missed changes in line with the metadata;
 //! - `recovered`, `recovered_internal`: adopt the objects that a new leader finds.
 
@@ -39,14 +42,17 @@ mod chunk_holders;
 mod commit;
 mod delete;
 pub(crate) mod duplicate;
+mod eviction;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod flush;
 pub(crate) mod handover;
+pub(crate) mod listed;
 mod metered_source;
 pub(crate) mod migration;
 pub(crate) mod object_reader;
 mod open;
+mod peers;
 mod pieces;
 mod placement;
 mod placement_group;
@@ -57,6 +63,7 @@ mod recovered_internal;
 mod reservation;
 mod room;
 mod small;
+pub(crate) mod stored_extents;
 pub(crate) mod value_reader;
 
 use std::{
@@ -137,6 +144,8 @@ pub struct Settings {
     pub hot_cache: HotCache,
     /// The status of the pool's proxies, if there are several.
     pub proxies: watch::Receiver<Vec<ProxyStatus>>,
+    /// The newest label format that all other proxies of the pool can recover.
+    pub peer_format: watch::Receiver<u8>,
     /// The storage policies, by key prefix.
     pub policies: Arc<Policies>,
     /// The log of the backing store, if there is one.
@@ -580,7 +589,7 @@ impl Pool for Cache {
         }
         self.shared
             .writes
-            .open_on(key, size, blind, ReserveMode::Arrived, &[])
+            .open_on(key, size, blind, ReserveMode::Arrived, &[], None)
             .await
     }
 

@@ -3,8 +3,10 @@
 //! An operation whose result is already known completes on its first poll, without a task switch
 //! or an allocation.
 
+mod compose;
 pub(crate) mod connection_resources;
 mod cursor;
+mod extent_batch;
 mod listing;
 mod origin_listing;
 mod remote_pages;

@@ -51,7 +51,8 @@ pub use crate::{
     },
     keyspace::{
         ClearScope, KeyHistory, KeyWatch, Keyspace, ScriptTurn, SetOutcome, ValueInfo,
-        connection_resources::ConnectionResources, smart_client::Location,
+        connection_resources::ConnectionResources,
+        smart_client::{Location, WriteTarget},
     },
     maintenance::consolidation::ScaleDownPolicy,
     metadata::{

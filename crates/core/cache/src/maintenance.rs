@@ -2,7 +2,7 @@
 //!
 //! - [`repair`]: rebuilds missing chunks of the objects in the [repair queue](crate::repair_queue);
 //! - [`evacuation`]: moves chunks off draining members;
-//! - [`parts`]: merges values that were written in pieces;
+//! - [`extents`]: deletes unused extents, and merges values that were written in pieces;
 //! - [`scrub`]: verifies units that clients do not read;
 //! - [`scale_up`]: wakes nodes ahead of demand;
 //! - [`rebalance`]: moves chunks to emptier nodes;
@@ -16,7 +16,7 @@
 pub(crate) mod background;
 pub(crate) mod consolidation;
 pub(crate) mod evacuation;
-pub(crate) mod parts;
+pub(crate) mod extents;
 pub(crate) mod pool_deletion;
 pub(crate) mod rate_limiter;
 pub(crate) mod rebalance;

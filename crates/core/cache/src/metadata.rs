@@ -3,8 +3,8 @@
 //! - [`catalog`]: the objects, indexed by key and by last use;
 //! - [`key_locks`]: serializes changes to a key;
 //! - [`key_changes`]: notifies watchers and listeners of changes;
-//! - [`parts`]: values that are being written in pieces;
-//! - [`heads`]: when those values were last used;
+//! - [`extent_list`] and [`extents`]: values whose bytes are in several objects, or are shared;
+//! - [`uploads`]: what unfinished multipart uploads may evict;
 //! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
 //! - [`tombstones`]: deleted values that a new leader could still recover;
 //! - [`read_leases`]: keeps objects alive during remote reads;
@@ -12,16 +12,17 @@
 //! - [`removals`]: the newest versions that were removed.
 
 pub(crate) mod catalog;
-pub(crate) mod heads;
+pub(crate) mod extent_list;
+pub(crate) mod extents;
 pub mod key_changes;
 pub(crate) mod key_locks;
 pub(crate) mod origin_record;
 pub(crate) mod origin_records;
-pub(crate) mod parts;
 pub(crate) mod quotas;
 pub(crate) mod read_leases;
 pub(crate) mod removals;
 pub(crate) mod tombstones;
+pub(crate) mod uploads;
 
 use std::{
     sync::Arc,
@@ -36,19 +37,18 @@ use infinicache_tiers::Log;
 
 use self::{
     catalog::{Catalog, Object, ObjectRef, Tally},
-    heads::Heads,
+    extents::Extents,
     key_locks::{HeldKeys, KeyLocks},
     origin_record::OriginRecord,
     origin_records::OriginRecords,
-    parts::Chains,
     quotas::{QuotaOwner, Quotas},
     read_leases::ReadLeases,
     tombstones::Tombstones,
+    uploads::Uploads,
 };
 use crate::{
     keys::{
         database::Database,
-        internal_key::InternalKey,
         namespace::Namespace,
         tenant::{PerTenant, Prefix},
     },
@@ -63,8 +63,8 @@ pub(crate) struct Metadata {
     clock: PoolClock,
     pub(crate) catalog: Catalog,
     pub(crate) key_locks: KeyLocks,
-    pub(crate) chains: Chains,
-    pub(crate) heads: Heads,
+    pub(crate) extents: Arc<Extents>,
+    pub(crate) uploads: Uploads,
     pub(crate) origin_records: OriginRecords,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) read_leases: ReadLeases,
@@ -97,8 +97,8 @@ impl Metadata {
             clock,
             catalog: Catalog::default(),
             key_locks: KeyLocks::default(),
-            chains: Chains::default(),
-            heads: Heads::default(),
+            extents: Arc::default(),
+            uploads: Uploads::default(),
             origin_records: OriginRecords::default(),
             tombstones,
             read_leases: ReadLeases::default(),
@@ -169,13 +169,10 @@ impl Metadata {
         self.quotas.all().into_iter().map(usage).collect()
     }
 
-    /// Returns the head that needs `object`, if that is a part of a current value.
-    pub(crate) fn head_of(&self, object: &Object) -> Option<Arc<Object>> {
-        let InternalKey::Part(key, part) = InternalKey::decode(object.key())? else {
-            return None;
-        };
-        let head = self.catalog.peek(&key)?;
-        head.parts()?.has(part).then_some(head)
+    /// Returns the stored keys of the extents that no value needs any more.
+    pub(crate) fn take_unused_extents(&self) -> Vec<Bytes> {
+        // While a head has a tombstone, the next leader may still find it and need its extents.
+        self.extents.take_unused(|key| self.tombstones.has(key))
     }
 
     /// Returns whether any page of `record` is on the nodes or in the backing store.

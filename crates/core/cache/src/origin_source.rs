@@ -329,7 +329,7 @@ impl OriginSource {
         intent: Intent,
     ) -> OriginBody {
         let is_checked =
-            record.has_ranges() && !infinicache_host::fail_point("pages_of_one_version");
+            record.source().has_ranges() && !infinicache_host::fail_point("pages_of_one_version");
         let needs_range = range.as_ref().is_some_and(|it| *it != (0..record.size));
         let request = ReadRequest {
             range: range.unwrap_or(0..u64::MAX),

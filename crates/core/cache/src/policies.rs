@@ -20,7 +20,7 @@ use infinicache_tiers::{
 };
 use infinicache_wire::{
     NodeClass,
-    pages::{PAGE_BYTES, Record},
+    pages::{PAGE_BYTES, PageSource, Record},
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::warn;
@@ -339,7 +339,7 @@ impl infinicache_pages::Origins for Policies {
     fn open(&self, database: u8, key: &[u8], record: &Record) -> Option<OpenRange> {
         let stored = Database::new(database.into())?.encode(key);
         let (source, name) = self.origin(&stored)?;
-        if record.origin != Some(source.id()) || !record.has_ranges() {
+        if record.origin != Some(source.id()) || record.source() != PageSource::OriginRanges {
             return None;
         }
         let (name, record) = (name.to_vec(), record.clone());

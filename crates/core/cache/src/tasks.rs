@@ -54,7 +54,7 @@ impl Cache {
         tasks.spawn(background::handle_pool_events(self.clone()));
         tasks.spawn(background::expire_idle(self.clone()));
         tasks.spawn(background::finish_flushes(self.clone()));
-        tasks.spawn(maintenance::parts::run(self.clone()));
+        tasks.spawn(maintenance::extents::run(self.clone()));
     }
 
     /// Spawns the task that recovers the metadata if necessary, and then keeps the witness and the

@@ -211,7 +211,7 @@ pub trait Pool: Clone + Send + Sync + 'static {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> impl Future<Output = Result<CommitOutcome<Self::Value>, Error>> + Send;
 
     /// Aborts a write and frees its chunks in the background.

@@ -1,9 +1,9 @@
-//! The retry policy for reads that fail before returning any data.
+//! The retry policy for reads.
 //!
 //! A value is located first and read afterwards. In between it may be replaced, its chunks may
 //! move, or a node may become unavailable. A [`ReadError`] classifies the failure, and
-//! [`ReadRetry`] decides whether and when to locate the value again. The proxy and the client
-//! library share this policy.
+//! [`ReadRetry`] decides whether and when to locate the value again. The leader, fronts,
+//! the S3 gateway and the client library share this policy.
 
 use std::time::{Duration, Instant};
 
@@ -84,6 +84,15 @@ impl ReadRetry {
         }
     }
 
+    /// Counts a replacement of the value, and returns whether the read may start again.
+    pub fn may_restart(&mut self, now: Instant) -> bool {
+        self.replaced += 1;
+        match self.limit {
+            RetryLimit::Times(most) => self.replaced <= most,
+            RetryLimit::Until(deadline) => now < deadline,
+        }
+    }
+
     /// Returns how long to wait before locating the value again.
     ///
     /// # Errors
@@ -91,23 +100,13 @@ impl ReadRetry {
     /// Returns the read's error if it should not be retried.
     pub fn after(&mut self, failed: ReadError, now: Instant) -> Result<Duration, Error> {
         match failed {
-            ReadError::Replaced(error) => {
-                self.replaced += 1;
-                let is_exhausted = match self.limit {
-                    RetryLimit::Times(most) => self.replaced > most,
-                    RetryLimit::Until(deadline) => now >= deadline,
-                };
-                if is_exhausted {
-                    return Err(error);
-                }
-                Ok(Duration::ZERO)
-            }
+            ReadError::Replaced(_) if self.may_restart(now) => Ok(Duration::ZERO),
             ReadError::Transient(error) => {
                 let pause = retry_pauses().nth(self.paused).ok_or(error)?;
                 self.paused += 1;
                 Ok(pause)
             }
-            ReadError::Final(error) => Err(error),
+            ReadError::Replaced(error) | ReadError::Final(error) => Err(error),
         }
     }
 

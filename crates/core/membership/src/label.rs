@@ -22,10 +22,21 @@
 //! ```text
 //! format of the kind u8 | attributes length u16 | attributes
 //! ```
+//!
+//! Format 6 is for a head with a [list of extents](crate::list_label). It starts like formats 2 to
+//! 5, has the size 0, and has these fields before the key:
+//!
+//! ```text
+//! attributes length u16 | attributes | list length u32 | list
+//! ```
+
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::{Code, Geometry};
 use infinicache_wire::{Attributes, Version, inventory::Expiry};
+
+use crate::list_label::ListLabel;
 
 /// The format of [`Kind::Value`], shown in the module documentation.
 const FORMAT: u8 = 1;
@@ -38,21 +49,29 @@ const HEAD_OF_PAGES: u8 = 4;
 /// The format of any kind of object with attributes.
 const WITH_ATTRIBUTES: u8 = 5;
 
+/// The format of [`Kind::Listed`].
+pub const LISTED: u8 = 6;
+
 /// The kind of an object.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     /// The complete value of its key.
     #[default]
     Value,
     /// An internal object of the proxy, which clients cannot access.
     Internal,
-    /// An empty object that represents a value made of internal parts. Its label stores the ID of
-    /// the last part instead of the size.
+    /// An empty object that represents a value that grows by pieces. Its label stores the ID of
+    /// the last piece instead of the size.
     Head(u64),
     /// An empty object that represents an origin's object, whose pages are internal objects. Its
     /// label stores the counter of the pages' record instead of the size.
     Paged(u64),
+    /// An empty object that represents a value made of the extents in its label.
+    Listed(Arc<ListLabel>),
 }
+
+/// The newest format that this release can recover.
+pub const NEWEST_FORMAT: u8 = LISTED;
 
 /// The number of bytes before the key.
 const HEADER_LEN: usize = 40;
@@ -67,14 +86,19 @@ pub fn attributes_length(attributes: Option<&Attributes>) -> usize {
     attributes.map_or(0, |it| 3 + it.as_bytes().len())
 }
 
+/// Returns the number of bytes that `list` adds to a label, at most.
+pub fn list_length(list: &ListLabel) -> usize {
+    6 + list.as_bytes().len()
+}
+
 /// Encodes the label of a [`Kind::Value`] without attributes.
 pub fn encode(key: &[u8], geometry: &Geometry, version: Version, expiry: Expiry) -> Bytes {
-    encode_kind(Kind::Value, key, geometry, version, expiry, None)
+    encode_kind(&Kind::Value, key, geometry, version, expiry, None)
 }
 
 /// Encodes the label of any kind of object. Even empty `attributes` select format 5.
 pub fn encode_kind(
-    kind: Kind,
+    kind: &Kind,
     key: &[u8],
     geometry: &Geometry,
     version: Version,
@@ -87,10 +111,12 @@ pub fn encode_kind(
     let (format, size) = match kind {
         Kind::Value => (FORMAT, geometry.size()),
         Kind::Internal => (INTERNAL, geometry.size()),
-        Kind::Head(last_part) => (HEAD_OF_PARTS, last_part),
-        Kind::Paged(record) => (HEAD_OF_PAGES, record),
+        Kind::Head(last_part) => (HEAD_OF_PARTS, *last_part),
+        Kind::Paged(record) => (HEAD_OF_PAGES, *record),
+        Kind::Listed(_) => (LISTED, 0),
     };
     label.put_slice(&match (attributes, kind) {
+        (_, Kind::Listed(_)) => [0, LISTED, data, parity],
         (Some(_), _) => [0, WITH_ATTRIBUTES, data, parity],
         (None, Kind::Value) => [FORMAT, data, parity, 0],
         (None, _) => [0, format, data, parity],
@@ -100,13 +126,21 @@ pub fn encode_kind(
     label.put_u64_le(version.counter);
     label.put_u64_le(expiry.at_ms);
     label.put_u32_le(expiry.sequence);
-    if let Some(attributes) = attributes {
+    if let Kind::Listed(list) = kind {
+        put_attributes(&mut label, attributes.map_or(&[], Attributes::as_bytes));
+        label.put_u32_le(list.as_bytes().len() as u32);
+        label.put_slice(list.as_bytes());
+    } else if let Some(attributes) = attributes {
         label.put_u8(format);
-        label.put_u16_le(attributes.as_bytes().len() as u16);
-        label.put_slice(attributes.as_bytes());
+        put_attributes(&mut label, attributes.as_bytes());
     }
     label.put_slice(key);
     label.freeze()
+}
+
+fn put_attributes(label: &mut BytesMut, attributes: &[u8]) {
+    label.put_u16_le(attributes.len() as u16);
+    label.put_slice(attributes);
 }
 
 /// A decoded label.
@@ -122,7 +156,7 @@ pub struct Label {
     pub version: Version,
     /// The value's expiry.
     pub expiry: Expiry,
-    /// The attributes, if the label has format 5.
+    /// The attributes, if the label has format 5 or 6.
     pub attributes: Option<Attributes>,
 }
 
@@ -161,9 +195,11 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
         [FORMAT, data, parity, _] => (FORMAT, None, data, parity),
         [0, format @ INTERNAL..=HEAD_OF_PAGES, data, parity] => (format, None, data, parity),
         [0, WITH_ATTRIBUTES, data, parity] => {
-            let (format, attributes) = take_attributes(&mut label).ok_or(LabelError::Malformed)?;
-            (format, Some(attributes), data, parity)
+            let format = label.try_get_u8().ok().filter(|it| *it != LISTED);
+            let format = format.ok_or(LabelError::Malformed)?;
+            (format, Some(take_attributes(&mut label)?), data, parity)
         }
+        [0, LISTED, data, parity] => (LISTED, Some(take_attributes(&mut label)?), data, parity),
         _ => return Err(LabelError::Malformed),
     };
     let (kind, size) = match format {
@@ -171,6 +207,7 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
         INTERNAL => (Kind::Internal, size),
         HEAD_OF_PARTS => (Kind::Head(size), 0),
         HEAD_OF_PAGES => (Kind::Paged(size), 0),
+        LISTED => (take_list(&mut label).ok_or(LabelError::Malformed)?, 0),
         _ => return Err(LabelError::Malformed),
     };
     let code = Code::new(usize::from(data), usize::from(parity));
@@ -188,13 +225,21 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
     })
 }
 
-/// Consumes the additional fields of format 5.
-fn take_attributes(label: &mut Bytes) -> Option<(u8, Attributes)> {
-    let format = label.try_get_u8().ok()?;
-    let length = usize::from(label.try_get_u16_le().ok()?);
-    let attributes = Attributes::decode(label.get(..length)?).ok()?;
+fn take_attributes(label: &mut Bytes) -> Result<Attributes, LabelError> {
+    let length = label.try_get_u16_le().map_err(|_| LabelError::Malformed)?;
+    let attributes = label.get(..length.into()).map(Attributes::decode);
+    let attributes = attributes
+        .and_then(Result::ok)
+        .ok_or(LabelError::Malformed)?;
+    label.advance(length.into());
+    Ok(attributes)
+}
+
+fn take_list(label: &mut Bytes) -> Option<Kind> {
+    let length = label.try_get_u32_le().ok()? as usize;
+    let list = ListLabel::decode(label.get(..length)?)?;
     label.advance(length);
-    Some((format, attributes))
+    Some(Kind::Listed(Arc::new(list)))
 }
 
 /// Checks that `bytes` either fail to decode or survive a round trip.
@@ -207,7 +252,14 @@ pub fn reads_back(bytes: Bytes) {
     if let Ok(label) = decode(bytes) {
         let (key, geometry) = (&label.key, &label.geometry);
         let (version, attributes) = (label.version, label.attributes.as_ref());
-        let written = encode_kind(label.kind, key, geometry, version, label.expiry, attributes);
+        let written = encode_kind(
+            &label.kind,
+            key,
+            geometry,
+            version,
+            label.expiry,
+            attributes,
+        );
         assert_eq!(decode(written), Ok(label));
     }
 }
@@ -252,7 +304,7 @@ mod tests {
         let (code, version) = (Code::new(1, 2).unwrap(), Version::default());
         for (kind, size, format) in [(Kind::Internal, 9, 2), (Kind::Head(u64::MAX), 0, 3)] {
             let geometry = Geometry::new(size, code);
-            let label = encode_kind(kind, b"key", &geometry, version, Expiry::default(), None);
+            let label = encode_kind(&kind, b"key", &geometry, version, Expiry::default(), None);
             assert_eq!(label[..4], [0, format, 1, 2]);
             assert_eq!(label.len(), length(b"key"));
             let read = decode(label).unwrap();
@@ -270,7 +322,7 @@ mod tests {
                 Attributes::new([("a", "b")]).unwrap(),
             ] {
                 let (geometry, some) = (Geometry::new(0, code), Some(&attributes));
-                let label = encode_kind(kind, b"key", &geometry, version, Expiry::default(), some);
+                let label = encode_kind(&kind, b"key", &geometry, version, Expiry::default(), some);
                 assert_eq!(
                     (&label[..4], label[HEADER_LEN]),
                     (&[0, 5, 1, 2][..], format)
@@ -280,9 +332,33 @@ mod tests {
                     assert_eq!(decode(label.slice(..end)), Err(LabelError::Malformed));
                 }
                 let read = decode(label).unwrap();
-                assert_eq!((read.kind, &read.key[..]), (kind, &b"key"[..]));
+                assert_eq!((&read.kind, &read.key[..]), (&kind, &b"key"[..]));
                 assert_eq!(read.attributes, Some(attributes));
             }
+        }
+    }
+
+    #[test]
+    fn listed_head_has_format_6() {
+        let entry = crate::list_label::ListEntry {
+            length: 9,
+            ..Default::default()
+        };
+        let list = Arc::new(ListLabel::new(&[b"upload"], [entry]));
+        let kind = Kind::Listed(list.clone());
+        let geometry = Geometry::new(0, Code::new(1, 2).unwrap());
+        let (version, expiry) = (Version::default(), Expiry::default());
+        for attributes in [None, Attributes::new([("a", "b")]).ok()] {
+            let some = attributes.as_ref();
+            let label = encode_kind(&kind, b"key", &geometry, version, expiry, some);
+            assert_eq!(label[..4], [0, 6, 1, 2]);
+            assert!(label.len() <= length(b"key") + attributes_length(some) + list_length(&list));
+            for end in 0..label.len() - b"key".len() {
+                assert_eq!(decode(label.slice(..end)), Err(LabelError::Malformed));
+            }
+            let read = decode(label).unwrap();
+            assert_eq!((&read.kind, &read.key[..]), (&kind, &b"key"[..]));
+            assert_eq!(read.attributes.and_then(Attributes::non_empty), attributes);
         }
     }
 

@@ -13,7 +13,7 @@
 //! - [`finish_quorum`]: when a value is complete on all its members;
 //! - [`delete_quorum`]: when a delete is durable;
 //! - [`prepare`]: which view a new leader trusts, and when it has enough replies;
-//! - [`label`]: the metadata stored with each chunk;
+//! - [`label`]: the metadata stored with each chunk; [`list_label`]: the extents that it may list;
 //! - [`recovered_state`]: rebuilding the set of objects from the members' inventories.
 
 #![forbid(unsafe_code)]
@@ -26,6 +26,7 @@ pub mod finish_quorum;
 pub mod joint_view;
 pub mod label;
 pub mod leader_lease;
+pub mod list_label;
 pub mod prepare;
 pub mod quorum_timeout;
 pub mod readmission;

@@ -130,7 +130,9 @@ impl<M: Copy> RecoveredState<M> {
         let was_readable =
             |it: &&RecoveredObject<M>| it.held_by().count() + absent >= it.geometry.code().data();
         let partial = self.obsolete.iter().filter(|it| !it.is_readable());
-        let is_head = |it: &&RecoveredObject<M>| matches!(it.kind, Kind::Head(_)) && absent > 0;
+        let is_head = |it: &&RecoveredObject<M>| {
+            matches!(it.kind, Kind::Head(_) | Kind::Listed(_)) && absent > 0
+        };
         let heads = self.recovered.iter().filter(is_head);
         let values = partial.filter(was_readable).chain(heads);
         let live = values.filter(|it| it.kind != Kind::Internal && !it.has_expired(now_ms));
@@ -236,7 +238,7 @@ impl<M: Copy> RecoveredObject<M> {
     /// Creates an object with no holders.
     fn empty(label: &Label, write: WriteId) -> Self {
         Self {
-            kind: label.kind,
+            kind: label.kind.clone(),
             key: label.key[..].into(),
             write,
             version: label.version,

@@ -193,7 +193,7 @@ impl Client {
         }
     }
 
-    /// Waits for the turn of a request that is sent only once.
+    /// Waits for the permit of a request that is sent only once.
     pub(crate) async fn acquire(&self) -> Result<Slot, OriginError> {
         self.limiter.acquire(Priority::Demand, clock::now()).await
     }

@@ -11,13 +11,13 @@ use hyper::{
     header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, HeaderName, HeaderValue},
 };
 use infinicache_host::clock;
+use infinicache_sigv4::CONTENT_SHA256;
 use tokio::sync::{Notify, mpsc};
 
 use crate::{
     client::{Client, silence},
     error::OriginError,
     http::RequestBody,
-    s3::PAYLOAD,
     store::Store,
     write::{CheckedBody, WriteError},
 };
@@ -276,7 +276,7 @@ impl Framing {
             headers.insert(TRAILER, name.clone().into());
             headers.insert("x-amz-decoded-content-length", self.size.into());
             let payload = HeaderValue::from_static("STREAMING-UNSIGNED-PAYLOAD-TRAILER");
-            headers.insert(PAYLOAD, payload);
+            headers.insert(CONTENT_SHA256, payload);
         }
         if !codings.is_empty()
             && let Ok(value) = HeaderValue::from_bytes(codings.join(&b',').trim_ascii())

@@ -175,12 +175,6 @@ impl HttpPool {
     }
 }
 
-/// Returns the `Code` element of an object store's error document.
-pub fn error_code(document: &[u8]) -> Option<&str> {
-    let (_, rest) = str::from_utf8(document).ok()?.split_once("<Code>")?;
-    Some(rest.split_once("</Code>")?.0)
-}
-
 fn is_tls(uri: &Uri) -> bool {
     uri.scheme_str() == Some("https")
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Origins::open`] turns an [`OriginConfig`] into an [`Origin`], which reads with
 //! [`read`](Origin::read), [`stat`](Origin::stat) and [`revalidate`](Origin::revalidate). They wait
-//! for their turn, retry and resume by themselves, and time out only on silence. Callers need no
+//! for a permit, retry and resume by themselves, and time out only on silence. Callers need no
 //! timeouts or retries of their own. Stores and directories also have listings, and S3 buckets and
 //! directories accept writes.
 //!

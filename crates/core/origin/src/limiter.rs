@@ -25,7 +25,7 @@ const MAX_UNREAD: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// How long an origin may answer only with pauses before requests stop waiting.
-const THROTTLE_PATIENCE: Duration = Duration::from_secs(30);
+const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a waiting request checks the conditions above.
 const TICK: Duration = Duration::from_millis(500);
@@ -113,7 +113,7 @@ impl Limiter {
         })
     }
 
-    /// Waits for a turn, for as long as the origin makes progress. `since` is the time of the
+    /// Waits for a permit, for as long as the origin makes progress. `since` is the time of the
     /// request's first attempt, so that a retry keeps its place.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
@@ -156,7 +156,7 @@ impl Limiter {
         if !state.waiting.contains_key(&ticket) {
             return Ok(None);
         } else if now < state.paused_until {
-            let is_endless = state.paused_at > since.max(state.progressed) + THROTTLE_PATIENCE;
+            let is_endless = state.paused_at > since.max(state.progressed) + THROTTLE_TIMEOUT;
             if is_endless || now < state.refuses_until {
                 return Err(OriginError::Throttled(state.paused_until - now));
             }
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_an_unread_body_gives_up_its_turn() {
+    async fn only_an_unread_body_gives_up_its_permit() {
         let limiter = Limiter::new(1, Duration::from_secs(10));
         let acquire = || limiter.acquire(Priority::Demand, clock::now());
         let first = acquire().await.unwrap();

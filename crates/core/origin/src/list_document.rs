@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::{
     listing::{ListedObject, ListedUpload, UploadPage},
-    xml,
+    xml::{Document, Element},
 };
 
 /// One response to a listing. Its keys are paths in the bucket.
@@ -21,15 +21,16 @@ pub(crate) struct Batch {
 
 /// Parses a listing of objects. Returns `None` for any other document, or an incomplete one.
 pub(crate) fn objects(document: &str) -> Option<Batch> {
-    if let Some(result) = xml::elements(document, "EnumerationResults").next() {
+    let document = Document::parse(document);
+    if let Some(result) = document.elements("EnumerationResults").next() {
         return blobs(result);
     }
-    let result = xml::elements(document, "ListBucketResult").next()?;
+    let result = document.elements("ListBucketResult").next()?;
     let names = Names::of(result);
-    let object = |entry| {
+    let object = |entry: Element<'_>| {
         Some(ListedObject {
             key: names.get(entry, "Key")?,
-            size: xml::text(entry, "Size")?.trim().parse().ok()?,
+            size: entry.text("Size")?.trim().parse().ok()?,
             etag: etag(entry, "ETag"),
             last_modified: date(entry, "LastModified"),
             storage_class: storage_class(entry),
@@ -40,7 +41,7 @@ pub(crate) fn objects(document: &str) -> Option<Batch> {
     if is_truncated(result) && token.is_none() {
         return None;
     }
-    let objects = xml::elements(result, "Contents").map(object);
+    let objects = result.elements("Contents").map(object);
     Some(Batch {
         objects: objects.collect::<Option<_>>()?,
         prefixes: names.prefixes(result)?,
@@ -48,26 +49,31 @@ pub(crate) fn objects(document: &str) -> Option<Batch> {
     })
 }
 
-fn blobs(result: &str) -> Option<Batch> {
-    let name = |entry: &str| {
-        let name = xml::text(entry, "Name")?;
-        if entry.contains("<Name Encoded=\"true\"") {
+fn blobs(result: Element<'_>) -> Option<Batch> {
+    let name = |entry: Element<'_>| {
+        let name = entry.text("Name")?;
+        if entry
+            .elements("Name")
+            .next()?
+            .has_attribute("Encoded", "true")
+        {
             return Some(percent_decode_str(&name).decode_utf8().ok()?.into_owned());
         }
         Some(name)
     };
-    let object = |entry| {
+    let object = |entry: Element<'_>| {
         Some(ListedObject {
             key: name(entry)?,
-            size: xml::text(entry, "Content-Length")?.trim().parse().ok()?,
+            size: entry.text("Content-Length")?.trim().parse().ok()?,
             etag: etag(entry, "Etag"),
             last_modified: date(entry, "Last-Modified"),
             storage_class: None,
         })
     };
-    let is_file = |entry: &&str| nonempty(entry, "ResourceType").is_none_or(|it| it == "file");
-    let objects = xml::elements(result, "Blob").filter(is_file).map(object);
-    let prefixes = xml::elements(result, "BlobPrefix").map(name);
+    let is_file =
+        |entry: &Element<'_>| nonempty(*entry, "ResourceType").is_none_or(|it| it == "file");
+    let objects = result.elements("Blob").filter(is_file).map(object);
+    let prefixes = result.elements("BlobPrefix").map(name);
     Some(Batch {
         objects: objects.collect::<Option<_>>()?,
         prefixes: prefixes.collect::<Option<_>>()?,
@@ -77,23 +83,24 @@ fn blobs(result: &str) -> Option<Batch> {
 
 /// Parses a listing of multipart uploads. Its keys are paths in the bucket.
 pub(crate) fn uploads(document: &str) -> Option<UploadPage> {
-    let result = xml::elements(document, "ListMultipartUploadsResult").next()?;
+    let document = Document::parse(document);
+    let result = document.elements("ListMultipartUploadsResult").next()?;
     let names = Names::of(result);
-    let upload = |entry| {
+    let upload = |entry: Element<'_>| {
         Some(ListedUpload {
             key: names.get(entry, "Key")?,
-            upload_id: xml::text(entry, "UploadId")?,
+            upload_id: entry.text("UploadId")?,
             initiated: date(entry, "Initiated"),
             storage_class: storage_class(entry),
         })
     };
-    let uploads = xml::elements(result, "Upload").map(upload);
+    let uploads = result.elements("Upload").map(upload);
     let uploads: Vec<_> = uploads.collect::<Option<_>>()?;
     let mut next = None;
     if is_truncated(result) {
         let key = names.get(result, "NextKeyMarker");
         let key = key.filter(|it| !it.is_empty());
-        let id = xml::text(result, "NextUploadIdMarker").unwrap_or_default();
+        let id = result.text("NextUploadIdMarker").unwrap_or_default();
         next = Some((key.or_else(|| Some(uploads.last()?.key.clone()))?, id));
     }
     Some(UploadPage {
@@ -110,13 +117,13 @@ struct Names {
 }
 
 impl Names {
-    fn of(result: &str) -> Self {
-        let is_encoded = xml::text(result, "EncodingType").is_some_and(|it| it == "url");
+    fn of(result: Element<'_>) -> Self {
+        let is_encoded = result.text("EncodingType").is_some_and(|it| it == "url");
         Self { is_encoded }
     }
 
-    fn get(self, entry: &str, element: &str) -> Option<String> {
-        let name = xml::text(entry, element)?;
+    fn get(self, entry: Element<'_>, element: &str) -> Option<String> {
+        let name = entry.text(element)?;
         if !self.is_encoded {
             return Some(name);
         }
@@ -124,26 +131,28 @@ impl Names {
         Some(percent_decode_str(&name).decode_utf8().ok()?.into_owned())
     }
 
-    fn prefixes(self, result: &str) -> Option<Vec<String>> {
-        let entries = xml::elements(result, "CommonPrefixes");
+    fn prefixes(self, result: Element<'_>) -> Option<Vec<String>> {
+        let entries = result.elements("CommonPrefixes");
         entries.map(|it| self.get(it, "Prefix")).collect()
     }
 }
 
-fn is_truncated(result: &str) -> bool {
-    xml::text(result, "IsTruncated").is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+fn is_truncated(result: Element<'_>) -> bool {
+    result
+        .text("IsTruncated")
+        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
 }
 
-fn nonempty(entry: &str, element: &str) -> Option<String> {
-    xml::text(entry, element).filter(|it| !it.is_empty())
+fn nonempty(entry: Element<'_>, element: &str) -> Option<String> {
+    entry.text(element).filter(|it| !it.is_empty())
 }
 
-fn storage_class(entry: &str) -> Option<String> {
+fn storage_class(entry: Element<'_>) -> Option<String> {
     nonempty(entry, "StorageClass").filter(|it| it != "STANDARD")
 }
 
 /// Returns an ETag with the quotes that it has in a header. Azure omits them in listings.
-fn etag(entry: &str, element: &str) -> Option<String> {
+fn etag(entry: Element<'_>, element: &str) -> Option<String> {
     let etag = nonempty(entry, element).filter(|it| it != "\"\"")?;
     Some(if etag.ends_with('"') {
         etag
@@ -153,8 +162,8 @@ fn etag(entry: &str, element: &str) -> Option<String> {
 }
 
 /// Returns a date in whole Unix seconds, as a header has it.
-fn date(entry: &str, element: &str) -> Option<u64> {
-    let text = xml::text(entry, element)?;
+fn date(entry: Element<'_>, element: &str) -> Option<u64> {
+    let text = entry.text(element)?;
     let time = parse_date(&text).or_else(|_| httpdate::parse_http_date(&text));
     Some(time.ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }

@@ -3,34 +3,20 @@
 //! `object_store` finds the credentials, but cannot build these requests: its paths have no empty
 //! segments, and it signs neither arbitrary operations nor bodies with trailers.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, UNIX_EPOCH},
-};
-
-use hmac::{Hmac, KeyInit, Mac};
 use hyper::{
     HeaderMap, Method, Request,
     header::{AUTHORIZATION, HOST, HeaderName, HeaderValue},
 };
-use infinicache_daemon::units::format_date;
 use infinicache_host::clock;
+use infinicache_sigv4::{
+    CONTENT_SHA256, CanonicalRequest, IN_PATH, SigningKey, UNSIGNED_PAYLOAD, canonical_query,
+    format_time,
+};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use sha2::{Digest, Sha256};
+use percent_encoding::utf8_percent_encode;
 use url::{Position, Url};
 
 use crate::error::OriginError;
-
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-const PATH: &AsciiSet = &QUERY.remove(b'/');
-
-/// The header that says how the body is signed.
-pub(crate) const PAYLOAD: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 
 /// The variables that select the encryption of new objects, and their headers.
 const ENCRYPTION: [(&str, &str); 3] = [
@@ -107,7 +93,7 @@ impl S3Bucket {
         header_value(&format!(
             "{}/{}",
             self.name,
-            utf8_percent_encode(path, PATH)
+            utf8_percent_encode(path, IN_PATH)
         ))
     }
 
@@ -123,9 +109,9 @@ impl S3Bucket {
         let mut full_path = self.url.path().trim_end_matches('/').to_owned();
         if !path.is_empty() || full_path.is_empty() {
             full_path.push('/');
-            full_path.extend(utf8_percent_encode(path, PATH));
+            full_path.extend(utf8_percent_encode(path, IN_PATH));
         }
-        let query = canonical_query(query);
+        let query = canonical_query(query.iter().copied());
         let host = &self.url[Position::BeforeHost..Position::AfterPort];
         let separator = if query.is_empty() { "" } else { "?" };
         let uri = format!(
@@ -140,9 +126,8 @@ impl S3Bucket {
             if self.is_requester_pays {
                 headers.insert("x-amz-request-payer", HeaderValue::from_static("requester"));
             }
-            let start = format!("{method}\n{full_path}\n{query}\n");
-            let now = clock::unix_seconds();
-            sign(&start, &mut headers, &credential, &self.region, now)?;
+            let request = CanonicalRequest::new(method.as_str(), &full_path, &query);
+            sign(request, &mut headers, &credential, &self.region)?;
         }
         let mut request = Request::new(());
         *request.uri_mut() = uri.parse().map_err(|_| OriginError::NotFound)?;
@@ -152,64 +137,31 @@ impl S3Bucket {
     }
 }
 
-fn canonical_query(query: &[(&str, &str)]) -> String {
-    let encode = |text: &str| utf8_percent_encode(text, QUERY).to_string();
-    let mut pairs = Vec::from_iter(query.iter().map(|it| (encode(it.0), encode(it.1))));
-    pairs.sort();
-    let pairs = pairs.iter().map(|(name, value)| format!("{name}={value}"));
-    Vec::from_iter(pairs).join("&")
-}
-
-/// Adds a version 4 signature of all `headers`. `start` is the canonical request up to them.
+/// Adds all `headers` to `request`, and then its signature to them.
 fn sign(
-    start: &str,
+    mut request: CanonicalRequest,
     headers: &mut HeaderMap,
     credential: &AwsCredential,
     region: &str,
-    unix_seconds: u64,
 ) -> Result<(), OriginError> {
-    let time = format_date(UNIX_EPOCH + Duration::from_secs(unix_seconds)).replace(['-', ':'], "");
+    let time = format_time(clock::unix_seconds());
     headers.insert("x-amz-date", header_value(&time)?);
     if let Some(token) = &credential.token {
         headers.insert("x-amz-security-token", header_value(token)?);
     }
-    let unsigned = HeaderValue::from_static("UNSIGNED-PAYLOAD");
-    let payload = headers.entry(PAYLOAD).or_insert(unsigned).clone();
-    let mut sorted = BTreeMap::<&str, Vec<Vec<u8>>>::new();
-    for (name, value) in &*headers {
-        let words = value.as_bytes().split(u8::is_ascii_whitespace);
-        let value = Vec::from_iter(words.filter(|it| !it.is_empty())).join(&b' ');
-        sorted.entry(name.as_str()).or_default().push(value);
+    let unsigned = HeaderValue::from_static(UNSIGNED_PAYLOAD);
+    let payload = headers.entry(CONTENT_SHA256).or_insert(unsigned).clone();
+    let mut names = Vec::from_iter(headers.keys().map(HeaderName::as_str));
+    names.sort_unstable();
+    for name in names {
+        request.header(name, headers.get_all(name));
     }
-    let mut canonical = Sha256::new_with_prefix(start);
-    for (name, values) in &sorted {
-        canonical.update([name.as_bytes(), b":", &values.join(&b','), b"\n"].concat());
-    }
-    let names = Vec::from_iter(sorted.into_keys()).join(";");
-    canonical.update([b"\n", names.as_bytes(), b"\n", payload.as_bytes()].concat());
-
-    let scope = format!("{}/{region}/s3/aws4_request", &time[..8]);
-    let digest = hex(&canonical.finalize());
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{digest}");
-    let secret = format!("AWS4{}", credential.secret_key).into_bytes();
-    let signature = scope.split('/').chain([&*text]).fold(secret, |key, part| {
-        let mac = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts any key length");
-        mac.chain_update(part).finalize().into_bytes().to_vec()
-    });
-    let (id, signature) = (&credential.key_id, hex(&signature));
-    let mut value = header_value(&format!(
-        "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}"
-    ))?;
+    let key = SigningKey::for_day(&credential.secret_key, &time, region);
+    let value = key.authorization(&credential.key_id, &time, &request, payload.as_bytes());
+    let mut value = header_value(&value)?;
     value.set_sensitive(true);
     headers.insert(AUTHORIZATION, value);
     Ok(())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|it| [it >> 4, it & 15]);
-    digits
-        .filter_map(|it| char::from_digit(it.into(), 16))
-        .collect()
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, OriginError> {

@@ -19,12 +19,13 @@ use url::Url;
 use crate::{
     config::OriginSettings,
     error::OriginError,
-    http::{HttpPool, error_code},
+    http::HttpPool,
     listing::ListQuery,
     s3::S3Bucket,
     secrets::SecretFile,
     signer::{Signed, Signer, build},
     source::{Request, Response, Source},
+    xml::error_code,
 };
 
 /// The maximum number of bytes read from an error response.
@@ -268,7 +269,7 @@ async fn read_error(response: Response) -> Result<OriginError, OriginError> {
 /// Returns the error that an error document describes.
 pub(crate) fn explain(status: StatusCode, document: &[u8]) -> OriginError {
     let is_code = |it: &&str| it.len() <= 64 && it.bytes().all(|it| it.is_ascii_alphanumeric());
-    match error_code(document).filter(is_code) {
+    match error_code(document).as_deref().filter(is_code) {
         Some("NoSuchBucket" | "ContainerNotFound") => {
             OriginError::config(format!("the origin's bucket does not exist: {status}"))
         }

@@ -1,49 +1,120 @@
-//! Reads the XML documents of object stores, which have no CDATA and do not nest an element in one
-//! of the same name.
+//! Finds elements in the XML documents of object stores.
 
-use std::iter;
+use quick_xml::{
+    Reader,
+    escape::unescape,
+    events::{BytesStart, Event},
+};
 
-/// Returns the content of each complete element called `name`, at any depth.
-pub fn elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (start, end, mut rest) = (format!("<{name}"), format!("</{name}>"), document);
-    iter::from_fn(move || {
-        loop {
-            rest = rest.split_once(&start)?.1;
-            if rest.starts_with(['>', '/', ' ', '\t', '\r', '\n']) {
-                break;
+/// The maximum number of elements that are read, which bounds the memory of a [`Document`].
+const MAX_ELEMENTS: usize = 1 << 19;
+
+/// The elements of a document, up to its end or its first syntax error.
+///
+/// Those that are not closed by then cannot be found, so a truncated document has no root.
+#[derive(Debug)]
+pub struct Document<'a>(Vec<Node<'a>>);
+
+/// An element, which the nodes of its descendants follow.
+#[derive(Debug)]
+struct Node<'a> {
+    tag: BytesStart<'a>,
+    /// The text between its tags, or `None` if it is not closed.
+    content: Option<&'a str>,
+    descendants: usize,
+}
+
+/// A complete element of a [`Document`].
+#[derive(Clone, Copy, Debug)]
+pub struct Element<'a> {
+    node: &'a Node<'a>,
+    descendants: &'a [Node<'a>],
+}
+
+impl<'a> Document<'a> {
+    /// Parses `text`.
+    pub fn parse(text: &'a str) -> Self {
+        // The reader's positions would not count a byte order mark.
+        let text = text.trim_start_matches('\u{feff}');
+        let mut reader = Reader::from_str(text);
+        reader.config_mut().expand_empty_elements = true;
+        // A badly escaped text must not hide the elements after it.
+        reader.config_mut().allow_dangling_amp = true;
+        let mut nodes = Vec::new();
+        let mut open = Vec::new();
+        while nodes.len() < MAX_ELEMENTS {
+            let before = reader.buffer_position() as usize;
+            match reader.read_event() {
+                Ok(Event::Start(tag)) => {
+                    open.push((nodes.len(), reader.buffer_position() as usize));
+                    nodes.push(Node {
+                        tag,
+                        content: None,
+                        descendants: 0,
+                    });
+                }
+                Ok(Event::End(_)) if let Some((index, start)) = open.pop() => {
+                    nodes[index].content = text.get(start..before);
+                    nodes[index].descendants = nodes.len() - index - 1;
+                }
+                Ok(Event::Eof) | Err(_) => break,
+                Ok(_) => {}
             }
         }
-        let (attributes, mut content);
-        (attributes, rest) = rest.split_once('>')?;
-        content = "";
-        if !attributes.ends_with('/') {
-            (content, rest) = rest.split_once(&end)?;
-        }
-        Some(content)
+        Self(nodes)
+    }
+
+    /// Returns each element called `name`, at any depth.
+    pub fn elements(&self, name: &str) -> impl Iterator<Item = Element<'_>> {
+        find(&self.0, name)
+    }
+
+    /// Like [`Element::text`], for the whole document.
+    pub fn text(&self, name: &str) -> Option<String> {
+        self.elements(name).next()?.own_text()
+    }
+}
+
+impl Element<'_> {
+    /// Returns each element called `name` in this one, at any depth.
+    pub fn elements(self, name: &str) -> impl Iterator<Item = Self> {
+        find(self.descendants, name)
+    }
+
+    /// Returns the unescaped text of the first element called `name` in this one, or `None` if
+    /// there is none or it has an invalid reference.
+    pub fn text(self, name: &str) -> Option<String> {
+        self.elements(name).next()?.own_text()
+    }
+
+    /// Returns whether the attribute `name` is `value`.
+    pub(crate) fn has_attribute(self, name: &str, value: &str) -> bool {
+        let attribute = self.node.tag.try_get_attribute(name).ok().flatten();
+        attribute.is_some_and(|it| it.value == value.as_bytes())
+    }
+
+    fn own_text(self) -> Option<String> {
+        Some(unescape(self.node.content?).ok()?.into_owned())
+    }
+}
+
+fn find<'a>(nodes: &'a [Node<'a>], name: &str) -> impl Iterator<Item = Element<'a>> {
+    let is_match = |node: &Node<'_>| node.tag.name().0 == name.as_bytes() && node.content.is_some();
+    let matches = nodes.iter().enumerate().filter(move |it| is_match(it.1));
+    matches.map(|(index, node)| Element {
+        node,
+        descendants: &nodes[index + 1..][..node.descendants],
     })
 }
 
-/// Returns the unescaped text of the first element called `name`, or `None` if there is none or it
-/// has an invalid reference.
+/// Parses `document`, and returns the [text](Document::text) of one element.
 pub fn text(document: &str, name: &str) -> Option<String> {
-    let mut pieces = elements(document, name).next()?.split('&');
-    let mut text = pieces.next()?.to_owned();
-    for piece in pieces {
-        let (reference, rest) = piece.split_once(';')?;
-        text.push(match reference {
-            "amp" => '&',
-            "apos" => '\'',
-            "gt" => '>',
-            "lt" => '<',
-            "quot" => '"',
-            _ => char::from_u32(match reference.strip_prefix("#x") {
-                Some(digits) => u32::from_str_radix(digits, 16).ok()?,
-                None => reference.strip_prefix('#')?.parse().ok()?,
-            })?,
-        });
-        text.push_str(rest);
-    }
-    Some(text)
+    Document::parse(document).text(name)
+}
+
+/// Returns the `Code` of an object store's error document.
+pub fn error_code(document: &[u8]) -> Option<String> {
+    text(str::from_utf8(document).ok()?, "Code")
 }
 
 #[cfg(test)]
@@ -54,10 +125,26 @@ mod tests {
 
     #[test]
     fn only_complete_elements_of_that_name_are_found() {
-        let document = "<KeyCount>9</KeyCount><Key a=\"b\">1</Key><Key/><Key>2</Key><Key>3";
-        assert_eq!(Vec::from_iter(elements(document, "Key")), ["1", "", "2"]);
+        let document = Document::parse(
+            "\u{feff}<KeyCount>&</KeyCount><Key a=\"b\">1</Key><Key/><Key>2</Key><Key>3",
+        );
+        let keys = document.elements("Key").filter_map(Element::own_text);
+        assert_eq!(Vec::from_iter(keys), ["1", "", "2"]);
         assert_eq!(text("<a>&nbsp;</a>", "a"), None);
         assert_eq!(text("<a>&#xD800;</a>", "a"), None);
+    }
+
+    #[test]
+    fn element_contains_only_its_descendants() {
+        let document = Document::parse("<r><a><b><c>1</c></b></a><a/><c>2</c></r>");
+        let texts = document.elements("a").map(|it| it.text("c"));
+        assert_eq!(Vec::from_iter(texts), [Some("1".into()), None]);
+    }
+
+    #[test]
+    fn document_with_too_many_elements_is_truncated() {
+        let text = format!("<r>{}</r>", "<a/>".repeat(MAX_ELEMENTS));
+        assert_eq!(Document::parse(&text).elements("r").count(), 0);
     }
 
     proptest! {

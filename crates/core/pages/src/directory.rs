@@ -70,8 +70,9 @@ pub struct PageQuery {
 
 /// The state of a page.
 pub enum Page {
-    /// The page is in the cache. The stream reads nothing until it is polled.
-    Stored(Chunks),
+    /// The bytes up to this offset, where their extent or the read ends, are in the cache. The
+    /// stream reads nothing until it is polled.
+    Stored(Chunks, u64),
     /// The caller should [fetch](Directory::fetch) the page. With a lease it fetches all of the
     /// page and stores it. Without one the page is not cached.
     Missing(Option<Box<dyn Lease>>),
@@ -101,6 +102,11 @@ pub trait Directory: Send + Sync + 'static {
     /// Streams a range after [`Page::Relayed`].
     fn relay(&self, range: Range<u64>) -> Chunks;
 
+    /// Returns whether page `index` is known to be cached, so that it needs no fetching ahead.
+    fn is_cached(&self, _index: u64) -> bool {
+        false
+    }
+
     /// Returns whether this process fetches missing pages itself.
     fn can_fetch(&self) -> bool {
         true
@@ -113,7 +119,7 @@ pub trait Directory: Send + Sync + 'static {
     }
 
     /// Returns how long a reader retries [`PageError::Interrupted`] without making progress.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_secs(30)
     }
 }

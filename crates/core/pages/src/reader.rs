@@ -1,7 +1,7 @@
 //! Reads a range of an object, one page after another.
 //!
 //! While pages are missing, a reader fetches a window of them concurrently. While they are stored,
-//! it only starts on the next one early.
+//! it only starts on the next extent early. An extent need not end where a page does.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ const WINDOW: u64 = 16;
 /// The maximum number of pages that are fetched beyond a request that continues earlier ones.
 const MAX_BEYOND: u64 = 8;
 
-/// The next stored page is started this many bytes before the end of the current one. That is about
+/// The next extent is started this many bytes before the end of the current one. That is about
 /// when the current one has requested its last stripe.
 const EARLY_BYTES: u64 = 4 << 20;
 
@@ -62,6 +62,7 @@ impl Pages {
             range,
             current: None,
             ahead: BTreeMap::new(),
+            early: None,
             probed: 0,
             window: WINDOW,
             failures: 0,
@@ -102,6 +103,8 @@ struct Reader {
     current: Option<Segment>,
     /// The read-ahead by page number. Its tasks are short, and are not aborted.
     ahead: BTreeMap<u64, JoinHandle<Option<Segment>>>,
+    /// The read of the next stored extent, and the offset at which it starts.
+    early: Option<(u64, JoinHandle<Option<Segment>>)>,
     /// The first page that has not been considered for fetching ahead.
     probed: u64,
     window: u64,
@@ -121,7 +124,7 @@ impl Reader {
                 }
                 Err(error @ PageError::Interrupted(_)) => {
                     let since = *self.failing_since.get_or_insert_with(clock::now);
-                    if clock::now() - since >= self.finder.directory.patience() {
+                    if clock::now() - since >= self.finder.directory.timeout() {
                         return Err(error);
                     }
                     time::sleep(RETRY.wait(self.failures)).await;
@@ -153,7 +156,7 @@ impl Reader {
         self.range.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
         let is_ending = segment.end.saturating_sub(self.range.start) <= EARLY_BYTES;
         if is_ending && matches!(segment.supply, Supply::Stored(_)) {
-            self.start_early(self.record().page_of(segment.end - 1) + 1);
+            self.start_early(segment.end);
         }
         self.current = (self.range.start < segment.end).then_some(segment);
         Ok(Some(pieces))
@@ -163,10 +166,16 @@ impl Reader {
     async fn open(&mut self) -> Result<Segment, PageError> {
         let index = self.record().page_of(self.range.start);
         self.ahead = self.ahead.split_off(&index);
-        let mut found = match self.ahead.remove(&index) {
-            Some(task) => task.await.ok().flatten(),
-            None => None,
+        let position = self.range.start;
+        let mut found = match self.early.take_if(|it| it.0 <= position) {
+            Some((start, task)) if start == position => task.await.ok().flatten(),
+            _ => None,
         };
+        if let Some(task) = self.ahead.remove(&index)
+            && found.is_none()
+        {
+            found = task.await.ok().flatten();
+        }
         let mut is_cold = false;
         if let Some(Supply::Memory(flight)) = found.as_ref().map(|it| &it.supply) {
             is_cold = true;
@@ -220,7 +229,7 @@ impl Reader {
             } else {
                 Intent::Speculate
             };
-            if !self.ahead.contains_key(&index) {
+            if !self.ahead.contains_key(&index) && !self.finder.directory.is_cached(index) {
                 let (query, finder) = (self.query(index, intent), self.finder.clone());
                 let page = self.record().page(index);
                 let memory = finder.pages.memory();
@@ -251,26 +260,29 @@ impl Reader {
         self.window.min(earned.max(self.beyond))
     }
 
-    /// Reads the first bytes of page `index` if it is stored, so that the nodes never fall idle.
-    fn start_early(&mut self, index: u64) {
+    /// Reads the first bytes at `start` if they are stored, so that the nodes never fall idle.
+    fn start_early(&mut self, start: u64) {
         let budget = self.finder.pages.budget();
-        if self.record().page(index).start >= self.range.end
+        let index = self.record().page_of(start);
+        if start >= self.range.end
             || budget.used() >= budget.capacity() / 4
+            || self.early.is_some()
             || self.ahead.contains_key(&index)
         {
             return;
         }
-        let (query, finder) = (self.query(index, Intent::Peek), self.finder.clone());
+        let mut query = self.query(index, Intent::Peek);
+        query.range.start = start;
+        let finder = self.finder.clone();
         let task = task::spawn(async move {
-            let end = query.range.end;
-            let Ok(Page::Stored(mut chunks)) = finder.directory.find(query).await else {
+            let Ok(Page::Stored(mut chunks, end)) = finder.directory.find(query).await else {
                 return None;
             };
             let first = chunks.next().await?;
             let supply = Supply::Stored(stream::iter([first]).chain(chunks).boxed());
             Some(Segment { supply, end })
         });
-        self.ahead.insert(index, task);
+        self.early = Some((start, task));
     }
 
     fn query(&self, index: u64, intent: Intent) -> PageQuery {
@@ -313,7 +325,10 @@ impl Finder {
         let supply = match pages.join(directory.record(), index, &range) {
             Some(flight) => Supply::Memory(flight),
             None => match directory.find(query.clone()).await? {
-                Page::Stored(chunks) => Supply::Stored(chunks),
+                Page::Stored(chunks, until) => {
+                    end = until;
+                    Supply::Stored(chunks)
+                }
                 Page::Missing(lease) => {
                     Supply::Memory(pages.fetch(directory.clone(), query, lease, share))
                 }

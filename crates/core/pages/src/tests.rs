@@ -36,6 +36,10 @@ struct State {
     are_nodes_down: bool,
     is_hung: bool,
     has_changed: bool,
+    /// The ends of the extents, if the object is a list of them.
+    extent_ends: Vec<u64>,
+    /// The offsets at which an extent was found.
+    found_at: Vec<u64>,
 }
 
 struct Object {
@@ -66,6 +70,20 @@ impl Object {
 
     fn part(&self, range: &Range<u64>) -> Bytes {
         self.content.slice(range.start as usize..range.end as usize)
+    }
+
+    /// Returns the rest of an extent. A read from its start fails after one byte.
+    fn find_extent(&self, state: &mut State, query: &PageQuery) -> Option<Page> {
+        let start = query.range.start;
+        let end = *state.extent_ends.iter().find(|it| **it > start)?;
+        state.found_at.push(start);
+        let pieces = if start == 0 || state.extent_ends.contains(&start) {
+            let moved = PageError::Interrupted("moved".into());
+            vec![Ok(vec![self.part(&(start..start + 1))]), Err(moved)]
+        } else {
+            vec![Ok(vec![self.part(&(start..end))])]
+        };
+        Some(Page::Stored(stream::iter(pieces).boxed(), end))
     }
 
     fn fetched_bytes(&self) -> u64 {
@@ -109,14 +127,19 @@ impl Directory for Object {
 
     fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
         let mut state = self.state.lock();
+        if let Some(page) = self.find_extent(&mut state, &query) {
+            return async { Ok(page) }.boxed();
+        }
         let start = query.index * PAGE;
+        let end = query.range.end;
         let range = (query.range.start - start) as usize..(query.range.end - start) as usize;
         let page = match state.stored.get(&query.index).cloned() {
             _ if query.intent == Intent::Bypass => Page::Missing(None),
-            Some(_) if state.are_nodes_down => {
-                Page::Stored(stream::iter([Err(PageError::Interrupted("down".into()))]).boxed())
-            }
-            Some(page) => Page::Stored(stream::iter([Ok(vec![page.slice(range)])]).boxed()),
+            Some(_) if state.are_nodes_down => Page::Stored(
+                stream::iter([Err(PageError::Interrupted("down".into()))]).boxed(),
+                end,
+            ),
+            Some(page) => Page::Stored(stream::iter([Ok(vec![page.slice(range)])]).boxed(), end),
             None if query.intent == Intent::Peek => Page::Busy,
             None if state.is_full => Page::Missing(None),
             None if state.leased.insert(query.index) => {
@@ -245,4 +268,14 @@ async fn changed_object_ends_the_read() {
     object.state.lock().has_changed = true;
     let read = object.read(&pages, 0..4 * PAGE).await;
     assert_eq!(read, Err(PageError::Changed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unequal_extents_are_read_ahead_and_resumed() {
+    let object = Object::new(1, 3 * PAGE);
+    object.state.lock().extent_ends = vec![10, 2 * PAGE + 5, 3 * PAGE];
+    object.read(&process(64 * MIB), 0..3 * PAGE).await.unwrap();
+    // Each extent is found before the previous one is resumed.
+    let expected = [0, 10, 1, 2 * PAGE + 5, 11, 2 * PAGE + 6];
+    assert_eq!(object.state.lock().found_at, expected);
 }

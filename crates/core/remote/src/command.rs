@@ -81,6 +81,7 @@ impl Control {
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
         ControlCommand::Commit { .. }
+        | ControlCommand::Compose { .. }
         | ControlCommand::Delete { .. }
         | ControlCommand::ReleaseWrite { .. } => Never,
         ControlCommand::Abort { .. }

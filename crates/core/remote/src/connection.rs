@@ -33,6 +33,7 @@ pub(crate) struct Connection {
     /// Only the connection locks the socket. An [`Owner`] merely keeps it open.
     socket: Arc<Mutex<Halves>>,
     buffer: BytesMut,
+    is_local: bool,
 }
 
 /// A guard that keeps a socket open, even after its [`Connection`] has been discarded.
@@ -43,9 +44,15 @@ impl Connection {
     /// Wraps a connected socket.
     pub(crate) fn new(socket: Halves) -> Self {
         Self {
+            is_local: matches!(socket.0, MaybeTlsReader::Local(_)),
             socket: Arc::new(Mutex::new(socket)),
             buffer: BytesMut::new(),
         }
+    }
+
+    /// Returns whether the proxy is in this process.
+    pub(crate) fn is_local(&self) -> bool {
+        self.is_local
     }
 
     /// Returns a guard that keeps the socket open.

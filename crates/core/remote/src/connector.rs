@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, clock, random};
-use infinicache_socket::{Keepalive, maybe_tls::plain, tls::TlsClient};
+use infinicache_socket::{Keepalive, local::LocalPort, maybe_tls::plain, tls::TlsClient};
 use infinicache_wire::{
     Secret,
     front::{self, FrontCommand},
@@ -47,6 +47,8 @@ pub(crate) struct Connector {
     tls: Option<(TlsClient, String)>,
     /// The pool's shared secret, if known. It is used instead of the login.
     secret: Option<Secret>,
+    /// The port that replaces `address` while it is open.
+    local: Option<LocalPort>,
     /// The database that every connection selects.
     database: u32,
     /// Timeout for each command that sets up a connection, such as `AUTH`.
@@ -67,6 +69,7 @@ impl Connector {
             login,
             tls,
             secret: None,
+            local: None,
             database: 0,
             setup_timeout: DIAL_DEADLINE,
             backoff: BACKOFF,
@@ -93,6 +96,16 @@ impl Connector {
         }
     }
 
+    /// Makes connections use `local` while it is open.
+    pub(crate) fn with_local(self, local: Option<LocalPort>) -> Self {
+        Self { local, ..self }
+    }
+
+    /// Returns whether the leader is in this process, so that new connections need no socket.
+    pub(crate) fn is_local(&self) -> bool {
+        self.local.as_ref().is_some_and(LocalPort::is_open)
+    }
+
     /// Returns a connector with the same settings for another replica of the same cache.
     pub(crate) fn for_replica(&self, address: String) -> Self {
         Self {
@@ -100,6 +113,7 @@ impl Connector {
             login: self.login.clone(),
             tls: self.tls.clone(),
             secret: self.secret.clone(),
+            local: self.local.clone(),
             database: self.database,
             setup_timeout: self.setup_timeout,
             backoff: self.backoff,
@@ -179,6 +193,10 @@ impl Connector {
     }
 
     async fn dial(&self) -> Result<Halves, Error> {
+        // The address does not matter: this process has several, and any other leads here too.
+        if let Some(halves) = self.local.as_ref().and_then(LocalPort::connect) {
+            return Ok(halves);
+        }
         if let Some(rest) = self.pause().remaining(clock::now()) {
             let text = format!(
                 "{} could not be reached, next attempt in {rest:?}",

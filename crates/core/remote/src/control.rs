@@ -275,7 +275,9 @@ impl Control {
     /// Takes the most recently used idle connection that still appears to be open.
     fn take_idle(&self) -> Option<(Connection, u64)> {
         let (mut idle, current) = (self.idle.lock(), self.endpoint.generation());
-        idle.retain(|(_, generation)| *generation == current);
+        // A socket that was opened while this process took over would otherwise stay in use.
+        let is_local = self.endpoint.configured().is_local();
+        idle.retain(|(it, generation)| *generation == current && (it.is_local() || !is_local));
         while let Some((connection, generation)) = idle.pop() {
             if connection.is_reusable() {
                 return Some((connection, generation));

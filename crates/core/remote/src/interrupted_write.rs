@@ -51,7 +51,7 @@ impl LeaderClient {
         &self,
         key: &[u8],
         write: WriteId,
-        terms: &WriteOptions,
+        write_options: &WriteOptions,
         checkpoint: Checkpoint,
     ) -> Resolution {
         let asking = async {
@@ -61,7 +61,7 @@ impl LeaderClient {
             (epoch != write.epoch).then_some(())?;
             let current = self.peek(key).await.ok()??;
             let current = (current.located().write, current.located().version);
-            Some(resolve(write, terms, checkpoint.latest, current))
+            Some(resolve(write, write_options, checkpoint.latest, current))
         };
         let remaining = self.control().endpoint().remaining_wait(checkpoint.at);
         let resolved = time::timeout(remaining, asking).await;
@@ -72,7 +72,7 @@ impl LeaderClient {
 /// Decides the outcome of `write` from the key's `current` value on a later leader.
 fn resolve(
     write: WriteId,
-    terms: &WriteOptions,
+    write_options: &WriteOptions,
     latest: Version,
     current: (WriteId, Version),
 ) -> Resolution {
@@ -80,7 +80,7 @@ fn resolve(
     // A value that was committed before this write would have been replaced by it.
     let is_older = version.epoch < write.epoch
         || version <= latest && latest.epoch == write.epoch
-        || terms.replaces == Some(version);
+        || write_options.replaces == Some(version);
     if current_write == write {
         Resolution::Stored(version)
     } else if is_older {
@@ -104,7 +104,7 @@ mod tests {
             replaces: Some(newer),
             ..plain
         };
-        for (terms, current, expected) in [
+        for (write_options, current, expected) in [
             (plain, (ours, newer), Resolution::Stored(newer)),
             (plain, (other, latest), Resolution::NotStored),
             (plain, (other, version(4, 999)), Resolution::NotStored),
@@ -113,7 +113,7 @@ mod tests {
             (plain, (other, version(6, 1)), Resolution::Unknown),
             (compare_and_set, (other, newer), Resolution::NotStored),
         ] {
-            assert_eq!(resolve(ours, &terms, latest, current), expected);
+            assert_eq!(resolve(ours, &write_options, latest, current), expected);
         }
     }
 }

@@ -1,8 +1,10 @@
 //! The client of a cache's leader: its connections, and the state that all its operations share.
 //!
+//! - `compose`: makes values of bytes that the cache already has.
 //! - `located_value`: locates values, and holds their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
 
+mod compose;
 pub(crate) mod located_value;
 pub(crate) mod pool;
 
@@ -16,7 +18,7 @@ use std::{
 
 use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
 use infinicache_host::{clock, hash::HashMap, random, task};
-use infinicache_socket::tls::TlsClient;
+use infinicache_socket::{local::LocalPort, tls::TlsClient};
 use infinicache_wire::{
     Attributes, HiddenDatabase, Secret, Version, WriteId,
     control::{AnonymousAccess, ControlCommand, PoolStatus},
@@ -61,6 +63,8 @@ pub struct ProxyOptions {
     pub secret: Option<Secret>,
     /// The process's hot cache, if it has one.
     pub hot_cache: Option<HotCache>,
+    /// A port that is open while this process is the leader, and then replaces all addresses.
+    pub local: Option<LocalPort>,
 }
 
 impl Default for ProxyOptions {
@@ -74,13 +78,22 @@ impl Default for ProxyOptions {
             max_backoff: MAX_BACKOFF,
             secret: None,
             hot_cache: None,
+            local: None,
         }
     }
 }
 
 /// A client of a cache's leader and its pool. Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct LeaderClient(Arc<Inner>, Option<HiddenDatabase>);
+pub struct LeaderClient(Arc<Inner>, Scope);
+
+/// What the keys of a client's requests are.
+#[derive(Clone, Debug, Default)]
+struct Scope {
+    hidden: Option<HiddenDatabase>,
+    /// The object of whose multipart upload the written values are parts.
+    part_of: Option<Arc<[u8]>>,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -162,6 +175,7 @@ impl LeaderClient {
         let connector = Connector::new(address.clone(), login.cloned(), tls);
         let connector = connector.with(options.secret.clone(), options.max_backoff);
         let connector = connector.with_setup(at.database(), setup_timeout);
+        let connector = connector.with_local(options.local.clone());
         let endpoint = Endpoint::new(connector, failover_wait.min(options.deadline));
         let database = |hidden| DatabaseState {
             control: Control::new(
@@ -191,7 +205,7 @@ impl LeaderClient {
             latest: Mutex::default(),
             runtime: Handle::current(),
         };
-        Self(Arc::new(inner), None)
+        Self(Arc::new(inner), Scope::default())
     }
 
     /// Returns a client whose keys are in `database`. It shares its failover, budget, hot cache and
@@ -200,11 +214,15 @@ impl LeaderClient {
     /// Its requests fail with [`Error::Refused`] if the leader denies access or is too old.
     #[must_use]
     pub fn hidden(&self, database: HiddenDatabase) -> Self {
-        Self(self.0.clone(), Some(database))
+        let scope = Scope {
+            hidden: Some(database),
+            part_of: None,
+        };
+        Self(self.0.clone(), scope)
     }
 
     fn database(&self) -> &DatabaseState {
-        match self.1 {
+        match self.1.hidden {
             Some(hidden) => &self.0.hidden[hidden as usize],
             None => &self.0.selected,
         }

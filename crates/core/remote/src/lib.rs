@@ -15,8 +15,9 @@
 //! - `command`, `key_command`, `control`, `releases`, `connection`, `error_reply`: requests and
 //!   replies in the Redis protocol;
 //! - `direct`, `peer` and `relay`: the links that carry units, directly or through the proxy;
-//! - `value_reader`: reads a located value of any kind;
+//! - `value_reader` and `located_reader`: the resumable reader, and one attempt of it;
 //! - `paged_value`, `page_write` and `streamed_reply`: parked values and the objects of origins;
+//! - `page_finder` and `known_extents`: ask the leader for batches of extents, and remember them;
 //! - `supplied_object`: objects whose pages only their readers can fetch;
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
@@ -37,10 +38,13 @@ mod hash_ring;
 mod interrupted_write;
 mod invalidation;
 mod key_command;
+mod known_extents;
 mod known_proxies;
 mod leader_client;
 mod listing;
+mod located_reader;
 mod lookup;
+mod page_finder;
 mod page_write;
 mod paged_value;
 mod peer;
@@ -66,11 +70,11 @@ pub use hash_ring::HashRing;
 pub use interrupted_write::{Checkpoint, Resolution};
 pub use key_command::Overwrite;
 pub use lookup::Found;
-pub use paged_value::{FindLeader, PagedValue};
+pub use paged_value::FindLeader;
 pub use proxies::ProxySet;
 pub use stat::{ChunkStat, Stat};
 pub use supplied_object::{SuppliedObject, Supplier};
-pub use value_reader::ValueReader;
+pub use value_reader::{ReadFailure, ReadOptions, ValueReader, try_allocate};
 pub use write_batch::BatchedWrite;
 
 pub use crate::leader_client::{LeaderClient, ProxyOptions, located_value::LocatedValue};

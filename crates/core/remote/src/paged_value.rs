@@ -15,21 +15,17 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
-use infinicache_engine::{Error, Reader};
-use infinicache_pages::{
-    Body, Chunks, Directory, OpenRange, Page, PageError, PageQuery, Pages, from_nodes,
-};
-use infinicache_wire::{
-    Version,
-    control::{ControlCommand, PageReply},
-    pages::{FetchRequest, FindPage, Intent, ReadRequest, Record},
-};
+use infinicache_engine::Error;
+use infinicache_pages::{Body, Chunks, Directory, OpenRange, Page, PageError, PageQuery, Pages};
+use infinicache_wire::pages::{FetchRequest, Intent, ReadRequest, Record};
 use parking_lot::Mutex;
 use tokio::time;
 
 use crate::{
+    control::Repeat,
     leader_client::{LeaderClient, located_value::LocatedValue},
-    page_write::{RemoteLease, fetch_command},
+    page_finder::{PageFinder, silence},
+    page_write::fetch_command,
     streamed_reply::{StreamedReply, page_error},
 };
 
@@ -40,21 +36,21 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub type FindLeader = Arc<dyn Fn() -> BoxFuture<'static, Option<LeaderClient>> + Send + Sync>;
 
 /// A value that the leader has described by a record.
-pub struct PagedValue {
+pub(crate) struct PagedValue {
     /// The leader that located it.
-    pub leader: LeaderClient,
+    pub(crate) leader: LeaderClient,
     /// The value. Its lease keeps it readable after it is replaced.
-    pub found: LocatedValue,
+    pub(crate) found: LocatedValue,
     /// The value's key.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The key's database, or `None` for the one that `leader` has selected.
-    pub database: Option<u8>,
+    pub(crate) database: Option<u8>,
     /// Access to the origin, if this process has it.
-    pub origin: Option<OpenRange>,
+    pub(crate) origin: Option<OpenRange>,
     /// The way to the next leader, unless `leader` finds it by itself.
-    pub find_leader: Option<FindLeader>,
+    pub(crate) find_leader: Option<FindLeader>,
     /// How long the read waits for a leader and its nodes.
-    pub patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl PagedValue {
@@ -65,9 +61,18 @@ impl PagedValue {
             let invalid = PageError::Refused("the leader sent an invalid record".into());
             return stream::iter([Err(invalid)]).boxed();
         };
-        let shared = Shared {
-            length: range.end.min(record.size).saturating_sub(range.start),
+        let located = self.found.located();
+        let finder = PageFinder {
+            key: self.key.clone(),
+            database: self.database,
+            write: Some(located.write),
+            range: range.start..range.end.min(record.size),
             record: *record,
+            timeout: self.timeout,
+            extents: self.found.extents().cloned().unwrap_or_default(),
+        };
+        let shared = Shared {
+            finder,
             leader: Mutex::new(self.leader.clone()),
             has_fetch_failed: AtomicBool::new(false),
             bypass: AtomicBool::new(false),
@@ -81,9 +86,7 @@ struct RemoteDirectory(Arc<Shared>);
 
 struct Shared {
     value: PagedValue,
-    record: Record,
-    /// The length of the read in bytes.
-    length: u64,
+    finder: PageFinder,
     leader: Mutex<LeaderClient>,
     has_fetch_failed: AtomicBool,
     /// True if the next relayed range is one that could not be read from the nodes.
@@ -103,7 +106,11 @@ impl Shared {
         request: impl Future<Output = Result<T, PageError>>,
     ) -> Result<T, PageError> {
         let Some(find_leader) = &self.value.find_leader else {
-            return request.await;
+            return tokio::select! {
+                biased;
+                result = request => result,
+                () = self.until_silent(leader) => Err(silence()),
+            };
         };
         let replaced = async {
             loop {
@@ -129,59 +136,30 @@ impl Shared {
         result
     }
 
+    /// Completes once `leader` leaves a `PING` unanswered. That tells it from a slow origin.
+    async fn until_silent(&self, leader: &LeaderClient) {
+        loop {
+            time::sleep(CHECK_INTERVAL.max(self.value.timeout / 2)).await;
+            let ping = leader
+                .control()
+                .request(Repeat::Harmless, vec!["PING".into()]);
+            if let Err(Error::TimedOut(_)) = ping.await {
+                return;
+            }
+        }
+    }
+
     fn can_fetch(&self) -> bool {
         self.value.origin.is_some() && !self.has_fetch_failed.load(Relaxed)
     }
 
     async fn find(&self, leader: &LeaderClient, query: PageQuery) -> Result<Page, Error> {
-        let key = &self.value.key;
-        let request = FindPage {
-            database: self.value.database,
-            record: self.record.clone(),
-            index: query.index,
-            intent: query.intent,
-            length: self.length,
-            direct: leader.direct().is_some(),
-        };
-        let (page, _) = find_page(leader, key, request, query.range, self.can_fetch()).await?;
+        let (page, _) = self.finder.find(leader, &query, self.can_fetch()).await?;
         if query.intent == Intent::Bypass && matches!(page, Page::Relayed(_)) {
             self.bypass.store(true, Relaxed);
         }
         Ok(page)
     }
-}
-
-/// Asks `leader` about `range` of a page. Also returns the page's version if it is on the nodes.
-pub(crate) async fn find_page(
-    leader: &LeaderClient,
-    key: &Bytes,
-    request: FindPage,
-    range: Range<u64>,
-    can_fetch: bool,
-) -> Result<(Page, Option<Version>), Error> {
-    let page = request.record.page(request.index);
-    let command = if can_fetch {
-        fetch_command(key, FetchRequest::Claim(request))
-    } else {
-        let (key, request) = (key.clone(), Box::new(request));
-        ControlCommand::Page { key, request }
-    };
-    let mut version = None;
-    let found = match leader.control().query_with_owner(&command).await? {
-        Some((PageReply::Stored(located), owner)) if located.size == page.end - page.start => {
-            version = Some(located.version);
-            let found = LocatedValue::new(leader.clone(), located, Some(owner))?;
-            let range = range.start - page.start..range.end - page.start;
-            Page::Stored(from_nodes(Reader::new(leader.clone(), found, range)))
-        }
-        Some((PageReply::Missing(lease), owner)) => Page::Missing(lease.map(|lease| {
-            Box::new(RemoteLease::new(leader.clone(), key.clone(), lease, owner)) as _
-        })),
-        Some((PageReply::Busy, _)) => Page::Busy,
-        Some((PageReply::Relayed(end), _)) => Page::Relayed(end),
-        _ => return Err(Error::Protocol("unexpected reply about a page".into())),
-    };
-    Ok((found, version))
 }
 
 /// A request to the origin, which is reported to the leader when it ends.
@@ -216,14 +194,15 @@ impl Drop for Fetch {
 
 impl Directory for RemoteDirectory {
     fn record(&self) -> &Record {
-        &self.0.record
+        &self.0.finder.record
     }
 
     fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
         let shared = &self.0;
         async move {
-            if shared.record.origin.is_none() {
-                return Ok(Page::Relayed(shared.record.size));
+            let record = &shared.finder.record;
+            if !record.source().is_external() && shared.value.found.extents().is_none() {
+                return Ok(Page::Relayed(record.size));
             }
             let (leader, can_fetch) = (shared.leader(), shared.can_fetch());
             let finding = shared.find(&leader, query).map(|it| it.map_err(page_error));
@@ -256,10 +235,10 @@ impl Directory for RemoteDirectory {
         let shared = self.0.clone();
         let request = Arc::new(ReadRequest {
             database: shared.value.database,
-            record: shared.record.clone(),
+            record: shared.finder.record.clone(),
             write: shared.value.found.located().write,
             range,
-            length: shared.length,
+            length: shared.finder.length(),
             bypass: shared.bypass.swap(false, Relaxed),
         });
         let next = move |reply: Option<StreamedReply>| {
@@ -284,11 +263,16 @@ impl Directory for RemoteDirectory {
         stream::try_unfold(None, next).boxed()
     }
 
+    fn is_cached(&self, index: u64) -> bool {
+        let start = self.record().page(index).start;
+        self.0.finder.extents.is_cached(start)
+    }
+
     fn can_fetch(&self) -> bool {
         self.0.can_fetch()
     }
 
-    fn patience(&self) -> Duration {
-        self.0.value.patience
+    fn timeout(&self) -> Duration {
+        self.0.value.timeout
     }
 }

@@ -15,14 +15,17 @@ use infinicache_engine::{Error, Pool};
 use infinicache_host::{clock, fail_point};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
 use infinicache_wire::{
-    Version, WriteId,
+    WriteId,
     control::PageReply,
-    pages::{Declared, FetchRequest, FindPage, Intent, ReadRequest, Record},
+    pages::{Declared, FetchRequest, Intent, ReadRequest, Record},
 };
 use parking_lot::Mutex;
 
 use crate::{
-    leader_client::LeaderClient, page_write::fetch_command, paged_value::find_page,
+    known_extents::KnownExtents,
+    leader_client::LeaderClient,
+    page_finder::{PageFinder, silence, unless_silent},
+    page_write::fetch_command,
     streamed_reply::StreamedReply,
 };
 
@@ -120,7 +123,15 @@ impl SuppliedObject {
     ) -> Chunks {
         let directory = SuppliedPages {
             object: self.clone(),
-            length: range.end.saturating_sub(range.start),
+            finder: PageFinder {
+                key: self.key.clone(),
+                database: None,
+                record: self.state.record.clone(),
+                write: None,
+                range: range.clone(),
+                timeout: self.timeout,
+                extents: KnownExtents::default(),
+            },
             supplier,
             failure: Arc::default(),
         };
@@ -130,8 +141,7 @@ impl SuppliedObject {
 
 struct SuppliedPages {
     object: SuppliedObject,
-    /// The length of the read in bytes.
-    length: u64,
+    finder: PageFinder,
     supplier: Option<Arc<dyn Supplier>>,
     /// The supplier's last error, and its time.
     failure: Arc<Mutex<Option<(String, Instant)>>>,
@@ -141,26 +151,16 @@ impl SuppliedPages {
     async fn find(&self, query: PageQuery) -> Result<Page, PageError> {
         let SuppliedObject {
             leader,
-            key,
             state,
             timeout,
+            ..
         } = &self.object;
-        let request = FindPage {
-            database: None,
-            record: state.record.clone(),
-            index: query.index,
-            intent: query.intent,
-            length: self.length,
-            direct: leader.direct().is_some(),
-        };
-        let finding = find_page(leader, key, request, query.range, true);
+        let finding = self.finder.find(leader, &query, true);
         let found = clock::within(*timeout, finding).await.ok_or_else(silence)?;
-        let (page, version): (_, Option<Version>) = found.map_err(interrupted)?;
+        let (page, version) = found.map_err(interrupted)?;
         let is_declared = version <= state.newest || fail_point("declared_pages_only");
         match page {
-            Page::Stored(chunks) if self.supplier.is_some() || is_declared => {
-                Ok(Page::Stored(unless_silent(chunks, *timeout)))
-            }
+            Page::Stored(..) if self.supplier.is_some() || is_declared => Ok(page),
             Page::Relayed(_) => Ok(page),
             _ if self.supplier.is_none() => Err(PageError::Changed),
             _ => match &*self.failure.lock() {
@@ -211,7 +211,7 @@ impl Directory for SuppliedPages {
                 sequence: 0,
             },
             range,
-            length: self.length,
+            length: self.finder.length(),
             bypass: false,
         };
         let next = async |mut reply: StreamedReply| -> Result<_, PageError> {
@@ -225,6 +225,11 @@ impl Directory for SuppliedPages {
         unless_silent(chunks.boxed(), timeout)
     }
 
+    fn is_cached(&self, index: u64) -> bool {
+        let start = self.record().page(index).start;
+        self.finder.extents.is_cached(start)
+    }
+
     fn can_fetch(&self) -> bool {
         self.supplier.as_ref().is_some_and(|it| it.has_ranges())
     }
@@ -233,23 +238,11 @@ impl Directory for SuppliedPages {
         true
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         self.object.timeout
     }
 }
 
 fn interrupted(error: impl ToString) -> PageError {
     PageError::Interrupted(error.to_string())
-}
-
-fn silence() -> PageError {
-    PageError::Unavailable("the cache is not responding".into())
-}
-
-fn unless_silent(chunks: Chunks, timeout: Duration) -> Chunks {
-    let next = move |mut chunks: Chunks| async move {
-        let pieces = clock::within(timeout, chunks.try_next()).await;
-        Ok(pieces.ok_or_else(silence)??.map(|it| (it, chunks)))
-    };
-    stream::try_unfold(chunks, next).boxed()
 }

@@ -1,111 +1,343 @@
-//! Reads a located value, whether it is one object on the nodes or has a record.
+//! The resumable reader of fronts, the S3 gateway and the client library.
+//!
+//! It returns the bytes of one version. If they move, or the leader changes, it locates the key
+//! again and continues where it was. [`ReadRetry`] limits the attempts between two pieces. If the
+//! key has another version by then, a caller that has passed nothing on may
+//! [restart](ReadFailure::restart) with that.
 
-use std::{ops::Range, time::Duration};
+use std::{io, ops::Range, slice, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use futures_util::TryStreamExt;
-use infinicache_engine::{Error, Pool, Reader};
-use infinicache_pages::{Chunks, PageError, Pages};
+use bytes::{Bytes, BytesMut};
+use infinicache_engine::{
+    Error, Holders, Pool, ReadError, ReadRetry,
+    read::{fetch, read_into, reserve, stripe_memory},
+};
+use infinicache_host::clock;
+use infinicache_pages::{Origins, Pages};
+use infinicache_wire::{
+    decode::LARGE_PAYLOAD,
+    pages::{Offsets, Wanted},
+};
 
 use crate::{
     leader_client::{LeaderClient, located_value::LocatedValue},
-    paged_value::PagedValue,
+    located_reader::{LocatedReader, timed_out},
+    lookup::Found,
+    paged_value::{FindLeader, PagedValue},
 };
 
-/// A streaming reader for a range of a value.
-pub struct ValueReader(Layout);
-
-enum Layout {
-    Whole(Reader<LeaderClient>),
-    /// The bytes, and how many of them are left.
-    Pages(Chunks, u64),
+/// How a process reads values.
+#[derive(Clone)]
+pub struct ReadOptions {
+    /// How long the nodes may send nothing, and how long a read waits for the next leader.
+    pub timeout: Duration,
+    /// The key's database, or `None` for the one that the leader's client has selected.
+    pub database: Option<u8>,
+    /// The origins from which this process fetches missing pages itself.
+    pub origins: Option<Arc<dyn Origins>>,
+    /// The page fetches that the read shares with others, if any.
+    pub pages: Option<Pages>,
+    /// The way to the next leader, unless the leader's client finds it by itself.
+    pub find_leader: Option<FindLeader>,
 }
 
-impl ValueReader {
-    /// Creates a reader for a process without origins. `range` is clamped to the value's size, and
-    /// `patience` limits the wait for the next leader.
-    pub fn new(
-        leader: &LeaderClient,
-        key: &[u8],
-        found: &LocatedValue,
-        range: Range<u64>,
-        patience: Duration,
-    ) -> Self {
-        if found.located().record.is_none() {
-            return Self::of_object(leader, found, range);
-        }
-        let value = PagedValue {
-            leader: leader.clone(),
-            found: found.clone(),
-            key: Bytes::copy_from_slice(key),
+/// The reason why a version cannot be read.
+#[derive(Debug)]
+pub enum ReadFailure {
+    /// The key has this other value by now.
+    Replaced(LocatedValue),
+    /// The key has no value by now.
+    Removed,
+    /// The cache or the origin failed.
+    Failed(Error),
+}
+
+/// A reader for a range of one version of a value.
+pub struct ValueReader {
+    leader: LeaderClient,
+    key: Option<Bytes>,
+    options: ReadOptions,
+    found: LocatedValue,
+    /// The bytes that have not been returned yet.
+    rest: Range<u64>,
+    attempt: Option<LocatedReader>,
+}
+
+impl ReadOptions {
+    /// Returns the options of a process that has no origins.
+    pub fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
             database: None,
-            origin: None,
+            origins: None,
+            pages: None,
             find_leader: None,
-            patience,
-        };
-        Self::of_pages(value, &Pages::new(leader.budget().clone()), range)
-    }
-
-    /// Creates a reader for a value without a record.
-    pub fn of_object(leader: &LeaderClient, found: &LocatedValue, range: Range<u64>) -> Self {
-        Self(Layout::Whole(Reader::new(
-            leader.clone(),
-            found.clone(),
-            range,
-        )))
-    }
-
-    /// Creates a reader for a value with a record.
-    pub fn of_pages(value: PagedValue, pages: &Pages, range: Range<u64>) -> Self {
-        let length = range
-            .end
-            .min(value.found.located().size)
-            .saturating_sub(range.start);
-        Self(Layout::Pages(value.read(pages, range), length))
-    }
-
-    /// See [`Reader::eager`].
-    #[must_use]
-    pub fn eager(self) -> Self {
-        match self.0 {
-            Layout::Whole(reader) => Self(Layout::Whole(reader.eager())),
-            pages => Self(pages),
         }
     }
+}
 
-    /// Returns whether the bytes may come from an origin or the backing store, and so take any time.
-    pub fn is_paged(&self) -> bool {
-        matches!(self.0, Layout::Pages(..))
+impl From<Error> for ReadFailure {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
     }
+}
 
-    /// Returns the number of bytes left to read.
-    pub fn remaining(&self) -> u64 {
-        match &self.0 {
-            Layout::Whole(reader) => reader.remaining(),
-            Layout::Pages(_, remaining) => *remaining,
+impl From<ReadFailure> for io::Error {
+    fn from(failure: ReadFailure) -> Self {
+        match failure {
+            ReadFailure::Replaced(_) | ReadFailure::Removed => {
+                Self::other("the object changed while it was read")
+            }
+            ReadFailure::Failed(error) => Self::other(error),
         }
     }
+}
 
-    /// Returns the next bytes, or `None` at the end.
+impl ReadFailure {
+    /// Returns the value with which the read starts again.
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if this version is not where it was located. A paged reader has retried any
-    /// other error already.
-    pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        let (chunks, remaining) = match &mut self.0 {
-            Layout::Whole(reader) => return reader.next().await,
-            Layout::Pages(chunks, remaining) => (chunks, remaining),
-        };
-        let pieces = chunks.try_next().await.map_err(|error| match error {
-            PageError::Changed => Error::Lost { have: 0, need: 1 },
-            error => error.into(),
-        })?;
-        *remaining -= pieces
-            .iter()
-            .flatten()
-            .map(|it| it.len() as u64)
-            .sum::<u64>();
-        Ok(pieces)
+    /// Returns this failure, unless the value was replaced and `retry` allows another attempt.
+    pub fn restart(self, retry: &mut ReadRetry) -> Result<LocatedValue, Self> {
+        match self {
+            Self::Replaced(current) if retry.may_restart(clock::now()) => Ok(current),
+            failure => Err(failure),
+        }
     }
+}
+
+impl ValueReader {
+    /// Creates a reader for `range`, which is clamped to the value's size. Without its `key`, a
+    /// value cannot be located again, and must be one object on the nodes.
+    pub fn new(
+        leader: LeaderClient,
+        key: Option<Bytes>,
+        found: LocatedValue,
+        range: Range<u64>,
+        options: ReadOptions,
+    ) -> Self {
+        let end = range.end.min(found.located().size);
+        Self {
+            leader,
+            key,
+            options,
+            found,
+            rest: range.start.min(end)..end,
+            attempt: None,
+        }
+    }
+
+    /// Returns the offsets of the bytes that are left.
+    pub fn rest(&self) -> Range<u64> {
+        self.rest.clone()
+    }
+
+    /// Returns the number of bytes that are left.
+    pub fn remaining(&self) -> u64 {
+        self.rest.end - self.rest.start
+    }
+
+    /// Returns the next pieces, or none at the end. They count against the buffer budget.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this version cannot be read any further.
+    pub async fn next(&mut self) -> Result<Vec<Bytes>, ReadFailure> {
+        self.next_before(self.rest.end).await
+    }
+
+    /// Returns the next `length` bytes, or all that are left, in one buffer. Neither the buffer nor
+    /// the reader holds any of the budget afterwards.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::next`]. [`Error::OutOfMemory`] if the buffer cannot be allocated.
+    pub async fn copy_next(&mut self, length: u64) -> Result<Bytes, ReadFailure> {
+        let end = self.rest.start + length.min(self.remaining());
+        self.attempt = None;
+        let mut retry = ReadRetry::default();
+        while self.is_one_unit(end) {
+            let unit =
+                clock::within(self.options.timeout, read_unit(&self.leader, &self.found)).await;
+            match unit.unwrap_or_else(|| Err(timed_out())) {
+                Ok(unit) => {
+                    self.rest.start = end;
+                    return Ok(unit);
+                }
+                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+            }
+        }
+        let mut buffer = try_allocate(end - self.rest.start)?;
+        while self.rest.start < end {
+            for piece in self.next_before(end).await? {
+                buffer.extend_from_slice(&piece);
+            }
+        }
+        self.attempt = None;
+        Ok(buffer.into())
+    }
+
+    /// Reads the bytes that are left into the start of `buffer`, and returns their number.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::next`]. The buffer may then be partly overwritten.
+    ///
+    /// # Panics
+    ///
+    /// If the buffer is too short.
+    pub async fn read_into(mut self, buffer: &mut [u8]) -> Result<usize, ReadFailure> {
+        let buffer = &mut buffer[..self.remaining() as usize];
+        let (mut retry, timeout) = (ReadRetry::default(), self.options.timeout);
+        while self.found.located().record.is_none() {
+            match read_into(&self.leader, &self.found, self.rest.start, buffer, timeout).await {
+                Ok(length) => return Ok(length),
+                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+            }
+        }
+        let mut length = 0;
+        while !self.rest.is_empty() {
+            for piece in self.next().await? {
+                buffer[length..][..piece.len()].copy_from_slice(&piece);
+                length += piece.len();
+            }
+        }
+        Ok(length)
+    }
+
+    /// Returns the next pieces, and reads nothing beyond `end` ahead.
+    async fn next_before(&mut self, end: u64) -> Result<Vec<Bytes>, ReadFailure> {
+        let mut retry = ReadRetry::default();
+        while self.rest.start < end {
+            if self.attempt.is_none() {
+                self.attempt = Some(self.open(self.rest.start..end)?);
+            }
+            let attempt = self.attempt.as_mut().expect("it has just been opened");
+            match attempt.next(self.options.timeout).await {
+                Ok(pieces) if pieces.is_empty() => {}
+                Ok(pieces) => {
+                    self.rest.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
+                    return Ok(pieces);
+                }
+                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn open(&self, range: Range<u64>) -> Result<LocatedReader, Error> {
+        let Some(record) = &self.found.located().record else {
+            return Ok(LocatedReader::whole(&self.leader, &self.found, range));
+        };
+        let no_key = || Error::Protocol("the leader sent a record without its key".into());
+        let key = self.key.clone().ok_or_else(no_key)?;
+        let options = &self.options;
+        let open = |it: &Arc<dyn Origins>| it.open(options.database.unwrap_or(0), &key, record);
+        let value = PagedValue {
+            leader: self.leader.clone(),
+            found: self.found.clone(),
+            database: options.database,
+            origin: options.origins.as_ref().and_then(open),
+            key,
+            find_leader: options.find_leader.clone(),
+            timeout: options.timeout,
+        };
+        let own_pages = || Pages::new(self.leader.budget().clone());
+        let pages = options.pages.clone().unwrap_or_else(own_pages);
+        Ok(LocatedReader::Extents(value.read(&pages, range)))
+    }
+
+    /// Returns whether the bytes up to `end` are the whole value, and that is a single unit.
+    fn is_one_unit(&self, end: u64) -> bool {
+        let geometry = self.found.geometry();
+        self.found.located().record.is_none()
+            && end > 0
+            && (self.rest.start..end) == (0..geometry.size())
+            && geometry.unit_len(0, 0) as u64 == end
+    }
+
+    /// Finds this version again after an attempt has failed with `error`.
+    async fn relocate(&mut self, error: Error, retry: &mut ReadRetry) -> Result<(), ReadFailure> {
+        self.attempt = None;
+        let Some(key) = self.key.clone() else {
+            return Err(error.into());
+        };
+        let current = if matches!(error, Error::Lost { .. }) {
+            let current = self.locate(key).await?;
+            let (before, now) = (self.found.located(), current.located());
+            let has_moved = (before.write, &before.members) != (now.write, &now.members);
+            let failure = if has_moved {
+                ReadError::Replaced(error)
+            } else {
+                // Chunks are missing, and the leader may not have noticed yet.
+                ReadError::Transient(error)
+            };
+            retry.wait(failure).await?;
+            current
+        } else if self.found.located().record.is_none() {
+            retry.wait(error.into()).await?;
+            self.locate(key).await?
+        } else {
+            // A reader of extents has done its own retries.
+            return Err(error.into());
+        };
+        self.found = current;
+        Ok(())
+    }
+
+    /// Returns the current location of this version.
+    async fn locate(&mut self, key: Bytes) -> Result<LocatedValue, ReadFailure> {
+        if let Some(find_leader) = &self.options.find_leader
+            && let Some(leader) = find_leader().await
+        {
+            self.leader = leader;
+        }
+        let current = if let database @ Some(_) = self.options.database {
+            let offsets = Offsets::NONE;
+            let wanted = Wanted { offsets, database };
+            self.leader.locate_range(key, wanted).await?
+        } else {
+            let mut found = self
+                .leader
+                .look_up(slice::from_ref(&key), &(0..0), true)
+                .await;
+            match found.pop().expect("each key has a result")? {
+                Some(Found::Value(_)) => unreachable!("the lookup asked for a location"),
+                Some(Found::Located(found)) => Some(found),
+                None => None,
+            }
+        };
+        let current = current.ok_or(ReadFailure::Removed)?;
+        if current.located().version != self.found.located().version {
+            return Err(ReadFailure::Replaced(current));
+        }
+        Ok(current)
+    }
+}
+
+async fn read_unit(leader: &LeaderClient, found: &LocatedValue) -> Result<Bytes, Error> {
+    let memory = stripe_memory(&found.geometry());
+    let mut memory = reserve(leader.budget(), memory).await?;
+    // The caller may keep the value indefinitely, so attach an empty reservation to it.
+    let units = fetch(leader, found, 0, &[0], memory.split(0)).await?;
+    let unit = units.into_iter().next().unwrap_or_default();
+    // A small unit would keep a whole receive buffer alive.
+    Ok(match unit.len() {
+        LARGE_PAYLOAD.. => unit,
+        _ => BytesMut::from(&unit[..]).freeze(),
+    })
+}
+
+/// Allocates a buffer for `length` bytes.
+///
+/// # Errors
+///
+/// [`Error::OutOfMemory`], where an ordinary allocation would abort.
+pub fn try_allocate(length: u64) -> Result<Vec<u8>, Error> {
+    let mut buffer = Vec::new();
+    let length = usize::try_from(length).unwrap_or(usize::MAX);
+    let failed = |_| Error::OutOfMemory(format!("failed to allocate {length} bytes"));
+    buffer.try_reserve_exact(length).map_err(failed)?;
+    Ok(buffer)
 }

@@ -50,24 +50,28 @@ impl LeaderClient {
     }
 
     /// Sends the commits of `uploads`, in no particular order. [`Upload::commit`] must then be
-    /// called on each with the same `terms`, and returns its outcome.
+    /// called on each with the same `write_options`, and returns its outcome.
     pub async fn commit_many(
         &self,
         uploads: Vec<(BatchedWrite, WriteId, u64)>,
-        terms: &WriteOptions,
+        write_options: &WriteOptions,
     ) {
         let share = uploads.len().div_ceil(COMMIT_CONNECTIONS).max(1);
         let mut pipelines = Vec::new();
         for uploads in uploads.chunks(share) {
-            pipelines.push(self.commit_in_turn(uploads, *terms));
+            pipelines.push(self.commit_in_turn(uploads, *write_options));
         }
         join_all(pipelines).await;
     }
 
-    async fn commit_in_turn(&self, uploads: &[(BatchedWrite, WriteId, u64)], terms: WriteOptions) {
+    async fn commit_in_turn(
+        &self,
+        uploads: &[(BatchedWrite, WriteId, u64)],
+        write_options: WriteOptions,
+    ) {
         let mut requests = Vec::with_capacity(uploads.len());
         for &(_, write, size) in uploads {
-            requests.push(self.commit_command(write, size, terms).encode());
+            requests.push(self.commit_command(write, size, write_options).encode());
         }
         let replies = self.control().pipeline(Repeat::Never, &requests).await;
         for ((batched, ..), reply) in uploads.iter().zip(replies) {
@@ -138,12 +142,12 @@ impl Pool for BatchedWrite {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        write_options: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
         let committed = self.replies.lock().committed.take();
         match committed {
             Some(reply) => self.proxy.on_commit_reply(write, reply),
-            None => self.proxy.commit(write, size, terms).await,
+            None => self.proxy.commit(write, size, write_options).await,
         }
     }
 

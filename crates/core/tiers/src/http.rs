@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use async_trait::async_trait;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
-use infinicache_origin::http::{HttpPool, error_code};
+use infinicache_origin::{http::HttpPool, xml::error_code};
 use object_store::{
     ClientOptions,
     client::{
@@ -73,7 +73,7 @@ async fn fail_if_full(response: HttpResponse) -> Result<HttpResponse, HttpError>
     let (head, body) = response.into_parts();
     let document = Limited::new(body, ERROR_DOCUMENT).collect().await;
     let document = document.map(|it| it.to_bytes()).unwrap_or_default();
-    match error_code(&document) {
+    match error_code(&document).as_deref() {
         Some(code) if QUOTA_CODES.contains(&code) => Err(full(code)),
         _ => Ok(HttpResponse::from_parts(head, document.into())),
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use infinicache_daemon::ByteSize;
+use infinicache_host::text::settings::split_comment;
 use infinicache_wire::NodeClass;
 
 use crate::policy::{self, CodeChoice, KeyPolicy};
@@ -105,7 +106,7 @@ pub fn end(text: &str, name: &str, now: SystemTime) -> Result<String> {
     let until = Some(whole_seconds(now));
     let ended = |line: &str| match KeyPolicy::parse(line) {
         Ok(job) if is_running(&job, name, now) => {
-            let (_, comment) = policy::split_comment(line);
+            let (_, comment) = split_comment(line);
             format!("{}{comment}\n", KeyPolicy { until, ..job })
         }
         _ => format!("{line}\n"),

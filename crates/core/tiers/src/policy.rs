@@ -15,7 +15,6 @@ mod settings;
 mod syntax;
 
 pub use self::settings::{CodeChoice, KeyPolicy, format_delay};
-pub(crate) use self::syntax::split_comment;
 pub use self::syntax::{PolicyLine, parse, parse_delay, parse_lines, parse_unit_min};
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ impl Host {
                 Err(_) => {}
             }
         };
-        let Some((Reached::Joined(mut proxy), turn)) = reached else {
+        let Some((Reached::Joined(mut proxy), permit)) = reached else {
             self.metrics.late.inc();
             let response = api.unavailable(LATE, !held.is_head);
             // A TLS client could not read the response.
@@ -62,12 +62,12 @@ impl Host {
         };
         let waited = clock::now() - began;
         self.metrics.held.observe(waited.as_secs_f64());
-        // The reply to an upload can take long, so only a TLS handshake keeps its turn.
-        let turn = is_tls.then_some(turn);
+        // The reply to an upload can take long, so only a TLS handshake keeps its permit.
+        let permit = is_tls.then_some(permit);
         held.end_connection(&mut received);
         time::timeout(IDLE_TIMEOUT, proxy.write_all(&received)).await??;
         drop(received);
-        splice(client, proxy, turn, is_crowded).await
+        splice(client, proxy, permit, is_crowded).await
     }
 }
 

@@ -36,15 +36,15 @@ type Attempt = Shared<BoxFuture<'static, Result<SocketAddr, WakeFailed>>>;
 pub(crate) struct Waking {
     sleeper: Arc<dyn Sleeper>,
     /// Limits how many caches are woken concurrently.
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     last: Mutex<Option<Attempt>>,
 }
 
 impl Waking {
-    pub(crate) fn new(sleeper: Arc<dyn Sleeper>, turns: Arc<Semaphore>) -> Self {
+    pub(crate) fn new(sleeper: Arc<dyn Sleeper>, permits: Arc<Semaphore>) -> Self {
         Self {
             sleeper,
-            turns,
+            permits,
             last: Mutex::default(),
         }
     }
@@ -62,9 +62,9 @@ impl Waking {
     }
 
     fn attempt(&self) -> Attempt {
-        let (sleeper, turns) = (self.sleeper.clone(), self.turns.clone());
+        let (sleeper, permits) = (self.sleeper.clone(), self.permits.clone());
         let attempt = async move {
-            let _turn = turns.acquire_owned().await.map_err(|_| WakeFailed)?;
+            let _permit = permits.acquire_owned().await.map_err(|_| WakeFailed)?;
             let woken = time::timeout(DEADLINE, sleeper.wake()).await;
             match woken.context("wake timed out").flatten() {
                 Ok(address) => {
@@ -118,8 +118,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn abandoned_attempt_releases_its_permit() {
-        let turns = Arc::new(Semaphore::new(1));
-        let waking = || Waking::new(Arc::new(Counted(AtomicU32::new(1))), turns.clone());
+        let permits = Arc::new(Semaphore::new(1));
+        let waking = || Waking::new(Arc::new(Counted(AtomicU32::new(1))), permits.clone());
         let (abandoned, other) = (waking(), waking());
         let gave_up = time::timeout(Duration::from_secs(1), abandoned.wake()).await;
         assert!(gave_up.is_err());

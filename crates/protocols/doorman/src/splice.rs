@@ -26,7 +26,7 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const LINGER: Duration = Duration::from_secs(1);
 
 /// How long a TLS handshake keeps other held clients waiting.
-const TURN: Duration = Duration::from_secs(1);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The buffer size for the first reply. Larger reads bypass the buffer.
 const FIRST_REPLY: usize = 512;
@@ -35,11 +35,12 @@ const FIRST_REPLY: usize = 512;
 const BUFFER_SIZE: usize = 16 << 10;
 
 /// Forwards bytes both ways until the proxy closes its connection, either side fails, or both are
-/// idle while the doorman `is_crowded`. Releases `turn` at the first reply, or after [`TURN`].
+/// idle while the doorman `is_crowded`. Releases `permit` at the first reply, or after
+/// [`PERMIT_TIMEOUT`].
 pub(crate) async fn splice(
     client: Stream,
     proxy: Stream,
-    turn: Option<SemaphorePermit<'_>>,
+    permit: Option<SemaphorePermit<'_>>,
     is_crowded: impl Fn() -> bool,
 ) -> io::Result<()> {
     client.set_nodelay(true)?;
@@ -49,10 +50,10 @@ pub(crate) async fn splice(
     let requests = pin!(forward(from_client, to_proxy, &last, &is_crowded));
     let replies = pin!(async {
         let mut from_proxy = BufReader::with_capacity(FIRST_REPLY, from_proxy);
-        if let Ok(first) = time::timeout(TURN, from_proxy.fill_buf()).await {
+        if let Ok(first) = time::timeout(PERMIT_TIMEOUT, from_proxy.fill_buf()).await {
             first?;
         }
-        drop(turn);
+        drop(permit);
         forward(from_proxy, to_client, &last, &is_crowded).await
     });
     match select(replies, requests).await {

@@ -27,7 +27,7 @@ use crate::{
 /// How long a client waits for the cache to wake.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long it may then wait for its turn and for the proxy to accept its greeting.
+/// How long it may then wait for a permit and for the proxy to accept its greeting.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How many held clients are passed to a proxy concurrently. Thousands at a time would delay the
@@ -80,10 +80,10 @@ impl Host {
         };
         let began = clock::now();
         let replayed = (login != Login::Tls).then_some(&greeting);
-        let (mut proxy, turn) = match self.reach(replayed, began + HOLD_TIMEOUT).await {
-            Some((Reached::Joined(proxy), turn)) => (proxy, turn),
-            Some((Reached::Refused(why), turn)) => {
-                drop(turn);
+        let (mut proxy, permit) = match self.reach(replayed, began + HOLD_TIMEOUT).await {
+            Some((Reached::Joined(proxy), permit)) => (proxy, permit),
+            Some((Reached::Refused(why), permit)) => {
+                drop(permit);
                 return refuse(client, &why).await;
             }
             None => {
@@ -94,10 +94,10 @@ impl Host {
         };
         let held = clock::now() - began;
         self.metrics.held.observe(held.as_secs_f64());
-        // A plaintext connection is established by now. A TLS handshake still needs its turn.
-        let turn = (login == Login::Tls).then_some(turn);
+        // A plaintext connection is established by now. A TLS handshake still needs its permit.
+        let permit = (login == Login::Tls).then_some(permit);
         proxy.write_all(&pending).await?;
-        splice(client, proxy, turn, is_crowded).await
+        splice(client, proxy, permit, is_crowded).await
     }
 
     /// Wakes the cache and replays the greeting, if any, to a proxy. Returns `None` if the cache is
@@ -112,13 +112,13 @@ impl Host {
             let woken = time::timeout_at(deadline.into(), self.waking.wake()).await;
             if let Ok(address) = woken.ok()? {
                 let joining = async {
-                    let turn = self.joining.acquire().await.map_err(io::Error::other)?;
+                    let permit = self.joining.acquire().await.map_err(io::Error::other)?;
                     let proxy = connect_to(address, Keepalive::INTERNAL, &|_| Ok(())).await?;
                     let reached = match greeting {
                         None => Reached::Joined(proxy),
                         Some(greeting) => replay_greeting(proxy, greeting).await?,
                     };
-                    io::Result::Ok((reached, turn))
+                    io::Result::Ok((reached, permit))
                 };
                 if let Ok(joined) = time::timeout(JOIN_TIMEOUT, joining).await.ok()? {
                     return Some(joined);

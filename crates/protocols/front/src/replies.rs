@@ -23,7 +23,7 @@ use crate::{
     journal::Journal,
     scanner::{Piece, Scanner},
     subscribers::Subscription,
-    values::{Begun, Values},
+    values::{Begun, Values, not_final},
 };
 
 /// Bytes of buffer space reserved for each read.
@@ -225,10 +225,9 @@ impl<W: Output> Replies<'_, W> {
                 break;
             }
             // Fetch the next stripe while this one is being sent.
-            let (sent, fetched) =
-                tokio::join!(self.client.send(outbox), self.values.read(&mut reader));
+            let (sent, fetched) = tokio::join!(self.client.send(outbox), reader.next());
             sent?;
-            parts = fetched.map_err(io::Error::other)?;
+            parts = fetched.map_err(|it| io::Error::other(not_final(it)))?;
             if parts.is_empty() {
                 return Err(ClientError::ReplyAborted.into());
             }

@@ -8,22 +8,16 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::join_all};
-use infinicache_engine::{Error, Pool, read::Window};
+use infinicache_engine::{Error, Pool, ReadRetry, read::Window};
 use infinicache_pages::{Origins, Pages};
-use infinicache_remote::{LeaderClient, LocatedValue, PagedValue, ValueReader};
-use infinicache_wire::{
-    front::ValueReference,
-    pages::{PagedReference, Wanted},
-};
+use infinicache_remote::{LeaderClient, ReadFailure, ReadOptions, ValueReader};
+use infinicache_wire::{front::ValueReference, pages::PagedReference};
 use tokio::time;
 
 use crate::leader::LeadingProxy;
 
 /// How long a paged read searches for the leader before it checks its own deadline again.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(12);
-
-/// How often a read starts again if its object changes before the first byte is sent.
-const MAX_RESTARTS: usize = 4;
 
 /// The state that all readers of a front share.
 #[derive(Clone, Debug)]
@@ -68,20 +62,20 @@ impl Values {
         reference: ValueReference,
     ) -> Result<Begun, Error> {
         let mut range = reference.offset..reference.offset.saturating_add(reference.length);
-        let (mut found, mut restarts) = (proxy.resolve_reference(reference.located)?, 0);
+        let mut found = proxy.resolve_reference(reference.located)?;
         let paged = reference.paged.as_ref();
+        let mut retry = ReadRetry::default();
         loop {
-            let mut reader = match paged.filter(|_| found.located().record.is_some()) {
-                Some(paged) => {
-                    let pages = self
-                        .pages
-                        .get_or_init(|| Pages::new(proxy.budget().clone()));
-                    ValueReader::of_pages(self.paged(proxy, peer, paged, found), pages, range)
-                }
-                None => ValueReader::of_object(proxy, &found, range),
+            let (key, options) = match paged {
+                Some(paged) => (
+                    Some(paged.key.clone().into()),
+                    self.options(proxy, peer, paged),
+                ),
+                None => (None, ReadOptions::new(self.deadline)),
             };
+            let mut reader = ValueReader::new(proxy.clone(), key, found, range, options);
             let length = reader.remaining();
-            let error = match self.read(&mut reader).await {
+            let failure = match reader.next().await {
                 Ok(first) => {
                     return Ok(Begun {
                         reader,
@@ -89,47 +83,18 @@ impl Values {
                         first,
                     });
                 }
-                Err(error) => error,
+                Err(failure) => failure,
             };
-            let may_restart = matches!(error, Error::Lost { .. }) && restarts < MAX_RESTARTS;
-            let Some((paged, offsets)) = paged
-                .and_then(|it| Some((it, it.offsets?)))
-                .filter(|_| may_restart)
-            else {
-                return Err(not_final(error));
+            // A read in a transaction has no offsets, because it must not see another version.
+            let Some(offsets) = paged.and_then(|it| it.offsets) else {
+                return Err(not_final(failure));
             };
-            let wanted = Wanted {
-                offsets,
-                database: Some(paged.database),
-            };
-            let current = proxy.locate_range(paged.key.clone().into(), wanted).await?;
-            found = current.ok_or_else(|| not_final(error))?;
+            found = failure.restart(&mut retry).map_err(not_final)?;
             range = offsets.range(found.located().size);
-            restarts += 1;
         }
     }
 
-    /// Returns the next parts of a value, or an empty vector at its end.
-    pub(crate) async fn read(&self, reader: &mut ValueReader) -> Result<Vec<Bytes>, Error> {
-        // A slow origin is not an error. The origin's and the store's clients detect silence.
-        let parts = if reader.is_paged() {
-            reader.next().await
-        } else {
-            let late = |_| Error::TimedOut("no data received for the value".into());
-            time::timeout(self.deadline, reader.next())
-                .await
-                .map_err(late)?
-        };
-        Ok(parts?.unwrap_or_default())
-    }
-
-    fn paged(
-        &self,
-        proxy: &LeaderClient,
-        peer: &str,
-        paged: &PagedReference,
-        found: LocatedValue,
-    ) -> PagedValue {
+    fn options(&self, proxy: &LeaderClient, peer: &str, paged: &PagedReference) -> ReadOptions {
         let (leader, peer) = (self.leader.clone(), peer.to_owned());
         let find_leader = move || {
             let (leader, peer) = (leader.clone(), peer.clone());
@@ -140,26 +105,27 @@ impl Values {
             }
             .boxed()
         };
-        let origin = self.origins.as_ref().zip(found.located().record.as_ref());
-        PagedValue {
-            leader: proxy.clone(),
-            key: paged.key.clone().into(),
+        let pages = self
+            .pages
+            .get_or_init(|| Pages::new(proxy.budget().clone()));
+        ReadOptions {
+            timeout: self.deadline,
             database: Some(paged.database),
-            origin: origin
-                .and_then(|(origins, record)| origins.open(paged.database, &paged.key, record)),
-            found,
+            origins: self.origins.clone(),
+            pages: Some(pages.clone()),
             find_leader: Some(Arc::new(find_leader)),
-            patience: self.deadline,
         }
     }
 }
 
 /// Makes an error retryable if it says that the value is lost, which only the leader can decide.
-fn not_final(error: Error) -> Error {
-    match error {
-        Error::Lost { .. } => Error::Unreachable(
+pub(crate) fn not_final(failure: ReadFailure) -> Error {
+    match failure {
+        ReadFailure::Failed(Error::Lost { .. })
+        | ReadFailure::Replaced(_)
+        | ReadFailure::Removed => Error::Unreachable(
             "the value is no longer at the location reported by the leader".into(),
         ),
-        error => error,
+        ReadFailure::Failed(error) => error,
     }
 }

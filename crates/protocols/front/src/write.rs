@@ -146,9 +146,9 @@ impl Pool for FrontWrite {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        write_options: &WriteOptions,
     ) -> Result<CommitOutcome<Self::Value>, Error> {
-        self.proxy.commit(write, size, terms).await
+        self.proxy.commit(write, size, write_options).await
     }
 
     fn abort(&self, write: WriteId) {

@@ -25,11 +25,13 @@ mod source;
 mod store;
 mod transport;
 
+pub use infinicache_remote::ReadFailure;
+
 pub use crate::{
     body::{Body, ByteStream},
     conditions::{Conditions, Precondition, etag_matches, http_date},
     metrics::HttpMetrics,
-    object::{Object, ReadFailure},
+    object::Object,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
     store::{Store, Uncommitted},

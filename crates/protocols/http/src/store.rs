@@ -73,6 +73,11 @@ impl Store {
         }
     }
 
+    /// Returns a store whose uploads are parts of a multipart upload of `object`.
+    pub fn for_parts_of(&self, object: &[u8]) -> Self {
+        self.with_leader(self.leader().for_parts_of(object))
+    }
+
     /// Returns the client of the leader. Call [`connect`](Self::connect) before using it.
     pub fn leader(&self) -> &LeaderClient {
         &self.readers.leader
@@ -208,7 +213,7 @@ pub struct Uncommitted {
 }
 
 impl Uncommitted {
-    /// Makes this the value of its key. Returns `None` if a condition in `terms` is not met.
+    /// Makes this the value of its key. Returns `None` if a condition in `write_options` is not met.
     ///
     /// # Errors
     ///
@@ -216,18 +221,18 @@ impl Uncommitted {
     pub async fn commit(
         self,
         attributes: Attributes,
-        terms: &WriteOptions,
+        write_options: &WriteOptions,
     ) -> Result<Option<Version>, Error> {
         let (leader, write) = (&self.leader, self.upload.write());
         leader.set_attributes(write, attributes);
         let checkpoint = leader.checkpoint();
-        let error = match self.upload.commit(terms).await {
+        let error = match self.upload.commit(write_options).await {
             Ok(CommitOutcome::Stored { version, .. }) => return Ok(Some(version)),
             Ok(CommitOutcome::ConditionFailed { .. }) => return Ok(None),
             Err(error @ (Error::Connection { .. } | Error::TimedOut(_))) => error,
             Err(error) => return Err(error),
         };
-        match Box::pin(leader.resolve_commit(&self.key, write, terms, checkpoint)).await {
+        match Box::pin(leader.resolve_commit(&self.key, write, write_options, checkpoint)).await {
             Resolution::Stored(version) => Ok(Some(version)),
             Resolution::NotStored => Err(Error::NoWrite),
             Resolution::Unknown => Err(error),

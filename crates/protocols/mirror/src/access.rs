@@ -1,4 +1,4 @@
-//! Decides whose credentials get the answer to a client's request, and whose download its file.
+//! Decides whose credentials get the response to a client's request, and whose download its file.
 //!
 //! The mirror's own credentials obtain a *permission* only in repositories that it publishes.
 //! Anywhere else they only download content that the upstream has allowed to an anonymous request.
@@ -6,18 +6,18 @@
 use std::sync::Arc;
 
 use crate::{
-    answer::Answer,
-    answers::Answers,
     credentials::{Caller, Usage},
     credentials_file::CredentialsFile,
     error::MirrorError,
-    question::Question,
+    request::MetadataRequest,
+    response::MetadataResponse,
+    responses::Responses,
     spec::MirrorSpec,
 };
 
-/// An answer for a client, which may be a refusal.
+/// A response for a client, which may be a refusal.
 pub(crate) struct Grant {
-    pub(crate) answer: Arc<Answer>,
+    pub(crate) metadata: Arc<MetadataResponse>,
     /// On whose behalf the file that it describes is downloaded.
     pub(crate) downloader: Caller,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Grant {
 /// The permissions at one upstream.
 pub(crate) struct Access {
     pub(crate) spec: Arc<MirrorSpec>,
-    pub(crate) answers: Arc<Answers>,
+    pub(crate) responses: Arc<Responses>,
     pub(crate) own: Option<Arc<CredentialsFile>>,
 }
 
@@ -38,43 +38,43 @@ impl Access {
         })
     }
 
-    /// Returns the answer that `client` may have.
+    /// Returns the response that `client` may have.
     ///
     /// # Errors
     ///
-    /// Fails if the repository is not allowed, or as [`Answers::get`] does.
+    /// Fails if the repository is not allowed, or as [`Responses::get`] does.
     pub(crate) async fn get(
         &self,
-        question: &impl Question,
+        request: &impl MetadataRequest,
         client: &Caller,
     ) -> Result<Grant, MirrorError> {
-        self.grant(question, client, false).await
+        self.grant(request, client, false).await
     }
 
-    /// Like [`Self::get`], but uses no earlier answer.
+    /// Like [`Self::get`], but uses no earlier response.
     pub(crate) async fn renew(
         &self,
-        question: &impl Question,
+        request: &impl MetadataRequest,
         client: &Caller,
     ) -> Result<Grant, MirrorError> {
-        Box::pin(self.grant(question, client, true)).await
+        Box::pin(self.grant(request, client, true)).await
     }
 
-    async fn answer(
+    async fn response(
         &self,
-        question: &impl Question,
+        request: &impl MetadataRequest,
         caller: &Caller,
         is_renewal: bool,
-    ) -> Result<Arc<Answer>, MirrorError> {
+    ) -> Result<Arc<MetadataResponse>, MirrorError> {
         if is_renewal {
-            return self.answers.renew(question, caller).await;
+            return self.responses.renew(request, caller).await;
         }
-        self.answers.get(question, caller).await
+        self.responses.get(request, caller).await
     }
 
     async fn grant(
         &self,
-        question: &impl Question,
+        request: &impl MetadataRequest,
         client: &Caller,
         is_renewal: bool,
     ) -> Result<Grant, MirrorError> {
@@ -86,23 +86,26 @@ impl Access {
             .clone()
             .filter(|it| self.spec.is_published(&it.repository))
         {
-            // As for any credentials, the answer stays in this process unless it is public.
-            let result = self.answer(question, &mirror, is_renewal).await;
+            // As for any credentials, the response stays in this process unless it is public.
+            let result = self.response(request, &mirror, is_renewal).await;
             let is_final = match &result {
-                Ok(answer) => answer.is_granted() && !answer.replaces_429(),
+                Ok(metadata) => metadata.is_granted() && !metadata.replaces_429(),
                 Err(error) => !error.is_throttled(),
             };
             if is_final || client.credentials.is_none() {
                 return Ok(Grant {
-                    answer: result?,
+                    metadata: result?,
                     downloader: mirror,
                 });
             }
         }
-        let answer = self.answer(question, client, is_renewal).await?;
+        let metadata = self.response(request, client, is_renewal).await?;
         let has_login = client.usage() == Some(Usage::Always);
-        let mirror = mirror.filter(|_| answer.is_public && !has_login);
+        let mirror = mirror.filter(|_| metadata.is_public && !has_login);
         let downloader = mirror.unwrap_or_else(|| client.clone());
-        Ok(Grant { answer, downloader })
+        Ok(Grant {
+            metadata,
+            downloader,
+        })
     }
 }

@@ -3,13 +3,13 @@
 use std::{path::Path, sync::Arc};
 
 use http::HeaderValue;
-use infinicache_host::text;
+use infinicache_host::text::{self, settings::split_comment};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::{
     credentials::{Credentials, REFRESH_TOKEN_USER, Usage, decode_basic, encode_basic},
-    spec::{MirrorKind, MirrorSpec, SpecError, canonical_host, invalid, without_comment},
+    spec::{MirrorKind, MirrorSpec, SpecError, canonical_host, invalid},
 };
 
 /// A file, and its last valid content.
@@ -90,10 +90,10 @@ fn value_of(line: &str) -> &str {
     let line = line.trim();
     let quoted = |quote| {
         let (inside, rest) = line.strip_prefix(quote)?.split_once(quote)?;
-        without_comment(rest).trim().is_empty().then_some(inside)
+        split_comment(rest).0.is_empty().then_some(inside)
     };
     let unquoted = ['"', '\''].into_iter().find_map(quoted);
-    unquoted.unwrap_or_else(|| without_comment(line).trim())
+    unquoted.unwrap_or_else(|| split_comment(line).0)
 }
 
 /// Like [`value_of`], but a password may start with `#`.

@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
 use infinicache_http::Response;
 use infinicache_origin::OriginError;
 
-/// A failure to get an answer or a file. Its message is safe to log and to show to clients.
+/// A failure to get a response or a file. Its message is safe to log and to show to clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MirrorError {
     #[error(transparent)]

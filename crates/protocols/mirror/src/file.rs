@@ -18,11 +18,11 @@ use tokio::sync::Semaphore;
 use tracing::warn;
 
 use crate::{
-    answer::Answer,
     digest::Digest,
     error::MirrorError,
     fetcher::{Downloads, Fetcher, Location},
     metrics::MirrorMetrics,
+    response::MetadataResponse,
     shared_work::SharedWork,
     storage::{Need, Storage},
     upstream::Upstream,
@@ -42,8 +42,8 @@ pub(crate) struct Files {
     downloads: Downloads,
     pub(crate) verifying: SharedWork<String, ()>,
     pub(crate) sealing: SharedWork<String, bool>,
-    pub(crate) verifying_turns: Semaphore,
-    pub(crate) sealing_turns: Semaphore,
+    pub(crate) verifying_permits: Semaphore,
+    pub(crate) sealing_permits: Semaphore,
 }
 
 impl Files {
@@ -59,8 +59,8 @@ impl Files {
             downloads: Downloads::default(),
             verifying: SharedWork::default(),
             sealing: SharedWork::default(),
-            verifying_turns: Semaphore::new(MAX_VERIFYING),
-            sealing_turns: Semaphore::new(MAX_VERIFYING),
+            verifying_permits: Semaphore::new(MAX_VERIFYING),
+            sealing_permits: Semaphore::new(MAX_VERIFYING),
         })
     }
 
@@ -131,7 +131,7 @@ impl Seal {
         })
     }
 
-    fn decode(entry: &Answer) -> Option<Self> {
+    fn decode(entry: &MetadataResponse) -> Option<Self> {
         serde_json::from_slice(&entry.body).ok()
     }
 }
@@ -150,7 +150,7 @@ impl File {
     pub(crate) async fn find(&self, need: Need) -> Result<Cached, Error> {
         let (storage, object) = (&self.files.storage, self.declare(need).await?);
         let own = Seal::of(&self.key, &object);
-        let is_own = |entry: &Answer| own.is_some() && Seal::decode(entry) == own;
+        let is_own = |entry: &MetadataResponse| own.is_some() && Seal::decode(entry) == own;
         let entry = storage.get_unless(&self.seal_key, is_own).await;
         let seal = entry.and_then(|it| Seal::decode(&it));
         if let Some(seal) = seal.as_ref().filter(|it| it.key != self.key) {
@@ -173,7 +173,7 @@ impl File {
     pub(crate) fn seal(&self, object: &SuppliedObject) {
         let seal = Seal::of(&self.key, object).and_then(|it| serde_json::to_vec(&it).ok());
         if let Some(seal) = seal {
-            let entry = Arc::new(Answer::note(seal.into()));
+            let entry = Arc::new(MetadataResponse::note(seal.into()));
             self.files.storage.put(self.seal_key.clone(), entry);
         }
     }
@@ -187,7 +187,7 @@ impl File {
             upstream, digest, "content does not match its digest; deleting it"
         );
         files.metrics.mismatches.inc();
-        let entry = Arc::new(Answer::note(bytes::Bytes::new()));
+        let entry = Arc::new(MetadataResponse::note(bytes::Bytes::new()));
         files.storage.put(self.rejection_key.clone(), entry);
         if let Some(object) = object {
             // If this fails, the pages still have no seal, and their next reader deletes them.
@@ -206,8 +206,9 @@ impl File {
     /// Fails if this read may have sent wrong bytes. With `continues`, also fails if the client may
     /// have received some from an earlier one.
     pub(crate) async fn check_not_rejected(&self, continues: bool) -> Result<(), MirrorError> {
-        let applies =
-            |it: &Answer| it.at_ms >= self.opened_ms || continues && it.is_within(REJECTED_FOR);
+        let applies = |it: &MetadataResponse| {
+            it.at_ms >= self.opened_ms || continues && it.is_within(REJECTED_FOR)
+        };
         match self
             .files
             .storage

@@ -3,7 +3,6 @@
 use url::Url;
 
 use crate::{
-    answer::Answer,
     credentials_file, endpoint,
     headers::{Challenge, next_link},
     hub::{
@@ -12,6 +11,7 @@ use crate::{
     },
     path,
     registry::route,
+    response::MetadataResponse,
     selection::Selection,
     spec::MirrorSpec,
     warm::Artifact,
@@ -66,8 +66,8 @@ pub fn check_parsers(text: &str) {
     if let Ok(spec) = text.parse::<MirrorSpec>() {
         assert_eq!(spec.to_string().parse(), Ok(spec));
     }
-    if let Some(answer) = Answer::decode(&text.to_owned().into()) {
-        assert_eq!(Answer::decode(&answer.encode()), Some(answer));
+    if let Some(response) = MetadataResponse::decode(&text.to_owned().into()) {
+        assert_eq!(MetadataResponse::decode(&response.encode()), Some(response));
     }
     assert!(next_link(text).is_none_or(|it| text.contains(&format!("<{it}>"))));
     if let Selection::Several(ranges) = Selection::of(text.parse().ok().as_ref(), 1000) {

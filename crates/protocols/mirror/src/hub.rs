@@ -2,7 +2,7 @@
 
 pub(crate) mod image;
 mod listing;
-mod question;
+mod request;
 pub(crate) mod route;
 pub(crate) mod xet;
 
@@ -23,7 +23,7 @@ use url::Url;
 
 use self::{
     image::Agent,
-    question::{Form, HubQuestion},
+    request::{Form, HubRequest},
     route::{Operation, Route},
 };
 use crate::{
@@ -35,9 +35,8 @@ use crate::{
     fetcher::Location,
     file::Files,
     pass_on::pass_on,
-    path,
-    question::Question,
-    reply,
+    path, reply,
+    request::MetadataRequest,
     spec::MirrorSpec,
 };
 
@@ -180,43 +179,46 @@ impl Hub {
             Operation::File | Operation::Manifest | Operation::Blob
         );
         let query = request.uri.query().filter(|it| has_query && !it.is_empty());
-        let mut question = HubQuestion::new(route, query);
+        let mut lookup = HubRequest::new(route, query);
         if operation == Operation::PathsInfo {
             let form = clock::within(FORM_TIMEOUT, self.read_form(&request.headers, body)).await;
             let form = form.ok_or(MirrorError::Body(StatusCode::REQUEST_TIMEOUT))??;
-            question.form = Some(Arc::new(form));
+            lookup.form = Some(Arc::new(form));
         } else if operation == Operation::Manifest {
-            question.agent = Agent::of(&request.headers);
+            lookup.agent = Agent::of(&request.headers);
         }
 
-        let mut result = self.access.get(&question, &client).await;
+        let mut result = self.access.get(&lookup, &client).await;
         let is_throttled = result
             .as_ref()
-            .map_or_else(MirrorError::is_throttled, |it| it.answer.replaces_429());
-        if is_throttled && let Some(grant) = Box::pin(self.get_if_open(&question, &client)).await {
+            .map_or_else(MirrorError::is_throttled, |it| it.metadata.replaces_429());
+        if is_throttled && let Some(grant) = Box::pin(self.get_if_open(&lookup, &client)).await {
             result = Ok(grant);
         }
-        match self.reply(request, &question.route, result?, began).await {
+        match self.reply(request, &lookup.route, result?, began).await {
             // The branch has moved, and its old commit is deleted.
-            Err(MirrorError::Upstream(OriginError::NotFound)) if !question.is_immutable() => {
-                let grant = self.access.renew(&question, &client).await?;
-                self.reply(request, &question.route, grant, began).await
+            Err(MirrorError::Upstream(OriginError::NotFound)) if !lookup.is_immutable() => {
+                let grant = self.access.renew(&lookup, &client).await?;
+                self.reply(request, &lookup.route, grant, began).await
             }
             result => result,
         }
     }
 
-    /// Sends the answer of a grant, or the file that it describes.
+    /// Sends the response of a grant, or the file that it describes.
     async fn reply(
         &self,
         request: &Parts,
         route: &Route,
-        Grant { answer, downloader }: Grant,
+        Grant {
+            metadata,
+            downloader,
+        }: Grant,
         began: Instant,
     ) -> Result<Response, MirrorError> {
-        let (Some(size), Some(version)) = (answer.size, &answer.version) else {
-            let mut response = reply::of_answer(&answer);
-            if let Some(next) = &answer.next {
+        let (Some(size), Some(version)) = (metadata.size, &metadata.version) else {
+            let mut response = reply::of_metadata(&metadata);
+            if let Some(next) = &metadata.next {
                 let url = endpoint::own_url(request).unwrap_or_default();
                 reply::set(
                     &mut response,
@@ -229,7 +231,7 @@ impl Hub {
         let (route, digest) = if route.operation == Operation::Blob {
             (route.clone(), Digest::parse(version))
         } else {
-            let etag = answer.header("etag").unwrap_or_default();
+            let etag = metadata.header("etag").unwrap_or_default();
             // The branch may move while the file is fetched.
             (route.at(version), Digest::of_etag(etag.trim_matches('"')))
         };
@@ -239,37 +241,41 @@ impl Hub {
             headers: HeaderMap::new(),
             size,
         };
-        let file = self.files.open(location, digest, answer.is_public);
-        reply::of_file(request, &answer, file, began).await
+        let file = self.files.open(location, digest, metadata.is_public);
+        reply::of_file(request, &metadata, file, began).await
     }
 
-    /// Asks with the mirror's credentials while the client is throttled. Returns the answer only if
-    /// the hub says that the repository is neither private nor gated.
-    async fn get_if_open(&self, question: &HubQuestion, client: &Caller) -> Option<Grant> {
-        let (answers, mirror) = (&self.access.answers, self.access.mirror_for(client)?);
-        let mut route = question.route.with(Operation::Info, "");
+    /// Fetches with the mirror's credentials while the client is throttled. Returns the response
+    /// only if the hub says that the repository is neither private nor gated.
+    async fn get_if_open(&self, lookup: &HubRequest, client: &Caller) -> Option<Grant> {
+        let (responses, mirror) = (&self.access.responses, self.access.mirror_for(client)?);
+        let mut route = lookup.route.with(Operation::Info, "");
         // On another hub, even a repository that is not private may require a login.
         if !self.spec().is_public_hub() {
-            let info = HubQuestion::new(route.at("main"), None);
-            let anonymous = answers.get(&info, &client.anonymous()).await.ok()?;
+            let info = HubRequest::new(route.at("main"), None);
+            let anonymous = responses.get(&info, &client.anonymous()).await.ok()?;
             listing::is_open(&anonymous).then_some(())?;
         }
-        let answer = answers
-            .get(question, &mirror)
+        let metadata = responses
+            .get(lookup, &mirror)
             .await
             .ok()
             .filter(|it| it.is_granted())?;
         // A description of the same commit shows that the commit existed while the repository was open.
-        if let Some(commit) = answer.version.as_deref().filter(|it| route::is_commit(it)) {
+        if let Some(commit) = metadata
+            .version
+            .as_deref()
+            .filter(|it| route::is_commit(it))
+        {
             route = route.at(commit);
         }
-        let info = answers
-            .get(&HubQuestion::new(route, None), &mirror)
+        let info = responses
+            .get(&HubRequest::new(route, None), &mirror)
             .await
             .ok()?;
         let is_open = listing::is_open(&info) && info.replaces.is_none();
         is_open.then_some(Grant {
-            answer,
+            metadata,
             downloader: mirror,
         })
     }

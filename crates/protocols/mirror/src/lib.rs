@@ -1,7 +1,7 @@
 //! Pull-through mirrors of a Hugging Face hub and of OCI registries.
 //!
 //! ```text
-//! request ──▶ hub, registry ──▶ answers    may this client read it, and what is its digest?
+//! request ──▶ hub, registry ──▶ responses  may this client read it, and what is its digest?
 //!                          └──▶ file       its bytes, from pages that its readers supply
 //! ```
 //!
@@ -13,7 +13,7 @@
 //! - `hub` and `registry`: the two protocols; `path`, `headers` and `reply`: what they share;
 //! - `pass_on`: the requests that are not cached;
 //! - `authorization`, `credentials`, `credentials_file` and `access`: whose credentials go where;
-//! - `answers`, `question`, `answer`, `answer_store` and `health`: metadata and permission;
+//! - `responses`, `request`, `response`, `response_store` and `health`: metadata and permission;
 //! - `selection` and `content`: the ranges that a request asks for, and the body that has them;
 //! - `file` and `source`: where a file's bytes are; `verify`, `digest` and `held_back`: their check;
 //! - `fetcher`, `upstream`, `limits` and `tokens`: requests to an upstream;
@@ -23,9 +23,6 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod answer;
-mod answer_store;
-mod answers;
 mod authorization;
 mod content;
 mod credentials;
@@ -48,10 +45,13 @@ mod mirror;
 mod options;
 mod pass_on;
 mod path;
-mod question;
 mod registry;
 mod reply;
 mod repositories;
+mod request;
+mod response;
+mod response_store;
+mod responses;
 mod selection;
 mod shared_work;
 mod source;

@@ -12,7 +12,6 @@ use infinicache_origin::OriginOptions;
 
 use crate::{
     access::Access,
-    answers::Answers,
     authorization::Authorization,
     credentials_file::CredentialsFile,
     endpoint,
@@ -23,6 +22,7 @@ use crate::{
     path,
     registry::{self, Registries, Registry},
     reply,
+    responses::Responses,
     spec::{MirrorKind, SpecError, canonical_host},
     storage::Storage,
     upstream::Upstream,
@@ -58,7 +58,7 @@ impl Mirror {
             let upstream = Arc::new(Upstream::new(spec, origins, metrics));
             let access = Access {
                 spec: upstream.spec.clone(),
-                answers: Answers::new(upstream.clone(), storage.clone(), metrics.clone()),
+                responses: Responses::new(upstream.clone(), storage.clone(), metrics.clone()),
                 own: CredentialsFile::open(spec)?,
             };
             credentials.extend(access.own.clone());
@@ -91,7 +91,7 @@ impl Mirror {
     }
 
     async fn respond(&self, request: Request) -> Response {
-        // Clients of a forward proxy would take the mirror's answer for that of another host.
+        // Clients of a forward proxy would take the mirror's response for that of another host.
         if request.uri().authority().is_some() {
             return hub::error(StatusCode::BAD_REQUEST, "the mirror is not a proxy");
         }

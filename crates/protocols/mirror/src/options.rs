@@ -7,11 +7,12 @@ use std::{
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use infinicache_daemon::{parse_duration, units::format_duration};
+use infinicache_host::text::settings;
 
 use crate::{
     credentials_file::CredentialsFile,
     endpoint,
-    spec::{MirrorKind, MirrorSpec, SpecError, content_of, invalid},
+    spec::{MirrorKind, MirrorSpec, SpecError, invalid},
 };
 
 const DEFAULT_PORT: u16 = 9001;
@@ -23,7 +24,7 @@ pub struct MirrorList(Vec<MirrorSpec>);
 impl Args for MirrorList {
     fn augment_args(command: Command) -> Command {
         let parse = |line: &str| {
-            let is_blank = content_of(line).is_empty();
+            let is_blank = settings::content(line).is_empty();
             (!is_blank).then(|| line.parse::<MirrorSpec>()).transpose()
         };
         let help = "Mirror a model hub or a container registry: huggingface[=URL] or oci=URL, \
@@ -94,7 +95,7 @@ pub struct MirrorOptions {
 }
 
 fn parse_path_prefix(text: &str) -> Result<String, SpecError> {
-    let prefix = endpoint::parse_prefix(content_of(text));
+    let prefix = endpoint::parse_prefix(settings::content(text));
     prefix.ok_or_else(|| invalid("expected a path such as /mirror"))
 }
 

@@ -70,8 +70,8 @@ pub(crate) async fn pass_on(
     let (began, is_hub) = (clock::now(), upstream.spec.kind == MirrorKind::HuggingFace);
     let mut outgoing = upstream.request(request.method.clone(), target);
     for (name, value) in &request.headers {
-        let asks_for_xet = name == ACCEPT && mentions_xet(value);
-        if REQUEST_HEADERS.contains(&name.as_str()) && !asks_for_xet {
+        let accepts_xet = name == ACCEPT && mentions_xet(value);
+        if REQUEST_HEADERS.contains(&name.as_str()) && !accepts_xet {
             outgoing.headers.append(name, value.clone());
         }
     }

@@ -2,7 +2,7 @@
 
 pub(crate) mod blob_facts;
 mod login;
-pub(crate) mod question;
+pub(crate) mod request;
 pub(crate) mod route;
 
 use std::{
@@ -20,12 +20,11 @@ use url::{Url, form_urlencoded};
 
 use self::{
     login::TokenRequest,
-    question::{IsOpen, RegistryQuestion},
+    request::{IsOpen, RegistryRequest, accepted_types, accepting, headers_for},
     route::Resource,
 };
 use crate::{
     access::{Access, Grant},
-    answers::Answers,
     authorization::{Authorization, Naming, Recipient},
     credentials::Caller,
     digest::Digest,
@@ -35,6 +34,7 @@ use crate::{
     file::Files,
     pass_on::pass_on,
     path, reply,
+    responses::Responses,
     spec::{DOCKER_HUB, MirrorSpec},
 };
 
@@ -157,13 +157,17 @@ impl Registries {
             repository: String::new(),
             credentials: None,
         };
-        let is_open = |answers: Arc<Answers>| async move {
-            let answer = clock::within(PING_TIMEOUT, answers.get(&IsOpen, anonymous)).await;
-            answer
+        let is_open = |responses: Arc<Responses>| async move {
+            let metadata = clock::within(PING_TIMEOUT, responses.get(&IsOpen, anonymous)).await;
+            metadata
                 .and_then(Result::ok)
                 .is_some_and(|it| it.header("x-open").is_some())
         };
-        let all = Vec::from_iter(self.all.iter().map(|it| is_open(it.access.answers.clone())));
+        let all = Vec::from_iter(
+            self.all
+                .iter()
+                .map(|it| is_open(it.access.responses.clone())),
+        );
         if request.headers.contains_key(AUTHORIZATION) || !join_all(all).await.contains(&false) {
             return reply::json(StatusCode::OK, &json!({}));
         }
@@ -356,19 +360,19 @@ impl Registry {
     ) -> Result<Response, MirrorError> {
         let began = clock::now();
         let variant = match resource {
-            Resource::Tag(_) => question::accepted_types(&request.headers),
+            Resource::Tag(_) => accepted_types(&request.headers),
             Resource::Tags | Resource::Referrers(_) => {
                 Vec::from_iter(parameters(request, false)).join("&")
             }
             Resource::Manifest(_) | Resource::Blob(_) => String::new(),
         };
-        let question = RegistryQuestion {
+        let lookup = RegistryRequest {
             resource: resource.clone(),
             variant,
         };
-        let grant = self.access.get(&question, client).await?;
+        let grant = self.access.get(&lookup, client).await?;
         // The tag may move while its manifest is fetched.
-        let digest = grant.answer.version.as_deref().and_then(Digest::parse);
+        let digest = grant.metadata.version.as_deref().and_then(Digest::parse);
         let Some(digest) = digest.filter(|_| matches!(resource, Resource::Tag(_))) else {
             return self.reply(request, resource, grant, began).await;
         };
@@ -379,28 +383,31 @@ impl Registry {
             // The tag has moved and its old manifest is deleted, or the registry serves manifests
             // only by tag.
             Err(MirrorError::Upstream(OriginError::NotFound)) => {
-                let grant = self.access.renew(&question, client).await?;
+                let grant = self.access.renew(&lookup, client).await?;
                 self.reply(request, resource, grant, began).await
             }
             result => result,
         }
     }
 
-    /// Sends the answer of a grant, or the content of `resource` if the answer only describes that.
+    /// Sends the response of a grant, or the content of `resource` if the response only describes that.
     async fn reply(
         &self,
         request: &Parts,
         resource: &Resource,
-        Grant { answer, downloader }: Grant,
+        Grant {
+            metadata,
+            downloader,
+        }: Grant,
         began: Instant,
     ) -> Result<Response, MirrorError> {
-        if !answer.is_granted() {
-            return Ok(failure(answer.status(), Some(resource), None));
+        if !metadata.is_granted() {
+            return Ok(failure(metadata.status(), Some(resource), None));
         }
-        let digest = answer.version.as_deref().and_then(Digest::parse);
-        let (Some(size), Some(digest)) = (answer.size, digest) else {
-            let mut response = reply::of_answer(&answer);
-            if let Some((_, next)) = answer.next.as_ref().and_then(|it| it.split_once('?')) {
+        let digest = metadata.version.as_deref().and_then(Digest::parse);
+        let (Some(size), Some(digest)) = (metadata.size, digest) else {
+            let mut response = reply::of_metadata(&metadata);
+            if let Some((_, next)) = metadata.next.as_ref().and_then(|it| it.split_once('?')) {
                 let link = format!("<{}>; rel=\"next\"", page(request, next));
                 reply::set(&mut response, "link", &link);
             }
@@ -409,15 +416,13 @@ impl Registry {
         let location = Location {
             path: resource.path(&downloader.repository),
             headers: match resource {
-                Resource::Tag(_) => {
-                    question::accepting(&question::accepted_types(&request.headers))
-                }
-                _ => question::headers_for(resource),
+                Resource::Tag(_) => accepting(&accepted_types(&request.headers)),
+                _ => headers_for(resource),
             },
             caller: downloader,
             size,
         };
-        let file = self.files.open(location, Some(digest), answer.is_public);
-        reply::of_file(request, &answer, file, began).await
+        let file = self.files.open(location, Some(digest), metadata.is_public);
+        reply::of_file(request, &metadata, file, began).await
     }
 }

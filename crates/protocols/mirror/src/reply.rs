@@ -11,10 +11,10 @@ use infinicache_host::random;
 use infinicache_http::{Conditions, Precondition, Response, content_range};
 
 use crate::{
-    answer::Answer,
     content::Content,
     error::MirrorError,
     file::File,
+    response::MetadataResponse,
     selection::{self, MAX_RANGES, Part, Selection},
 };
 
@@ -38,26 +38,26 @@ pub(crate) fn json(status: StatusCode, document: &serde_json::Value) -> Response
     response
 }
 
-/// Returns the status, the headers and the body of an answer.
-pub(crate) fn of_answer(answer: &Answer) -> Response {
-    let mut response = empty(answer.status()).map(|_| answer.body.clone().into());
-    for (name, value) in &answer.headers {
+/// Returns the status, the headers and the body of a response.
+pub(crate) fn of_metadata(metadata: &MetadataResponse) -> Response {
+    let mut response = empty(metadata.status()).map(|_| metadata.body.clone().into());
+    for (name, value) in &metadata.headers {
         set(&mut response, name, value);
     }
     response
 }
 
-/// Answers a `GET` or `HEAD` of `file`, which `answer` describes. The request arrived at `began`.
+/// Answers a `GET` or `HEAD` of `file`, which `metadata` describes. It arrived at `began`.
 pub(crate) async fn of_file(
     request: &Parts,
-    answer: &Answer,
+    metadata: &MetadataResponse,
     file: Arc<File>,
     began: Instant,
 ) -> Result<Response, MirrorError> {
-    let (mut response, size) = (of_answer(answer), file.size);
+    let (mut response, size) = (of_metadata(metadata), file.size);
     let (conditions, etag) = (
         Conditions::of(&request.headers, ""),
-        answer.header("etag").unwrap_or_default(),
+        metadata.header("etag").unwrap_or_default(),
     );
     // There is no date of the last change, so every date is an older one.
     match conditions.evaluate(etag, u64::MAX) {
@@ -89,7 +89,7 @@ pub(crate) async fn of_file(
             let boundary = format!("infinicache{:016x}", random::u64().unwrap_or_default());
             let outer = format!("multipart/byteranges; boundary={boundary}");
             set(&mut response, "content-type", &outer);
-            let inner = answer.header("content-type");
+            let inner = metadata.header("content-type");
             let inner = inner.unwrap_or("application/octet-stream");
             selection::multipart(ranges, size, inner, &boundary)
         }

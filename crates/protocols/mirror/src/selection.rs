@@ -26,20 +26,20 @@ pub(crate) enum Selection {
 impl Selection {
     /// Returns what the `Range` header selects of a file of `size` bytes.
     pub(crate) fn of(header: Option<&HeaderValue>, size: u64) -> Self {
-        let asked = header.and_then(|it| ByteRange::parse_list(it.to_str().ok()?));
-        let Some(asked) = asked else {
+        let requested = header.and_then(|it| ByteRange::parse_list(it.to_str().ok()?));
+        let Some(requested) = requested else {
             return Self::All;
         };
-        if asked.len() > MAX_RANGES {
+        if requested.len() > MAX_RANGES {
             return Self::TooMany;
         }
-        let ranges = Vec::from_iter(asked.iter().filter_map(|it| it.within(size)));
+        let ranges = Vec::from_iter(requested.iter().filter_map(|it| it.within(size)));
         let lengths = ranges.iter().map(|it| it.end - it.start);
         // Ranges that overlap must not multiply the response.
         if lengths.fold(0, u64::saturating_add) > size {
             return Self::All;
         }
-        match (&ranges[..], &asked[..]) {
+        match (&ranges[..], &requested[..]) {
             ([], _) => Self::Unsatisfiable,
             ([range], [ByteRange::Span(_, u64::MAX)]) => Self::Rest(range.start),
             ([range], _) => Self::One(range.clone()),

@@ -21,7 +21,7 @@ use crate::{error::MirrorError, fetcher::SHORT_BYTES, file::File, storage::Need}
 const BYPASS_BYTES: u64 = 64 << 20;
 
 /// How long a read alternates between a failing cache and a failing upstream.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How long a read waits for the end of a rate limit while its client can still be told to wait,
@@ -158,7 +158,10 @@ impl Source {
                 Err(error) => {
                     let since = *self.failing_since.get_or_insert_with(clock::now);
                     let has_cache = self.file.files.storage.pages().is_some();
-                    if !has_cache || !error.is_transient() || clock::now() - since >= PATIENCE {
+                    if !has_cache
+                        || !error.is_transient()
+                        || clock::now() - since >= FAILURE_TIMEOUT
+                    {
                         return Err(error.into());
                     }
                     time::sleep(RETRY_DELAY).await;

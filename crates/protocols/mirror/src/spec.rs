@@ -3,6 +3,7 @@
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 use infinicache_daemon::parse_duration;
+use infinicache_host::text::settings;
 use infinicache_origin::{HostPattern, OriginSettings};
 use url::{Host, Url};
 
@@ -230,24 +231,6 @@ pub(crate) fn canonical_host(name: &str) -> String {
     .to_owned()
 }
 
-/// Removes the white space, byte order marks and quotes around `text`. The quotes need not match,
-/// because a pair may enclose several lines.
-fn bare(text: &str) -> &str {
-    text.trim_matches(|it: char| it.is_whitespace() || "\u{feff}\"'".contains(it))
-}
-
-/// Returns `line` without a comment, which starts at a `#` that does not continue a word.
-pub(crate) fn without_comment(line: &str) -> &str {
-    let mut starts = line.match_indices('#').map(|it| &line[..it.0]);
-    let content = starts.find(|it| it.is_empty() || it.ends_with(char::is_whitespace));
-    content.unwrap_or(line)
-}
-
-/// Returns what a line of `--mirror` says, which is empty if it is blank or a comment.
-pub(crate) fn content_of(line: &str) -> &str {
-    bare(without_comment(bare(line)))
-}
-
 /// Parses a URL that may lack a scheme. As in Docker, only this machine defaults to HTTP.
 fn parse_address(text: &str) -> Option<Url> {
     let rest = match text.split_once("://") {
@@ -317,21 +300,13 @@ impl FromStr for MirrorSpec {
     type Err = SpecError;
 
     fn from_str(text: &str) -> Result<Self, SpecError> {
-        let text = content_of(text);
+        let text = settings::content(text);
         if text.contains(|it: char| it.is_control() && it != '\t') {
             return Err(invalid("expected one mirror on one line"));
         }
-        let mut parts = text
-            .split(',')
-            .filter(|it| !bare(it).is_empty())
-            .map(|part| {
-                let (name, value) = part
-                    .split_once('=')
-                    .map_or((part, None), |it| (it.0, Some(it.1)));
-                (bare(name).to_ascii_lowercase(), value.map(bare))
-            });
-        let (name, url) = parts.next().unwrap_or_default();
-        let (kind, url) = match (&*name, url) {
+        let mut fields = settings::split_at_commas(text).into_iter();
+        let first = fields.next().unwrap_or_default();
+        let (kind, url) = match (&*first.key(), first.value.as_deref()) {
             ("huggingface", url) => (MirrorKind::HuggingFace, url.unwrap_or(PUBLIC_HUB)),
             ("oci", Some(url)) => (MirrorKind::Oci, url),
             _ => return Err(invalid("expected huggingface, huggingface=URL or oci=URL")),
@@ -359,11 +334,11 @@ impl FromStr for MirrorSpec {
             },
             url,
         };
-        let mut settings = Vec::from_iter(parts);
+        let mut settings = Vec::from_iter(fields);
         // Patterns depend on the namespace.
-        settings.sort_by_key(|it| it.0 != "namespace");
-        for (name, value) in settings {
-            spec.set(&name, value.unwrap_or_default())?;
+        settings.sort_by_key(|it| it.key() != "namespace");
+        for setting in settings {
+            spec.set(&setting.key(), &setting.value.unwrap_or_default())?;
         }
         if spec.publishes() && spec.credentials_file.is_none() {
             return Err(invalid("publish requires credentials-file"));

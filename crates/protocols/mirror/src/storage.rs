@@ -19,7 +19,7 @@ use infinicache_wire::{Attributes, HiddenDatabase};
 use tokio::{sync::Semaphore, time};
 use tracing::{debug, info, warn};
 
-use crate::answer::{Answer, AnswerMap, answer_map};
+use crate::response::{MetadataResponse, ResponseMap, response_map};
 
 /// How long a background write, or a read without an alternative, may take.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum time between checks of a failing cache.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The maximum number of background writes. Further answers are not stored.
+/// The maximum number of background writes. Further responses are not stored.
 const MAX_WRITES: usize = 512;
 
 /// What a caller does if the cache is failing.
@@ -39,11 +39,11 @@ pub(crate) enum Need {
     Required,
 }
 
-/// The hidden database of the mirrors, and this process's copies of its answers.
+/// The hidden database of the mirrors, and this process's copies of its responses.
 pub(crate) struct Storage {
     store: Option<Store>,
     timeout: Duration,
-    copies: AnswerMap<String>,
+    copies: ResponseMap<String>,
     writes: Arc<Semaphore>,
     is_failing: AtomicBool,
     is_probing: AtomicBool,
@@ -54,7 +54,7 @@ impl Storage {
         Arc::new(Self {
             store: store.map(|it| it.with_leader(it.leader().hidden(HiddenDatabase::Mirrors))),
             timeout,
-            copies: answer_map(),
+            copies: response_map(),
             writes: Arc::new(Semaphore::new(MAX_WRITES)),
             is_failing: AtomicBool::new(false),
             is_probing: AtomicBool::new(false),
@@ -67,7 +67,7 @@ impl Storage {
     }
 
     /// Returns how long the leader may take before the cache counts as failing. A request may have
-    /// waited for an answer before, and a hub's client gives up after 10 s.
+    /// waited for a response before, and a hub's client gives up after 10 s.
     fn leader_timeout(&self) -> Duration {
         self.timeout * 3 / 4
     }
@@ -77,12 +77,12 @@ impl Storage {
         self.store.as_ref().map(Store::pages)
     }
 
-    /// Returns this process's copy of an answer.
-    pub(crate) fn copy(&self, key: &str) -> Option<Arc<Answer>> {
+    /// Returns this process's copy of a response.
+    pub(crate) fn copy(&self, key: &str) -> Option<Arc<MetadataResponse>> {
         self.copies.get(key)
     }
 
-    /// Returns the newer of this process's copy of an answer and the cache's.
+    /// Returns the newer of this process's copy of a response and the cache's.
     ///
     /// # Errors
     ///
@@ -91,7 +91,7 @@ impl Storage {
         self: &Arc<Self>,
         key: &str,
         need: Need,
-    ) -> Result<Option<Arc<Answer>>, Error> {
+    ) -> Result<Option<Arc<MetadataResponse>>, Error> {
         if self.store.is_none() {
             return Ok(self.copy(key));
         }
@@ -120,17 +120,17 @@ impl Storage {
     pub(crate) async fn get_unless(
         self: &Arc<Self>,
         key: &str,
-        is_enough: impl Fn(&Answer) -> bool,
-    ) -> Option<Arc<Answer>> {
+        is_enough: impl Fn(&MetadataResponse) -> bool,
+    ) -> Option<Arc<MetadataResponse>> {
         match self.copy(key) {
             Some(copy) if is_enough(&copy) => Some(copy),
             copy => self.get(key, Need::Optional).await.unwrap_or(copy),
         }
     }
 
-    /// Keeps a copy of an answer, and writes it to the cache in the background.
-    pub(crate) fn put(&self, key: String, answer: Arc<Answer>) {
-        self.copies.insert(key.clone(), answer.clone());
+    /// Keeps a copy of a response, and writes it to the cache in the background.
+    pub(crate) fn put(&self, key: String, response: Arc<MetadataResponse>) {
+        self.copies.insert(key.clone(), response.clone());
         let (Some(store), Ok(permit)) =
             (self.store.clone(), self.writes.clone().try_acquire_owned())
         else {
@@ -138,7 +138,7 @@ impl Storage {
         };
         task::spawn(async move {
             let written =
-                clock::within(LONG_TIMEOUT, write(store, key, answer.encode()).boxed()).await;
+                clock::within(LONG_TIMEOUT, write(store, key, response.encode()).boxed()).await;
             if let Err(error) = written.unwrap_or_else(|| Err(failing())) {
                 debug!(%error, "cannot store an answer of a mirror");
             }
@@ -184,9 +184,9 @@ impl Storage {
         };
         let storage = self.clone();
         task::spawn(async move {
-            let asking = async { store.connect().await?.peek(b"probe").await };
-            let asked = clock::within(storage.leader_timeout(), asking.boxed()).await;
-            storage.record(asked.unwrap_or_else(|| Err(failing())).as_ref().err());
+            let probe = async { store.connect().await?.peek(b"probe").await };
+            let result = clock::within(storage.leader_timeout(), probe.boxed()).await;
+            storage.record(result.unwrap_or_else(|| Err(failing())).as_ref().err());
             time::sleep(PROBE_INTERVAL).await;
             storage.is_probing.store(false, Relaxed);
         });
@@ -210,7 +210,7 @@ fn failing() -> Error {
     Error::Unreachable("the cache is not responding".into())
 }
 
-async fn read(store: &Store, key: &str) -> Result<Option<Answer>, Error> {
+async fn read(store: &Store, key: &str) -> Result<Option<MetadataResponse>, Error> {
     let key = Bytes::from(key.to_owned());
     let Some(object) = store.find(&key, 0..u64::MAX).await? else {
         return Ok(None);
@@ -220,7 +220,7 @@ async fn read(store: &Store, key: &str) -> Result<Option<Answer>, Error> {
         .await
         .map_err(std::io::Error::from)?;
     let pieces: Vec<Bytes> = pieces.try_collect().await?;
-    Ok(Answer::decode(&pieces.concat().into()))
+    Ok(MetadataResponse::decode(&pieces.concat().into()))
 }
 
 async fn write(store: Store, key: String, value: Bytes) -> Result<(), Error> {

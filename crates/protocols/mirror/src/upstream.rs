@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The retries of a request for metadata. They take 0.3 s at most.
-const QUESTION_RETRIES: u32 = 2;
+const METADATA_RETRIES: u32 = 2;
 
 /// How long a hub's API may be silent, unless a timeout is configured. It computes long listings
 /// before it responds, and its clients have no other host to try.
@@ -53,7 +53,7 @@ pub(crate) struct Upstream {
     /// The client for requests that are passed on.
     pub(crate) uncached: WebClient,
     /// The clients for anonymous callers, and for those with credentials.
-    questions: [WebClient; 2],
+    metadata_clients: [WebClient; 2],
     downloads: [WebClient; 2],
     limits: Limits,
     /// When the mirror's own credentials were last refused for a repository that it does not publish.
@@ -73,9 +73,9 @@ impl Upstream {
         let timeout = spec.settings.timeout.unwrap_or(options.origin_timeout);
         let is_default = spec.settings.timeout.is_none()
             && options.origin_timeout == OriginOptions::default().origin_timeout;
-        let is_patient = is_default && spec.kind == MirrorKind::HuggingFace;
+        let is_hub_api = is_default && spec.kind == MirrorKind::HuggingFace;
         let api = OriginSettings {
-            timeout: Some(if is_patient { HUB_API_TIMEOUT } else { timeout }),
+            timeout: Some(if is_hub_api { HUB_API_TIMEOUT } else { timeout }),
             ..spec.settings.clone()
         };
         let client_with = |settings| WebClient::new(settings, options, metrics.upstream.clone());
@@ -85,7 +85,7 @@ impl Upstream {
             links: client(),
             api: client_with(&api),
             uncached: client_with(&api),
-            questions: [client(), client()],
+            metadata_clients: [client(), client()],
             downloads: [client(), client()],
             limits: Limits::default(),
             refused: Cache::new(MAX_REFUSED),
@@ -125,14 +125,14 @@ impl Upstream {
     /// Creates a request for metadata.
     pub(crate) fn request(&self, method: Method, target: &str) -> WebRequest {
         WebRequest {
-            max_retries: Some(QUESTION_RETRIES),
+            max_retries: Some(METADATA_RETRIES),
             ..WebRequest::new(method, self.url(target))
         }
     }
 
     /// Returns the client for the short requests of `caller`.
-    pub(crate) fn questions(&self, caller: &Caller) -> &WebClient {
-        &self.questions[usize::from(caller.credentials.is_some())]
+    pub(crate) fn metadata_client(&self, caller: &Caller) -> &WebClient {
+        &self.metadata_clients[usize::from(caller.credentials.is_some())]
     }
 
     /// Returns the client for the downloads of `caller`.
@@ -141,12 +141,13 @@ impl Upstream {
     }
 
     /// Sends a request for metadata with the credentials of `caller`.
-    pub(crate) async fn ask(
+    pub(crate) async fn fetch_metadata(
         &self,
         caller: &Caller,
         request: WebRequest,
     ) -> Result<WebResponse, OriginError> {
-        self.send(self.questions(caller), caller, request).await
+        self.send(self.metadata_client(caller), caller, request)
+            .await
     }
 
     /// Sends a request through `client` on behalf of `caller`.
@@ -238,13 +239,13 @@ impl Upstream {
     }
 
     /// Returns the path and query of the page after `response`, as a client of the mirror needs it.
-    pub(crate) fn next_page(&self, response: &WebResponse, asked: &str) -> Option<String> {
+    pub(crate) fn next_page(&self, response: &WebResponse, requested: &str) -> Option<String> {
         let mut links = response.headers().get_all(LINK).into_iter();
         let link = links.find_map(|it| next_link(it.to_str().ok()?))?;
         // An upstream behind a proxy may not know its own address, so only the query is used.
-        let url = self.url(asked).join(link).ok()?;
+        let url = self.url(requested).join(link).ok()?;
         let query = url.query().filter(|it| it.len() < path::MAX_LEN)?;
-        Some(format!("{}?{query}", asked.split('?').next()?))
+        Some(format!("{}?{query}", requested.split('?').next()?))
     }
 
     /// Logs a failure, at most one per second.

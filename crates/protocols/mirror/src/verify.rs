@@ -207,12 +207,12 @@ async fn hash(mut hasher: Hasher, mut chunks: Chunks) -> Result<Digest, PageErro
     Ok(hasher.finish())
 }
 
-/// Waits for one of `turns` if the file is large.
-async fn turn<'a>(file: &File, turns: &'a Semaphore) -> Option<SemaphorePermit<'a>> {
+/// Waits for one of `permits` if the file is large.
+async fn permit<'a>(file: &File, permits: &'a Semaphore) -> Option<SemaphorePermit<'a>> {
     if file.size <= PAGE_BYTES {
         return None;
     }
-    turns.acquire().await.ok()
+    permits.acquire().await.ok()
 }
 
 /// Verifies the whole file, and fetches what is missing for that. It stops once nobody waits for it.
@@ -222,7 +222,7 @@ fn verify(file: &Arc<File>) -> Outcome<()> {
         let (Some(digest), false) = (&file.digest, seal(&file).await?) else {
             return Ok(());
         };
-        let _turn = turn(&file, &file.files.verifying_turns).await;
+        let _permit = permit(&file, &file.files.verifying_permits).await;
         let mut read = CheckedRead::new(file.clone(), 0..file.size, Extent::Last);
         read.source.is_shared = true;
         // Even if the file has been sealed since, because a deferred check would wait for this one.
@@ -247,8 +247,10 @@ fn seal(file: &Arc<File>) -> Outcome<bool> {
             Some(found) => found.object,
             None => return Ok(false),
         };
-        let (Some(digest), _turn) = (&file.digest, turn(&file, &file.files.sealing_turns).await)
-        else {
+        let (Some(digest), _permit) = (
+            &file.digest,
+            permit(&file, &file.files.sealing_permits).await,
+        ) else {
             return Ok(false);
         };
         match hash(digest.hasher(file.size), object.read_stored(0..file.size)).await {

@@ -33,7 +33,7 @@ use crate::{
     hub::route::{Operation, Route},
     path,
     registry::{
-        question::{MANIFEST_TYPES, accepting},
+        request::{MANIFEST_TYPES, accepting},
         route::Resource,
     },
 };
@@ -113,7 +113,7 @@ impl Warmer {
             return Ok(files);
         };
         let blobs = gguf::list_blobs(&self.client, name, &files).await;
-        // A hub that has refused a manifest has thereby withdrawn its earlier answers.
+        // A hub that has refused a manifest has thereby withdrawn its earlier responses.
         let mut items = self.list_files(info, wanted).await?;
         items.extend(blobs);
         Ok(items)

@@ -239,6 +239,7 @@ fn cache_settings(sizes: Sizes, epoch: Epoch) -> Settings {
         small_value_bytes: sizes.small_value,
         hot_cache: infinicache_engine::HotCache::new(sizes.hot_cache),
         proxies: watch::channel(Vec::new()).1,
+        peer_format: watch::channel(u8::MAX).1,
         policies: Arc::default(),
         log: None,
         tier_metrics: TierMetrics::default(),

@@ -5,9 +5,9 @@ mod draining;
 mod event_loop;
 pub(crate) mod streak;
 
-use std::{convert::Infallible, future::pending, sync::Arc};
+use std::{convert::Infallible, io, sync::Arc};
 
-use futures_util::future::join_all;
+use futures_util::future::{self, join_all};
 use infinicache_cache::Cache;
 use infinicache_connection::{ClientSlot, Connection, Error, Input, Output, Shedder, Turns};
 use infinicache_host::task;
@@ -15,9 +15,13 @@ use infinicache_resp::ClientMemory;
 use infinicache_socket::{
     Stream, client_listener,
     client_listener::{ClientListener, ClientStream},
+    local::LocalListener,
     tls::TlsServer,
 };
-use tokio::{sync::Semaphore, time};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, debug, info, info_span, warn};
 
@@ -36,6 +40,9 @@ use crate::{
     settings::{ServerConfig, ServerSettings},
     stats::observer::RedisObserver,
 };
+
+/// The address of both ends of a connection within the process, as `CLIENT LIST` shows it.
+const LOCAL_ADDRESS: &str = "in-process:0";
 
 /// A Redis server for one cache. Clones share their state.
 #[derive(Clone)]
@@ -73,7 +80,8 @@ impl Server {
         }
     }
 
-    /// Serves `listeners` until `shutdown` completes, then drains.
+    /// Serves `listeners`, and the peers in this process on `local`, until `shutdown` completes.
+    /// Then drains.
     ///
     /// A draining server accepts no more clients, and closes each connection once the commands
     /// received on it are answered. Peers are closed last, because they depend on this proxy.
@@ -82,6 +90,7 @@ impl Server {
     pub async fn serve(
         self,
         listeners: Vec<ClientListener>,
+        mut local: LocalListener,
         shutdown: impl Future,
         answered: impl Future,
     ) {
@@ -95,6 +104,7 @@ impl Server {
             biased;
             _ = shutdown => info!(open = connections.len(), "shutdown requested"),
             _ = join_all(accepting) => {}
+            never = accept_local(&mut local, &self, &connections) => match never {},
             () = self.pass_on_shed_requests() => {}
         }
 
@@ -104,11 +114,16 @@ impl Server {
         let for_peers = plain.next().filter(|_| self.config.has_peers);
         drop(plain);
         let accepting_peers = async {
-            if let Some(mut listener) = for_peers {
-                listener.is_for_peers = true;
-                accept(&listener, &slots, &self, &connections).await;
-            }
-            pending().await
+            // Moved here, so that it closes together with the port.
+            let mut local = local;
+            let accepting = async {
+                if let Some(mut listener) = for_peers {
+                    listener.is_for_peers = true;
+                    accept(&listener, &slots, &self, &connections).await;
+                }
+            };
+            let accepting_local = accept_local(&mut local, &self, &connections);
+            future::join(accepting, accepting_local).await.1
         };
         self.drain(accepting_peers).await;
         answered.await;
@@ -172,19 +187,76 @@ async fn accept(
         };
 
         // The task must not hold the listener, which closes while connections are still served.
-        let (tls, is_for_peers) = (listener.tls.clone(), listener.is_for_peers);
-        let server = server.clone();
+        let accepted = establish(stream, listener.tls.clone(), listener.is_for_peers);
+        let connection = run_connection(accepted, server.clone(), Some(slot));
         let span = info_span!("connection", %peer);
-        let connection = async move {
-            let _open = OpenConnection::new(server.state.observer.clone());
-            let end = server.abandoned.child_token();
-            let serving = serve_one(stream, tls, is_for_peers, server, end.clone());
-            let result = end.run_until_cancelled(serving).await;
-            debug!(?result, "closed");
-            drop(slot);
-        };
         task::spawn(connections.track_future(connection.instrument(span)));
     }
+}
+
+/// Accepts the peers in this process. They use no file, so the connection limit does not apply.
+async fn accept_local(
+    listener: &mut LocalListener,
+    server: &Server,
+    connections: &TaskTracker,
+) -> Infallible {
+    loop {
+        let (reader, writer) = listener.accept().await;
+        let accepted = Accepted {
+            stream: ClientStream {
+                reader,
+                writer,
+                user: None,
+            },
+            peer: LOCAL_ADDRESS.into(),
+            local: LOCAL_ADDRESS.into(),
+            is_for_peers: true,
+        };
+        let connection = run_connection(future::ok(accepted), server.clone(), None);
+        let span = info_span!("connection", peer = LOCAL_ADDRESS);
+        task::spawn(connections.track_future(connection.instrument(span)));
+    }
+}
+
+/// A connection that is ready for commands.
+struct Accepted {
+    stream: ClientStream,
+    /// The address that it comes from.
+    peer: String,
+    /// The address that it goes to.
+    local: String,
+    /// True if it must prove that it knows the pool secret.
+    is_for_peers: bool,
+}
+
+async fn establish(
+    stream: Stream,
+    tls: Option<Arc<TlsServer>>,
+    is_for_peers: bool,
+) -> io::Result<Accepted> {
+    // Replies are already batched, so Nagle's algorithm would only add latency.
+    stream.set_nodelay(true)?;
+    let (peer, local) = infinicache_socket::addresses(&stream)?;
+    Ok(Accepted {
+        stream: client_listener::establish(stream, tls.as_deref()).await?,
+        peer: peer.to_string(),
+        local: local.to_string(),
+        is_for_peers,
+    })
+}
+
+/// Serves a connection until it ends or is abandoned, and then releases its `slot`.
+async fn run_connection(
+    accepted: impl Future<Output = io::Result<Accepted>>,
+    server: Server,
+    slot: Option<OwnedSemaphorePermit>,
+) {
+    let _open = OpenConnection::new(server.state.observer.clone());
+    let end = server.abandoned.child_token();
+    let serving = async { serve_one(accepted.await?, server, end.clone()).await };
+    let result = end.run_until_cancelled(serving).await;
+    debug!(?result, "closed");
+    drop(slot);
 }
 
 /// A guard that counts a connection as open until it is dropped.
@@ -204,31 +276,25 @@ impl Drop for OpenConnection {
 }
 
 async fn serve_one(
-    stream: Stream,
-    tls: Option<Arc<TlsServer>>,
-    is_for_peers: bool,
+    accepted: Accepted,
     server: Server,
     end: CancellationToken,
 ) -> Result<(), Error> {
-    // Replies are already batched, so Nagle's algorithm would only add latency.
-    stream.set_nodelay(true)?;
-    let (peer, local) = infinicache_socket::addresses(&stream)?;
     let ClientStream {
         reader,
         writer,
         user,
-    } = client_listener::establish(stream, tls.as_deref()).await?;
+    } = accepted.stream;
     let mut connection = Connection::new(reader, writer, server.config.timeouts);
     connection.limits().memory = server.client_memory.clone();
     connection.take_turns(server.turns.clone());
     let state = server.state.clone();
-    let (peer, local) = (peer.to_string(), local.to_string());
-    let mut session = RedisSession::new(state, connection, peer, local, end);
+    let mut session = RedisSession::new(state, connection, accepted.peer, accepted.local, end);
     if let Some(user) = user {
         auth::log_in_by_certificate(&mut session, &user);
     }
     let mut place = server.draining.register();
-    if is_for_peers {
+    if accepted.is_for_peers {
         forwarded::expect_peer(&mut session);
         place.mark_as_peer();
     }

@@ -147,7 +147,9 @@ const fn smart(
         | control::Verb::List
         | control::Verb::Keys
         | control::Verb::Release => &["readonly", "noscript"],
-        control::Verb::Select | control::Verb::Link => &["readonly", "write", "noscript"],
+        control::Verb::Select | control::Verb::Compose | control::Verb::Link => {
+            &["readonly", "write", "noscript"]
+        }
         _ => &["write", "noscript"],
     };
     row(
@@ -502,6 +504,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.select", control::Verb::Select, ANY_KEY, "", "Use a hidden database"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
+    smart("ic.compose", control::Verb::Compose, ANY_KEY, "", "Make a value of bytes that the cache already has"),
     smart("ic.delete", control::Verb::Delete, keys(ONE, DELETE), "", "Delete a key if it has a given version"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
     smart("ic.release", control::Verb::Release, ANY_KEY, "", "Finish a read"),

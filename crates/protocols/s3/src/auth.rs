@@ -15,6 +15,7 @@ use std::{
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use infinicache_host::clock;
 use infinicache_http::Store;
+use infinicache_sigv4::ALGORITHM;
 use tokio::sync::Mutex;
 
 use self::identity::Identity;
@@ -100,7 +101,7 @@ pub(crate) fn verify(
             add_query_headers(&mut request.headers, query)?;
             return Ok(Identity::Anonymous);
         }
-        (Some(Some((v4::ALGORITHM, fields))), (false, false)) => {
+        (Some(Some((ALGORITHM, fields))), (false, false)) => {
             v4::Claim::of_header(fields, &request.headers, now)?
         }
         (None, (true, false)) => v4::Claim::of_url(query, now)?,

@@ -30,7 +30,7 @@ const CREATED: &str = ".buckets/";
 /// occupies a connection, and must leave enough for the other buckets.
 pub const MAX_LOOKUPS: usize = 48;
 
-/// How long a request waits for its turn.
+/// How long a request waits for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A bucket that exists.
@@ -42,8 +42,6 @@ pub(crate) struct Bucket {
     pub(crate) has_md5_etags: bool,
     pub(crate) md5s: Arc<Md5s>,
     pub(crate) checksums: OriginChecksums,
-    /// The quota in its `--bucket`, in bytes.
-    pub(crate) quota: Option<u64>,
     is_public: bool,
     lookups: Semaphore,
 }
@@ -56,7 +54,6 @@ impl Bucket {
             has_md5_etags: false,
             md5s: Md5s::new(),
             checksums: OriginChecksums::default(),
-            quota: None,
             is_public: false,
             lookups: Semaphore::new(MAX_LOOKUPS),
         }
@@ -76,8 +73,8 @@ impl Bucket {
         }
     }
 
-    /// Waits for a turn to make a request that the leader may pass to the bucket's origin.
-    pub(crate) async fn turn(&self) -> Result<SemaphorePermit<'_>> {
+    /// Waits for a permit to make a request that the leader may pass to the bucket's origin.
+    pub(crate) async fn permit(&self) -> Result<SemaphorePermit<'_>> {
         let permit = clock::within(QUEUE_TIMEOUT, self.lookups.acquire()).await;
         permit.and_then(Result::ok).ok_or(S3Error::SLOW_DOWN)
     }
@@ -113,7 +110,6 @@ impl Buckets {
             let bucket = Bucket {
                 writes_through: spec.writes_through,
                 has_md5_etags: spec.has_md5_etags,
-                quota: spec.quota(),
                 is_public: spec.is_public,
                 ..Bucket::new(&spec.name)
             };

@@ -99,11 +99,11 @@ impl Services {
         key: &str,
         expected: Range<u64>,
     ) -> Result<Option<Object>> {
-        let (turn, key) = (bucket.turn().await?, bucket.stored_key(key));
+        let (permit, key) = (bucket.permit().await?, bucket.stored_key(key));
         let Some(object) = self.objects.find(&key, expected).await? else {
             return Ok(None);
         };
-        drop(turn);
+        drop(permit);
         self.with_correct_etag(bucket, &key, object).await.map(Some)
     }
 
@@ -135,9 +135,9 @@ impl Services {
 
     /// Returns a page of the stored keys of `bucket`.
     pub(crate) async fn list(&self, bucket: &Bucket, request: &ListRequest) -> Result<ListPage> {
-        let turn = bucket.turn().await?;
+        let permit = bucket.permit().await?;
         let mut page = self.objects.connect().await?.list_keys(request).await?;
-        drop(turn);
+        drop(permit);
         let subject = |it: &ListEntry| {
             Subject::new(
                 &it.key,
@@ -163,8 +163,8 @@ impl Services {
         Ok(page)
     }
 
-    /// Waits for a turn to copy an object.
-    pub(crate) async fn copy_turn(&self, involves_origin: bool) -> Result<OwnedSemaphorePermit> {
+    /// Waits for a permit to copy an object.
+    pub(crate) async fn copy_permit(&self, involves_origin: bool) -> Result<OwnedSemaphorePermit> {
         acquire(
             &self.copies[usize::from(involves_origin)],
             1,

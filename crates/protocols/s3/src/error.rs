@@ -143,7 +143,7 @@ impl From<Error> for S3Error {
 impl From<ReadFailure> for S3Error {
     fn from(failure: ReadFailure) -> Self {
         match failure {
-            ReadFailure::Replaced => {
+            ReadFailure::Replaced(_) | ReadFailure::Removed => {
                 Self::UNAVAILABLE.because("The object changed while it was read")
             }
             ReadFailure::Failed(error) => error.into(),

@@ -14,13 +14,15 @@
 //! - `etag`: the ETags that clients see; `md5s`, `origin_checksums` and `memo`: hashes that are not
 //!   stored with an object;
 //! - `operations` and `multipart`: the operations;
-//! - `write`: stores an object; `origin_key` and `through`: pass a request to an origin;
+//! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
+//! - `origin_key` and `through`: pass a request to an origin;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
 
 mod auth;
 mod buckets;
 mod call;
+mod compose;
 mod document;
 mod error;
 mod etag;

@@ -242,7 +242,7 @@ async fn hash_value(store: Store, key: Bytes, etag: String) -> Result<Option<u12
     };
     match object.read(0..u64::MAX).await {
         Ok(bytes) => Ok(Some(hash(bytes).await?)),
-        Err(ReadFailure::Replaced) => Ok(None),
+        Err(ReadFailure::Replaced(_) | ReadFailure::Removed) => Ok(None),
         Err(failure) => match S3Error::from(failure) {
             error if error.status() == 404 => Ok(None),
             error => Err(error),

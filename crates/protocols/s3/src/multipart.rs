@@ -1,7 +1,8 @@
 //! Multipart uploads.
 //!
 //! An upload and each of its parts are values in a hidden database, so any gateway can continue it,
-//! also after a failover. Completing it streams the parts into one ordinary value.
+//! also after a failover. The bytes of a part are an extent, and completing the upload makes a list of
+//! those extents the object.
 //!
 //! - `upload`: those values; `layout`: the sizes of a completed object's parts;
 //! - `parts`: starts and aborts an upload, and adds parts; `complete` and `listing`: the rest.

@@ -4,8 +4,10 @@ use std::{ffi::OsString, fmt, path::PathBuf, str::FromStr};
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use infinicache_daemon::ByteSize;
-use infinicache_host::text::{excerpt, unquote};
+use infinicache_host::text::{
+    excerpt,
+    settings::{self, Setting},
+};
 
 use crate::{
     keys::{self, KeyFile},
@@ -168,18 +170,9 @@ impl FromStr for BucketList {
     type Err = InvalidBucket;
 
     fn from_str(text: &str) -> Result<Self, InvalidBucket> {
-        let text = text.replace('\u{feff}', "");
-        let lines = unquote(&text).split(['\n', '\r']).map(without_comment);
-        let lines = lines.map(unquote).filter(|line| !line.is_empty());
-        lines.map(str::parse).collect::<Result<_, _>>().map(Self)
+        let buckets = settings::lines(text).into_iter().map(|it| it.parse());
+        buckets.collect::<Result<_, _>>().map(Self)
     }
-}
-
-/// Removes a comment, which is a word that starts with `#` and the rest of the line.
-fn without_comment(line: &str) -> &str {
-    let starts_word = |at: &usize| *at == 0 || line[..*at].ends_with(char::is_whitespace);
-    let start = line.match_indices('#').map(|it| it.0).find(starts_word);
-    &line[..start.unwrap_or(line.len())]
 }
 
 /// The value of `--bucket`: `NAME[=URL][,SETTING=VALUE...]`.
@@ -214,21 +207,12 @@ impl BucketSpec {
         (!settings.is_empty()).then(|| format!("{}/* {}", self.name, settings.join(" ")))
     }
 
-    /// Returns the bucket's quota in bytes, if it has a valid one.
-    pub(crate) fn quota(&self) -> Option<u64> {
-        let quota = self
-            .settings
-            .iter()
-            .find_map(|it| it.strip_prefix("quota="))?;
-        quota.parse::<ByteSize>().ok().map(|it| it.0)
-    }
-
-    fn set(&mut self, setting: &str) -> Result<(), String> {
-        let Some((name, value)) = setting.split_once('=') else {
-            let setting = excerpt(setting);
+    fn set(&mut self, setting: &Setting) -> Result<(), String> {
+        let Some(value) = &setting.value else {
+            let setting = excerpt(&setting.name);
             return Err(format!("{setting}: expected SETTING=VALUE, such as ttl=1h"));
         };
-        let (name, value) = (name.to_ascii_lowercase(), unquote(value));
+        let name = setting.key();
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
             ("write", "through") => self.writes_through = true,
             ("write", _) => return Err("the only value of write is \"through\"".into()),
@@ -256,27 +240,24 @@ impl FromStr for BucketSpec {
     type Err = InvalidBucket;
 
     fn from_str(text: &str) -> Result<Self, InvalidBucket> {
-        let mut fields = fields(text).into_iter();
-        let first = fields.next().unwrap_or_default();
-        let (name, url) = match first.split_once('=') {
-            Some((name, url)) => (name, Some(unquote(url))),
-            None => (&first[..], None),
-        };
+        let mut fields = settings::split_at_commas_and_spaces(text).into_iter();
+        let Setting { name, value } = fields.next().unwrap_or_default();
+        let url = value.as_deref();
         if name.contains("://") {
             let text = "expected NAME or NAME=URL, such as models=s3://my-models";
             return Err(InvalidBucket(text.into()));
-        } else if !is_valid_name(name) {
+        } else if !is_valid_name(&name) {
             return Err(InvalidBucket(format!(
                 "invalid bucket name {}: use up to 63 lower-case letters, digits, dots and \
                  hyphens, with a letter or digit at each end",
-                excerpt(name)
+                excerpt(&name)
             )));
         } else if url.is_some_and(|url| !url.contains("://") && !url.starts_with('/')) {
             let text = "the origin must be a URL, such as s3://my-models or file:///srv/models";
             return Err(InvalidBucket(text.into()));
         }
         let mut spec = Self {
-            name: name.to_owned(),
+            name,
             origin: url.map(template),
             writes_through: false,
             is_public: false,
@@ -313,36 +294,6 @@ impl fmt::Debug for BucketSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BucketSpec({})", self.name)
     }
-}
-
-/// Splits at spaces and commas, except around `=`. A comma in a URL splits only if a setting follows
-/// it.
-fn fields(text: &str) -> Vec<String> {
-    let is_setting = |part: &str| {
-        let name = part.split_once('=').map_or("", |(name, _)| name);
-        !name.is_empty()
-            && name
-                .bytes()
-                .all(|it| it.is_ascii_alphabetic() || it == b'-')
-    };
-    let continues = |field: &str, part: &str| match field.split_once('=') {
-        Some((_, value)) => value.is_empty(),
-        None => part.starts_with('='),
-    };
-    let mut fields = Vec::<String>::new();
-    for word in text.split_whitespace() {
-        let parts = word.split(',').filter(|part| !part.is_empty());
-        for (index, part) in parts.enumerate() {
-            match fields.last_mut() {
-                Some(url) if index > 0 && url.contains("://") && !is_setting(part) => {
-                    url.extend([",", part]);
-                }
-                Some(name) if index == 0 && continues(name, part) => name.push_str(part),
-                _ => fields.push(part.to_owned()),
-            }
-        }
-    }
-    fields
 }
 
 /// Adds `/{key}` to a URL or an absolute path, unless it has a `{key}`.

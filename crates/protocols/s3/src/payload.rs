@@ -7,6 +7,7 @@
 
 pub(crate) mod checksum;
 pub(crate) mod chunked;
+pub(crate) mod crc;
 pub(crate) mod digest;
 
 use std::sync::{Arc, OnceLock};
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, header};
 use infinicache_http::ByteStream;
+use infinicache_sigv4::{CONTENT_SHA256, UNSIGNED_PAYLOAD};
 
 use self::{
     checksum::{Algorithm, Checksum},
@@ -23,10 +25,7 @@ use self::{
     digest::{Content, Expected},
 };
 use crate::{
-    auth::{
-        identity::Identity,
-        v4::{CONTENT_SHA256, UNSIGNED_PAYLOAD},
-    },
+    auth::identity::Identity,
     error::{Result, S3Error},
 };
 

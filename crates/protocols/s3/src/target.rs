@@ -3,22 +3,12 @@
 use std::str::FromStr;
 
 use http::{header, request::Parts};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
+use percent_encoding::percent_decode_str;
 
 use crate::error::{Result, S3Error};
 
 /// The maximum length of a key in bytes.
 const MAX_KEY_BYTES: usize = 1024;
-
-/// The bytes that are percent-encoded in a query.
-pub(crate) const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-
-/// The bytes that are percent-encoded in a path.
-pub(crate) const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
 
 /// The resource that a request names. Keys are not paths, so nothing is normalized.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -154,6 +144,7 @@ impl Query {
 
 #[cfg(test)]
 mod tests {
+    use infinicache_sigv4::IN_PATH;
     use percent_encoding::utf8_percent_encode;
     use proptest::prelude::*;
 

@@ -6,6 +6,7 @@ use infinicache_engine::{Condition, Error, WriteOptions};
 use infinicache_host::{clock, fail_point};
 use infinicache_http::{Conditions, Store, etag_matches};
 use infinicache_origin::ForwardRequest;
+use infinicache_wire::Version;
 
 use crate::{
     call::Call,
@@ -99,6 +100,14 @@ impl Stored {
         outcome
     }
 
+    pub(crate) fn in_cache(digests: Digests, version: Version) -> Self {
+        Self {
+            digests,
+            modified: metadata::modified(None, version),
+            headers: HeaderMap::new(),
+        }
+    }
+
     /// Returns the result of a write to an S3 origin, which has replied with `headers`.
     pub(crate) fn in_s3(mut headers: HeaderMap) -> Self {
         let etag = headers.remove(header::ETAG);
@@ -139,12 +148,10 @@ pub(crate) async fn object(
 ) -> Result<Stored> {
     match destination {
         Destination::Cache => {
-            let (store, mut terms) = (&call.services.objects, terms(call).await?);
-            if fail_point("conditions_hold_at_commit") {
-                terms = WriteOptions::default();
-            }
+            let store = &call.services.objects;
+            let options = options(call).await?;
             let key = call.stored_key();
-            let stored = value(store, &key, content, metadata, finish, &terms);
+            let stored = value(store, &key, content, metadata, finish, &options);
             stored.await?.ok_or_else(|| condition_failed(call))
         }
         Destination::Bucket(key) => Through::new(call, key)
@@ -162,33 +169,33 @@ pub(crate) async fn object(
     }
 }
 
-/// Stores a value with its digests as attributes. Returns `None` if `terms` are not met.
+/// Stores a value with its digests as attributes. Returns `None` if `options` are not met.
 pub(crate) async fn value(
     store: &Store,
     key: &Bytes,
     content: Content,
     mut metadata: Metadata,
     finish: impl FnOnce(Digests) -> Result<Digests>,
-    terms: &WriteOptions,
+    options: &WriteOptions,
 ) -> Result<Option<Stored>> {
     // Before the body is read, which invites the client to send it.
-    if let Some(limit) = store.exceeded_limit(content.length.unwrap_or(0)).await? {
-        return Err(too_large(limit));
-    }
+    check_size(store, content.length.unwrap_or(0)).await?;
     let uncommitted = match store.upload(key, content.length, content.stream).await {
         Ok(uncommitted) => uncommitted,
         Err(error) => return Err(explain(store, content.length, error).await),
     };
     let digests = finish(content.digests.get()?)?;
     metadata.add_digests(&digests);
-    match uncommitted.commit(metadata.to_attributes()?, terms).await {
-        Ok(version) => Ok(version.map(|version| Stored {
-            digests,
-            modified: metadata::modified(None, version),
-            headers: HeaderMap::new(),
-        })),
+    match uncommitted.commit(metadata.to_attributes()?, options).await {
+        Ok(version) => Ok(version.map(|version| Stored::in_cache(digests, version))),
         Err(error) => Err(explain(store, content.length, error).await),
     }
+}
+
+/// Refuses a value of more than the maximum size.
+pub(crate) async fn check_size(store: &Store, size: u64) -> Result<()> {
+    let limit = store.exceeded_limit(size).await?;
+    limit.map_or(Ok(()), |limit| Err(too_large(limit)))
 }
 
 fn too_large(limit: u64) -> S3Error {
@@ -197,7 +204,7 @@ fn too_large(limit: u64) -> S3Error {
 }
 
 /// Converts the error of a write of `length` bytes.
-async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
+pub(crate) async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
     if matches!(error, Error::Refused(_) | Error::OutOfMemory(_))
         && let Ok(status) = store.leader().fetch_status().await
         && length > Some(status.max_object_bytes)
@@ -211,21 +218,29 @@ async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
     }
 }
 
-/// Evaluates the request's conditions, and returns terms that make the commit fail if the result
+/// Evaluates the request's conditions, and returns options that make the commit fail if the result
 /// has changed by then.
-async fn terms(call: &Call) -> Result<WriteOptions> {
-    let mut terms = WriteOptions::default();
+pub(crate) async fn options(call: &Call) -> Result<WriteOptions> {
+    let options = evaluate_conditions(call).await?;
+    if fail_point("conditions_hold_at_commit") {
+        return Ok(WriteOptions::default());
+    }
+    Ok(options)
+}
+
+async fn evaluate_conditions(call: &Call) -> Result<WriteOptions> {
+    let mut options = WriteOptions::default();
     let Conditions {
         if_match,
         if_none_match,
         ..
     } = Conditions::of(&call.request.headers, "");
     if if_match.or(if_none_match).is_none() {
-        return Ok(terms);
+        return Ok(options);
     }
     let Some(object) = call.find(0..0).await? else {
-        terms.condition = Some(Condition::Absent);
-        return if_match.map_or(Ok(terms), |_| Err(S3Error::NO_SUCH_KEY));
+        options.condition = Some(Condition::Absent);
+        return if_match.map_or(Ok(options), |_| Err(S3Error::NO_SUCH_KEY));
     };
     let located = object.located();
     let etag = metadata::etag(located.attributes.as_ref(), located.version);
@@ -234,13 +249,13 @@ async fn terms(call: &Call) -> Result<WriteOptions> {
         return Err(condition_failed(call));
     }
     match (if_match, if_none_match) {
-        (Some("*"), None) => terms.condition = Some(Condition::Present),
-        _ => terms.replaces = Some(located.version),
+        (Some("*"), None) => options.condition = Some(Condition::Present),
+        _ => options.replaces = Some(located.version),
     }
-    Ok(terms)
+    Ok(options)
 }
 
-fn condition_failed(call: &Call) -> S3Error {
+pub(crate) fn condition_failed(call: &Call) -> S3Error {
     S3Error::condition(
         call.header("if-match")
             .map_or("If-None-Match", |_| "If-Match"),

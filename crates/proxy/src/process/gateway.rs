@@ -1,4 +1,5 @@
-//! Creates the HTTP gateway of a proxy, which reaches the leader through the proxy's own port.
+//! Creates the HTTP gateway of a proxy. While the proxy leads, the gateway reaches it within the
+//! process. Otherwise it finds the leader through the proxy's own Redis port.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -12,6 +13,7 @@ use infinicache_engine::{Budget, HotCache, Pool};
 use infinicache_host::task;
 use infinicache_http::ServerOptions;
 use infinicache_remote::{LeaderClient, ProxyOptions};
+use infinicache_socket::local::LocalPort;
 use infinicache_wire::Secret;
 
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -33,6 +35,7 @@ pub(crate) struct ProxyGateway<'a> {
     pub(crate) config: &'a Config,
     /// The address of its plaintext Redis port.
     pub(crate) own_address: SocketAddr,
+    pub(crate) local: LocalPort,
     pub(crate) secret: Secret,
     pub(crate) hot_cache: Option<HotCache>,
     pub(crate) policies: Arc<Policies>,
@@ -52,6 +55,7 @@ impl<'a> ProxyGateway<'a> {
         Ok(Self {
             config,
             own_address: ports.redis[0].listener.local_addr()?,
+            local: ports.local.clone(),
             secret: secret.clone(),
             hot_cache: cache.hot_cache().cloned(),
             policies,
@@ -71,6 +75,7 @@ impl<'a> ProxyGateway<'a> {
             max_backoff: MAX_BACKOFF,
             secret: Some(self.secret),
             hot_cache: self.hot_cache,
+            local: Some(self.local),
             ..ProxyOptions::default()
         };
         // Separate from the leader's, which must be able to relay while the gateway's is used up.

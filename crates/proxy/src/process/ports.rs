@@ -6,6 +6,7 @@ use anyhow::Context;
 use infinicache_socket::{
     Keepalive, Listener,
     client_listener::ClientListener,
+    local::LocalPort,
     shared::{self, PortRole},
 };
 
@@ -16,6 +17,8 @@ use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 pub struct Ports {
     /// The listeners for Redis clients: plaintext first, then TLS.
     pub redis: Vec<ClientListener>,
+    /// The port on which the gateway reaches the leader in its own process.
+    pub local: LocalPort,
     /// The listeners for HTTP clients, until the gateway takes them.
     pub gateway: GatewayPorts,
     /// The listener of the admin port.
@@ -112,6 +115,7 @@ impl Ports {
         let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
         Ok(Self {
             redis,
+            local: LocalPort::default(),
             gateway,
             admin: Arc::new(admin),
             certificate: tls.map(Certificate::new),

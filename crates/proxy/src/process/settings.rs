@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use infinicache_cache::{MaintenanceSettings, Policies, ScaleDownPolicy};
 use infinicache_connection::Timeouts;
-use infinicache_engine::HotCache;
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
 use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
@@ -13,8 +12,9 @@ use infinicache_platform::witness::Witness;
 use infinicache_pool::{LifecycleTimings, PoolClock};
 use infinicache_redis::{ClientLimits, ServerConfig};
 use infinicache_tiers::{Log, TierMetrics};
-use infinicache_wire::{RunId, Secret, control::ProxyStatus};
+use infinicache_wire::{RunId, Secret};
 
+use super::term::Term;
 use crate::config::{Config, Predecessor};
 
 /// The time allowed for placing a write, in addition to the wake deadline.
@@ -96,13 +96,12 @@ fn timing(config: &Config) -> LifecycleTimings {
     }
 }
 
-/// Returns the cache's settings. `proxies` lists the replicas, for status reports.
+/// Returns the cache's settings. A proxy without peers has no `term`.
 pub(super) fn cache(
     config: &Config,
     code: Code,
     epoch: Epoch,
-    proxies: watch::Receiver<Vec<ProxyStatus>>,
-    hot_cache: HotCache,
+    term: Option<&Term>,
     metrics: &TierMetrics,
 ) -> anyhow::Result<infinicache_cache::Settings> {
     Ok(infinicache_cache::Settings {
@@ -113,7 +112,8 @@ pub(super) fn cache(
             .map(|bucket| Log::new(bucket, metrics)),
         tier_metrics: metrics.clone(),
         buffer_bytes: usize::try_from(config.buffer_bytes.0)?,
-        proxies,
+        proxies: term.map_or_else(|| watch::channel(Vec::new()).1, |it| it.proxies.clone()),
+        peer_format: term.map_or_else(|| watch::channel(u8::MAX).1, |it| it.peer_format.clone()),
         code,
         max_object_bytes: config.max_object_bytes.0,
         epoch,
@@ -122,7 +122,7 @@ pub(super) fn cache(
         scale_up_wait: config.scale_up_wait,
         place_deadline: config.wake_deadline + PLACEMENT_MARGIN,
         small_value_bytes: config.small_value_max.0,
-        hot_cache,
+        hot_cache: term.map_or_else(|| config.hot_cache.create(), |it| it.hot_cache.clone()),
     })
 }
 

@@ -26,6 +26,8 @@ pub struct Term {
     pub status: watch::Sender<TermStatus>,
     /// The status of all replicas.
     pub proxies: watch::Receiver<Vec<ProxyStatus>>,
+    /// The newest label format that all other replicas can recover.
+    pub peer_format: watch::Receiver<u8>,
     /// The last summary that the replica received from a leader.
     pub inherited: PoolSummary,
     /// The replica's client connections.

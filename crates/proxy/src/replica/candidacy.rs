@@ -77,6 +77,7 @@ impl Candidacy<'_> {
             witness: replica.witness.clone(),
             status,
             proxies: proxies.subscribe(),
+            peer_format: replica.peers.common_format(),
             inherited: last.pool.clone(),
             shedder: replica.shedder.clone(),
             hot_cache: replica.hot_cache.clone(),
@@ -148,6 +149,8 @@ impl Candidacy<'_> {
             // It cannot serve requests, so let other replicas try.
             Role::Follower
         };
+        // Without a lease, the gateway must be able to find another leader.
+        replica.local.set_paused(!term.leads);
         // Stop the front from accepting before peers learn of the new leader. Their connections
         // must reach this replica's proxy, not its front.
         replica.accepts.send_if_modified(|accepts| {

@@ -155,6 +155,7 @@ mod tests {
             counts: Default::default(),
             clients: None,
             redis_port: None,
+            label_format: None,
             tls_port: None,
         }
     }

@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -40,6 +43,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 /// The maximum number of addresses per name. A name with more is not a set of replicas.
 const MAX_PEERS: usize = 64;
 
+/// The label format that every release can recover, which is assumed until a peer reports its own.
+const OLDEST_FORMAT: u8 = 1;
+
 /// The latest status of the other replicas. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Peers(Arc<SharedPeers>);
@@ -52,6 +58,10 @@ struct SharedPeers {
     known: Mutex<BTreeMap<SocketAddr, PeerEntry>>,
     /// Notified when a peer's status changes.
     changed: watch::Sender<()>,
+    /// True once all names have been resolved. Until then, there may be unknown peers.
+    is_resolved: AtomicBool,
+    /// The lowest label format in `known`.
+    common_format: watch::Sender<u8>,
 }
 
 /// The state of one peer address.
@@ -61,6 +71,9 @@ struct PeerEntry {
     peer: Option<Peer>,
     /// True once a status has been received, or a connection has failed.
     is_tried: bool,
+    /// The label format of the last status. It outlasts the connection, because a peer that is cut
+    /// off can still take over, and one that has failed restarts with the same release.
+    label_format: u8,
     _listening: AbortOnDropHandle<()>,
 }
 
@@ -73,6 +86,8 @@ impl Peers {
             names,
             known: Mutex::default(),
             changed: watch::Sender::new(()),
+            is_resolved: AtomicBool::new(false),
+            common_format: watch::Sender::new(OLDEST_FORMAT),
         }))
     }
 
@@ -98,6 +113,7 @@ impl Peers {
         let mut known = self.known();
         if is_complete {
             known.retain(|address, _| found.contains(address));
+            self.0.is_resolved.store(true, Relaxed);
         }
         for address in found {
             known.entry(*address).or_insert_with(|| {
@@ -105,10 +121,25 @@ impl Peers {
                 PeerEntry {
                     peer: None,
                     is_tried: false,
+                    label_format: OLDEST_FORMAT,
                     _listening: AbortOnDropHandle::new(listening),
                 }
             });
         }
+        self.update_common_format(&known);
+    }
+
+    fn update_common_format(&self, known: &BTreeMap<SocketAddr, PeerEntry>) {
+        if self.0.is_resolved.load(Relaxed) {
+            let lowest = known.values().map(|it| it.label_format).min();
+            let lowest = lowest.unwrap_or(OLDEST_FORMAT);
+            self.0.common_format.send_replace(lowest);
+        }
+    }
+
+    /// Returns a receiver of the newest label format that all peers can recover.
+    pub(crate) fn common_format(&self) -> watch::Receiver<u8> {
+        self.0.common_format.subscribe()
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, PeerEntry>> {
@@ -165,17 +196,21 @@ impl Peers {
     fn record_status(&self, address: SocketAddr, status: Option<Status>) {
         let is_new = {
             let mut known = self.known();
-            let Some(known) = known.get_mut(&address) else {
+            let Some(entry) = known.get_mut(&address) else {
                 return;
             };
-            known.is_tried = true;
-            let before = known.peer.take().map(|it| it.status);
+            entry.is_tried = true;
+            if let Some(status) = &status {
+                entry.label_format = status.label_format.unwrap_or(OLDEST_FORMAT);
+            }
+            let before = entry.peer.take().map(|it| it.status);
             let is_new = before != status;
             let heard = clock::now();
-            known.peer = status.map(|status| Peer {
+            entry.peer = status.map(|status| Peer {
                 status,
                 last_seen: heard,
             });
+            self.update_common_format(&known);
             is_new
         };
         if is_new {
@@ -212,5 +247,48 @@ impl Peers {
             self.record_status(address, Some(status));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses the status of a release that sends the additional `fields`.
+    fn status(fields: &str) -> Option<Status> {
+        let id = serde_json::to_string(&RunId(2)).unwrap();
+        let text = format!(
+            r#"{{"id":{id},"started_ms":1,"is_draining":false,"role":"follower"{fields}}}"#
+        );
+        Some(serde_json::from_str(&text).unwrap())
+    }
+
+    // The test never yields, so nothing connects to the addresses.
+    #[tokio::test]
+    async fn common_format_is_that_of_the_oldest_possible_peer() {
+        let secret = Secret::new(b"0123456789abcdef").unwrap();
+        let peers = Peers::new(RunId(1), secret, Vec::new());
+        let format = peers.common_format();
+        let [a, b] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+
+        peers.update_addresses(&[a].into(), false);
+        peers.record_status(a, status(r#","label_format":7,"unknown":1"#));
+        assert_eq!(format.borrow(), OLDEST_FORMAT, "a name is not resolved");
+        peers.update_addresses(&[a].into(), true);
+        assert_eq!(format.borrow(), 7);
+
+        peers.update_addresses(&[a, b].into(), true);
+        assert_eq!(format.borrow(), OLDEST_FORMAT, "a peer has not replied");
+        peers.record_status(b, status(r#","label_format":6"#));
+        assert_eq!(format.borrow(), 6);
+        peers.record_status(b, None);
+        assert_eq!(format.borrow(), 6, "a peer has failed");
+
+        peers.record_status(b, status(""));
+        assert_eq!(format.borrow(), OLDEST_FORMAT, "a peer was rolled back");
+        peers.record_status(b, None);
+        assert_eq!(format.borrow(), OLDEST_FORMAT, "it may only be cut off");
+        peers.update_addresses(&[a].into(), true);
+        assert_eq!(format.borrow(), 7);
     }
 }

@@ -62,7 +62,7 @@ pub fn run(
     }
     async {
         let witness = options.witness().await?;
-        beside_peers(options, witness, shutdown).await
+        run_with_witness(options, witness, shutdown).await
     }
     .boxed()
 }
@@ -72,7 +72,7 @@ pub fn run(
 /// # Errors
 ///
 /// Fails if the configuration is invalid or a port cannot be bound.
-pub async fn beside_peers(
+pub async fn run_with_witness(
     options: ReplicaOptions,
     witness: Arc<dyn Witness>,
     shutdown: BoxFuture<'static, ()>,
@@ -96,6 +96,7 @@ pub async fn beside_peers(
     let gateway = ProxyGateway {
         config: &replica.options.proxy,
         own_address,
+        local: replica.local.clone(),
         secret: replica.secret.clone(),
         hot_cache: Some(replica.hot_cache.clone()),
         policies: policies.clone(),

@@ -14,8 +14,10 @@ use infinicache_connection::Shedder;
 use infinicache_engine::{Budget, HotCache};
 use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
+use infinicache_membership::label::NEWEST_FORMAT;
 use infinicache_platform::witness::Witness;
 use infinicache_remote::{LeaderClient, ProxyOptions};
+use infinicache_socket::local::LocalPort;
 use infinicache_tiers::TierMetrics;
 use infinicache_wire::{RunId, Secret, control::FailoverCounts};
 use parking_lot::Mutex;
@@ -55,6 +57,8 @@ pub(crate) struct Replica {
     pub(crate) leader_tls_port: watch::Sender<Option<u16>>,
     /// True if the front accepts connections. While this replica leads, its proxy does instead.
     pub(crate) accepts: watch::Sender<bool>,
+    /// The port from its gateway to its proxy, which is paused unless this replica leads.
+    pub(crate) local: LocalPort,
     /// True if members report a leader that this replica cannot reach.
     pub(crate) is_cut_off: Arc<AtomicBool>,
     /// See [`Readiness::has_reached_store`].
@@ -105,6 +109,7 @@ impl Replica {
             clients: None,
             redis_port: Some(ports.redis[0].listener.local_addr()?.port()),
             tls_port: ports.tls_port()?,
+            label_format: Some(NEWEST_FORMAT),
         };
         let sessions = Arc::new(Counters::default());
         let budget = Budget::new(usize::try_from(options.proxy.buffer_bytes.0)?);
@@ -116,6 +121,7 @@ impl Replica {
             leader: watch::Sender::new(None),
             leader_tls_port: watch::Sender::new(None),
             accepts: watch::Sender::new(true),
+            local: ports.local.clone(),
             is_cut_off: Arc::default(),
             has_reached_store: Arc::default(),
             metrics: Arc::new(Metrics::new(sessions.clone())),
@@ -185,6 +191,7 @@ impl Replica {
             max_backoff: MAX_BACKOFF,
             secret: Some(self.secret.clone()),
             hot_cache: Some(self.hot_cache.clone()),
+            local: None,
         };
         let address = address
             .parse()

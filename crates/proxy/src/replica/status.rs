@@ -44,6 +44,9 @@ pub(crate) struct Status {
     pub(crate) redis_port: Option<u16>,
     #[serde(default)]
     pub(crate) tls_port: Option<u16>,
+    /// The newest label format that it can recover. Older versions do not send this.
+    #[serde(default)]
+    pub(crate) label_format: Option<u8>,
 }
 
 /// The role of a replica.
@@ -149,6 +152,7 @@ mod tests {
             clients: Some(3),
             redis_port: Some(6378),
             tls_port: None,
+            label_format: Some(6),
             role: Role::Leader(Leadership {
                 epoch: 9,
                 redis_port: 6378,

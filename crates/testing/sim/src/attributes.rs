@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, upload};
-use infinicache_remote::{LeaderClient, ProxyOptions, ProxySet, ValueReader};
+use infinicache_remote::{
+    LeaderClient, ProxyOptions, ProxySet, ReadFailure, ReadOptions, ValueReader,
+};
 use infinicache_wire::{Attributes, Condition, Expiry, WriteOptions};
 
 use crate::{
     draw::chance,
     world::{Run, World},
 };
+
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to `run`.
 pub(crate) async fn connect(run: &Run) -> Option<LeaderClient> {
@@ -73,10 +77,13 @@ pub(crate) async fn read(
     let Some(found) = leader.locate(key).await? else {
         return Ok(None);
     };
-    let mut reader = ValueReader::new(leader, key, &found, 0..u64::MAX, Duration::ZERO);
-    let mut bytes = Vec::new();
-    while let Some(pieces) = reader.next().await? {
-        pieces.iter().for_each(|it| bytes.extend_from_slice(it));
-    }
-    Ok(Some((bytes, found.located().attributes.clone())))
+    let attributes = found.located().attributes.clone();
+    let (key, options) = (Bytes::copy_from_slice(key), ReadOptions::new(READ_TIMEOUT));
+    let mut reader = ValueReader::new(leader.clone(), Some(key), found, 0..u64::MAX, options);
+    let bytes = match reader.copy_next(u64::MAX).await {
+        Ok(bytes) => bytes.to_vec(),
+        Err(ReadFailure::Failed(error)) => return Err(error),
+        Err(_) => return Err(Error::Unreachable("the value has changed".into())),
+    };
+    Ok(Some((bytes, attributes)))
 }

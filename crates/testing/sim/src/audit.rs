@@ -227,6 +227,15 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let mut keys = world.state().other_keys.clone();
     keys.extend((0..KEYS + FILLERS).map(|key| world.key(key)));
     for key in keys {
+        if world.has_gateway && !world.state().merged_keys.contains(&key) {
+            // As for a client of the first release, this merges a list of extents into one object.
+            // No extent may then be left. It also restores a parked value, so it is done only once.
+            let merging = redis.ask(&[b"IC.LOCATE", key.as_bytes()]).await;
+            if let BytesFrame::Error(error) = merging.map_err(text)? {
+                return Err(format!("key {key} cannot be merged: {error}"));
+            }
+            world.state().merged_keys.insert(key.clone());
+        }
         match redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await {
             Ok(BytesFrame::Null) => {}
             Ok(BytesFrame::BulkString(json)) => {

@@ -9,7 +9,8 @@
 //! - `departures`: chunks move because nodes leave or are lost.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `gateway`: S3 requests, and the page requests of mirrors.
-//! - `internal_objects`: values written in parts, and flush markers.
+//! - `uploads`: multipart uploads and copies.
+//! - `internal_objects`: values written in pieces, and flush markers.
 //! - `origins`: the objects of an origin change.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
@@ -27,6 +28,7 @@ mod silence;
 mod stage;
 mod store;
 mod takeovers;
+mod uploads;
 
 use std::sync::Arc;
 
@@ -60,6 +62,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         },
         Directed::Pieces | Directed::ChangingOrigin | Directed::BusyOrigin => small((5, 2, 1)),
         Directed::Multipart | Directed::SuppliedPages => Swarm::directed((5, 2, 1), Size::Medium),
+        Directed::LostExtent => Swarm::directed((7, 2, 1), Size::Medium),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -149,7 +152,9 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::FullStore => store::full_store(world).await,
         Directed::ConditionalWrites => gateway::conditional_writes(world).await,
         Directed::InterruptedDelete => gateway::interrupted_delete(world).await,
-        Directed::Multipart => gateway::multipart(world).await,
+        Directed::Multipart => uploads::multipart(world).await,
+        Directed::EndedUpload => uploads::ended_upload(world).await,
+        Directed::LostExtent => uploads::lost_extent(world).await,
         Directed::SuppliedPages => gateway::supplied_pages(world).await,
         Directed::RefetchedPages => gateway::refetched_pages(world).await,
     }

@@ -333,7 +333,8 @@ async fn idle(world: &Arc<World>) {
     let nodes: Vec<Instance> = world.state().instances.values().cloned().collect();
     nodes.into_iter().for_each(|node| terminate(world, node));
     pause(1_000, 2_000).await;
-    if !world.state().instances.is_empty() {
+    // A proxy that is frozen already would thaw before its lease has ended.
+    if !world.state().instances.is_empty() || run.process.is_frozen() {
         return;
     }
     info!(run = run.id, "a proxy without members freezes");

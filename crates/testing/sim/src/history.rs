@@ -434,6 +434,14 @@ impl History {
         }
     }
 
+    /// Allows all values to expire up to `skew` late, because no node remembers the pool's clock.
+    pub(crate) fn all_may_outlive(&mut self, skew: Millis) {
+        let states = self.keys.values_mut().flat_map(|it| &mut it.states);
+        for value in states.filter_map(|it| it.value.as_mut()) {
+            value.expires.1 = value.expires.1.saturating_add(skew);
+        }
+    }
+
     /// Allows all values to disappear without a delete.
     pub(crate) fn all_may_vanish(&mut self, at: Millis) {
         let keys: Vec<u8> = self.keys.keys().copied().collect();

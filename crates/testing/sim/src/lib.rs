@@ -133,7 +133,7 @@ fn play(scenario: &Scenario) -> Outcome {
             } else {
                 swarm
             };
-            let log = Log::new(scenario, swarm.parity);
+            let log = Log::new(scenario, swarm.parity, swarm.skew);
             // With only one dispatcher, tracing caches a call site's interest from the first thread
             // to reach it, which may not be this one. A second dispatcher prevents that.
             let _second_dispatcher = tracing::Dispatch::new(log.clone());

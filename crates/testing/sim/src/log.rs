@@ -30,6 +30,8 @@ struct Inner {
     is_kept: bool,
     faults: Faults,
     parity: usize,
+    /// How far the clock of a proxy may be behind, in milliseconds.
+    skew: u64,
     spans: AtomicU64,
     lines: Mutex<Vec<String>>,
     history: Mutex<History>,
@@ -43,11 +45,12 @@ struct Inner {
 
 impl Log {
     /// Creates the log for a pool that tolerates the loss of `parity` members.
-    pub(crate) fn new(scenario: &Scenario, parity: usize) -> Self {
+    pub(crate) fn new(scenario: &Scenario, parity: usize, skew: u64) -> Self {
         Self(Arc::new(Inner {
             is_kept: scenario.log,
             faults: scenario.faults,
             parity,
+            skew,
             spans: AtomicU64::new(0),
             lines: Mutex::default(),
             history: Mutex::default(),
@@ -120,6 +123,9 @@ impl Log {
                 history.opened(run_of_process(), epoch, has_members, now());
                 if self.0.faults != Faults::Within {
                     history.losses += line.field("lost").parse().unwrap_or(0);
+                    if !has_members {
+                        history.all_may_outlive(self.0.skew);
+                    }
                     history.all_may_vanish(now());
                 }
             }

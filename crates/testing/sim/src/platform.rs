@@ -9,7 +9,7 @@ use infinicache_host::{
     task,
 };
 use infinicache_node::{Node, config::memory_for_disk};
-use infinicache_proxy::replica::{ReplicaOptions, beside_peers};
+use infinicache_proxy::replica::{ReplicaOptions, run_with_witness};
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::simulation::{
     Listener, SimulatedStream, connect, partition, register_name, switch_off,
@@ -266,7 +266,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     run.process.spawn(async move {
         let term = Box::pin(ended_run.term.clone().cancelled_owned());
         let ended = if world.has_replicas() {
-            beside_peers(options, world.witness.clone(), term).await
+            run_with_witness(options, world.witness.clone(), term).await
         } else {
             infinicache_proxy::replica::run(options, term).await
         };

@@ -43,6 +43,11 @@ pub const RULES: &[Rule] = &[
         "a blob is deleted only after its withdrawal is durable in the log",
     ),
     rule(
+        "completion_ends_upload",
+        Directed::EndedUpload,
+        "a new leader that recovers a completed object drops its upload and the parts",
+    ),
+    rule(
         "conditions_hold_at_commit",
         Directed::ConditionalWrites,
         "an S3 write is committed only if its If-Match or If-None-Match condition still holds",
@@ -216,6 +221,11 @@ pub const RULES: &[Rule] = &[
         "leftovers_get_tombstones",
         Directed::Overwrite,
         "obsolete values found in recovery get tombstones, so a delete of their key waits for them",
+    ),
+    rule(
+        "lists_are_complete",
+        Directed::LostExtent,
+        "a list of extents is committed or recovered only if all of its extents exist",
     ),
     rule(
         "log_opened_by_leader",

@@ -21,7 +21,7 @@ use self::request::Request;
 pub(crate) use self::{request::Failure, write::Upload};
 use crate::{
     draw::chance,
-    history::{Completion, Invocation, name},
+    history::{BUCKET, Completion, Invocation, name},
     world::World,
 };
 
@@ -97,6 +97,22 @@ async fn delete(world: &World, gateway: SocketAddr, key: u8) -> Result<Completio
         }
         Err(failure) => failure.of_change(),
     }
+}
+
+/// Reads a key that is outside the checked history.
+pub(crate) async fn get(gateway: SocketAddr, key: &str) -> Result<Vec<u8>, Failure> {
+    Ok(Request::new("GET", key).send(gateway).await?.body)
+}
+
+/// Copies between keys that are outside the checked history.
+pub(crate) async fn copy(gateway: SocketAddr, from: &str, to: &str) -> Result<(), Failure> {
+    let request = Request::new("PUT", to).header("x-amz-copy-source", &format!("{BUCKET}/{from}"));
+    request.send(gateway).await.map(drop)
+}
+
+/// Deletes a key that is outside the checked history.
+pub(crate) async fn delete_key(gateway: SocketAddr, key: &str) -> Result<(), Failure> {
+    Request::new("DELETE", key).send(gateway).await.map(drop)
 }
 
 /// Deletes what is left of unfinished uploads, which would otherwise expire after a day.

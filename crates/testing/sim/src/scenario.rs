@@ -249,6 +249,10 @@ pub enum Directed {
     InterruptedDelete,
     /// The leader and a node are killed between the steps of a multipart upload.
     Multipart,
+    /// The leader is killed during a completion, before it has deleted the upload.
+    EndedUpload,
+    /// An extent is lost, and the leader is killed before it has dropped the object.
+    LostExtent,
     /// A mirror's pages outlive the leader and a node, and are then discarded.
     SuppliedPages,
     /// A mirror's pages are lost and fetched again while a reader has their earlier declaration.
@@ -310,6 +314,8 @@ impl Directed {
         Self::ConditionalWrites,
         Self::InterruptedDelete,
         Self::Multipart,
+        Self::EndedUpload,
+        Self::LostExtent,
         Self::SuppliedPages,
         Self::RefetchedPages,
     ];
@@ -321,6 +327,8 @@ impl Directed {
             Self::ConditionalWrites
                 | Self::InterruptedDelete
                 | Self::Multipart
+                | Self::EndedUpload
+                | Self::LostExtent
                 | Self::SuppliedPages
                 | Self::RefetchedPages
         )
@@ -377,10 +385,11 @@ impl Directed {
             | Self::ConditionalWrites
             | Self::InterruptedDelete
             | Self::Multipart
+            | Self::EndedUpload
             | Self::SuppliedPages
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
-            Self::Overtaken | Self::RefetchedPages => Faults::Beyond,
+            Self::Overtaken | Self::RefetchedPages | Self::LostExtent => Faults::Beyond,
             _ => Faults::Often,
         }
     }

@@ -88,6 +88,8 @@ pub(crate) struct WorldState {
     pub(crate) cuts: Vec<(u32, usize)>,
     /// Temporary keys that were the source of a rename or copy.
     pub(crate) other_keys: Vec<String>,
+    /// The keys whose extents the audit has merged.
+    pub(crate) merged_keys: BTreeSet<String>,
     /// The IDs of the values that were written with attributes.
     pub(crate) with_attributes: BTreeSet<u64>,
     pub(crate) etags: Etags,

@@ -5,6 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     attributes::{Attributes, AttributesError},
+    compose::{Composition, ValueVersion},
     hidden_database::HiddenDatabase,
     id::{MemberId, Version, WriteId},
     listing::ListRequest,
@@ -29,6 +30,8 @@ pub enum ControlCommand {
         direct: bool,
         /// True if the previous value may be removed before the new one is committed.
         blind: bool,
+        /// The key of the object, if the value is a part of a multipart upload.
+        part_of: Option<Bytes>,
     },
     /// `IC.RESERVE`: reserves space for a write.
     Reserve {
@@ -53,7 +56,18 @@ pub enum ControlCommand {
         /// The size of the value.
         size: u64,
         /// The write options. Returning the previous value is not supported.
-        terms: WriteOptions,
+        write_options: WriteOptions,
+        /// The attributes to store with the value.
+        attributes: Option<Attributes>,
+    },
+    /// `IC.COMPOSE`: makes a value of bytes that the cache already has.
+    Compose {
+        /// The key to write.
+        key: Bytes,
+        /// The bytes of the value.
+        composition: Box<Composition>,
+        /// The write options. Returning the previous value is not supported.
+        options: WriteOptions,
         /// The attributes to store with the value.
         attributes: Option<Attributes>,
     },
@@ -136,6 +150,7 @@ pub enum Verb {
     Reserve,
     Replace,
     Commit,
+    Compose,
     Abort,
     Locate,
     Page,
@@ -176,12 +191,13 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
         Self::Replace,
         Self::Commit,
+        Self::Compose,
         Self::Abort,
         Self::Locate,
         Self::Page,
@@ -203,6 +219,7 @@ impl Verb {
             Self::Reserve => "IC.RESERVE",
             Self::Replace => "IC.REPLACE",
             Self::Commit => "IC.COMMIT",
+            Self::Compose => "IC.COMPOSE",
             Self::Abort => "IC.ABORT",
             Self::Locate => "IC.LOCATE",
             Self::Page => "IC.PAGE",
@@ -225,6 +242,7 @@ impl Verb {
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
             Self::Delete => 3,
+            Self::Compose => -5,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
     }
@@ -245,6 +263,7 @@ impl ControlCommand {
             Self::Reserve { .. } => Verb::Reserve,
             Self::Replace { .. } => Verb::Replace,
             Self::Commit { .. } => Verb::Commit,
+            Self::Compose { .. } => Verb::Compose,
             Self::Abort { .. } => Verb::Abort,
             Self::Locate { .. } => Verb::Locate,
             Self::Page { .. } => Verb::Page,
@@ -270,16 +289,18 @@ impl ControlCommand {
                 proposal,
                 direct,
                 blind,
+                part_of,
             } => {
                 words.extend([key.clone(), size.map_or(word("?"), text)]);
                 let members: Vec<String> = proposal.iter().map(MemberId::to_string).collect();
                 if !members.is_empty() {
                     words.push(members.join(",").into());
-                } else if *direct || *blind {
+                } else if *direct || *blind || part_of.is_some() {
                     words.push(word("-"));
                 }
                 words.extend(direct.then(|| word(DIRECT)));
                 words.extend(blind.then(|| word(BLIND)));
+                words.extend(part_of.iter().flat_map(|it| [word(PART), it.clone()]));
             }
             Self::Reserve { write, bytes } => words.extend([text(write), text(bytes)]),
             Self::Replace {
@@ -293,17 +314,21 @@ impl ControlCommand {
             Self::Commit {
                 write,
                 size,
-                terms,
+                write_options,
                 attributes,
             } => {
                 words.extend([text(write), text(size)]);
-                if let Some(version) = &terms.replaces {
-                    words.extend([word(REPLACES), text(version)]);
-                }
-                if let Some(attributes) = attributes {
-                    words.extend([word(ATTRIBUTES), attributes.as_bytes().to_vec().into()]);
-                }
-                words.extend(terms.options());
+                put_commit_options(&mut words, write_options, attributes.as_ref());
+            }
+            Self::Compose {
+                key,
+                composition,
+                options,
+                attributes,
+            } => {
+                words.push(key.clone());
+                put_composition(&mut words, composition);
+                put_commit_options(&mut words, options, attributes.as_ref());
             }
             Self::Abort { write } | Self::ReleaseWrite { write } => words.push(text(write)),
             Self::Locate {
@@ -362,6 +387,7 @@ impl ControlCommand {
                     proposal,
                     direct: take(&mut rest, DIRECT),
                     blind: take(&mut rest, BLIND),
+                    part_of: take_value(&mut rest, PART)?,
                 };
                 (open, rest)
             }
@@ -379,29 +405,27 @@ impl ControlCommand {
                 (replace, rest)
             }
             (Verb::Commit, [write, size, options @ ..]) => {
-                let mut options = options;
-                let replaces = if take(&mut options, REPLACES) {
-                    Some(version(&mut options)?)
-                } else {
-                    None
-                };
-                let attributes = take_value(&mut options, ATTRIBUTES)?;
-                let attributes = attributes.map(|it| Attributes::decode(&it)).transpose()?;
-                let terms = WriteOptions {
-                    replaces,
-                    ..WriteOptions::parse(options)?
-                };
-                if terms.previous {
-                    return Err(CommandError::SYNTAX);
-                }
+                let (write_options, attributes) = commit_options(options)?;
                 let (write, size) = (write_id(write)?, number(size)?);
                 let commit = Self::Commit {
                     write,
                     size,
-                    terms,
+                    write_options,
                     attributes,
                 };
                 (commit, &[][..])
+            }
+            (Verb::Compose, [key, rest @ ..]) => {
+                let mut rest = rest;
+                let composition = Box::new(composition(&mut rest)?);
+                let (options, attributes) = commit_options(rest)?;
+                let compose = Self::Compose {
+                    key: key.clone(),
+                    composition,
+                    options,
+                    attributes,
+                };
+                (compose, &[][..])
             }
             (Verb::Abort, [write, rest @ ..]) => {
                 let write = write_id(write)?;
@@ -470,6 +494,9 @@ impl ControlCommand {
 
 const DIRECT: &str = "DIRECT";
 const BLIND: &str = "BLIND";
+const PART: &str = "PART";
+const PARTS: &str = "PARTS";
+const COPY: &str = "COPY";
 const PEEK: &str = "PEEK";
 const RANGE: &str = "RANGE";
 const DB: &str = "DB";
@@ -495,6 +522,93 @@ fn json(request: &impl Serialize) -> Bytes {
 
 fn document<T: DeserializeOwned>(json: &[u8]) -> Result<T, CommandError> {
     serde_json::from_slice(json).map_err(|_| CommandError::SYNTAX)
+}
+
+fn put_commit_options(
+    words: &mut Vec<Bytes>,
+    options: &WriteOptions,
+    attributes: Option<&Attributes>,
+) {
+    if let Some(version) = &options.replaces {
+        words.extend([word(REPLACES), text(version)]);
+    }
+    if let Some(attributes) = attributes {
+        words.extend([word(ATTRIBUTES), attributes.as_bytes().to_vec().into()]);
+    }
+    words.extend(options.options());
+}
+
+fn commit_options(mut words: &[Bytes]) -> Result<(WriteOptions, Option<Attributes>), CommandError> {
+    let replaces = take(&mut words, REPLACES).then(|| version(&mut words));
+    let replaces = replaces.transpose()?;
+    let attributes = take_value(&mut words, ATTRIBUTES)?;
+    let attributes = attributes.map(|it| Attributes::decode(&it)).transpose()?;
+    let options = WriteOptions {
+        replaces,
+        ..WriteOptions::parse(words)?
+    };
+    if options.previous {
+        return Err(CommandError::SYNTAX);
+    }
+    Ok((options, attributes))
+}
+
+fn put_composition(words: &mut Vec<Bytes>, composition: &Composition) {
+    let source = |it: &ValueVersion| [it.key.clone(), text(it.version)];
+    match composition {
+        Composition::Parts {
+            record,
+            prefix,
+            parts,
+        } => {
+            words.extend([
+                word(PARTS),
+                record.clone(),
+                prefix.clone(),
+                text(parts.len()),
+            ]);
+            words.extend(parts.iter().flat_map(source));
+        }
+        Composition::Copy(value) => {
+            words.push(word(COPY));
+            words.extend(source(value));
+        }
+        Composition::Range(value, range) => {
+            words.push(word(RANGE));
+            words.extend(source(value));
+            words.extend([text(range.start), text(range.end)]);
+        }
+    }
+}
+
+/// Consumes and parses the sources of `IC.COMPOSE`.
+fn composition(words: &mut &[Bytes]) -> Result<Composition, CommandError> {
+    let key = |words: &mut &[Bytes]| words.split_off_first().cloned().ok_or(CommandError::SYNTAX);
+    let source = |words: &mut &[Bytes]| {
+        Ok::<_, CommandError>(ValueVersion {
+            key: key(words)?,
+            version: version(words)?,
+        })
+    };
+    if take(words, PARTS) {
+        let (record, prefix) = (key(words)?, key(words)?);
+        let parts = (0..next_number::<u32>(words)?).map(|_| source(words));
+        Ok(Composition::Parts {
+            record,
+            prefix,
+            parts: parts.collect::<Result<_, _>>()?,
+        })
+    } else if take(words, COPY) {
+        source(words).map(Composition::Copy)
+    } else if take(words, RANGE) {
+        let value = source(words)?;
+        Ok(Composition::Range(
+            value,
+            next_number(words)?..next_number(words)?,
+        ))
+    } else {
+        Err(CommandError::SYNTAX)
+    }
 }
 
 /// Consumes and parses the `RANGE` option, if it is next.
@@ -568,7 +682,7 @@ mod tests {
     use proptest::{collection::vec, option, prelude::*, sample};
 
     use super::*;
-    use crate::{attributes::tests::attributes, write_options::tests::terms};
+    use crate::{attributes::tests::attributes, write_options::tests::write_options};
 
     fn writes() -> impl Strategy<Value = WriteId> {
         any::<(u64, u64)>().prop_map(|(epoch, sequence)| WriteId { epoch, sequence })
@@ -582,11 +696,14 @@ mod tests {
         let members = vec(any::<u32>().prop_map(MemberId), 0..15);
         let open = (keys(), any::<Option<u64>>(), members, any::<[bool; 2]>());
         let version = any::<(u64, u64)>().prop_map(|(epoch, counter)| Version { epoch, counter });
-        let terms = (terms(), option::of(version)).prop_map(|(terms, replaces)| WriteOptions {
-            previous: false,
-            replaces,
-            ..terms
-        });
+        let write_options =
+            (write_options(), option::of(version)).prop_map(|(write_options, replaces)| {
+                WriteOptions {
+                    previous: false,
+                    replaces,
+                    ..write_options
+                }
+            });
         let listing = (
             keys(),
             option::of(keys()),
@@ -607,13 +724,22 @@ mod tests {
             Just(ControlCommand::Nodes),
             Just(ControlCommand::Link),
             keys().prop_map(|key| ControlCommand::Revalidate { key }),
-            open.prop_map(
-                |(key, size, proposal, [direct, blind])| ControlCommand::Open {
+            (open, option::of(keys())).prop_map(
+                |((key, size, proposal, [direct, blind]), part_of)| ControlCommand::Open {
                     key,
                     size,
                     proposal,
                     direct,
                     blind,
+                    part_of,
+                }
+            ),
+            (keys(), compositions(), option::of(attributes())).prop_map(
+                |(key, composition, attributes)| ControlCommand::Compose {
+                    key,
+                    composition: Box::new(composition),
+                    options: WriteOptions::default(),
+                    attributes,
                 }
             ),
             (writes(), any::<u64>())
@@ -625,14 +751,20 @@ mod tests {
                     direct,
                 }
             }),
-            (writes(), any::<u64>(), terms, option::of(attributes())).prop_map(
-                |(write, size, terms, attributes)| ControlCommand::Commit {
-                    write,
-                    size,
-                    terms,
-                    attributes
-                }
-            ),
+            (
+                writes(),
+                any::<u64>(),
+                write_options,
+                option::of(attributes())
+            )
+                .prop_map(|(write, size, write_options, attributes)| {
+                    ControlCommand::Commit {
+                        write,
+                        size,
+                        write_options,
+                        attributes,
+                    }
+                }),
             (listing.prop_map(Box::new), any::<bool>())
                 .prop_map(|(request, cached)| ControlCommand::Keys { request, cached }),
             (keys(), any::<[u64; 2]>()).prop_map(|(key, [epoch, counter])| {
@@ -658,6 +790,26 @@ mod tests {
     fn words(line: &str) -> Vec<Bytes> {
         let words = line.split(' ').filter(|word| !word.is_empty());
         words.map(|word| word.to_owned().into()).collect()
+    }
+
+    fn compositions() -> impl Strategy<Value = Composition> {
+        let source = || {
+            (keys(), any::<[u64; 2]>()).prop_map(|(key, [epoch, counter])| ValueVersion {
+                key,
+                version: Version { epoch, counter },
+            })
+        };
+        let parts = (keys(), keys(), vec(source(), 0..4));
+        prop_oneof![
+            parts.prop_map(|(record, prefix, parts)| Composition::Parts {
+                record,
+                prefix,
+                parts
+            }),
+            source().prop_map(Composition::Copy),
+            (source(), any::<[u64; 2]>())
+                .prop_map(|(source, [start, end])| Composition::Range(source, start..end)),
+        ]
     }
 
     proptest! {
@@ -698,6 +850,7 @@ mod tests {
                     proposal: Vec::new(),
                     direct: false,
                     blind: false,
+                    part_of: None,
                 },
             ),
             (
@@ -708,6 +861,7 @@ mod tests {
                     proposal: vec![MemberId(3), MemberId(1)],
                     direct: true,
                     blind: true,
+                    part_of: None,
                 },
             ),
             (
@@ -718,6 +872,7 @@ mod tests {
                     proposal: Vec::new(),
                     direct: false,
                     blind: true,
+                    part_of: None,
                 },
             ),
         ] {

@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(10);
 /// A policy file that was replaced. Other `job` commands wait until this is dropped.
 pub(super) struct Replaced {
     file: File,
-    _turn: File,
+    _lock: File,
 }
 
 /// Replaces the contents of `path` with the result of `edit`. The replacement is atomic, and
@@ -35,8 +35,8 @@ pub(super) fn replace<T>(
     let path = path.canonicalize()?;
     let directory = path.parent().context("it is not a file")?;
     // Lock the directory: a lock on the file would not survive its replacement.
-    let turn = File::open(directory)?;
-    turn.lock()?;
+    let lock = File::open(directory)?;
+    lock.lock()?;
     let file = File::open(&path)?;
     let metadata = file.metadata()?;
     let changed = Duration::new(
@@ -54,7 +54,7 @@ pub(super) fn replace<T>(
     next.as_file().set_permissions(metadata.permissions())?;
     next.as_file().sync_all()?;
     next.persist(&path)?;
-    Ok((Replaced { file, _turn: turn }, outcome))
+    Ok((Replaced { file, _lock: lock }, outcome))
 }
 
 impl Replaced {

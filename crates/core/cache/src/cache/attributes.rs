@@ -1,12 +1,27 @@
-//! Gives attributes to open writes.
+//! Gives open writes what their labels store besides the key: attributes and content.
 
 use infinicache_engine::Error;
 use infinicache_wire::{Attributes, WriteId, inventory::MAX_LABEL};
 
 use super::open::Writes;
-use crate::metadata::catalog::label_attributes::label_length;
+use crate::metadata::catalog::{label_attributes::label_length, object::Content};
 
 impl Writes {
+    /// Makes an empty write the head of `content`, and reserves space for its label.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutOfMemory`] if the members have no space.
+    pub(super) async fn set_content(
+        &self,
+        id: WriteId,
+        content: Option<Content>,
+    ) -> Result<(), Error> {
+        let write = self.open.get(id).ok_or(Error::NoWrite)?;
+        write.set_content(&mut write.state(), content);
+        Box::pin(self.ensure_capacity(id, 0)).await.map(drop)
+    }
+
     /// Makes the commit of a write of `size` bytes store `attributes`, and reserves space for them.
     ///
     /// # Errors

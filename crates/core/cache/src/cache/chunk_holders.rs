@@ -102,7 +102,7 @@ impl ChunkHolders {
         };
         let kind = label_kind(object.key(), object.content());
         let (version, attributes) = (object.version(), object.stored_attributes());
-        let label = label::encode_kind(kind, object.key(), &geometry, version, expiry, attributes);
+        let label = label::encode_kind(&kind, object.key(), &geometry, version, expiry, attributes);
         let finish = Request::Finish {
             chunk,
             units: geometry.chunk_units(index),
@@ -149,6 +149,9 @@ impl ChunkHolders {
         if object.residence.is_backed_up() {
             // If its key is locked, the next round of parking does this.
             self.deletes.park(object);
+        } else if object.as_extent().is_some() {
+            // Its values are dropped next, and count as lost.
+            self.deletes.delete_internal(object);
         } else if self.metadata.catalog.remove(object, Change::Evicted) {
             let members = object.members();
             warn!(event = "object_lost", ?object, ?members, "object lost");
@@ -156,13 +159,13 @@ impl ChunkHolders {
         }
     }
 
-    /// Drops or parks a value of which a part was evicted or lost. Does nothing while its key is
-    /// locked; the periodic check of the parts tries again.
+    /// Drops or parks a value that has lost an extent. Does nothing while its key is locked; the
+    /// maintenance of extents tries again.
     pub(crate) fn drop_incomplete(&self, head: &Arc<Object>) {
         if head.residence.is_backed_up() {
             self.deletes.park(head);
-        } else {
-            self.deletes.discard(head, "evicted");
+        } else if self.deletes.discard(head, "lost") {
+            warn!(event = "object_lost", object = ?head, "object lost");
         }
     }
 

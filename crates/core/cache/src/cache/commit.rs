@@ -46,6 +46,7 @@ use crate::{
             label_attributes::stored_attributes,
             object::{Content, label_kind},
         },
+        extent_list::ExtentList,
         key_locks::HeldKeys,
     },
 };
@@ -63,22 +64,23 @@ pub(super) struct CommitRecord {
     expiry: inventory::Expiry,
     /// The object that this write rewrites, keeping its version.
     rewrites: Option<Arc<Object>>,
-    /// The data of the value, if this write is its head.
+    /// What the object stands for, if it is a head or an extent.
     content: Option<Content>,
     attributes: Option<Attributes>,
 }
 
 impl CommitRecord {
     fn in_place_of(before: Arc<Object>, size: u64, code: Code) -> Self {
-        // An empty copy of an origin's head is that head again. Any other copy has all the bytes.
-        let pages = before.origin_record().filter(|_| size == 0).cloned();
+        // An empty copy of a head is that head again. Any other copy has all the bytes.
+        let content = before.content().filter(|_| size == before.stored_size());
+        let content = content.cloned();
         Self {
             geometry: Geometry::new(size, code),
             version: before.version(),
             expiry: before.expiration().entry(),
             attributes: before.attributes().cloned(),
             rewrites: Some(before),
-            content: pages.map(Content::Pages),
+            content,
         }
     }
 
@@ -97,7 +99,7 @@ impl CommitRecord {
         let kind = label_kind(key, self.content.as_ref());
         let attributes = stored_attributes(key, self.attributes.as_ref());
         label::encode_kind(
-            kind,
+            &kind,
             key,
             &self.geometry,
             self.version,
@@ -180,25 +182,27 @@ impl Commits {
             self.quorum.confirm_lease().await?;
             return Ok(CommitOutcome::ConditionFailed { current });
         }
-        let parts = write.state().parts.clone();
+        let content = write.state().content.clone();
         let attributes = write.state().attributes.clone();
         // An older release ignores a head or a value with attributes, and would recover the value
         // that it covers, unless it ignores that too.
         let before = current.as_ref().map(|ObjectRef(object)| object);
-        let may_cover = (parts.is_none() || before.is_some_and(|it| it.parts().is_some()))
+        let is_as_new = |list: &ExtentList| {
+            let before = before.and_then(|it| it.extents());
+            before.is_some_and(|it| it.is_composed() || !list.is_composed())
+        };
+        let may_cover = !matches!(&content, Some(Content::Listed(list)) if !is_as_new(list))
             && (attributes.is_none() || before.is_some_and(|it| it.attributes().is_some()));
-        let mut commit_record = match current {
+        let commit_record = match current {
             Some(ObjectRef(before)) if keeps_version => {
                 CommitRecord::in_place_of(before, size, write.code)
             }
             current => CommitRecord {
                 attributes,
+                content,
                 ..self.commit_record(&write.key, size, write.code, options, current.as_ref())
             },
         };
-        if let Some(parts) = parts {
-            commit_record.content = Some(Content::Parts(parts));
-        }
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
         // Chunks that an earlier attempt completed keep that attempt's version, which may be below
@@ -319,14 +323,17 @@ impl Commits {
         )
         .with_content(commit_record.content.clone())
         .with_attributes(commit_record.attributes.clone());
-        self.metadata.heads.insert(&object);
         object.residence.set_class(write.class);
         self.writes.settle_reservation(&write, &object);
+        // First, or a quota would count an upload's bytes twice for a moment, and evict for them.
+        let consumed = std::mem::take(&mut write.state().consumed);
+        self.deletes.delete_consumed(consumed);
         let replaced = match &commit_record.rewrites {
             None => self.metadata.catalog.insert(object.clone()),
             Some(before) if self.swap(before, &object) => None,
             Some(_) => return Err(Error::NoWrite),
         };
+        object.claim_extents();
         if commit_record.rewrites.is_none() && !Database::is_internal(object.key()) {
             self.writes.metrics.requests().record_write();
         }

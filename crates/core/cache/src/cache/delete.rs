@@ -36,6 +36,9 @@ use crate::{
 /// How long the delete of a covered single-unit chunk may wait to be sent with another request.
 const LINGER: Duration = Duration::from_millis(25);
 
+/// How long the deletes of a completed upload's parts stay out of the completion's way.
+const CONSUMED_DELAY: Duration = Duration::from_millis(10);
+
 /// The way in which members dispose of a deleted object's chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChunkDisposal {
@@ -167,7 +170,7 @@ impl Deletes {
         let removed = self.metadata.catalog.removals().own();
         // Do not delay the delete of a large value. Units that clients send directly are not
         // ordered behind it, and may need the space.
-        let is_one_stripe = object.size() <= (code.data() * UNIT_MAX) as u64;
+        let is_one_stripe = object.stored_size() <= (code.data() * UNIT_MAX) as u64;
         let latest = clock::now()
             + if is_one_stripe {
                 LINGER
@@ -220,11 +223,37 @@ impl Deletes {
         }
     }
 
-    /// Deletes a part or a page that no value needs, if it is still in the catalog.
-    pub(crate) fn delete_part(&self, part: &Arc<Object>) {
-        if self.metadata.catalog.remove(part, KeyChange::Evicted) {
-            self.delete_in_background(part, "part");
+    /// Deletes an extent or a page, if it is still in the catalog.
+    pub(crate) fn delete_internal(&self, object: &Arc<Object>) {
+        if self.metadata.catalog.remove(object, KeyChange::Evicted) {
+            self.delete_in_background(object, "part");
         }
+    }
+
+    /// Deletes the extent or page with the stored `key`, which no value needs.
+    pub(crate) fn delete_unused(&self, key: &[u8]) {
+        // A migration may swap the object between the two calls.
+        while let Some(object) = self.metadata.catalog.peek(key) {
+            self.delete_internal(&object);
+        }
+    }
+
+    /// Removes the parts of a completed upload and, as the last of `objects`, its record. The label
+    /// of the new value keeps a new leader from recovering them.
+    pub(super) fn delete_consumed(&self, mut objects: Vec<Arc<Object>>) {
+        let catalog = &self.metadata.catalog;
+        objects.retain(|it| catalog.remove(it, KeyChange::Deleted));
+        let Some(record) = objects.pop() else { return };
+        self.delete_in_background(&record, "deleted");
+        let deletes = self.clone();
+        task::spawn(async move {
+            // There may be 10,000, so the reply does not wait for them.
+            time::sleep(CONSUMED_DELAY).await;
+            for part in objects {
+                deletes.delete_in_background(&part, "deleted");
+                tokio::task::consume_budget().await;
+            }
+        });
     }
 
     /// Removes a backed-up object or an origin's head from its members, but keeps its key. Returns
@@ -232,7 +261,7 @@ impl Deletes {
     pub(crate) fn park(&self, object: &Arc<Object>) -> bool {
         let (key, residence) = (object.key(), &object.residence);
         let backup = residence.backup().filter(|it| it.is_durable());
-        let content = object.origin_record().cloned().map(Content::Pages);
+        let content = object.origin_record().cloned().map(Content::Paged);
         let can_park = !residence.is_parked() && (backup.is_some() || content.is_some());
         let Some(_lock) = can_park
             .then(|| self.metadata.key_locks.try_lock(key))
@@ -287,6 +316,9 @@ impl Deletes {
         object.retire();
         self.hot_cache.remove(object.write(), &object.geometry());
         self.metrics.removed(reason);
+        if let Some(Content::Extent(extent)) = object.content() {
+            self.metadata.extents.record_removal(extent);
+        }
     }
 
     fn add_tombstone_of(&self, object: &Object) -> DeleteQuorum<MemberId> {

@@ -16,7 +16,7 @@ use crate::{
 /// Returns `None` if the caller should read and resend the value instead, because:
 ///
 /// - it is small, so that takes one round trip;
-/// - it is stored in parts or pages, or is missing chunks;
+/// - it is stored in extents or pages, or is missing chunks;
 /// - the copy would get a different code;
 /// - the value is not in memory, or the copy would not be;
 /// - its members are full while others have space.
@@ -29,7 +29,7 @@ pub(crate) async fn duplicate_value(
     let (size, code, writes) = (object.size(), object.code(), cache.writes());
     let placement = &writes.placement;
     if cache.is_small(size)
-        || object.content().is_some()
+        || object.is_head()
         || placement.classes_for(key)[0] != Memory
         || placement.code_for(key, Memory, Some(size)).ok()? != code
     {

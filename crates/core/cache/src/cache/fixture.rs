@@ -35,6 +35,7 @@ impl OneNode {
             small_value_bytes: 16 << 10,
             hot_cache: infinicache_engine::HotCache::new(1 << 20),
             proxies: watch::channel(Vec::new()).1,
+            peer_format: watch::channel(u8::MAX).1,
             policies: Arc::default(),
             log: None,
             tier_metrics: Default::default(),

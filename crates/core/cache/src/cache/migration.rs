@@ -2,7 +2,7 @@
 //!
 //! The value is read as usual, and the copy replaces it only if it is still current. The copy keeps
 //! the version, expiry, attributes and backup, so clients see no change. A new leader that finds both may use
-//! either.
+//! either. A head is rewritten without its extents, which migrate by themselves.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Resul
     if object.is_dead() {
         return Ok(false);
     }
-    let (from, size) = (cache.holders().class_of(object), object.size());
+    let (from, size) = (cache.holders().class_of(object), object.stored_size());
     let source = ValueReader::new(cache, object, 0..size)?.into_source();
     let target = Cache {
         migration: Some(migration),
@@ -86,11 +86,10 @@ pub(crate) async fn commit_in_place(
     let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
     // Lock across all commit attempts. After a delete between two, the first could be recovered.
     let held = cache.lock(&[Bytes::copy_from_slice(object.key())]).await;
-    // An origin's head and the value that it was copied to share a version. The empty head must not
-    // replace that value.
+    // A head and the value that it was copied to share a version. The empty head must not replace
+    // that value.
     let current = cache.metadata().peek(object.key());
-    let is_head = current.is_some_and(|it| it.0.origin_record().is_some());
-    if object.origin_record().is_some() && !is_head {
+    if object.is_head() && !current.is_some_and(|it| it.0.is_head()) {
         return Ok(false);
     }
     let options = WriteOptions {

@@ -64,7 +64,7 @@ impl Cache {
 
     fn in_hot_cache(&self, found: &ObjectRef, range: Range<u64>) -> Option<Hit> {
         let ObjectRef(object) = found;
-        if object.content().is_some() {
+        if object.is_head() {
             return None;
         }
         let hot_cache = &self.shared.settings.hot_cache;
@@ -108,9 +108,9 @@ impl Cache {
             let text = "the value was replaced repeatedly during the read";
             return Err(ReadError::Replaced(Error::Unreachable(text.into())));
         }
-        // The object has enough chunks, so they moved during the read. If a part is lost, the next
+        // The object has enough chunks, so they moved during the read. If an extent is lost, the next
         // attempt finds it missing.
-        if found.0.chunks_left() >= need || found.0.parts().is_some() {
+        if found.0.chunks_left() >= need || found.0.extents().is_some() {
             let text = "the value's chunks moved repeatedly during the read";
             return Err(ReadError::Transient(Error::Unreachable(text.into())));
         }

@@ -14,12 +14,12 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::debug;
 
-use super::{delete::Deletes, placement::Placement, reservation::Reservations};
+use super::{delete::Deletes, eviction::Evictor, placement::Placement, reservation::Reservations};
 use crate::{
     capacity::{
         InsufficientCapacity, Outlook, Share,
         growth::Growth,
-        open_writes::{OpenWrite, OpenWriteState, OpenWrites, ReserveMode},
+        open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
     },
     gc_queue::{GcQueue, GcTask},
     metadata::catalog::Object,
@@ -68,7 +68,7 @@ impl Writes {
     }
 
     /// Opens a write, on the members in `proposal` if they are suitable. A `blind` write may evict
-    /// the previous value of its key if there is no space for both.
+    /// the previous value of its key if there is no space for both. With `part`, `key` is its extent's.
     pub(crate) async fn open_on(
         &self,
         key: Bytes,
@@ -76,6 +76,7 @@ impl Writes {
         blind: bool,
         room_for: ReserveMode,
         proposal: &[MemberId],
+        part: Option<PartWrite>,
     ) -> Result<Opened, Error> {
         self.check_length(size.unwrap_or(0))?;
         let mut classes = self.placement.classes_for(&key);
@@ -95,7 +96,7 @@ impl Writes {
                     Some(placed) => placed,
                     None => Box::pin(self.place(&key, size, class, proposal)).await?,
                 };
-                let write = OpenWrite::new(
+                let mut write = OpenWrite::new(
                     self.open.next_id_for(&key),
                     key.clone(),
                     code,
@@ -103,6 +104,7 @@ impl Writes {
                     blind,
                     members,
                 );
+                write.part.clone_from(&part);
                 if let Some((admission, waiting_since)) = admitted.take() {
                     let mut state = write.state();
                     (state.admission, state.waiting_since) = (Some(admission), waiting_since);
@@ -162,6 +164,11 @@ impl Writes {
         let current = self.deletes.metadata.catalog.peek(&write.key);
         let attributes = current.as_ref().and_then(|it| it.attributes().cloned());
         write.set_attributes(&mut write.state(), attributes);
+        let head = current.as_ref().filter(|it| it.extents().is_some());
+        write.set_content(
+            &mut write.state(),
+            head.and_then(|it| it.content().cloned()),
+        );
         let from = current.map(|it| it.residence.level());
         write.promotes = from > Some(class.level())
             && self
@@ -303,10 +310,9 @@ impl Writes {
             );
             return Err(Error::OutOfMemory(text));
         }
-        let incoming = &mut state.incoming;
         if let Err(outlook) = self
             .reservations
-            .count_for_quotas(&write, incoming, ahead)?
+            .count_for_quotas(&write, &mut state, ahead)?
         {
             let insufficient = InsufficientCapacity::over_quota(&state.members[0], ahead, outlook);
             return Ok(Err(insufficient));
@@ -356,10 +362,9 @@ impl Writes {
         let mut state = write.state();
         // An abort closes the write before releasing its space, so it will see this reservation.
         self.open.get(write.id).ok_or(Error::NoWrite)?;
-        let incoming = &mut state.incoming;
         if self
             .reservations
-            .count_for_quotas(&write, incoming, bytes)?
+            .count_for_quotas(&write, &mut state, bytes)?
             .is_err()
         {
             return Ok(0);
@@ -371,6 +376,25 @@ impl Writes {
         }
         write.set_reserved(&mut state, share);
         Ok(bytes)
+    }
+
+    /// Counts `bytes` that a head shares with other values toward its quotas, evicting if necessary.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutOfMemory`] if too little can be evicted.
+    pub(crate) async fn count_shared(&self, write: WriteId, bytes: u64) -> Result<(), Error> {
+        let write = self.open.get(write).ok_or(Error::NoWrite)?;
+        let attempt =
+            || {
+                let mut state = write.state();
+                let counted = self
+                    .reservations
+                    .count_for_quotas(&write, &mut state, bytes)?;
+                Ok(counted
+                    .map_err(|it| InsufficientCapacity::over_quota(&state.members[0], bytes, it)))
+            };
+        self.reservations.until_capacity(attempt).await
     }
 
     /// Returns whether other open writes have reserved over half of the class. If so, `write` may
@@ -495,10 +519,24 @@ impl Writes {
         write: &OpenWrite,
         state: &mut OpenWriteState,
     ) -> Result<(), InsufficientCapacity> {
-        self.reservations
-            .reserve_shares(shares, &write.key, write.blind, |victim| {
-                state.evicted_previous_value |= victim.key() == write.key;
-            })
+        let upload = write.upload(state);
+        let capacity = |_: &_| {
+            let raw = self.placement.planned_bytes(write.class);
+            let code = self.placement.full_code(&write.key, None);
+            raw / code.width() as u64 * code.data() as u64
+        };
+        let by = Evictor {
+            key: Some(&write.key),
+            blind: write.blind,
+            upload: upload.as_deref(),
+            capacity: upload.as_ref().map_or(0, capacity),
+        };
+        let catalog = &self.deletes.metadata.catalog;
+        self.reservations.reserve_shares(shares, by, |victim| {
+            // The value of the key goes with any of its extents.
+            let is_gone = write.blind && victim.is_internal() && catalog.peek(&write.key).is_none();
+            state.evicted_previous_value |= victim.key() == write.key || is_gone;
+        })
     }
 
     /// Adjusts the reservation of a committed write to the exact size of its object.

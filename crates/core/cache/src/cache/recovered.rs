@@ -40,7 +40,7 @@ impl ChunkHolders {
             let content = internal.content_of(&recovered);
             let object =
                 Object::from_recovered(recovered, self.reclaimer.clone()).with_content(content);
-            self.metadata.heads.insert(&object);
+            object.claim_extents();
             holders.clear();
             object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
             for (index, member) in &holders {

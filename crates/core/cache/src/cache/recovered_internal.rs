@@ -1,42 +1,79 @@
-//! Rebuilds chains of parts, records of pages and flushes from the internal objects that an earlier
+//! Rebuilds lists of extents, records of pages and flushes from the internal objects that an earlier
 //! leader left.
 
-use std::sync::OnceLock;
+use std::{
+    collections::BTreeSet,
+    ops::Bound::{Included, Unbounded},
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
-use infinicache_host::hash::{HashMap, HashSet};
-use infinicache_membership::{label::Kind, recovered_state::RecoveredObject};
-use infinicache_wire::MemberId;
+use infinicache_host::{
+    fail_point,
+    hash::{HashMap, HashSet},
+};
+use infinicache_membership::{
+    label::Kind, list_label::ListLabel, recovered_state::RecoveredObject,
+};
+use infinicache_wire::{MemberId, Version};
 
 use crate::{
-    keys::{internal_key::InternalKey, page_key},
+    keys::{
+        database::Database,
+        internal_key::{InternalKey, PieceId},
+        page_key,
+    },
     metadata::{
         Metadata,
         catalog::{flushes::Flush, object::Content},
-        parts::Part,
+        extent_list::ExtentList,
+        extents::Slice,
     },
 };
 
+type Recovered = RecoveredObject<MemberId>;
+
 /// The recovered heads and internal objects that are still needed.
+#[derive(Default)]
 pub(super) struct RecoveredInternal {
-    /// The values whose parts were all found, and the origins' objects with a page, by key.
-    values: HashMap<Bytes, Content>,
-    /// The keys of those parts, and of flush markers.
-    needed: HashSet<Bytes>,
+    /// The content of the heads whose extents were all found or that have a page, and of those
+    /// extents, by key.
+    contents: HashMap<Bytes, Content>,
+    /// The keys of flush markers.
+    markers: HashSet<Bytes>,
+    /// The prefixes of the keys of completed uploads.
+    consumed: BTreeSet<Vec<u8>>,
+}
+
+/// All of each extent that was found.
+#[derive(Default)]
+struct FoundExtents {
+    by_id: HashMap<Version, Slice>,
+    /// By the key of their value and their ID.
+    pieces: HashMap<(Bytes, u64), (PieceId, Slice)>,
 }
 
 impl RecoveredInternal {
-    /// Registers the flushes and the complete chains among `recovered` in `metadata`.
-    pub(super) fn resume(metadata: &Metadata, recovered: &[RecoveredObject<MemberId>]) -> Self {
-        let (mut parts, mut needed) = (HashMap::default(), HashSet::default());
+    /// Registers the flushes and the complete lists among `recovered` in `metadata`.
+    pub(super) fn resume(metadata: &Metadata, recovered: &[Recovered]) -> Self {
+        let mut this = Self::default();
+        let mut found = FoundExtents::default();
         for object in recovered.iter().filter(|it| it.kind == Kind::Internal) {
+            let whole = |offset: u64, id| Slice {
+                range: offset..offset.saturating_add(object.geometry.size()),
+                extent: metadata.extents.add(object.key.to_vec().into(), id),
+                skip: 0,
+            };
             match InternalKey::decode(&object.key) {
-                Some(InternalKey::Part(owner, id)) => {
-                    let length = object.geometry.size();
-                    parts.insert((owner, id.id), Part { id, length });
+                Some(InternalKey::Extent(_, id)) => {
+                    found.by_id.insert(id, whole(0, Some(id)));
+                }
+                Some(InternalKey::Piece(owner, piece)) => {
+                    let slice = whole(piece.offset, None);
+                    found.pieces.insert((owner, piece.id), (piece, slice));
                 }
                 Some(InternalKey::Flush(scope, version)) => {
-                    needed.insert(Bytes::copy_from_slice(&object.key));
+                    this.markers.insert(Bytes::copy_from_slice(&object.key));
                     metadata.catalog.resume_flush(Flush {
                         scope,
                         version,
@@ -47,57 +84,118 @@ impl RecoveredInternal {
                 Some(InternalKey::ScriptLock(_)) | None => {}
             }
         }
-        let mut values = HashMap::default();
         for head in recovered {
-            let Kind::Head(mut id) = head.kind else {
-                continue;
-            };
-            let (key, mut chain) = (Bytes::copy_from_slice(&head.key), Vec::new());
-            while let Some(part) = parts.remove(&(key.clone(), id)) {
-                id = part.id.previous;
-                chain.push(part);
+            if let Kind::Listed(list) = &head.kind
+                && !fail_point("completion_ends_upload")
+            {
+                this.consumed
+                    .extend(list.consumed().into_iter().map(Vec::from));
             }
-            // Without all of its parts a value is lost.
-            let Some(base) = chain.pop().filter(|_| id == 0) else {
-                continue;
-            };
-            let base = metadata.chains.begin(&key, base);
-            let value = chain
-                .into_iter()
-                .rfold(base, |value, piece| value.push(piece));
-            needed.extend(value.keys());
-            values.insert(key, Content::Parts(value));
         }
         metadata.recover_pages(recovered.iter().map(|it| (&it.key[..], it.geometry.size())));
         for head in recovered {
-            // A head that is older than the newest pages is left out, and the object revalidated.
-            if let Kind::Paged(counter) = head.kind
-                && let Some(record) = metadata.origin_records.current(&head.key)
-                && record.record.id.counter == counter
-            {
-                let mut state = record.state();
-                (state.expires_at, state.is_confirmed) = (head.expires_at, true);
-                state.attributes.clone_from(&head.attributes);
-                values.insert(record.key.clone(), Content::Pages(record.clone()));
-            }
+            let content = match &head.kind {
+                Kind::Value | Kind::Internal => None,
+                _ if this.is_consumed(&head.key) => None,
+                Kind::Listed(list) => this.composed(metadata, &head.key, list, &found),
+                Kind::Head(last) => this.growing(metadata, &head.key, *last, &mut found),
+                Kind::Paged(counter) => paged(metadata, head, *counter),
+            };
+            let entry = content.map(|it| (Bytes::copy_from_slice(&head.key), it));
+            this.contents.extend(entry);
         }
-        Self { values, needed }
+        this
+    }
+
+    /// Returns the list in a label, unless one of its extents is missing.
+    fn composed(
+        &mut self,
+        metadata: &Metadata,
+        key: &[u8],
+        label: &ListLabel,
+        found: &FoundExtents,
+    ) -> Option<Content> {
+        let mut slices = Vec::new();
+        for entry in label.entries() {
+            let whole = found.by_id.get(&entry.extent);
+            let Some(whole) = whole.filter(|it| entry.skip + entry.length <= it.len()) else {
+                if fail_point("lists_are_complete") {
+                    continue;
+                }
+                return None;
+            };
+            slices.push(Slice {
+                range: 0..entry.length,
+                extent: whole.extent.clone(),
+                skip: entry.skip,
+            });
+        }
+        slices.iter().for_each(|it| self.keep(it));
+        let is_part = Database::of(key) == Database::UPLOADS;
+        let upload = is_part.then(|| metadata.uploads.of_part(key));
+        ExtentList::compose(&metadata.extents, key, slices, &label.consumed(), upload)
+            .map(Content::Listed)
+    }
+
+    /// Returns the list that ends with the piece `id`, unless one of its pieces is missing.
+    fn growing(
+        &mut self,
+        metadata: &Metadata,
+        key: &[u8],
+        mut id: u64,
+        found: &mut FoundExtents,
+    ) -> Option<Content> {
+        let (key, mut pieces) = (Bytes::copy_from_slice(key), Vec::new());
+        while id != 0 {
+            let (piece, slice) = found.pieces.remove(&(key.clone(), id))?;
+            pieces.push((id, slice));
+            id = piece.previous;
+        }
+        pieces.iter().for_each(|(_, slice)| self.keep(slice));
+        let (id, base) = pieces.pop()?;
+        let base = ExtentList::with_base(&metadata.extents, &key, id, base);
+        let push = |list: ExtentList, (id, piece)| list.push(id, piece);
+        Some(Content::Listed(pieces.into_iter().rfold(base, push)))
+    }
+
+    fn keep(&mut self, slice: &Slice) {
+        let content = Content::Extent(Arc::downgrade(&slice.extent));
+        self.contents.insert(slice.extent.key().clone(), content);
+    }
+
+    /// Returns whether `key` belongs to an upload that was completed before the leader could
+    /// delete it.
+    fn is_consumed(&self, key: &[u8]) -> bool {
+        let mut before = self.consumed.range::<[u8], _>((Unbounded, Included(key)));
+        Database::of(key) == Database::UPLOADS
+            && before.next_back().is_some_and(|it| key.starts_with(it))
     }
 
     /// Returns whether `object` belongs in the catalog.
-    pub(super) fn is_needed(&self, object: &RecoveredObject<MemberId>) -> bool {
+    pub(super) fn is_needed(&self, object: &Recovered) -> bool {
+        let key = &object.key[..];
         match object.kind {
-            Kind::Value => true,
-            Kind::Internal => {
-                self.needed.contains(&object.key[..]) || page_key::decode(&object.key).is_some()
-            }
-            Kind::Head(_) | Kind::Paged(_) => self.values.contains_key(&object.key[..]),
+            Kind::Value => self.consumed.is_empty() || !self.is_consumed(key),
+            Kind::Internal if self.markers.contains(key) || page_key::decode(key).is_some() => true,
+            _ => self.contents.contains_key(key),
         }
     }
 
-    /// Returns the data of `object` if it is a head.
-    pub(super) fn content_of(&self, object: &RecoveredObject<MemberId>) -> Option<Content> {
-        let is_head = matches!(object.kind, Kind::Head(_) | Kind::Paged(_));
-        is_head.then(|| self.values.get(&object.key[..]).cloned())?
+    /// Returns the content of `object` if it is a head or an extent.
+    pub(super) fn content_of(&self, object: &Recovered) -> Option<Content> {
+        (object.kind != Kind::Value).then(|| self.contents.get(&object.key[..]).cloned())?
     }
+}
+
+/// Returns the record of a head. A head that is older than the newest pages has none, so its object
+/// is revalidated.
+fn paged(metadata: &Metadata, head: &Recovered, counter: u64) -> Option<Content> {
+    let record = metadata.origin_records.current(&head.key);
+    let record = record.filter(|it| it.record.id.counter == counter)?;
+    {
+        let mut state = record.state();
+        (state.expires_at, state.is_confirmed) = (head.expires_at, true);
+        state.attributes.clone_from(&head.attributes);
+    }
+    Some(Content::Paged(record))
 }

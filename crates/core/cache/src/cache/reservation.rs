@@ -8,31 +8,34 @@ use std::{
 };
 
 use infinicache_engine::Error;
-use infinicache_host::{clock, fail_point};
+use infinicache_host::clock;
 use infinicache_pool::Member;
 use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
 use parking_lot::Mutex;
 use tokio::time;
-use tracing::{debug, info};
+use tracing::info;
 
-use super::delete::Deletes;
+use super::{
+    delete::Deletes,
+    eviction::{Eviction, Evictor},
+};
 use crate::{
     capacity::{
         CapacityPlanner, InsufficientCapacity, Outlook, Share,
-        backup_requests::{BackupRequests, awaits_backup},
+        backup_requests::BackupRequests,
         growth::Growth,
-        open_writes::OpenWrite,
+        open_writes::{OpenWrite, OpenWriteState},
         pressure::Pressures,
     },
-    keys::{database::Database, internal_key::InternalKey, page_key::is_page, tenant::Prefix},
+    keys::{database::Database, page_key::is_page, tenant::Prefix},
     metadata::{
         Metadata,
         catalog::{
-            Catalog, Object, Scope,
+            Object, Scope,
             shortfall::Shortfall,
             victims::{EvictionClass, Wanted},
         },
-        quotas::{Incoming, Quota},
+        quotas::Quota,
     },
 };
 
@@ -79,6 +82,14 @@ impl Reservations {
         }
     }
 
+    fn eviction(&self) -> Eviction<'_> {
+        Eviction {
+            metadata: &self.metadata,
+            deletes: &self.deletes,
+            backups: &self.backups,
+        }
+    }
+
     /// Reserves `bytes` on each member if all have that much free. Returns whether it did.
     pub(crate) fn reserve_unused(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         self.planner.reserve_unused(members, bytes)
@@ -100,7 +111,7 @@ impl Reservations {
         last.map(|at| clock::now() - at)
     }
 
-    /// Reserves each share, evicting if necessary. Only a `blind` write evicts the value of `key`.
+    /// Reserves each share, evicting if necessary.
     ///
     /// # Errors
     ///
@@ -108,14 +119,20 @@ impl Reservations {
     pub(super) fn reserve_shares(
         &self,
         shares: &[Share],
-        key: &[u8],
-        blind: bool,
+        by: Evictor<'_>,
         mut evicted: impl FnMut(&Object),
     ) -> Result<(), InsufficientCapacity> {
+        if !shares.iter().all(Share::is_free) {
+            // The extents of removed values go before any value does.
+            let unused = self.metadata.take_unused_extents();
+            unused
+                .iter()
+                .for_each(|key| self.deletes.delete_unused(key));
+        }
         let (mut is_backing_up, mut has_evicted) = (false, false);
         let evict = |victim: Arc<Object>| {
-            if self.evict(&victim, victim.key() == key) {
-                has_evicted |= victim.key() != key;
+            if self.eviction().evict(&victim, by) {
+                has_evicted |= Some(victim.key()) != by.key;
                 evicted(&victim);
             } else {
                 is_backing_up = true;
@@ -123,11 +140,11 @@ impl Reservations {
         };
         let (spared, full) = (Cell::new(0), LazyCell::new(|| self.full_members()));
         let eviction_class =
-            |object: &Arc<Object>| match self.eviction_class(object, Some(key), blind) {
+            |object: &Arc<Object>| match self.eviction().class_for_space(object, by) {
                 EvictionClass::Now
                     if spared.get() < MAX_SPARED
                         && self.metadata.backup_lag(object).is_some()
-                        && !self.can_await_backup(object) =>
+                        && !self.eviction().can_await_backup(object) =>
                 {
                     spared.update(|it| it + 1);
                     EvictionClass::Last
@@ -147,7 +164,7 @@ impl Reservations {
             if is_backing_up {
                 insufficient.outlook = Outlook::BeingBackedUp;
             }
-            if let Some(own) = catalog.peek(key).filter(|_| !blind) {
+            if let Some(own) = by.key.filter(|_| !by.blind).and_then(|it| catalog.peek(it)) {
                 insufficient.previous = own.bytes_on(insufficient.member.id);
             }
             insufficient
@@ -164,48 +181,51 @@ impl Reservations {
     pub(super) fn count_for_quotas(
         &self,
         write: &OpenWrite,
-        incoming: &mut Vec<Incoming>,
+        state: &mut OpenWriteState,
         bytes: u64,
     ) -> Result<Result<(), Outlook>, Error> {
+        let key = &write.key;
+        let counts = !Database::is_internal(key) || is_page(key) || write.part.is_some();
         for quota in self
             .metadata
             .quotas
-            .of(&write.key)
-            .filter(|_| !write.migrates)
-            .filter(|_| !Database::is_internal(&write.key) || is_page(&write.key))
+            .of(key)
+            .filter(|_| counts && !write.migrates)
         {
-            let size = write.size.unwrap_or(bytes);
-            if quota.max_bytes.is_some_and(|most| size > most) {
-                return Err(Error::OutOfMemory(format!(
-                    "a value of {size} bytes exceeds {quota}"
-                )));
-            }
+            quota.check_size(write.size.unwrap_or(bytes))?;
+            let upload = write.upload(state);
+            let incoming = &mut state.incoming;
             let counted = incoming.iter_mut().find(|it| it.counts_for(&quota));
             match counted {
                 Some(counted) => counted.grow_to(bytes),
                 None => incoming.push(quota.begin(bytes)),
             }
-            if let Err(outlook) = self.keep_within(&quota, write) {
+            let by = Evictor {
+                upload: upload.as_deref(),
+                capacity: quota.max_bytes.unwrap_or(u64::MAX),
+                ..Evictor::of(key)
+            };
+            let replaced = write.part.as_ref().map_or(key, |it| &it.key);
+            if let Err(outlook) = self.keep_within(&quota, replaced, by) {
                 return Ok(Err(outlook));
             }
         }
         Ok(Ok(()))
     }
 
-    /// Evicts values until the stored and incoming bytes fit within `quota`.
-    fn keep_within(&self, quota: &Quota, write: &OpenWrite) -> Result<(), Outlook> {
+    /// Evicts values until the stored and incoming bytes fit within `quota`, once the value of `key`
+    /// is replaced.
+    fn keep_within(&self, quota: &Quota, key: &[u8], by: Evictor<'_>) -> Result<(), Outlook> {
         let catalog = &self.metadata.catalog;
         loop {
-            let replaced = catalog
-                .peek(&write.key)
-                .filter(|it| !it.residence.is_parked());
-            let replaced = replaced.map_or(0, |object| object.size());
+            let replaced = catalog.peek(key).filter(|it| !it.residence.is_parked());
+            let replaced = replaced.map_or(0, |object| object.quota_bytes());
             let stored = catalog.tally(&quota.prefix).bytes;
             let stored = stored.saturating_sub(replaced);
             if stored.saturating_add(quota.incoming()) <= quota.max_bytes.unwrap_or(u64::MAX) {
                 return Ok(());
             }
-            self.evict_next(&quota.prefix, Some(&write.key))?;
+            self.evict_next(&quota.prefix, by)?;
         }
     }
 
@@ -214,15 +234,19 @@ impl Reservations {
     pub(crate) fn evict_over_quota(&self) -> bool {
         let mut has_evicted = false;
         for quota in self.metadata.quotas.bounded() {
-            has_evicted |= self.is_exceeded(&quota) && self.evict_next(&quota.prefix, None).is_ok();
+            has_evicted |= self.is_exceeded(&quota)
+                && self.evict_next(&quota.prefix, Evictor::default()).is_ok();
         }
         has_evicted
     }
 
-    /// Evicts other values until the quotas of `key` hold, after its value has grown by a piece.
-    pub(super) fn enforce_quotas(&self, key: &[u8]) {
+    /// Evicts other values until the quotas of `key` hold, after it has got bytes that they did not
+    /// count.
+    pub(crate) fn enforce_quotas(&self, key: &[u8]) {
         for quota in self.metadata.quotas.of(key) {
-            while self.is_exceeded(&quota) && self.evict_next(&quota.prefix, Some(key)).is_ok() {}
+            while self.is_exceeded(&quota)
+                && self.evict_next(&quota.prefix, Evictor::of(key)).is_ok()
+            {}
         }
     }
 
@@ -231,41 +255,36 @@ impl Reservations {
         quota.max_bytes.is_some_and(|most| bytes > most)
     }
 
-    /// Evicts the least recently used value with `prefix`, except that of the key `spared`.
-    fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> Result<(), Outlook> {
+    /// Evicts the least recently used value with `prefix`.
+    fn evict_next(&self, prefix: &Prefix, by: Evictor<'_>) -> Result<(), Outlook> {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
         self.metadata.catalog.visit_coldest(scope, |object| {
             let class = object
                 .counts_for_quotas()
-                .then(|| self.eviction_class(object, spared, false));
+                .then(|| self.eviction().class_of(object, by));
             if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
                 victim = Some(object.clone());
             }
             victim.is_none()
         });
-        if self.evict(&victim.ok_or(Outlook::Uncertain)?, false) {
+        if self
+            .eviction()
+            .evict(&victim.ok_or(Outlook::Uncertain)?, by)
+        {
             return Ok(());
         }
         self.back_up_coldest(scope);
         Err(Outlook::BeingBackedUp)
     }
 
-    /// Returns whether `object` needs a backup before eviction, and the store can take it now.
-    fn can_await_backup(&self, object: &Object) -> bool {
-        let (log, size) = (self.metadata.log.as_ref(), object.size());
-        awaits_backup(&self.metadata, object)
-            && log.is_some_and(|it| it.admits(size))
-            && self.backups.accepts(size)
-    }
-
     /// Requests backups of the values that are evicted next.
     fn back_up_coldest(&self, scope: Scope<'_>) {
         let (mut values, mut bytes) = BACKUP_AHEAD;
         self.metadata.catalog.visit_coldest(scope, |object| {
-            if self.can_await_backup(object) {
+            if self.eviction().can_await_backup(object) {
                 self.backups.request(object);
             }
-            (values, bytes) = (values - 1, bytes.saturating_sub(object.size()));
+            (values, bytes) = (values - 1, bytes.saturating_sub(object.quota_bytes()));
             values > 0 && bytes > 0
         });
     }
@@ -288,90 +307,14 @@ impl Reservations {
         };
         let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
-            ..=MAX_KEY_LEN_ON_DISK => {
-                defer_unless_full(self.eviction_class(object, None, false), object, &full)
-            }
+            ..=MAX_KEY_LEN_ON_DISK => defer_unless_full(
+                self.eviction().class_for_space(object, Evictor::default()),
+                object,
+                &full,
+            ),
             _ => EvictionClass::Never,
         };
         self.metadata.catalog.victims(&wanted, eviction_class).ok()
-    }
-
-    /// Removes an object from its members, revoking any read leases. An object with a backup is
-    /// parked. One that was replaced meanwhile is already being freed.
-    ///
-    /// Returns `false` if a backup was requested instead. With `is_replaced`, none is needed.
-    fn evict(&self, victim: &Arc<Object>, is_replaced: bool) -> bool {
-        if !is_replaced && self.can_await_backup(victim) {
-            self.backups.request(victim);
-            return false;
-        }
-        if victim.is_internal() && !victim.is_page() {
-            return self.evict_part(victim);
-        }
-        debug!(size = victim.size(), "evicted");
-        let leases = &self.metadata.read_leases;
-        if victim.residence.is_backed_up() {
-            leases.revoke(victim.write());
-            self.deletes.park(victim);
-        } else if self.metadata.catalog.evict_one(victim) {
-            leases.revoke(victim.write());
-            self.deletes.delete_in_background(victim, "evicted");
-            if !is_replaced && awaits_backup(&self.metadata, victim) {
-                self.deletes.metrics.tiers.evicted_before_backup.inc();
-            }
-        }
-        true
-    }
-
-    /// Evicts or parks the value that needs `part`, and then deletes the part. Returns `false` if a
-    /// backup was requested instead.
-    fn evict_part(&self, part: &Arc<Object>) -> bool {
-        let head = self.metadata.head_of(part);
-        if head.is_some_and(|head| !self.evict(&head, false)) {
-            return false;
-        }
-        self.deletes.delete_part(part);
-        true
-    }
-
-    /// Returns whether and when `object` may be evicted for a write of `key`.
-    fn eviction_class(
-        &self,
-        object: &Arc<Object>,
-        key: Option<&[u8]>,
-        blind: bool,
-    ) -> EvictionClass {
-        let is_own = Some(object.key()) == key;
-        if is_own && !blind || object.residence.is_parked() {
-            return EvictionClass::Never;
-        }
-        if self.metadata.may_hide_older_versions(object.key())
-            && !fail_point("tombstones_stay_covered")
-        {
-            return EvictionClass::Later;
-        }
-        // Evicting a part evicts its value, which must be the coldest and must not be changing.
-        if let Some(InternalKey::Part(owner, _)) = InternalKey::decode(object.key()) {
-            let last_use = self.metadata.heads.stamp(&owner).unwrap_or(0);
-            if object.reference_bit().raise(last_use)
-                || self.metadata.may_hide_older_versions(&owner)
-            {
-                return EvictionClass::Later;
-            }
-        }
-        let is_unread = object.residence.is_read_for_backup() || Catalog::would_free(object, 0);
-        let leases = self.metadata.read_leases.count(object.write());
-        let would_free = is_unread || Catalog::would_free(object, leases);
-        if !would_free {
-            EvictionClass::Later
-        } else if is_own {
-            EvictionClass::Replaced
-        } else if is_unread {
-            EvictionClass::Now
-        } else {
-            // Read leases are revoked only as a last resort.
-            EvictionClass::Last
-        }
     }
 
     /// Reserves space for chunks of an existing object, evicting others if necessary.
@@ -384,7 +327,7 @@ impl Reservations {
         object: &Object,
         shares: &[Share],
     ) -> Result<(), Error> {
-        let attempt = || Ok(self.reserve_shares(shares, object.key(), false, |_| ()));
+        let attempt = || Ok(self.reserve_shares(shares, Evictor::of(object.key()), |_| ()));
         self.until_capacity(attempt).await
     }
 

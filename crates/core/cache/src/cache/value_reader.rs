@@ -1,22 +1,21 @@
-//! Reads a value from the nodes, whether it is one object or [parts](crate::metadata::parts).
+//! Reads a value from the nodes, whether it is one object or a [list](crate::metadata::extent_list).
 
 use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use infinicache_engine::{Error, Pieces, Reader, Source, zeros};
+use infinicache_host::hash::HashMap;
+use infinicache_wire::WriteId;
 
-use super::Cache;
-use crate::metadata::{
-    catalog::{Object, ObjectRef},
-    parts::{Extent, Parts},
-};
+use super::{Cache, stored_extents::StoredExtent};
+use crate::metadata::catalog::{Object, ObjectRef};
 
 /// A reader of a range of a value.
 pub(crate) struct ValueReader(Layout);
 
 enum Layout {
     Whole(Reader<Cache>),
-    Parts(Box<PartsReader>),
+    Listed(Box<ListReader>),
 }
 
 impl ValueReader {
@@ -24,7 +23,7 @@ impl ValueReader {
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if a part that the range needs was evicted or lost.
+    /// [`Error::Lost`] if an extent that the range needs was evicted or lost.
     pub(crate) fn new(
         cache: &Cache,
         object: &Arc<Object>,
@@ -59,12 +58,12 @@ impl ValueReader {
         range: Range<u64>,
         configure: fn(Reader<Cache>) -> Reader<Cache>,
     ) -> Result<Self, Error> {
-        Ok(Self(match object.parts() {
+        Ok(Self(match object.extents() {
             None => {
                 let reader = Reader::new(cache.clone(), ObjectRef(object.clone()), range);
                 Layout::Whole(configure(reader))
             }
-            Some(parts) => Layout::Parts(Box::new(PartsReader::new(cache, parts, range)?)),
+            Some(_) => Layout::Listed(Box::new(ListReader::new(cache, object, range)?)),
         }))
     }
 
@@ -72,12 +71,7 @@ impl ValueReader {
     pub(crate) fn remaining(&self) -> u64 {
         match &self.0 {
             Layout::Whole(reader) => reader.remaining(),
-            Layout::Parts(reader) => {
-                let ends = reader.extents.front().zip(reader.extents.back());
-                ends.map_or(0, |((first, _), (last, _))| {
-                    last.range.end - first.range.start
-                })
-            }
+            Layout::Listed(reader) => reader.range.end - reader.range.start,
         }
     }
 
@@ -85,7 +79,7 @@ impl ValueReader {
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         match &mut self.0 {
             Layout::Whole(reader) => reader.next().await,
-            Layout::Parts(reader) => Ok(Box::pin(reader.next()).await?.map(|it| vec![it])),
+            Layout::Listed(reader) => Ok(Box::pin(reader.next()).await?.map(|it| vec![it])),
         }
     }
 
@@ -117,83 +111,87 @@ impl Source for RereadSource {
 }
 
 /// Reads the extents of a value one after the other.
-struct PartsReader {
+struct ListReader {
     cache: Cache,
-    /// The extents left to read. Holding their parts keeps them from being evicted or freed.
-    extents: VecDeque<(Extent, Option<Arc<Object>>)>,
-    /// The base is read in one pass, however many pieces interrupt it.
-    base: Option<Cursor>,
-    base_end: u64,
-    piece: Option<Cursor>,
+    /// The bytes left to read. Those that no extent has are zeros.
+    range: Range<u64>,
+    /// The extents left to read. Holding them keeps them from being evicted or freed.
+    extents: VecDeque<StoredExtent>,
+    /// The reads in progress. An extent that others interrupt, such as a base, is read in one pass.
+    cursors: Vec<Cursor>,
+    /// For each extent, the offset in it at which its last slice ends.
+    ends: HashMap<WriteId, u64>,
 }
 
-/// A read of one part.
+/// A read of one extent.
 struct Cursor {
-    part: Arc<Object>,
+    extent: Arc<Object>,
     reader: Reader<Cache>,
     received: VecDeque<Bytes>,
-    /// The offset in the part of the first byte of `received`.
+    /// The offset in the extent of the first byte of `received`.
     position: u64,
 }
 
-impl PartsReader {
-    fn new(cache: &Cache, parts: &Parts, range: Range<u64>) -> Result<Self, Error> {
-        let (mut extents, mut base_end) = (VecDeque::new(), 0);
-        for extent in parts.extents(range) {
-            let mut object = None;
-            if let Some(part) = extent.part {
-                let found = cache.metadata().find(&parts.chain().key_of(part));
-                object = Some(found.ok_or(Error::Lost { have: 0, need: 1 })?.0);
-                if part.previous == 0 {
-                    base_end = extent.range.end;
-                }
-            }
-            extents.push_back((extent, object));
+/// The maximum number of extents whose reads stay open: a base and a piece.
+const MAX_CURSORS: usize = 2;
+
+impl ListReader {
+    fn new(cache: &Cache, head: &Object, range: Range<u64>) -> Result<Self, Error> {
+        let range = range.start.min(head.size())..range.end.min(head.size());
+        let extents = cache.stored_extents(head, range.clone(), usize::MAX)?;
+        let mut ends = HashMap::default();
+        for it in &extents {
+            let end: &mut u64 = ends.entry(it.extent.0.write()).or_default();
+            *end = (*end).max(it.skip + (it.range.end - it.range.start));
         }
         Ok(Self {
             cache: cache.without_locks(),
-            extents,
-            base: None,
-            base_end,
-            piece: None,
+            range: range.start..range.end.max(range.start),
+            extents: extents.into(),
+            cursors: Vec::new(),
+            ends,
         })
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let Some((Extent { range, part }, object)) = self.extents.front_mut() else {
-            return Ok(None);
-        };
-        let length = range.end - range.start;
-        let bytes = match part.zip(object.as_ref()) {
-            None => zeros(length),
-            Some((part, object)) => {
-                let start = range.start - part.offset;
-                let (cursor, end) = match part.previous {
-                    0 => (&mut self.base, self.base_end),
-                    _ => (&mut self.piece, start + length),
-                };
-                let cursor =
-                    cursor.get_or_insert_with(|| Cursor::new(&self.cache, object, start..end));
-                let read = cursor.read(start, length).await;
-                read.inspect_err(|_| self.cache.holders().drop_if_lost(&cursor.part))?
+        let offset = self.range.start;
+        let bytes = match self.extents.front() {
+            _ if self.range.is_empty() => return Ok(None),
+            None => zeros(self.range.end - offset),
+            Some(next) if offset < next.range.start => zeros(next.range.start - offset),
+            Some(next) => {
+                let ObjectRef(extent) = &next.extent;
+                let start = next.skip + (offset - next.range.start);
+                let end = self.ends[&extent.write()];
+                let is_open = |it: &Cursor| Arc::ptr_eq(&it.extent, extent);
+                let open = self.cursors.iter().position(is_open);
+                let open = open.map(|at| self.cursors.remove(at));
+                let mut cursor = open
+                    .filter(|it| it.position <= start)
+                    .unwrap_or_else(|| Cursor::new(&self.cache, extent, start..end));
+                let read = cursor.read(start, next.range.end - offset).await;
+                let bytes = read.inspect_err(|_| self.cache.holders().drop_if_lost(extent))?;
+                if cursor.position < end {
+                    self.cursors.truncate(MAX_CURSORS - 1);
+                    self.cursors.push(cursor);
+                }
+                bytes
             }
         };
-        range.start += bytes.len() as u64;
-        if range.is_empty() {
-            self.extents.pop_front();
-            self.piece = None;
-        }
+        self.range.start += bytes.len() as u64;
+        let is_done = |it: &mut StoredExtent| it.range.end <= self.range.start;
+        self.extents.pop_front_if(is_done);
         Ok(Some(bytes))
     }
 }
 
 impl Cursor {
-    fn new(cache: &Cache, part: &Arc<Object>, range: Range<u64>) -> Self {
+    fn new(cache: &Cache, extent: &Arc<Object>, range: Range<u64>) -> Self {
         Self {
-            part: part.clone(),
+            extent: extent.clone(),
             position: range.start,
             received: VecDeque::new(),
-            reader: Reader::new(cache.clone(), ObjectRef(part.clone()), range),
+            reader: Reader::new(cache.clone(), ObjectRef(extent.clone()), range),
         }
     }
 

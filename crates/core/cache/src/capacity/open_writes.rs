@@ -26,7 +26,12 @@ use parking_lot::{Mutex, MutexGuard};
 use super::growth::Admission;
 use crate::{
     keys::database::Database,
-    metadata::{catalog::label_attributes::label_length, parts::Parts, quotas::Incoming},
+    metadata::{
+        catalog::{Object, label_attributes::label_length, object::Content},
+        extents::Extent,
+        quotas::Incoming,
+        uploads::UnfinishedUpload,
+    },
 };
 
 /// A write that is idle for this long is aborted.
@@ -41,6 +46,15 @@ pub(crate) enum ReserveMode {
     Arrived,
     /// Steps of this many bytes ahead, because the client sends them directly to the members.
     Ahead(u64),
+}
+
+/// A part of a multipart upload, whose bytes a write stores as an extent.
+#[derive(Clone, Debug)]
+pub(crate) struct PartWrite {
+    /// The stored key of the part.
+    pub(crate) key: Bytes,
+    pub(crate) extent: Arc<Extent>,
+    pub(crate) upload: Arc<UnfinishedUpload>,
 }
 
 /// An open write.
@@ -62,6 +76,8 @@ pub(crate) struct OpenWrite {
     /// True if the commit will not depend on the previous value, which may thus be evicted.
     pub(crate) blind: bool,
     pub(crate) reserve_mode: ReserveMode,
+    /// The part of an upload, if this writes its extent.
+    pub(crate) part: Option<PartWrite>,
     /// Bytes reserved on all members together, readable without the state lock.
     reserved_total: AtomicU64,
     /// The length of its labels in bytes, readable without the state lock.
@@ -85,8 +101,10 @@ pub(crate) struct OpenWriteState {
     pub(crate) finishing: bool,
     /// True if this rewrites the key's current value instead of storing a new one.
     pub(crate) keeps_version: bool,
-    /// The parts of the value, if this writes its head.
-    pub(crate) parts: Option<Parts>,
+    /// What the new object stands for, if it is a head or an extent.
+    pub(crate) content: Option<Content>,
+    /// The objects that end when this write takes effect: an upload and its parts.
+    pub(crate) consumed: Vec<Arc<Object>>,
     /// The attributes of the value. See [`OpenWrite::set_attributes`].
     pub(crate) attributes: Option<Attributes>,
     /// The time when it first had to wait for the pool to grow.
@@ -132,7 +150,8 @@ impl OpenWrite {
             evicted_previous_value: false,
             finishing: false,
             keeps_version: false,
-            parts: None,
+            content: None,
+            consumed: Vec::new(),
             attributes: None,
             waiting_since: None,
             admission: None,
@@ -150,6 +169,7 @@ impl OpenWrite {
             size,
             blind,
             reserve_mode: ReserveMode::Arrived,
+            part: None,
             reserved_total: AtomicU64::new(0),
             state: Mutex::new(state),
         }
@@ -180,14 +200,35 @@ impl OpenWrite {
         state: &mut OpenWriteState,
         attributes: Option<Attributes>,
     ) {
-        let length = label_length(&self.key, attributes.as_ref());
-        self.label_length.store(length, Relaxed);
         state.attributes = attributes;
+        self.update_label_length(state);
+    }
+
+    /// Sets what the new object stands for, which later reservations include.
+    pub(crate) fn set_content(&self, state: &mut OpenWriteState, content: Option<Content>) {
+        state.content = content;
+        self.update_label_length(state);
+    }
+
+    fn update_label_length(&self, state: &OpenWriteState) {
+        let content = state.content.as_ref().map_or(0, Content::label_length);
+        let length = label_length(&self.key, state.attributes.as_ref()) + content;
+        self.label_length.store(length, Relaxed);
+    }
+
+    /// Returns the upload of which this writes a part.
+    pub(crate) fn upload(&self, state: &OpenWriteState) -> Option<Arc<UnfinishedUpload>> {
+        match (&self.part, &state.content) {
+            (Some(part), _) => Some(part.upload.clone()),
+            (None, Some(Content::Listed(list))) => list.upload().cloned(),
+            _ => None,
+        }
     }
 
     /// Resets the idle timer.
     pub(crate) fn touch(&self) {
         self.state().touched = clock::now();
+        self.part.iter().for_each(|it| it.upload.touch());
     }
 
     /// Returns whether chunk `index` is assigned to `member`.

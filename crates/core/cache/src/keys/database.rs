@@ -36,6 +36,9 @@ impl Database {
     /// The number of hidden databases.
     pub(crate) const HIDDEN: usize = HiddenDatabase::ALL.len();
 
+    /// The hidden database of multipart uploads.
+    pub(crate) const UPLOADS: Self = Self::hidden(HiddenDatabase::Uploads);
+
     /// Returns the database with this number, or `None` if it is out of range.
     pub fn new(number: u64) -> Option<Self> {
         let number = u8::try_from(number).ok()?;
@@ -43,7 +46,7 @@ impl Database {
     }
 
     /// Returns a hidden database. [`Self::new`] never does.
-    pub fn hidden(database: HiddenDatabase) -> Self {
+    pub const fn hidden(database: HiddenDatabase) -> Self {
         Self(Self::COUNT as u8 + database as u8)
     }
 

@@ -4,12 +4,13 @@
 //! not backed up. Numbers are little-endian.
 //!
 //! ```text
-//! part          \0 | 0x80 + database | key | 0xff | id u64 | previous u64 | offset u64 | 'P'
+//! extent        \0 | 0x80 + database | key | 0xff | epoch u64 | counter u64 | 'E'
+//! piece         \0 | 0x80 + database | key | 0xff | id u64 | previous u64 | offset u64 | 'P'
 //! flush         \0 | 0x80 | 0xff | prefix | database, 0xff for all | epoch u64 | counter u64 | 'F'
 //! script lock   \0 | 0x80 | 0xff | prefix | 'S'
 //! ```
 //!
-//! A part's key starts with the key of its value, so the same policy and quota apply to it. Policy
+//! The key of an extent starts with that of its first value, so the same policy applies to it. Policy
 //! and tenant prefixes cannot contain 0xff, so they never match beyond that key.
 
 use bytes::{Buf, BufMut, Bytes};
@@ -23,22 +24,24 @@ const ALL_DATABASES: u8 = 0xff;
 /// A decoded internal key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum InternalKey {
-    /// A part of the value of a stored key.
-    Part(Bytes, PartId),
+    /// An extent that was written for a stored key, and its ID.
+    Extent(Bytes, Version),
+    /// An extent of the growing value of a stored key.
+    Piece(Bytes, PieceId),
     /// A marker that records a flush of all values older than a version.
     Flush(FlushScope, Version),
     /// The lock that serializes a tenant's scripts.
     ScriptLock(Prefix),
 }
 
-/// The identity of a part and its position in its value.
+/// The identity of a piece and its position in its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PartId {
+pub(crate) struct PieceId {
     /// A commit counter, which is never reused.
     pub(crate) id: u64,
-    /// The id of the part written before it, or 0 for the first.
+    /// The id of the piece written before it, or 0 for the first.
     pub(crate) previous: u64,
-    /// The byte offset of the part in the value.
+    /// The byte offset of the piece in the value.
     pub(crate) offset: u64,
 }
 
@@ -63,15 +66,22 @@ impl InternalKey {
     /// Returns the stored form.
     pub(crate) fn encode(&self) -> Bytes {
         let (database, key) = match self {
-            Self::Part(owner, _) => (Database::of(owner), Database::key(owner)),
+            Self::Extent(owner, _) | Self::Piece(owner, _) => {
+                (Database::of(owner), Database::key(owner))
+            }
             _ => (Database::default(), &[][..]),
         };
         let mut stored = [&database.internal_prefix(), key, &[END_OF_KEY]].concat();
         match self {
-            Self::Part(_, part) => {
-                stored.put_u64_le(part.id);
-                stored.put_u64_le(part.previous);
-                stored.put_u64_le(part.offset);
+            Self::Extent(_, id) => {
+                stored.put_u64_le(id.epoch);
+                stored.put_u64_le(id.counter);
+                stored.put_u8(b'E');
+            }
+            Self::Piece(_, piece) => {
+                stored.put_u64_le(piece.id);
+                stored.put_u64_le(piece.previous);
+                stored.put_u64_le(piece.offset);
                 stored.put_u8(b'P');
             }
             Self::Flush(scope, version) => {
@@ -93,17 +103,29 @@ impl InternalKey {
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         let body = Database::is_internal(stored).then(|| Database::key(stored))?;
         let prefix = |bytes: &[u8]| Prefix::new(bytes.strip_prefix(&[END_OF_KEY])?);
+        let owner = |key: &[u8]| {
+            let owner = Database::of(stored).encode(key.strip_suffix(&[END_OF_KEY])?);
+            Some(Bytes::from(owner.into_owned()))
+        };
         match body.split_last()? {
+            (b'E', body) => {
+                let (key, numbers) = body.split_last_chunk::<16>()?;
+                let mut numbers = &numbers[..];
+                let id = Version {
+                    epoch: numbers.get_u64_le(),
+                    counter: numbers.get_u64_le(),
+                };
+                Some(Self::Extent(owner(key)?, id))
+            }
             (b'P', body) => {
                 let (key, numbers) = body.split_last_chunk::<24>()?;
-                let owner = Database::of(stored).encode(key.strip_suffix(&[END_OF_KEY])?);
                 let mut numbers = &numbers[..];
-                let part = PartId {
+                let piece = PieceId {
                     id: numbers.get_u64_le(),
                     previous: numbers.get_u64_le(),
                     offset: numbers.get_u64_le(),
                 };
-                Some(Self::Part(owner.into_owned().into(), part))
+                Some(Self::Piece(owner(key)?, piece))
             }
             (b'F', body) => {
                 let (name, numbers) = body.split_last_chunk::<17>()?;
@@ -146,7 +168,8 @@ mod tests {
             prop_assert_eq!(InternalKey::decode(&owner), None);
             let scope = FlushScope { prefix: prefix.clone(), database: (!all).then_some(database) };
             for internal in [
-                InternalKey::Part(owner, PartId { id: a, previous: b, offset: c }),
+                InternalKey::Extent(owner.clone(), Version { epoch: a, counter: b }),
+                InternalKey::Piece(owner, PieceId { id: a, previous: b, offset: c }),
                 InternalKey::Flush(scope.clone(), Version { epoch: a, counter: b }),
                 InternalKey::ScriptLock(prefix),
             ] {

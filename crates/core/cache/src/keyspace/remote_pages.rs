@@ -7,12 +7,16 @@ use infinicache_engine::{Error, Holders, Pool, ReadError};
 use infinicache_host::clock;
 use infinicache_pages::PageError;
 use infinicache_wire::{
+    WriteId,
     control::PageReply,
-    pages::{FetchRequest, FindPage, ReadRequest, Record},
+    pages::{FetchRequest, FindPage, Intent, ReadRequest, Record},
     token::Permission,
 };
 
-use super::{Keyspace, connection_resources::ConnectionResources, smart_client::RESERVE_MODE};
+use super::{
+    Keyspace, connection_resources::ConnectionResources, extent_batch::NEXT_BATCH,
+    smart_client::RESERVE_MODE,
+};
 use crate::{
     keys::page_key::MAX_VALIDATOR_LEN,
     metadata::{catalog::ObjectRef, origin_record::OriginRecord},
@@ -24,7 +28,7 @@ use crate::{
 };
 
 impl Keyspace {
-    /// Locates a page. With `can_fetch`, a missing page is leased to `owned`.
+    /// Locates a page, or a batch of extents. With `can_fetch`, a missing page is leased to `owned`.
     ///
     /// # Errors
     ///
@@ -37,6 +41,9 @@ impl Keyspace {
         can_fetch: bool,
     ) -> Result<PageReply, Error> {
         let (cache, key) = (&self.cache, self.encode_in(request.database, key)?);
+        if !request.record.source().is_external() {
+            return self.find_extents(&key, request);
+        }
         let record = self.origin_record(&key, &request.record)?;
         let FindPage {
             index,
@@ -46,6 +53,12 @@ impl Keyspace {
         } = *request;
         if index >= record.record.pages() {
             return Err(invalid());
+        }
+        if let Some(batch) = request.batch.as_ref().filter(|_| intent != Intent::Bypass) {
+            let batch = self.page_batch(&record, batch.range.clone(), NEXT_BATCH, request.direct);
+            if !batch.stored.is_empty() {
+                return Ok(PageReply::Extents(batch));
+            }
         }
         Ok(
             match origin_pages::find_remote(cache, &record, index, intent, length, can_fetch) {
@@ -101,9 +114,10 @@ impl Keyspace {
             FetchRequest::Store { lease, direct } => {
                 let lease = leases.get(lease).ok_or(Error::NoWrite)?;
                 let (key, size) = lease.begin_store().ok_or(Error::NoWrite)?;
-                let opening = cache
-                    .writes()
-                    .open_on(key, Some(size), false, RESERVE_MODE, &[]);
+                let opening =
+                    cache
+                        .writes()
+                        .open_on(key, Some(size), false, RESERVE_MODE, &[], None);
                 let mut opened = opening.await?;
                 if !lease.own(opened.write) {
                     cache.abort(opened.write);
@@ -131,13 +145,13 @@ impl Keyspace {
         request: &ReadRequest,
     ) -> Result<TieredReader, PageError> {
         let (cache, key) = (&self.cache, self.encode_in(request.database, key)?);
-        let (metadata, range) = (cache.metadata(), request.range.clone());
+        let range = request.range.clone();
         let check = |size| {
             (range.start <= range.end && range.end <= size)
                 .then_some(())
                 .ok_or_else(invalid)
         };
-        if request.record.origin.is_some() {
+        if request.record.source().is_external() {
             let record = self.origin_record(&key, &request.record)?;
             check(record.record.size)?;
             let (length, bypass) = (request.length, request.bypass);
@@ -146,11 +160,8 @@ impl Keyspace {
                 .read_origin(cache, &record, range.clone(), length, bypass);
             return TieredReader::begin(cache, chunks, range.end - range.start).await;
         }
-        let is_wanted =
-            |it: &ObjectRef| it.0.key() == &key[..] && it.0.version() == request.record.id;
-        let current = metadata.find(&key).filter(is_wanted);
-        let leased = || metadata.read_leases.leased(request.write).filter(is_wanted);
-        let found = current.or_else(leased).ok_or(PageError::Changed)?;
+        let found = self.find_version(&key, &request.record, Some(request.write));
+        let found = found.ok_or(PageError::Changed)?;
         check(found.size())?;
         if found.0.residence.is_parked() {
             let chunks = self.tiers.read_backup(cache, &found, range.clone());
@@ -164,11 +175,39 @@ impl Keyspace {
         }
     }
 
+    /// Locates the next extents of a value without an origin. If that fails, `IC.READ` relays the
+    /// bytes or reports why it cannot.
+    fn find_extents(&self, key: &[u8], request: &FindPage) -> Result<PageReply, Error> {
+        let wanted = request.batch.as_ref().ok_or_else(invalid)?;
+        let found = self.find_version(key, &request.record, wanted.write);
+        let batch = found
+            .filter(|_| request.intent != Intent::Bypass)
+            .and_then(|it| self.extent_batch(&it, wanted.range.clone(), NEXT_BATCH, request.direct))
+            .filter(|it| !it.stored.is_empty());
+        Ok(batch.map_or(PageReply::Relayed(request.record.size), PageReply::Extents))
+    }
+
+    /// Returns the value that `record` describes, if it is current or a lease on `write` holds it.
+    fn find_version(
+        &self,
+        key: &[u8],
+        record: &Record,
+        write: Option<WriteId>,
+    ) -> Option<ObjectRef> {
+        let metadata = self.cache.metadata();
+        let is_wanted = |it: &ObjectRef| it.0.key() == key && it.0.version() == record.id;
+        let leased = || metadata.read_leases.leased(write?).filter(is_wanted);
+        metadata.find(key).filter(is_wanted).or_else(leased)
+    }
+
     /// Returns the leader's record for a reader's. If it has none, the reader began under another
     /// leader or outlived a delete, and its read continues without being cached.
     fn origin_record(&self, key: &[u8], record: &Record) -> Result<Arc<OriginRecord>, Error> {
         let validator = record.validator.as_deref().unwrap_or_default();
-        if !record.is_valid() || record.origin.is_none() || validator.len() > MAX_VALIDATOR_LEN {
+        if !record.is_valid()
+            || !record.source().is_external()
+            || validator.len() > MAX_VALIDATOR_LEN
+        {
             return Err(invalid());
         }
         let known = self.cache.metadata().origin_records.find(key, record.id);

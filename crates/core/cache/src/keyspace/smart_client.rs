@@ -17,7 +17,7 @@ use super::{Keyspace, connection_resources::ConnectionResources};
 use crate::{
     capacity::open_writes::ReserveMode,
     keys::database::Database,
-    metadata::catalog::ObjectRef,
+    metadata::catalog::{ObjectRef, object::Layout},
     origin_source,
     tiers::{self, check_writable, parked},
 };
@@ -35,6 +35,17 @@ pub struct Location {
     pub located: Located,
     /// The expiry time in Unix milliseconds, if there is one.
     pub expires_at: Option<u64>,
+}
+
+/// The key that a write is for.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteTarget<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// True if its value may be evicted to make space.
+    pub blind: bool,
+    /// The key of the object, if the value is a part of a multipart upload.
+    pub part_of: Option<&'a [u8]>,
 }
 
 impl Keyspace {
@@ -56,19 +67,21 @@ impl Keyspace {
     pub async fn open_write(
         &self,
         owned: &mut ConnectionResources,
-        key: &[u8],
+        target: WriteTarget<'_>,
         size: Option<u64>,
-        blind: bool,
         proposal: &[MemberId],
         direct: bool,
     ) -> Result<Opened, Error> {
-        let (cache, key) = (&self.cache, self.keys.encode(key));
+        let (cache, key) = (&self.cache, self.keys.encode(target.key));
         check_writable(cache, &key)?;
         // Copied, or a long-lived key would keep its whole read buffer alive.
         let key = Bytes::copy_from_slice(&key);
+        let object = target.part_of.filter(|_| size != Some(0));
+        let part = object.and_then(|object| self.new_part(&key, object));
+        let key = part.as_ref().map_or(key, |it| it.extent.key().clone());
         let opening = cache
             .writes()
-            .open_on(key, size, blind, RESERVE_MODE, proposal);
+            .open_on(key, size, target.blind, RESERVE_MODE, proposal, part);
         let mut opened = opening.await?;
         owned.add_write(opened.write);
         opened.reference = cache.write_reference(opened.write);
@@ -108,6 +121,12 @@ impl Keyspace {
         options: &WriteOptions,
         attributes: Option<&Attributes>,
     ) -> Result<CommitReply, Error> {
+        // Holding the write keeps its bytes counted toward its quotas until the part has them.
+        let open = self.cache.writes().open().get(write);
+        if let Some(part) = open.as_ref().and_then(|it| it.part.clone()) {
+            return Box::pin(self.commit_part(write, part, size, options, attributes)).await;
+        }
+        drop(open);
         self.cache
             .writes()
             .set_attributes(write, size, attributes)
@@ -159,8 +178,9 @@ impl Keyspace {
             .tiers
             .resolve(cache, key, cache.metadata().find(key), offsets);
         let mut found = resolving.await?;
-        if found.as_ref().is_some_and(|it| it.0.parts().is_some()) {
-            found = Box::pin(cache.merge_parts(&Bytes::copy_from_slice(key))).await?;
+        let list = found.as_ref().and_then(|it| it.0.extents());
+        if list.is_some_and(|it| wanted.is_none() || !it.is_composed()) {
+            found = Box::pin(cache.merge_extents(&Bytes::copy_from_slice(key))).await?;
         }
         let (mut is_hit, mut page) = (true, None);
         if let Some(found) = &found
@@ -182,13 +202,18 @@ impl Keyspace {
         };
         // A single-stripe value needs no lease: if it is replaced, the client simply reads again.
         let leased = page.as_ref().unwrap_or(&found);
-        let needs_lease = leased.geometry().stripes() > 1 || leased.0.origin_record().is_some();
+        let needs_lease = leased.geometry().stripes() > 1 || leased.0.is_head();
         let leases = &cache.metadata().read_leases;
         let lease = needs_lease
             .then(|| leases.grant(leased, clock::now()))
             .flatten();
         lease.into_iter().for_each(|lease| owned.add_lease(lease));
-        Ok(Some(self.location(&found, page.as_ref(), lease, direct)))
+        let mut location = self.location(&found, page.as_ref(), lease, direct);
+        if location.located.record.is_some() {
+            let range = offsets.range(found.size());
+            location.located.extents = self.first_extents(&found, range, direct);
+        }
+        Ok(Some(location))
     }
 
     /// Returns the stored form of a key in `database`, or in the selected one.
@@ -223,12 +248,16 @@ impl Keyspace {
         let record = object.origin_record();
         let page = record.and_then(|it| tiers::only_page(cache, it));
         let leased = page.as_ref().unwrap_or(found);
-        let is_paged = leased.0.origin_record().is_some() || leased.0.residence.is_parked();
+        let is_paged = match leased.0.layout() {
+            Layout::Whole => false,
+            Layout::Listed(list) if !list.is_composed() => return None,
+            _ => true,
+        };
         let is_readable = if is_paged {
             // The front could not name a hidden database in its requests.
             self.front_reads_pages && length > MAX_INLINE_BYTES && !self.database().is_hidden()
         } else {
-            leased.0.parts().is_none() && leased.0.chunks_left() >= leased.0.code().data()
+            leased.0.chunks_left() >= leased.0.code().data()
         };
         let lease =
             is_readable.then(|| cache.metadata().read_leases.grant(leased, clock::now()))??;
@@ -241,6 +270,9 @@ impl Keyspace {
             length,
             located: Located {
                 attributes: None,
+                extents: is_paged
+                    .then(|| self.first_extents(found, range, true))
+                    .flatten(),
                 ..self
                     .location(found, page.as_ref(), Some(lease), true)
                     .located
@@ -266,7 +298,7 @@ impl Keyspace {
         let origin = found.0.origin_record().map(|it| &it.record);
         let record = match origin {
             Some(record) if page.is_none() || is_parked => Some(record.clone()),
-            _ => is_parked.then(|| parked::record(&found.0)),
+            _ => (is_parked || found.0.extents().is_some()).then(|| parked::record(&found.0)),
         };
         let (code, members) = match &record {
             Some(_) => ((1, 0), vec![None]),
@@ -297,6 +329,7 @@ impl Keyspace {
             lease,
             parked: record.is_some(),
             record: record.map(Box::new),
+            extents: None,
             attributes: (found.0.attributes().cloned()).or_else(implied),
             level: holder.level(),
             members,

@@ -45,7 +45,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
     loop {
         let object = worker.next().await;
         let started = clock::now();
-        let span = info_span!("evacuation", write = %object.write(), size = object.size());
+        let span = info_span!("evacuation", write = %object.write(), size = object.stored_size());
         let evacuated = evacuate(&cache, &object).instrument(span).await;
         if object.is_degraded() {
             queue.add(&object, QueueKind::Degraded);
@@ -76,7 +76,7 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         // The class is shrinking and has too few nodes for this code.
         return Box::pin(reencode(cache, object))
             .await
-            .map(|_| object.size());
+            .map(|_| object.stored_size());
     }
     let mut moved = 0;
     for (index, source) in holders(cache, object).into_iter().enumerate() {

@@ -46,7 +46,7 @@ pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy, limiter: Option<R
             surveyed = Some(clock::now());
         }
         let codes = Codes::of(&cache);
-        let cost = |object: &Object| codes.is_outdated(object).then_some(object.size());
+        let cost = |object: &Object| codes.is_outdated(object).then_some(object.stored_size());
         let batch = match &limiter {
             Some(_) if growth.has_backlog() => scan.batch(&cache.metadata().catalog, cost).await,
             _ => Vec::new(),
@@ -83,7 +83,7 @@ async fn rewrite(cache: &Cache, object: Weak<Object>) -> Option<u64> {
         rewritten.inspect_err(|error| debug!(?object, %error, "cannot re-encode a value"));
     rewritten.ok()?.then(|| {
         cache.metrics().maintenance().reencoded();
-        object.size()
+        object.stored_size()
     })
 }
 
@@ -119,7 +119,6 @@ impl<'a> Codes<'a> {
         let code = object.code();
         (code.data() < wanted.data() || code.width() > self.width.max(wanted.width()))
             && wanted.width() <= self.nodes
-            && object.parts().is_none()
             && !self.cache.metadata().catalog.is_flushed(object)
     }
 }

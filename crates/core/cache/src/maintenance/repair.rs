@@ -40,7 +40,7 @@ pub(crate) async fn run(
         let (started, work) = (clock::now(), limiter.begin());
         let urgent = object.chunks_left() <= object.code().data();
         let is_too_wide = object.is_degraded() && is_too_wide(&cache, &object, reencode_after);
-        let span = info_span!("repair", write = %object.write(), size = object.size());
+        let span = info_span!("repair", write = %object.write(), size = object.stored_size());
         let repaired = if is_too_wide || gains_parity(&cache, &object) {
             reencode(&cache, &object).instrument(span).await
         } else {
@@ -52,7 +52,7 @@ pub(crate) async fn run(
                 worker.done(&object);
                 if chunks > 0 {
                     let (write, elapsed) = (object.write(), clock::now() - started);
-                    info!(%write, chunks, size = object.size(), ?elapsed, "object repaired");
+                    info!(%write, chunks, size = object.stored_size(), ?elapsed, "object repaired");
                 }
             }
             Err(error) => {
@@ -107,7 +107,7 @@ fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
 /// If its class has too few nodes for any code, the object moves to memory. A cold object that does
 /// not fit there is parked or evicted, so that it does not evict others.
 pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
-    let (code, size) = (object.code(), object.size());
+    let (code, size) = (object.code(), object.stored_size());
     let (placement, mut class) = (&cache.writes().placement, cache.holders().class_of(object));
     if placement.code_for(object.key(), class, Some(size)).is_err() {
         class = NodeClass::Memory;

@@ -15,6 +15,7 @@ use std::{
     },
 };
 
+use infinicache_engine::Error;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::keys::{
@@ -132,6 +133,15 @@ impl Quotas {
         quotas.into_iter()
     }
 
+    /// Checks that a value of `size` bytes fits within each quota of a stored key.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutOfMemory`] if it does not.
+    pub(crate) fn check_size(&self, stored: &[u8], size: u64) -> Result<(), Error> {
+        self.of(stored).try_for_each(|it| it.check_size(size))
+    }
+
     /// Returns all quotas that have a limit, the narrowest kind first.
     pub(crate) fn bounded(&self) -> Vec<Arc<Quota>> {
         let limits = self.read();
@@ -165,6 +175,15 @@ impl QuotaLimits {
 }
 
 impl Quota {
+    /// See [`Quotas::check_size`].
+    pub(crate) fn check_size(&self, size: u64) -> Result<(), Error> {
+        if self.max_bytes.is_some_and(|most| size > most) {
+            let text = format!("a value of {size} bytes exceeds {self}");
+            return Err(Error::OutOfMemory(text));
+        }
+        Ok(())
+    }
+
     /// Creates a quota that replaces `before`. Writes in progress keep counting toward it.
     fn replacing(before: Option<&Arc<Self>>, prefix: &Prefix, limit: Option<u64>) -> Arc<Self> {
         let incoming = before.map(|quota| quota.incoming.clone());

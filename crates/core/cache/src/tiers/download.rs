@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_host::{clock, task};
 use infinicache_pages::{Blocks, Body, Chunks, Filling, Lease, PageError, Pages};
-use infinicache_wire::pages::{Intent, Record};
+use infinicache_wire::pages::{Intent, PageSource, Record};
 use tokio::time;
 use twox_hash::XxHash3_64;
 
@@ -75,14 +75,13 @@ pub(super) fn request(
 
 /// Returns whether a new download can be shown to have the same bytes as the earlier ones.
 pub(super) fn is_repeatable(record: &OriginRecord) -> bool {
-    let is_identified = record.record.is_supplied() || record.record.has_ranges();
-    is_identified || record.state().hashes.is_some()
+    record.record.source().has_ranges() || record.state().hashes.is_some()
 }
 
 /// Returns the blocks of a response that starts at the first byte. Unless the origin vouches for
 /// the version, a block is returned only if it equals the same block of earlier downloads.
 pub(super) fn verified(record: &Arc<OriginRecord>, body: Body) -> Blocks {
-    if record.record.has_ranges() {
+    if record.record.source() == PageSource::OriginRanges {
         return Blocks::new(body);
     }
     let next = async |(mut blocks, record, number): (Blocks, Arc<OriginRecord>, usize)| {

@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use infinicache_engine::upload;
 use infinicache_host::task;
+use infinicache_wire::pages::PageSource;
 use tracing::debug;
 
 use crate::{
@@ -36,7 +37,7 @@ pub(super) fn detached(cache: &Cache, record: &Arc<OriginRecord>) -> ObjectRef {
         cache.reclaimer().clone(),
     );
     let head = head.with_attributes(record.state().attributes.clone());
-    ObjectRef(head.with_content(Some(Content::Pages(record.clone()))))
+    ObjectRef(head.with_content(Some(Content::Paged(record.clone()))))
 }
 
 /// Makes `record` the value of its key, with a new time to live. The caller must hold the key's lock.
@@ -118,7 +119,7 @@ pub(super) fn retire_abandoned(cache: &Cache) {
         if Arc::strong_count(record) > 1 {
             return false;
         }
-        if record.record.is_supplied() {
+        if record.record.source() == PageSource::Readers {
             // It has no head, and each declaration postpones its expiry.
             let expires_at = record.state().expires_at.unwrap_or(0);
             return expires_at <= metadata.now_ms() && !metadata.has_pages(record);

@@ -108,7 +108,7 @@ impl Lookup<'_> {
             let record = OriginRecord::new(self.key.clone(), record, is_sized);
             {
                 let mut state = record.state();
-                state.is_sequential = is_sequential || !record.record.has_ranges();
+                state.is_sequential = is_sequential || !record.record.source().has_ranges();
                 state.hashes = Some(Vec::new());
             }
             Ok(metadata.origin_records.add(record))

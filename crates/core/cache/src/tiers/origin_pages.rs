@@ -15,7 +15,7 @@ use futures_util::{
 };
 use infinicache_host::clock;
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
-use infinicache_wire::pages::{Intent, Record};
+use infinicache_wire::pages::{Intent, PageSource, Record};
 
 use super::{
     admission,
@@ -55,8 +55,7 @@ pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<
 }
 
 fn is_sequential(record: &OriginRecord) -> bool {
-    let has_ranges = record.record.is_supplied() || record.record.has_ranges();
-    !has_ranges || record.state().is_in_one_pass()
+    !record.record.source().has_ranges() || record.state().is_in_one_pass()
 }
 
 /// Finds a page for another process. What that process cannot fetch, the leader relays.
@@ -147,7 +146,7 @@ impl OriginPages {
         if let Some(page) = stored.filter(|_| !is_bypassed) {
             return Ok(self.stored(page, query));
         }
-        if record.record.is_supplied() {
+        if record.record.source() == PageSource::Readers {
             return Err(PageError::Unavailable("the page is not cached".into()));
         }
         if is_sequential(record) {
@@ -163,7 +162,8 @@ impl OriginPages {
         let start = self.record.record.page(query.index).start;
         let range = query.range.start - start..query.range.end - start;
         if !page.residence.is_parked() {
-            return Page::Stored(parked::from_nodes(&self.cache, page, range, query.intent));
+            let chunks = parked::from_nodes(&self.cache, page, range, query.intent);
+            return Page::Stored(chunks, query.range.end);
         }
         // Reading a parked page may start its restore, so do it only for a reader that needs it.
         if matches!(query.intent, Intent::ReadAhead | Intent::Speculate) {
@@ -172,7 +172,7 @@ impl OriginPages {
         // The origin still has a page that the backing store cannot provide.
         let interrupted = |error: PageError| PageError::Interrupted(error.to_string());
         match self.restores.read(&self.cache, &self.pages, &page, range) {
-            Some(chunks) => Page::Stored(chunks.map_err(interrupted).boxed()),
+            Some(chunks) => Page::Stored(chunks.map_err(interrupted).boxed(), query.range.end),
             None => Page::Busy,
         }
     }

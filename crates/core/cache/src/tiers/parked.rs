@@ -89,7 +89,8 @@ impl Directory for ParkedValue {
         });
         let page = match (restored, query.intent) {
             (Some(restored), intent) => {
-                Page::Stored(from_nodes(&self.cache, restored, query.range, intent))
+                let end = query.range.end;
+                Page::Stored(from_nodes(&self.cache, restored, query.range, intent), end)
             }
             (None, Intent::Peek | Intent::Speculate) => Page::Busy,
             (None, _) => Page::Missing(None),

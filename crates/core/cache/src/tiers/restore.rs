@@ -170,7 +170,7 @@ async fn restore(cache: &Cache, parked: &Arc<Object>, bytes: Chunks) -> Result<(
     if !metadata.peek(key).is_some_and(|it| is_same(&it.0)) {
         return Ok(());
     }
-    let size = ObjectRef(parked.clone()).size();
+    let size = parked.size();
     let upload = upload(cache, key, Some(size), ChunkSource::from(bytes)).await?;
     if commit_in_place(cache, upload, parked).await? {
         match parked.origin_record() {

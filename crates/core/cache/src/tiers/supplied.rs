@@ -7,7 +7,7 @@
 use infinicache_engine::Error;
 use infinicache_wire::{
     Version,
-    pages::{Declared, MAX_OBJECT_BYTES, Record, SUPPLIED},
+    pages::{Declared, MAX_OBJECT_BYTES, PageSource, Record},
 };
 
 use super::page_lease::is_leased;
@@ -28,17 +28,12 @@ pub(crate) fn declare(
         return Err(Error::Refused("this object cannot be declared".into()));
     }
     let found = metadata.origin_records.current_or(key, |key| {
-        let record = Record {
-            id: cache.next_version(),
-            size,
-            page_bytes: metadata.policies.page_bytes(),
-            origin: Some(origin),
-            validator: Some(SUPPLIED.into()),
-        };
+        let page_bytes = metadata.policies.page_bytes();
+        let record = Record::supplied(cache.next_version(), size, page_bytes, origin);
         OriginRecord::new(key, record, true)
     });
     let record = found.record.clone();
-    if !record.is_supplied() || record.size != size {
+    if record.source() != PageSource::Readers || record.size != size {
         return Err(Error::Refused("the key has another object".into()));
     }
     // A fetch ends its lease after it has stored its page, so look at the leases first.
@@ -69,7 +64,9 @@ pub(crate) fn declare(
 /// Retires the record `id` of the stored key `key`. Its pages are deleted in the background.
 pub(crate) fn discard(cache: &Cache, key: &[u8], id: Version) {
     let records = &cache.metadata().origin_records;
-    records.retire_if(key, |it| it.record.is_supplied() && it.record.id == id);
+    records.retire_if(key, |it| {
+        it.record.source() == PageSource::Readers && it.record.id == id
+    });
 }
 
 #[cfg(test)]

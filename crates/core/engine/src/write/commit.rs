@@ -31,13 +31,13 @@ impl<P: Pool> Upload<P> {
     /// outcome is unknown.
     pub async fn commit(
         mut self,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<CommitOutcome<P::Value, Infallible>, Error> {
         let attempts = async {
             for _ in 0..COMMIT_ATTEMPTS {
                 let began = clock::now();
                 let unacked: Vec<bool> = self.chunks.iter().map(Chunk::awaits_ack).collect();
-                let incomplete = match self.request_commit(terms).await?.decided() {
+                let incomplete = match self.request_commit(options).await?.decided() {
                     Ok(outcome) => {
                         self.settled = true;
                         return Ok(outcome);
@@ -77,10 +77,10 @@ impl<P: Pool> Upload<P> {
     /// because the members of a committed write must not change.
     async fn request_commit(
         &mut self,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<CommitOutcome<P::Value>, Error> {
         let pool = self.pool.clone();
-        let mut deciding = pin!(pool.commit(self.write, self.size(), terms));
+        let mut deciding = pin!(pool.commit(self.write, self.size(), options));
         let mut deferred = Vec::new();
         let committed = loop {
             tokio::select! {

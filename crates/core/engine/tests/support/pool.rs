@@ -323,7 +323,7 @@ impl Pool for FakePool {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<CommitOutcome<FakeFound>, Error> {
         tokio::task::yield_now().await;
         self.state().commits += 1;
@@ -334,7 +334,7 @@ impl Pool for FakePool {
             .cloned()
             .ok_or(Error::NoWrite)?;
         let current = self.state().values.get(&open.key).cloned();
-        if !terms.condition_holds(current.is_some()) {
+        if !options.condition_holds(current.is_some()) {
             Pool::abort(self, write);
             return Ok(CommitOutcome::ConditionFailed { current });
         }

@@ -23,6 +23,7 @@ use super::LeaderClient;
 use crate::{
     connection::Owner,
     direct::{EarlyReads, Registration},
+    known_extents::KnownExtents,
     releases::Release,
 };
 
@@ -92,6 +93,7 @@ struct LocatedInner {
     is_lost: Vec<AtomicBool>,
     _early: Option<EarlyReads>,
     routes: Option<Arc<Registration>>,
+    extents: Option<KnownExtents>,
     _lease: Option<ReadLease>,
 }
 
@@ -145,6 +147,7 @@ impl LocatedValue {
         let routes = proxy.direct().map(|direct| {
             Arc::new(direct.register(located.write, Permission::Get, routes, &located.members))
         });
+        let extents = located.extents.take().map(|it| KnownExtents::new(*it));
         let given_up = located
             .members
             .iter()
@@ -160,11 +163,12 @@ impl LocatedValue {
             is_lost: given_up,
             _early: early,
             routes,
+            extents,
             _lease: lease,
         })))
     }
 
-    /// Returns the proxy's reply, without the lease and the routes.
+    /// Returns the proxy's reply, without the lease, the routes and the extents.
     pub fn located(&self) -> &Located {
         &self.0.located
     }
@@ -172,6 +176,11 @@ impl LocatedValue {
     /// Returns the guard that keeps the value's routes, unless direct links are disabled.
     pub(crate) fn routes(&self) -> Option<&Arc<Registration>> {
         self.0.routes.as_ref()
+    }
+
+    /// Returns the extents that the reads of this value share, if the leader locates them in batches.
+    pub(crate) fn extents(&self) -> Option<&KnownExtents> {
+        self.0.extents.as_ref()
     }
 
     /// Returns when the value expires, if it has an expiry.

@@ -58,12 +58,12 @@ impl LeaderClient {
         &self,
         write: WriteId,
         size: u64,
-        terms: WriteOptions,
+        write_options: WriteOptions,
     ) -> ControlCommand {
         ControlCommand::Commit {
             write,
             size,
-            terms,
+            write_options,
             attributes: self.attributes_of(write),
         }
     }
@@ -125,6 +125,7 @@ impl LeaderClient {
             proposal: view.map_or(Vec::new(), |view| propose(view, size, seed, is_slow)),
             direct: self.0.direct.is_some(),
             blind,
+            part_of: self.1.part_of.as_deref().map(Bytes::copy_from_slice),
         }
     }
 
@@ -220,9 +221,17 @@ impl Pool for LeaderClient {
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
         let value = (Bytes::copy_from_slice(key), size);
         let opened = self.open_writes(vec![value], blind).boxed().await.pop();
-        opened
-            .expect("each write has a result")
-            .map(Unclaimed::claim)
+        match opened.expect("each write has a result") {
+            // An older leader stores parts as plain values.
+            Err(error) if is_syntax_error(&error) && self.1.part_of.is_some() => {
+                let mut plain = self.clone();
+                plain.1.part_of = None;
+                let value = (Bytes::copy_from_slice(key), size);
+                let mut opened = plain.open_writes(vec![value], blind).boxed().await;
+                opened.swap_remove(0).map(Unclaimed::claim)
+            }
+            opened => opened.map(Unclaimed::claim),
+        }
     }
 
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
@@ -249,9 +258,9 @@ impl Pool for LeaderClient {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        write_options: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
-        let commit = self.commit_command(write, size, *terms);
+        let commit = self.commit_command(write, size, *write_options);
         self.on_commit_reply(write, self.control().query(&commit).await)
     }
 

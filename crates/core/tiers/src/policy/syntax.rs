@@ -8,7 +8,10 @@ use infinicache_daemon::{
     units::{AmbiguousSize, parse_date},
 };
 use infinicache_erasure::UNIT_MAX;
-use infinicache_host::text::{excerpt, unquote};
+use infinicache_host::text::{
+    excerpt,
+    settings::{split_at_spaces, split_comment},
+};
 use infinicache_origin::OriginSettings;
 
 use super::settings::{CodeChoice, KeyPolicy};
@@ -72,29 +75,14 @@ pub fn parse_lines(text: &str) -> Result<Vec<PolicyLine>> {
     Ok(table)
 }
 
-/// Splits a line into its policy and its comment, which keeps the white space before it.
-///
-/// Only a `#` at the start of a word begins a comment, so prefixes and URLs may contain one.
-pub(crate) fn split_comment(line: &str) -> (&str, &str) {
-    let starts_word = |at: &usize| {
-        line[..*at]
-            .chars()
-            .next_back()
-            .is_none_or(char::is_whitespace)
-    };
-    let start = line.match_indices('#').map(|(at, _)| at).find(starts_word);
-    let policy = line[..start.unwrap_or(line.len())].trim_end();
-    (policy, &line[policy.len()..])
-}
-
 fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
     // The caller replaces invalid UTF-8, which is harmless only in comments.
     ensure!(
         !line.contains(char::REPLACEMENT_CHARACTER),
         "invalid UTF-8: save the file as UTF-8"
     );
-    let mut words = line.split_whitespace();
-    let keys = words.next().unwrap_or_default();
+    let line = line.trim_start();
+    let (keys, settings) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let prefix = keys.strip_suffix('*').with_context(|| {
         format!(
             "{}: expected a key prefix followed by *, such as layers/*",
@@ -112,23 +100,13 @@ fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
         prefix: prefix.to_owned(),
         ..KeyPolicy::default()
     };
-    let words: Vec<&str> = words.collect();
-    let mut rest = &words[..];
-    while let Some(word) = rest.first() {
-        let (name, value, after) = split_name(rest)
-            .with_context(|| format!("{}: expected NAME=VALUE, such as ttl=24h", excerpt(word)))?;
-        let (name, mut value) = (name.to_ascii_lowercase(), value.to_owned());
-        rest = after;
-        // Sizes, durations and dates may contain spaces. A URL may not.
-        while let [more, after @ ..] = rest
-            && split_name(rest).is_none()
-            && (name != "origin" || value.is_empty())
-        {
-            value.push_str(if value.is_empty() { "" } else { " " });
-            value.push_str(more);
-            rest = after;
-        }
-        let value = unquote(&value);
+    // Sizes, durations and dates may contain spaces. A URL may not.
+    for setting in split_at_spaces(settings, "origin") {
+        let name = setting.key();
+        let value = setting.value.as_deref().with_context(|| {
+            let word = excerpt(&setting.name);
+            format!("{word}: expected NAME=VALUE, such as ttl=24h")
+        })?;
         policy.set(&name, value)?;
         warnings.extend(warn_about(&name, value));
     }
@@ -149,17 +127,6 @@ fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
         "revalidate-after, stale-if-error and the origin-* settings require origin"
     );
     Ok((policy, warnings))
-}
-
-/// If `words` start with `NAME=` or `NAME =`, returns the name, the rest of the word with the `=`,
-/// and the words after it.
-fn split_name<'a>(words: &'a [&'a str]) -> Option<(&'a str, &'a str, &'a [&'a str])> {
-    let (first, rest) = words.split_first()?;
-    if let Some((name, value)) = first.split_once('=') {
-        return Some((name, value, rest));
-    }
-    let (second, rest) = rest.split_first()?;
-    Some((first, second.strip_prefix('=')?, rest))
 }
 
 fn warn_about(name: &str, value: &str) -> Option<String> {

@@ -95,6 +95,7 @@ fn address(proxy: SocketAddr) -> Address {
 fn reach(address: Address) -> LeaderClient {
     let options = ProxyOptions {
         hot_cache: None,
+        local: None,
         login: None,
         connections: 1,
         links: 1,

@@ -222,11 +222,12 @@ impl Requests {
         if !self.needs_link_per_range.load(Relaxed) {
             // Without the range, an upstream that has the file itself would start to send all of it.
             if !self.expects_link.load(Relaxed)
-                && let Handling::Responds(response) = self.ask(request.clone(), is_short).await?
+                && let Handling::Responds(response) =
+                    self.send_to_upstream(request.clone(), is_short).await?
             {
                 return self.unless_range_is_refused(*response, whole).await;
             }
-            match self.ask(whole.clone(), is_short).await? {
+            match self.send_to_upstream(whole.clone(), is_short).await? {
                 Handling::Responds(response) if !response.status().is_success() => {
                     return Ok(*response);
                 }
@@ -267,7 +268,11 @@ impl Requests {
     }
 
     /// Sends `request` to the upstream, and follows only the redirects that stay there.
-    async fn ask(&self, mut request: WebRequest, is_short: bool) -> Result<Handling, OriginError> {
+    async fn send_to_upstream(
+        &self,
+        mut request: WebRequest,
+        is_short: bool,
+    ) -> Result<Handling, OriginError> {
         request.returns_links = true;
         let response = self.send(request, is_short).await?;
         let Some(url) = response.link().cloned() else {
@@ -285,7 +290,7 @@ impl Requests {
         // A manifest must not queue behind the downloads of blobs.
         let is_manifest = request.headers.contains_key(ACCEPT);
         let client = if is_short || is_manifest {
-            upstream.questions(caller)
+            upstream.metadata_client(caller)
         } else {
             upstream.downloads(caller)
         };

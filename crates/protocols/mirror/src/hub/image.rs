@@ -7,12 +7,12 @@ use http::{
 
 use super::{route::Route, xet};
 use crate::{
-    answer::{Answer, MAX_BODY_BYTES},
     credentials::Caller,
     digest::Digest,
     error::MirrorError,
     intermediary::is_html,
-    registry::question::{MANIFEST_TYPES, accepting, check_manifest},
+    registry::request::{MANIFEST_TYPES, accepting, check_manifest},
+    response::{MAX_BODY_BYTES, MetadataResponse},
     upstream::{self, Upstream},
 };
 
@@ -36,7 +36,7 @@ impl Agent {
             .find(|it| agent.contains(it.name()))
     }
 
-    /// Returns its `User-Agent` without a version, so that all versions share their answers.
+    /// Returns its `User-Agent` without a version, so that all versions share their responses.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::LlamaCpp => "llama-cpp",
@@ -45,13 +45,13 @@ impl Agent {
     }
 }
 
-/// Fetches a manifest, whose bytes are the answer's body.
+/// Fetches a manifest, whose bytes are the response's body.
 pub(super) async fn manifest(
     route: &Route,
     agent: Option<Agent>,
     upstream: &Upstream,
     caller: &Caller,
-) -> Result<Answer, MirrorError> {
+) -> Result<MetadataResponse, MirrorError> {
     let mut request = upstream.request(Method::GET, &route.path());
     request.headers = accepting(&MANIFEST_TYPES.join(", "));
     if let Some(agent) = agent {
@@ -68,16 +68,16 @@ pub(super) async fn manifest(
     }
     let response = upstream.send(&upstream.api, caller, request).await?;
     upstream::check(&response)?;
-    let mut answer = Answer::of(&response, &HEADERS);
-    answer.body = response.bytes(MAX_BODY_BYTES).await?;
-    if answer.status == 200 {
-        check_manifest(&answer.body)?;
+    let mut metadata = MetadataResponse::of(&response, &HEADERS);
+    metadata.body = response.bytes(MAX_BODY_BYTES).await?;
+    if metadata.status == 200 {
+        check_manifest(&metadata.body)?;
     }
     // Only this one describes files, and nobody checks its digest.
     if agent == Some(Agent::LlamaCpp) {
-        answer.body = xet::remove_fields(&answer.body);
+        metadata.body = xet::remove_fields(&metadata.body);
     }
-    Ok(answer)
+    Ok(metadata)
 }
 
 /// Finds the size of a blob, by a `GET` because its link may be signed for that method.
@@ -85,22 +85,22 @@ pub(super) async fn describe_blob(
     route: &Route,
     upstream: &Upstream,
     caller: &Caller,
-) -> Result<Answer, MirrorError> {
+) -> Result<MetadataResponse, MirrorError> {
     let whole = upstream.request(Method::GET, &route.path());
     let mut first_byte = whole.clone();
     first_byte
         .headers
         .insert(RANGE, HeaderValue::from_static("bytes=0-0"));
-    let mut response = upstream.ask(caller, first_byte).await?;
+    let mut response = upstream.fetch_metadata(caller, first_byte).await?;
     let is_unsized_part = response.status() == StatusCode::PARTIAL_CONTENT
         && (response.size().is_none() || is_html(&response));
     if is_unsized_part || response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
         drop(response);
-        response = upstream.ask(caller, whole).await?;
+        response = upstream.fetch_metadata(caller, whole).await?;
     }
     upstream::check(&response)?;
     if !response.status().is_success() {
-        return Ok(Answer::of(&response, &HEADERS));
+        return Ok(MetadataResponse::of(&response, &HEADERS));
     }
     let digest = route.file();
     let size = match response.size() {
@@ -127,11 +127,11 @@ pub(super) async fn describe_blob(
         ("etag", format!("\"{digest}\"")),
         (DIGEST, digest.clone()),
     ];
-    Ok(Answer {
+    Ok(MetadataResponse {
         status: 200,
         headers: headers.map(|(name, value)| (name.to_owned(), value)).into(),
         version: Digest::parse(&digest).map(|_| digest),
         size: Some(size),
-        ..Answer::default()
+        ..MetadataResponse::default()
     })
 }

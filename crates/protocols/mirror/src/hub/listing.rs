@@ -11,8 +11,8 @@ use url::form_urlencoded;
 
 use super::route::{Operation, Route, is_commit};
 use crate::{
-    answer::{Answer, MAX_BODY_BYTES},
-    question::{Question, Stored},
+    request::{MetadataRequest, Stored},
+    response::{MAX_BODY_BYTES, MetadataResponse},
 };
 
 /// The query with which `warm` and `snapshot_download` list a commit.
@@ -32,27 +32,27 @@ pub(super) struct Request<'a> {
     pub(super) form: Option<(&'a HeaderValue, &'a [u8])>,
 }
 
-/// Creates the question for a route and a query.
-type NewQuestion<Q> = fn(Route, Option<&str>) -> Q;
+/// Creates the request for a route and a query.
+type NewRequest<Q> = fn(Route, Option<&str>) -> Q;
 
-/// Returns the answer that the hub would give, if what is stored implies it.
-pub(super) async fn derive<Q: Question>(
+/// Returns the response that the hub would give, if what is stored implies it.
+pub(super) async fn derive<Q: MetadataRequest>(
     request: Request<'_>,
     stored: &Stored<'_>,
-    question: NewQuestion<Q>,
-) -> Option<Answer> {
+    new_request: NewRequest<Q>,
+) -> Option<MetadataResponse> {
     let Request { route, query, form } = request;
     if route.operation == Operation::AuthCheck {
-        let info = question(route.at("main").with(Operation::Info, ""), None);
+        let info = new_request(route.at("main").with(Operation::Info, ""), None);
         let info = stored
             .latest(&info)
             .await
             .filter(|it| it.is_public && is_open(it))?;
-        return Some(Answer {
+        return Some(MetadataResponse {
             status: 200,
             body: "OK".into(),
             at_ms: info.at_ms,
-            ..Answer::default()
+            ..MetadataResponse::default()
         });
     }
     let commit = route.revision.as_deref().filter(|it| is_commit(it))?;
@@ -63,10 +63,10 @@ pub(super) async fn derive<Q: Question>(
             .map(|it| it.1.to_ascii_lowercase())
     };
     let is_set = |name| matches!(parameter(name).as_deref(), Some("true" | "1"));
-    let info = question(route.with(Operation::Info, ""), None);
+    let info = new_request(route.with(Operation::Info, ""), None);
     let (info, listing) = (
         stored.get(&info).await,
-        Listing::load(route, stored, question).await,
+        Listing::load(route, stored, new_request).await,
     );
     let info = info.filter(|it| it.status == 200);
     let times = [
@@ -114,7 +114,7 @@ pub(super) async fn derive<Q: Question>(
             ("x-error-message", "Entry not found"),
         ]);
     }
-    Some(Answer {
+    Some(MetadataResponse {
         status,
         headers: headers
             .into_iter()
@@ -122,12 +122,12 @@ pub(super) async fn derive<Q: Question>(
             .collect(),
         body: document.to_string().into(),
         at_ms,
-        ..Answer::default()
+        ..MetadataResponse::default()
     })
 }
 
 /// Returns whether the description of a repository says that everyone may read all of it.
-pub(super) fn is_open(info: &Answer) -> bool {
+pub(super) fn is_open(info: &MetadataResponse) -> bool {
     let description: Value = serde_json::from_slice(&info.body).unwrap_or_default();
     info.status == 200
         && description["private"] == false
@@ -175,13 +175,13 @@ struct Listing {
 
 impl Listing {
     /// Returns `None` unless all pages are stored.
-    async fn load<Q: Question>(
+    async fn load<Q: MetadataRequest>(
         route: &Route,
         stored: &Stored<'_>,
-        question: NewQuestion<Q>,
+        new_request: NewRequest<Q>,
     ) -> Option<Self> {
         let tree = route.with(Operation::Tree, "");
-        let mut next_page = question(tree.clone(), Some(QUERY));
+        let mut next_page = new_request(tree.clone(), Some(QUERY));
         let (mut listing, mut bytes) = (
             Self {
                 entries: Vec::new(),
@@ -202,7 +202,7 @@ impl Listing {
             let Some(next) = &page.next else {
                 return Some(listing);
             };
-            next_page = question(tree.clone(), Some(next.split_once('?')?.1));
+            next_page = new_request(tree.clone(), Some(next.split_once('?')?.1));
         }
         None
     }

@@ -11,7 +11,7 @@ use infinicache_origin::http::{HttpPool, RequestBody};
 use serde_json::Value;
 use url::Url;
 
-use crate::{answer::MAX_BODY_BYTES, headers::next_link};
+use crate::{headers::next_link, response::MAX_BODY_BYTES};
 
 /// How long the mirror may be silent. It reports a silent upstream itself, after an
 /// `origin-timeout` that may be minutes.
@@ -29,7 +29,7 @@ pub enum WarmError {
     /// The artifact has no such file or platform.
     #[error("{0}")]
     NoMatch(String),
-    /// The URL or an answer cannot be used.
+    /// The URL or a response cannot be used.
     #[error("{0}")]
     Invalid(&'static str),
     /// The file was downloaded, but is not in the cache.

@@ -1,6 +1,6 @@
 //! Caches the manifests by which Ollama and llama.cpp find the GGUF files of a hub's repository.
 //!
-//! The requests are anonymous, because only public answers outlast an outage.
+//! The requests are anonymous, because only public responses outlast an outage.
 
 use std::collections::BTreeSet;
 

@@ -24,16 +24,27 @@ pub(crate) async fn run(
 ) -> Result<(BytesFrame, Flow), ErrorReply> {
     let mut command = ControlCommand::parse(args)?;
     match &mut command {
-        ControlCommand::Open { key: name, .. }
-        | ControlCommand::Locate { key: name, .. }
+        ControlCommand::Open {
+            key: name, part_of, ..
+        } => {
+            key(name)?;
+            part_of.as_ref().map(key).transpose()?;
+        }
+        ControlCommand::Locate { key: name, .. }
         | ControlCommand::Revalidate { key: name }
         | ControlCommand::Delete { key: name, .. }
         | ControlCommand::Page { key: name, .. }
         | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;
         }
-        ControlCommand::Commit { terms, .. } => {
-            *terms = with_absolute_expiry(*terms, keyspace.now())?;
+        ControlCommand::Commit { write_options, .. } => {
+            *write_options = with_absolute_expiry(*write_options, keyspace.now())?;
+        }
+        ControlCommand::Compose {
+            key: name, options, ..
+        } => {
+            key(name)?;
+            *options = with_absolute_expiry(*options, keyspace.now())?;
         }
         ControlCommand::Select(database) => {
             *keyspace = keyspace.select(Database::hidden(*database));

@@ -2,7 +2,7 @@
 //! and replies.
 
 use bytes::Bytes;
-use infinicache_cache::{ConnectionResources, Keyspace, Location};
+use infinicache_cache::{ConnectionResources, Keyspace, Location, WriteTarget};
 use infinicache_wire::control::{AnonymousAccess, ControlCommand, Located, PoolStatus};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
@@ -46,8 +46,14 @@ pub(crate) async fn run(
             proposal,
             direct,
             blind,
+            part_of,
         } => {
-            let opening = keyspace.open_write(owned, &key, size, blind, &proposal, direct);
+            let target = WriteTarget {
+                key: &key,
+                blind,
+                part_of: part_of.as_deref(),
+            };
+            let opening = keyspace.open_write(owned, target, size, &proposal, direct);
             document(&opening.await?)
         }
         ControlCommand::Reserve { write, bytes } => {
@@ -62,11 +68,21 @@ pub(crate) async fn run(
         ControlCommand::Commit {
             write,
             size,
-            terms,
+            write_options,
             attributes,
         } => {
-            let committing = keyspace.commit_write(write, size, &terms, attributes.as_ref());
+            let committing =
+                keyspace.commit_write(write, size, &write_options, attributes.as_ref());
             document(&committing.await?)
+        }
+        ControlCommand::Compose {
+            key,
+            composition,
+            options,
+            attributes,
+        } => {
+            let composing = keyspace.compose(&key, &composition, &options, attributes.as_ref());
+            document(&Box::pin(composing).await?)
         }
         ControlCommand::Delete { key, version } => {
             let is_deleted = keyspace.delete_version(&key, version).await?;

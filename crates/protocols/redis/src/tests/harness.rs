@@ -9,7 +9,9 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use infinicache_daemon::exposition;
 use infinicache_engine::WriteOptions;
-use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
+use infinicache_socket::{
+    Keepalive, client_listener::ClientListener, local::LocalPort, tls::TlsServer,
+};
 use infinicache_wire::Version;
 use prometheus_client::registry::Registry;
 use redis_protocol::resp2::{decode::decode_bytes_mut, types::BytesFrame};
@@ -118,13 +120,14 @@ impl Running {
         let server = Server::new(cache.cache.clone(), settings);
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone().cancelled_owned();
+        let local = LocalPort::default().listen();
         Self {
             cache,
             state: server.state.clone(),
             registry,
             address,
             shutdown,
-            ended: tokio::spawn(server.serve(listeners, stop, async {})),
+            ended: tokio::spawn(server.serve(listeners, local, stop, async {})),
         }
     }
 

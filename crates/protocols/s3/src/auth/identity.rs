@@ -2,8 +2,8 @@
 
 use std::{fmt, sync::Arc};
 
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
+use infinicache_sigv4::SigningKey;
+pub(crate) use infinicache_sigv4::hex;
 use subtle::ConstantTimeEq;
 
 use crate::{
@@ -40,23 +40,17 @@ impl Identity {
 /// one before it.
 #[derive(Clone)]
 pub(crate) struct Signer {
-    key: [u8; 32],
-    /// The request's time and scope, each followed by a newline.
-    context: String,
+    key: SigningKey,
+    time: String,
     /// The last verified signature and a newline, if there is one.
     previous: String,
 }
 
 impl Signer {
     pub(crate) fn new(secret: &str, time: &str, scope: &str) -> Self {
-        let mut parts = scope.split('/');
-        let first = hmac(
-            format!("AWS4{secret}").as_bytes(),
-            parts.next().unwrap_or_default(),
-        );
         Self {
-            key: parts.fold(first, |key, part| hmac(&key, part)),
-            context: format!("{time}\n{scope}\n"),
+            key: SigningKey::new(secret, scope),
+            time: time.to_owned(),
             previous: String::new(),
         }
     }
@@ -64,15 +58,10 @@ impl Signer {
     /// Checks the next signature. `suffix` follows the algorithm's name, and `hashes` are the last
     /// lines of the text to sign.
     pub(crate) fn verify(&mut self, suffix: &str, hashes: &str, signature: &str) -> Result<()> {
-        let Self {
-            key,
-            context,
-            previous,
-        } = self;
-        let text = format!("AWS4-HMAC-SHA256{suffix}\n{context}{previous}{hashes}");
-        let expected = hex(&hmac(key, &text));
+        let hashes = [&self.previous, hashes].concat();
+        let expected = self.key.sign(suffix, &self.time, &hashes);
         check_signature(&expected, signature)?;
-        *previous = expected + "\n";
+        self.previous = expected + "\n";
         Ok(())
     }
 }
@@ -81,18 +70,6 @@ impl fmt::Debug for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Signer")
     }
-}
-
-fn hmac(key: &[u8], text: &str) -> [u8; 32] {
-    let mac = Hmac::<Sha256>::new_from_slice(key).expect("a key may have any length");
-    mac.chain_update(text).finalize().into_bytes().into()
-}
-
-/// Returns `bytes` in lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-    let digits = bytes.iter().flat_map(|it| [digit(it >> 4), digit(it & 15)]);
-    digits.collect()
 }
 
 /// Compares signatures in constant time.

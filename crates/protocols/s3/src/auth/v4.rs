@@ -4,22 +4,17 @@ use std::borrow::Cow;
 
 use chrono::{DateTime, NaiveDateTime};
 use http::{HeaderMap, header, request::Parts};
-use percent_encoding::{percent_decode_str, percent_encode, utf8_percent_encode};
-use sha2::{Digest, Sha256};
+use infinicache_sigv4::{
+    ALGORITHM, CONTENT_SHA256, CanonicalRequest, IN_PATH, UNSIGNED_PAYLOAD, canonical_query,
+};
+use percent_encoding::{percent_decode_str, percent_encode};
 
-use super::identity::{Identity, MAX_SKEW, Signer, check_expiry, check_time, hex};
+use super::identity::{Identity, MAX_SKEW, Signer, check_expiry, check_time};
 use crate::{
     error::{Result, S3Error},
     keys::KeyFile,
-    target::{IN_PATH, IN_QUERY, Query},
+    target::Query,
 };
-
-pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-
-/// The header with the body's hash, or with the name of another way to protect it.
-pub(crate) const CONTENT_SHA256: &str = "x-amz-content-sha256";
-
-pub(crate) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
 /// The SHA-256 of no bytes.
 pub(crate) const EMPTY_SHA256: &str =
@@ -113,9 +108,7 @@ impl<'a> Claim<'a> {
         }
         let mut signer = Signer::new(&key.secret, &self.time, scope);
         let mut verify = |path: &str, host: Option<&str>| {
-            let hash = hex(&Sha256::digest(
-                self.canonical_request(request, path, host, query),
-            ));
+            let hash = self.request_hash(request, path, host, query);
             signer.verify("", &hash, self.signature)
         };
         // Some clients sign the path as they send it, with fewer characters encoded.
@@ -151,26 +144,18 @@ impl<'a> Claim<'a> {
         Ok(())
     }
 
-    /// Returns the text that is signed. `host` replaces the header.
-    fn canonical_request(
+    /// Returns the hash that is signed. `host` replaces the header.
+    fn request_hash(
         &self,
         request: &Parts,
         path: &str,
         host: Option<&str>,
         query: &Query,
-    ) -> Vec<u8> {
-        let encode = |text| utf8_percent_encode(text, IN_QUERY).to_string();
-        let parameters = query.iter().filter(|it| it.0 != "X-Amz-Signature");
-        let mut parameters: Vec<_> = parameters.map(|it| [encode(it.0), encode(it.1)]).collect();
-        parameters.sort_unstable();
-        let parameters: Vec<_> = parameters.iter().map(|it| it.join("=")).collect();
-        let (method, headers) = (&request.method, &request.headers);
-        let mut text = format!("{method}\n{path}\n{}\n", parameters.join("&")).into_bytes();
+    ) -> String {
+        let query = canonical_query(query.iter().filter(|it| it.0 != "X-Amz-Signature"));
+        let mut canonical = CanonicalRequest::new(request.method.as_str(), path, &query);
+        let headers = &request.headers;
         for name in self.signed_headers.split(';') {
-            text.extend_from_slice(name.as_bytes());
-            text.push(b':');
-            // `get_all` ignores case, so one header could otherwise be named many times.
-            let is_lower_case = !name.bytes().any(|it| it.is_ascii_uppercase());
             let replacement = match name {
                 "host" => host,
                 // A reverse proxy consumes these.
@@ -178,24 +163,17 @@ impl<'a> Claim<'a> {
                 "transfer-encoding" if !headers.contains_key(name) => Some("chunked"),
                 _ => None,
             };
-            text.extend_from_slice(replacement.unwrap_or_default().as_bytes());
-            let values = headers.get_all(name).iter();
-            let values = values.filter(|_| is_lower_case && replacement.is_none());
-            for (index, value) in values.enumerate() {
-                text.extend((index > 0).then_some(b','));
-                let words = value.as_bytes().split(u8::is_ascii_whitespace);
-                for (index, word) in words.filter(|it| !it.is_empty()).enumerate() {
-                    text.extend((index > 0).then_some(b' '));
-                    text.extend_from_slice(word);
-                }
+            // `get_all` ignores case, so one header could otherwise be named many times.
+            let is_lower_case = !name.bytes().any(|it| it.is_ascii_uppercase());
+            let values = headers.get_all(name).iter().filter(|_| is_lower_case);
+            match replacement {
+                Some(value) => canonical.header(name, [value]),
+                None => canonical.header(name, values),
             }
-            text.push(b'\n');
         }
         let payload = headers.get(CONTENT_SHA256);
         let payload = payload.filter(|_| !self.is_presigned || self.signs(CONTENT_SHA256));
-        let payload = payload.map_or(UNSIGNED_PAYLOAD.as_bytes(), |it| it.as_bytes());
-        text.extend([b"\n", self.signed_headers.as_bytes(), b"\n", payload].concat());
-        text
+        canonical.hash(payload.map_or(UNSIGNED_PAYLOAD.as_bytes(), |it| it.as_bytes()))
     }
 }
 

@@ -1,8 +1,9 @@
-//! Completes an upload, by streaming its parts into one value.
+//! Completes an upload, by making a list of its parts the object.
+//!
+//! The parts are copied only to a directory, or if a proxy is too old to recover such a list.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_http::{ByteStream, Response, Store, etag_matches};
 use infinicache_wire::listing::ListEntry;
@@ -16,14 +17,16 @@ use super::{
 use crate::{
     auth::identity::hex,
     call::Call,
+    compose::{Composed, Outcome},
     document::{Document, Record},
     error::{Result, S3Error},
     metadata::{self, Metadata},
     payload::{
         checksum::{self, Algorithm, COMPOSITE, Checksum},
+        crc,
         digest::{Content, Digests, Expected},
     },
-    response::{self, Outcome},
+    response,
     through::Through,
     write::{self, Destination},
     xml::Xml,
@@ -31,9 +34,6 @@ use crate::{
 
 /// The attribute with the ID of the upload that an object came from, by which a retry is recognized.
 const UPLOAD_ID: &str = "upload-id";
-
-/// The size above which an upload is compared with the size of the pool.
-const LARGE_BYTES: u64 = 16 << 20;
 
 /// Answers CompleteMultipartUpload.
 pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
@@ -69,7 +69,7 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
             xml.text(&checksum.algorithm.element(), &checksum.value)
                 .text("ChecksumType", checksum.kind());
         }
-        Ok(Outcome::new(xml.finish()))
+        Ok(response::Outcome::new(xml.finish()))
     };
     response::eventually(completing.boxed()).await
 }
@@ -118,26 +118,67 @@ async fn assemble(
         metadata.add(layout::ATTRIBUTE, sizes);
     }
 
-    let is_cache = matches!(destination, Destination::Cache);
-    let _turn = call.services.copy_turn(!is_cache).await?;
-    let frees_parts = is_cache && is_tight(call, size).await;
     let has_md5 = call.bucket.has_md5_etags;
-    let content = Content::new(
-        concatenate(hidden.clone(), parts, frees_parts),
-        Some(size),
-        expected,
-        if has_md5 { u64::MAX } else { 0 },
-    );
-    let finish = |digests: Digests| {
-        let checksum = composite.or(digests.checksum);
-        let etag = if has_md5 { digests.etag } else { etag };
-        Ok(Digests { etag, checksum })
+    let is_cache = matches!(destination, Destination::Cache);
+    let content = |expected| {
+        let bytes = concatenate(hidden.clone(), parts.clone());
+        Content::new(
+            bytes,
+            Some(size),
+            expected,
+            if has_md5 { u64::MAX } else { 0 },
+        )
     };
-    let stored = write::object(call, destination, content, metadata, finish).await?;
+    let finish = |digests: Digests| Digests {
+        etag: if has_md5 { digests.etag } else { etag.clone() },
+        checksum: composite.clone().or(digests.checksum),
+    };
+    let mut outcome = Outcome::MustCopy;
+    if is_cache {
+        let digests = match combined_digests(&parts, &expected)?.filter(|_| !has_md5) {
+            Some(digests) => digests,
+            None => content(expected.clone()).into_digests().await?,
+        };
+        let composed = Composed {
+            composition: upload.composition(&parts),
+            size,
+            metadata: metadata.clone(),
+            digests: finish(digests),
+        };
+        outcome = composed.store_object(call).await?;
+    }
+    let stored = match outcome {
+        Outcome::Stored(stored) => stored,
+        Outcome::SourceChanged => return Upload::find(call).await.and(Err(S3Error::INVALID_PART)),
+        Outcome::MustCopy => {
+            let _permit = call.services.copy_permit(!is_cache).await?;
+            let content = content(expected);
+            write::object(call, destination, content, metadata, |it| Ok(finish(it))).await?
+        }
+    };
     if let Err(error) = upload.delete(hidden).await {
         debug!(%error, "cannot delete the parts of a completed upload; they will expire");
     }
     Ok(stored.digests)
+}
+
+/// Returns the digests of the object if they follow from those of its parts.
+fn combined_digests(parts: &[ListEntry], expected: &Expected) -> Result<Option<Digests>> {
+    let mut digests = Digests {
+        etag: String::new(),
+        checksum: None,
+    };
+    if let Some((algorithm, declared)) = &expected.checksum {
+        let known = |it: &ListEntry| (Checksum::stored(it.attributes.as_ref()), it.size);
+        let Some(checksum) = crc::concatenate(*algorithm, parts.iter().map(known)) else {
+            return Ok(None);
+        };
+        if declared.get().is_some_and(|it| *it != checksum.value) {
+            return Err(S3Error::BAD_DIGEST);
+        }
+        digests.checksum = Some(checksum);
+    }
+    Ok(Some(digests))
 }
 
 /// Returns the stored parts that the client has listed.
@@ -211,44 +252,19 @@ fn multipart_etag(parts: &[ListEntry]) -> String {
     format!("\"{}-{}\"", hex(&md5.finalize()), parts.len())
 }
 
-/// Returns whether the pool or quota may not hold both the parts and an object of `size` bytes. Parts are then
-/// freed as they are copied, at the price that a completion which fails cannot be retried.
-async fn is_tight(call: &Call, size: u64) -> bool {
-    if call.bucket.quota.is_some_and(|quota| size > quota / 3) {
-        return true;
-    } else if size <= LARGE_BYTES {
-        return false;
-    }
-    let status = call.services.hidden.leader().fetch_status().await;
-    status.is_ok_and(|it| size > it.nodes.iter().map(|node| node.capacity).sum::<u64>() / 3)
-}
-
-fn concatenate(store: Store, parts: Vec<ListEntry>, frees_parts: bool) -> ByteStream {
-    let open = move |part: ListEntry| open_part(store.clone(), part, frees_parts);
+fn concatenate(store: Store, parts: Vec<ListEntry>) -> ByteStream {
+    let open = move |part: ListEntry| open_part(store.clone(), part);
     stream::iter(parts).then(open).try_flatten().boxed()
 }
 
-async fn open_part(store: Store, part: ListEntry, is_freed: bool) -> io::Result<ByteStream> {
-    let object = store
-        .find(&part.key, 0..u64::MAX)
-        .await
-        .map_err(S3Error::from)?;
+async fn open_part(store: Store, part: ListEntry) -> io::Result<ByteStream> {
+    let object = store.find(&part.key, 0..u64::MAX).await;
+    let object = object.map_err(S3Error::from)?;
     let object = object.filter(|it| it.located().version == part.version);
-    let bytes = object
-        .ok_or(S3Error::INVALID_PART)?
-        .read(0..part.size)
-        .await;
-    let bytes = bytes.map_err(|failure| match S3Error::from(failure) {
+    let reading = object.ok_or(S3Error::INVALID_PART)?.read(0..part.size);
+    let explain = |failure| match S3Error::from(failure) {
         error if error.status() == 404 => S3Error::INVALID_PART,
         error => error,
-    })?;
-    if !is_freed {
-        return Ok(bytes);
-    }
-    let free = async move {
-        // A part that remains is deleted with the upload.
-        let _ = store.delete(&[part.key]).await;
-        Ok(Bytes::new())
     };
-    Ok(bytes.chain(stream::once(free)).boxed())
+    Ok(reading.await.map_err(explain)?)
 }

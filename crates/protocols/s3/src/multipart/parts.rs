@@ -1,13 +1,19 @@
 //! Starts and aborts an upload, and adds parts to it.
 
+use std::ops::Range;
+
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::StatusCode;
-use infinicache_http::{ByteStream, Response};
+use infinicache_http::{ByteStream, Object, Response};
+use infinicache_wire::compose::Composition;
 
 use super::upload::{self, Upload, part_number};
 use crate::{
     call::Call,
+    compose::{Composed, Outcome},
     error::{Result, S3Error},
+    etag,
     metadata::Metadata,
     operations::{
         copy::{self, Source},
@@ -15,7 +21,7 @@ use crate::{
     },
     payload::{
         checksum::{self, Algorithm, COMPOSITE, FULL_OBJECT},
-        digest::{Content, MAX_UPLOAD_BYTES},
+        digest::{Content, Digests, MAX_UPLOAD_BYTES},
     },
     response,
     through::Through,
@@ -36,7 +42,7 @@ pub(crate) async fn create(call: Call) -> Result<Response> {
     let key = upload::stored_key(&call.bucket, &call.target.key, &id);
     let value = hidden.upload(&key, 0, stream::empty().boxed()).await?;
     value
-        .commit(metadata.to_attributes()?, &upload::terms())
+        .commit(metadata.to_attributes()?, &upload::options())
         .await?;
 
     let mut xml = Xml::new("InitiateMultipartUploadResult");
@@ -108,8 +114,14 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
         return Err(S3Error::ENTITY_TOO_LARGE);
     }
     let copying = async move {
-        let is_local = object.located().record.is_none() && matches!(upload, Keeper::Cache(_));
-        let _turn = call.services.copy_turn(!is_local).await?;
+        let is_local = source.origin.is_none() && matches!(upload, Keeper::Cache(_));
+        if let Keeper::Cache(upload) = &upload
+            && is_local
+            && let Some(stored) = share(&call, upload, number, &source, &object, &range).await?
+        {
+            return Ok(stored.into_outcome("CopyPartResult"));
+        }
+        let _permit = call.services.copy_permit(!is_local).await?;
         let stored = match upload {
             Keeper::Cache(upload) => {
                 let content =
@@ -154,19 +166,54 @@ fn required_part_number(call: &Call) -> Result<u16> {
 }
 
 async fn store(call: &Call, upload: &Upload, number: u16, content: Content) -> Result<Stored> {
-    let (hidden, key, terms) = (
-        &call.services.hidden,
-        upload.part_key(number.into()),
-        upload::terms(),
-    );
-    let stored = write::value(hidden, &key, content, Metadata::default(), Ok, &terms).await?;
+    let store = call.services.hidden.for_parts_of(&call.stored_key());
+    let key = upload.part_key(number.into());
+    let options = upload::options();
+    let stored = write::value(&store, &key, content, Metadata::default(), Ok, &options).await?;
+    delete_if_ended(call, key).await?;
+    stored.ok_or(S3Error::INTERNAL)
+}
+
+/// Makes a part that shares `range` with `object`. Returns `None` if the bytes have to be copied.
+async fn share(
+    call: &Call,
+    upload: &Upload,
+    number: u16,
+    source: &Source,
+    object: &Object,
+    range: &Range<u64>,
+) -> Result<Option<Stored>> {
+    let size = range.end - range.start;
+    if upload.algorithm().is_some() || size <= call.bucket.md5_up_to() {
+        return Ok(None);
+    }
+    let value = source.version_of(object);
+    let composed = Composed {
+        digests: Digests {
+            etag: etag::opaque(&format!("{}/{range:?}", value.version)),
+            checksum: None,
+        },
+        composition: Composition::Range(value, range.clone()),
+        size,
+        metadata: Metadata::default(),
+    };
+    let key = upload.part_key(number.into());
+    let Outcome::Stored(stored) = composed.store(call, &key, &upload::options()).await? else {
+        return Ok(None);
+    };
+    delete_if_ended(call, key).await?;
+    Ok(Some(stored))
+}
+
+/// Deletes the part `key` and fails, if the request's upload no longer exists.
+async fn delete_if_ended(call: &Call, key: Bytes) -> Result<()> {
     // The upload may have ended while the part was sent. If that cannot be checked, the part expires.
     if Upload::find(call)
         .await
         .is_err_and(|it| it == S3Error::NO_SUCH_UPLOAD)
     {
-        hidden.delete_obsolete(&[key]).await?;
+        call.services.hidden.delete_obsolete(&[key]).await?;
         return Err(S3Error::NO_SUCH_UPLOAD);
     }
-    stored.ok_or(S3Error::INTERNAL)
+    Ok(())
 }

@@ -15,6 +15,7 @@ use infinicache_host::{clock, random};
 use infinicache_http::Store;
 use infinicache_wire::{
     Attributes,
+    compose::{Composition, ValueVersion},
     listing::{ListEntry, ListRequest, MAX_LIMIT},
 };
 
@@ -116,6 +117,19 @@ impl Upload {
         Ok((parts, next.is_some()))
     }
 
+    /// Returns the composition that ends the upload with `parts`.
+    pub(crate) fn composition(&self, parts: &[ListEntry]) -> Composition {
+        let version = |it: &ListEntry| ValueVersion {
+            key: it.key.clone(),
+            version: it.version,
+        };
+        Composition::Parts {
+            record: self.key.clone(),
+            prefix: self.parts.clone(),
+            parts: parts.iter().map(version).collect(),
+        }
+    }
+
     /// Deletes the upload and its parts.
     pub(crate) async fn delete(&self, store: &Store) -> Result<()> {
         store
@@ -125,8 +139,8 @@ impl Upload {
     }
 }
 
-/// Returns the terms with which an upload's values are stored.
-pub(crate) fn terms() -> WriteOptions {
+/// Returns the options with which an upload's values are stored.
+pub(crate) fn options() -> WriteOptions {
     WriteOptions {
         expiry: Expiry::After(LIFETIME.as_millis() as u64),
         ..WriteOptions::default()

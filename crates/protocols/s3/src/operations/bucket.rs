@@ -110,7 +110,7 @@ pub(crate) async fn create(
             let message = "Buckets cannot be created here: add --bucket or --s3-create-buckets";
             return Err(S3Error::ACCESS_DENIED.because(message));
         }
-        let terms = WriteOptions {
+        let options = WriteOptions {
             condition: Some(Condition::Absent),
             expiry: Expiry::After(FOREVER_MS),
             ..WriteOptions::default()
@@ -119,7 +119,7 @@ pub(crate) async fn create(
             .hidden
             .upload(&marker(name), 0, stream::empty().boxed())
             .await?;
-        value.commit(Attributes::default(), &terms).await?;
+        value.commit(Attributes::default(), &options).await?;
     }
     let mut response = response::empty(StatusCode::OK);
     response::set(&mut response, header::LOCATION, &format!("/{name}"));

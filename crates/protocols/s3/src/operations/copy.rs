@@ -1,22 +1,25 @@
-//! Copies an object, by streaming it through the gateway.
+//! Copies an object. Within the cache it stays on the nodes; otherwise it is streamed.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use infinicache_http::{ByteRange, Conditions, Object, Precondition, Response};
+use infinicache_wire::compose::{Composition, ValueVersion};
 
 use super::{get, tags};
 use crate::{
     call::Call,
+    compose::{Composed, Outcome},
     error::{Result, S3Error},
     etag,
     keys::Access,
     metadata::{self, Metadata, STORAGE_CLASS, TAGGING},
+    multipart::layout,
     origin_key::OriginKey,
     payload::{
-        checksum::{self, Algorithm, Checksum},
-        digest::{Content, Digests, Expected, MD5_BYTES},
+        checksum::{self, Algorithm, Checksum, FULL_OBJECT},
+        digest::{Content, Digests, Expected},
     },
     response,
     route::COPY_SOURCE,
@@ -48,6 +51,14 @@ impl Source {
             stored_key,
             origin,
         })
+    }
+
+    /// Returns the name of `object`, which is a result of [`Self::find`].
+    pub(crate) fn version_of(&self, object: &Object) -> ValueVersion {
+        ValueVersion {
+            key: self.stored_key.clone(),
+            version: object.located().version,
+        }
     }
 
     /// Returns the object, if it meets the request's conditions.
@@ -131,40 +142,59 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
             return Err(S3Error::INVALID_ARGUMENT.because(message));
         }
     };
-    let algorithm = if matches!(destination, Destination::Bucket(_)) {
+    let stored = Checksum::stored(attributes);
+    let etag = metadata::etag(attributes, object.located().version);
+    let is_local = source.origin.is_none() && matches!(destination, Destination::Cache);
+    // An origin's ETag may only look like an MD5, so that is computed again.
+    let needs_md5 = match etag::to_md5(&etag) {
+        Some(_) => !is_local,
+        None => call.bucket.has_md5_etags,
+    };
+    let etag = (!needs_md5).then_some(etag);
+    let mut md5_up_to = 0;
+    let mut computed = algorithm;
+    if matches!(destination, Destination::Bucket(_)) {
         let tags = tags_of_copy(&call, &source, &object).await?;
         if !tags.is_empty() {
             metadata.add(TAGGING, tags);
         }
-        // Not every S3 server takes a checksum, so it gets one only on request.
-        algorithm
     } else {
         write::refuse_tags(&call)?;
-        algorithm.or(Checksum::stored(attributes).map(|it| it.algorithm))
-    };
+        md5_up_to = if needs_md5 { u64::MAX } else { 0 };
+        // Not every S3 server takes a checksum, so it gets one only on request.
+        computed = algorithm.or(stored.as_ref().map(|it| it.algorithm));
+        // The ETag tells clients how many parts there are.
+        let sizes = attributes.and_then(|it| it.get(layout::ATTRIBUTE));
+        if let Some(sizes) = sizes.filter(|_| !needs_md5) {
+            metadata.add(layout::ATTRIBUTE, sizes);
+        }
+    }
+    let has_checksum = algorithm.is_none_or(|algorithm| {
+        let is_same = |it: &Checksum| it.algorithm == algorithm && it.kind() == FULL_OBJECT;
+        stored.as_ref().is_some_and(is_same)
+    });
     let copying = async move {
-        let located = object.located();
-        let is_local = located.record.is_none() && matches!(destination, Destination::Cache);
-        let _turn = call.services.copy_turn(!is_local).await?;
-        let (size, etag) = (
-            located.size,
-            metadata::etag(located.attributes.as_ref(), located.version),
-        );
-        // An origin's ETag may only look like an MD5, so that is computed again.
-        let md5_up_to = match (&destination, etag::to_md5(&etag)) {
-            (Destination::Bucket(_), _) => 0,
-            (_, None) => call.bucket.md5_up_to(),
-            (Destination::Cache, Some(_)) if is_local => MD5_BYTES,
-            (_, Some(_)) => u64::MAX,
-        };
-        let finish = |digests: Digests| {
-            if is_local && size > md5_up_to {
-                Ok(Digests { etag, ..digests })
-            } else {
-                Ok(digests)
+        let size = object.located().size;
+        if let Some(etag) = etag.clone().filter(|_| is_local && has_checksum) {
+            let composed = Composed {
+                composition: Composition::Copy(source.version_of(&object)),
+                size,
+                metadata: metadata.clone(),
+                digests: Digests {
+                    etag,
+                    checksum: stored,
+                },
+            };
+            if let Outcome::Stored(stored) = composed.store_object(&call).await? {
+                return Ok(stored.into_outcome("CopyObjectResult"));
             }
+        }
+        let _permit = call.services.copy_permit(!is_local).await?;
+        let finish = |digests: Digests| {
+            let etag = etag.unwrap_or(digests.etag);
+            Ok(Digests { etag, ..digests })
         };
-        let content = read(object, 0..size, algorithm, md5_up_to).await?;
+        let content = read(object, 0..size, computed, md5_up_to).await?;
         let stored = write::object(&call, destination, content, metadata, finish).await?;
         Ok(stored.into_outcome("CopyObjectResult"))
     };

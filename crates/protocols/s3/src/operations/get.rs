@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use http::{HeaderValue, Method, StatusCode, header};
+use infinicache_engine::ReadRetry;
+use infinicache_host::clock;
 use infinicache_http::{
     Body, ByteRange, Conditions, Object, Precondition, ReadFailure, Response, content_range,
     etag_matches, http_date,
@@ -24,9 +26,6 @@ use crate::{
 /// The element of an `InvalidRange` error that has the object's size.
 pub(crate) const ACTUAL_SIZE: &str = "ActualObjectSize";
 
-/// How often a read starts again if its object is replaced before the first byte is sent.
-const MAX_RESTARTS: u32 = 16;
-
 /// Answers GetObject or HeadObject.
 pub(crate) async fn object(call: Call) -> Result<Response> {
     let conditions = Conditions::of(&call.request.headers, "");
@@ -39,7 +38,7 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
         Some(range) => range.expected(),
         None => 0..u64::MAX,
     };
-    let mut restarts = 0;
+    let mut retry = ReadRetry::default();
     loop {
         let (bucket, key) = (&call.bucket, &call.target.key);
         let object = find(&call.services, bucket, key, expected.clone(), &conditions).await?;
@@ -53,7 +52,8 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
                 *response.body_mut() = Body::stream(bytes, Some(range.end - range.start));
                 return Ok(response);
             }
-            Err(ReadFailure::Replaced) if restarts < MAX_RESTARTS => restarts += 1,
+            Err(ReadFailure::Replaced(_) | ReadFailure::Removed)
+                if retry.may_restart(clock::now()) => {}
             Err(failure) => return Err(failure.into()),
         }
     }
@@ -74,19 +74,19 @@ pub(crate) async fn find(
         && located
             .record
             .as_ref()
-            .is_some_and(|it| it.origin.is_some())
+            .is_some_and(|it| it.source().is_external())
         && !etag_matches(
             wanted,
             &metadata::etag(located.attributes.as_ref(), located.version),
         )
     {
-        let turn = bucket.turn().await?;
+        let permit = bucket.permit().await?;
         services
             .objects
             .leader()
             .revalidate(&bucket.stored_key(key))
             .await?;
-        drop(turn);
+        drop(permit);
         object = services.find(bucket, key, expected).await?;
     }
     object.ok_or_else(|| S3Error::NO_SUCH_KEY.with_detail("Key", key))

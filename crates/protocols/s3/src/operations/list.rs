@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use infinicache_http::Response;
+use infinicache_sigv4::IN_PATH;
 use infinicache_wire::listing::{ListPage, ListRequest, MAX_LIMIT};
 use percent_encoding::utf8_percent_encode;
 
@@ -13,7 +14,7 @@ use crate::{
     error::{Result, S3Error},
     metadata, response,
     route::Operation,
-    target::{IN_PATH, Query, check_key},
+    target::{Query, check_key},
     xml::Xml,
 };
 

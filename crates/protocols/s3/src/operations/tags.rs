@@ -2,7 +2,8 @@
 
 use http::{Method, StatusCode};
 use infinicache_http::{ByteStream, Object, Response};
-use infinicache_origin::xml;
+use infinicache_origin::xml::{Document, Element};
+use infinicache_sigv4::IN_QUERY;
 use percent_encoding::utf8_percent_encode;
 
 use crate::{
@@ -10,7 +11,6 @@ use crate::{
     error::{Result, S3Error},
     origin_key::OriginKey,
     response,
-    target::IN_QUERY,
     through::Through,
     write::Destination,
     xml::Xml,
@@ -60,10 +60,11 @@ pub(crate) async fn of_source(call: &Call, key: OriginKey, object: &Object) -> R
         }
         response => response?.into_body(),
     };
-    let pair = |tag| {
-        let text = |name| xml::text(tag, name).unwrap_or_default();
+    let document = Document::parse(&document);
+    let pair = |tag: Element<'_>| {
+        let text = |name| tag.text(name).unwrap_or_default();
         let encoded = |name| utf8_percent_encode(&text(name), IN_QUERY).to_string();
         ["Key", "Value"].map(encoded).join("=")
     };
-    Ok(Vec::from_iter(xml::elements(&document, "Tag").map(pair)).join("&"))
+    Ok(Vec::from_iter(document.elements("Tag").map(pair)).join("&"))
 }

@@ -22,7 +22,7 @@ pub(crate) const MD5_BYTES: u64 = 512 << 10;
 pub(crate) const MAX_UPLOAD_BYTES: u64 = 5 << 30;
 
 /// The hashes that a stream must have.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Expected {
     pub(crate) md5: Option<[u8; 16]>,
     /// In lower-case hexadecimal.
@@ -114,6 +114,12 @@ impl Content {
             stream: stream::try_unfold((stream, digester), next).fuse().boxed(),
             digests,
         }
+    }
+
+    /// Reads all bytes only to verify them and compute their digests.
+    pub(crate) async fn into_digests(mut self) -> Result<Digests> {
+        while self.stream.try_next().await?.is_some() {}
+        self.digests.get()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_host::simulation::range;
 use infinicache_remote::SuppliedObject;
@@ -14,12 +13,9 @@ use super::{
 use crate::{
     clients::{reader, spawn_s3_command},
     draw::{one_of, pick},
-    history::{BUCKET, Completion, Invocation},
+    history::{Completion, Invocation},
     mirror::{FILES, Mirror},
     platform::{kill_node, kill_proxy, leader_client, start_proxy},
-    s3::{Failure, Upload},
-    swarm::Size,
-    values::{bytes_of, value_id},
     world::{Run, World},
 };
 
@@ -31,19 +27,19 @@ const CREATE: Invocation = Invocation::Set {
 };
 
 /// How often a client repeats a request that has failed because of a failover.
-const ATTEMPTS: usize = 20;
+pub(super) const ATTEMPTS: usize = 20;
 
 async fn ask_s3(world: &Arc<World>, run: &Run, command: Invocation) -> Completion {
     let asked = spawn_s3_command(world, run, command).await;
     asked.unwrap_or(Completion::Unknown)
 }
 
-fn runs(world: &World) -> Vec<Run> {
+pub(super) fn runs(world: &World) -> Vec<Run> {
     world.state().runs.values().cloned().collect()
 }
 
 /// Replaces the leader.
-fn kill_leader(world: &Arc<World>) {
+pub(super) fn kill_leader(world: &Arc<World>) {
     kill_proxy(world, &world.leader().expect("a proxy runs"));
     start_proxy(world);
 }
@@ -105,68 +101,13 @@ pub(super) async fn interrupted_delete(world: &Arc<World>) {
 }
 
 /// Sometimes kills the leader or a node, and waits until the pool has recovered.
-async fn fault(world: &Arc<World>) {
+pub(super) async fn fault(world: &Arc<World>) {
     match (range(0, 3), pick(&instances(world))) {
         (0, _) => kill_leader(world),
         (1, Some(node)) => kill_node(world, &node),
         _ => return,
     }
     until_healthy(world).await;
-}
-
-/// Sends a request from a client's process, which it needs for sockets. Repeats it through random
-/// proxies while they are unavailable, as an SDK does.
-async fn retry<T, F>(world: &World, request: impl Fn(Run) -> F) -> Result<T, String>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Failure>> + Send + 'static,
-{
-    for _ in 0..ATTEMPTS {
-        match reader().spawn(request(one_of(&runs(world)))).await {
-            Ok(Ok(result)) => return Ok(result),
-            Ok(Err(Failure::Error(code))) if code != "ServiceUnavailable" => return Err(code),
-            _ => pause(500, 1_000).await,
-        }
-    }
-    Err("no progress".into())
-}
-
-/// An upload must survive faults between its steps, and the loss of the leader during its completion.
-pub(super) async fn multipart(world: &Arc<World>) {
-    begin_with_members(world).await;
-    if let Err(reason) = upload_across_faults(world).await {
-        world.violation(format!("a multipart upload failed: {reason}"));
-    }
-}
-
-async fn upload_across_faults(world: &Arc<World>) -> Result<(), String> {
-    const KEY: &str = "parts";
-    world.state().other_keys.push(format!("{BUCKET}/{KEY}"));
-    let bytes = Bytes::from(bytes_of(value_id(range(1, 100), Size::Medium)));
-    let upload = retry(world, |run| Upload::create(run.s3(), KEY)).await?;
-    let mut etags = Vec::new();
-    for (number, part) in (1..).zip(bytes.chunks(bytes.len().div_ceil(3))) {
-        let put = |run: Run| {
-            let (upload, part) = (upload.clone(), bytes.slice_ref(part));
-            async move { upload.put_part(run.s3(), number, part).await }
-        };
-        etags.push(retry(world, put).await?);
-        fault(world).await;
-    }
-    let complete = |run: Run| {
-        let (upload, etags) = (upload.clone(), etags.clone());
-        async move { upload.complete_and_get(run.s3(), &etags).await }
-    };
-    let interrupt = async {
-        pause(0, 300).await;
-        kill_leader(world);
-    };
-    let (first, ()) = tokio::join!(biased; retry(world, complete), interrupt);
-    // A client whose response was lost completes the upload again.
-    if first? != bytes || retry(world, complete).await? != bytes {
-        return Err("the object is not its parts".into());
-    }
-    Ok(())
 }
 
 /// The file that the scenarios of mirrors read. It has several pages.

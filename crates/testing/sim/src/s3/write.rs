@@ -74,7 +74,14 @@ async fn put_source(
     let key = format!("source{id}");
     let source = format!("{BUCKET}/{key}");
     world.state().other_keys.push(source.clone());
-    Request::new("PUT", &key).body(bytes).send(gateway).await?;
+    if chance(50) {
+        Request::new("PUT", &key).body(bytes).send(gateway).await?;
+    } else {
+        // A copy shares the extents of this source.
+        let upload = Upload::create(gateway, &key).await?;
+        let etag = upload.put_part(gateway, 1, bytes).await?;
+        upload.complete(gateway, &[etag]).await?;
+    }
     Ok(source)
 }
 
@@ -137,14 +144,13 @@ impl Upload {
         Ok(self.part(number).body(bytes).send(gateway).await?.etag())
     }
 
-    /// Completes the upload from the parts with `etags`, and returns the object's bytes.
-    pub(crate) async fn complete_and_get(
+    /// Completes the upload from the parts with `etags`.
+    pub(crate) async fn complete(
         &self,
         gateway: SocketAddr,
         etags: &[String],
-    ) -> Result<Vec<u8>, Failure> {
-        self.completion(etags).send(gateway).await?;
-        Ok(Request::new("GET", &self.key).send(gateway).await?.body)
+    ) -> Result<(), Failure> {
+        self.completion(etags).send(gateway).await.map(drop)
     }
 
     async fn copy_part(

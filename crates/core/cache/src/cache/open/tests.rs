@@ -4,7 +4,7 @@ use infinicache_engine::{Condition, WriteOptions};
 
 use super::*;
 use crate::{
-    cache::fixture::OneNode,
+    cache::{eviction::Evictor, fixture::OneNode},
     keys::tenant::Prefix,
     metadata::{catalog::ObjectRef, key_changes::Change, key_locks::HeldKeys},
 };
@@ -182,7 +182,7 @@ async fn value_with_tombstones_is_not_evicted() {
         node.cache
             .writes()
             .reservations
-            .reserve_shares(&[share], b"other", false, |_| ())
+            .reserve_shares(&[share], Evictor::of(b"other"), |_| ())
     };
     assert!(take().is_err_and(|insufficient| insufficient.outlook == Outlook::Uncertain));
     assert!(node.cache.metadata().find(b"key").is_some());

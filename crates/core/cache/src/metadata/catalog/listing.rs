@@ -134,11 +134,10 @@ impl Listing {
             page.prefixes.push(name);
             return Next::Seek(successor(common));
         }
-        let origin = object.origin_record().map(|it| &it.record);
         self.bytes += object.attributes().map_or(0, |it| it.as_bytes().len());
         page.entries.push(ListEntry {
             key: name,
-            size: origin.map_or_else(|| object.size(), |it| it.size),
+            size: object.size(),
             version: object.value_version(),
             attributes: object.attributes().cloned(),
         });

@@ -9,7 +9,7 @@ use std::{
     fmt,
     hash::{Hash, Hasher},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
 };
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     keys::{database::Database, page_key},
-    metadata::{origin_record::OriginRecord, parts::Parts},
+    metadata::{extent_list::ExtentList, extents::Extent, origin_record::OriginRecord},
 };
 
 /// Marks a missing chunk in a list of holders. Smaller than using `Option<MemberId>`.
@@ -57,13 +57,38 @@ pub(crate) trait ChunkReclaimer: Send + Sync {
     fn repair(&self, object: Arc<Object>);
 }
 
-/// The data of a head, which is itself empty.
+/// What an object stands for, unless that is just its own bytes.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
-    /// The parts of a value that is written in pieces.
-    Parts(Parts),
-    /// The pages of an origin's object.
-    Pages(Arc<OriginRecord>),
+    /// It is the empty head of a value whose bytes are in these extents.
+    Listed(ExtentList),
+    /// It is the empty head of an origin's object, whose extents are equal pages with a source.
+    Paged(Arc<OriginRecord>),
+    /// It is an extent of listed values.
+    Extent(Weak<Extent>),
+}
+
+impl Content {
+    /// Returns the number of bytes that it adds to a label.
+    pub(crate) fn label_length(&self) -> usize {
+        match self {
+            Self::Listed(list) => list.label_length(),
+            Self::Paged(_) | Self::Extent(_) => 0,
+        }
+    }
+}
+
+/// Where the bytes of a value are.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Layout<'a> {
+    /// In the object's own chunks.
+    Whole,
+    /// In the backing store.
+    Parked,
+    /// In extents on the nodes.
+    Listed(&'a ExtentList),
+    /// In pages, each of which is on the nodes, in the backing store or at its source.
+    Paged(&'a Arc<OriginRecord>),
 }
 
 /// A committed value.
@@ -81,7 +106,6 @@ pub(crate) struct Object {
     version: Version,
     holders: Mutex<Box<[MemberId]>>,
     pub(crate) residence: Residence,
-    /// The objects that hold the data, if this is a head.
     content: Option<Box<Content>>,
     attributes: Option<Attributes>,
     dead: AtomicBool,
@@ -179,10 +203,22 @@ impl Object {
         self.origin_record().map_or(self.version, |it| it.record.id)
     }
 
-    /// Returns the length of the value. This is 0 for the head of an origin's object, so that
-    /// everything that moves values treats it as the empty object that it is.
+    /// Returns the length of the value.
     pub(crate) fn size(&self) -> u64 {
-        self.parts().map_or(self.stored_size(), Parts::size)
+        match self.head_content() {
+            Some(Content::Listed(list)) => list.size(),
+            Some(Content::Paged(origin)) => origin.record.size,
+            _ => self.stored_size(),
+        }
+    }
+
+    /// Returns the bytes that count toward quotas. Extents count through each value that lists them.
+    /// Pages count by themselves, because they come and go one by one.
+    pub(crate) fn quota_bytes(&self) -> u64 {
+        match self.origin_record() {
+            None if self.counts_for_quotas() => self.size(),
+            _ => 0,
+        }
     }
 
     /// Returns the bytes in the object's own chunks, without parity. This is 0 for a head.
@@ -190,12 +226,19 @@ impl Object {
         self.geometry.size()
     }
 
-    /// Makes a new, empty object the head of `content`, if there is any.
+    /// Gives a new object its content.
     pub(crate) fn with_content(mut self: Arc<Self>, content: Option<Content>) -> Arc<Self> {
         Arc::get_mut(&mut self)
             .expect("a new object is not shared")
             .content = content.map(Box::new);
         self
+    }
+
+    /// Makes a head the one whose use counts for its extents. It must be complete by then.
+    pub(crate) fn claim_extents(self: &Arc<Self>) {
+        if let Some(list) = self.extents() {
+            list.set_head(Arc::<Self>::downgrade(self));
+        }
     }
 
     /// Gives a new object its attributes.
@@ -223,32 +266,72 @@ impl Object {
 
     /// Returns the length of its labels in bytes.
     pub(crate) fn label_length(&self) -> usize {
-        label_length(&self.key, self.attributes())
+        label_length(&self.key, self.attributes()) + self.content().map_or(0, Content::label_length)
     }
 
-    /// Returns the data of the value if this is a head.
     pub(crate) fn content(&self) -> Option<&Content> {
-        // Checking the size first keeps ordinary reads within the first two cache lines.
-        if self.stored_size() > 0 {
-            return None;
-        }
         self.content.as_deref()
     }
 
-    /// Returns the parts of the value if it is written in pieces.
-    pub(crate) fn parts(&self) -> Option<&Parts> {
-        match self.content()? {
-            Content::Parts(parts) => Some(parts),
-            Content::Pages(_) => None,
+    fn head_content(&self) -> Option<&Content> {
+        // Checking the size first keeps ordinary reads within the first two cache lines.
+        (self.stored_size() == 0).then(|| self.content())?
+    }
+
+    /// Returns where the bytes of the value are.
+    pub(crate) fn layout(&self) -> Layout<'_> {
+        match self.head_content() {
+            Some(Content::Listed(list)) => Layout::Listed(list),
+            Some(Content::Paged(record)) => Layout::Paged(record),
+            _ if self.residence.is_parked() => Layout::Parked,
+            _ => Layout::Whole,
+        }
+    }
+
+    /// Returns whether this is an empty object that stands for extents or pages.
+    pub(crate) fn is_head(&self) -> bool {
+        matches!(
+            self.head_content(),
+            Some(Content::Listed(_) | Content::Paged(_))
+        )
+    }
+
+    /// Returns the list if this is the head of a listed value.
+    pub(crate) fn extents(&self) -> Option<&ExtentList> {
+        match self.head_content()? {
+            Content::Listed(list) => Some(list),
+            _ => None,
         }
     }
 
     /// Returns the record if this is the head of an origin's object.
     pub(crate) fn origin_record(&self) -> Option<&Arc<OriginRecord>> {
-        match self.content()? {
-            Content::Pages(record) => Some(record),
-            Content::Parts(_) => None,
+        match self.head_content()? {
+            Content::Paged(record) => Some(record),
+            _ => None,
         }
+    }
+
+    /// Returns the extent that this object stores, unless no value needs it.
+    pub(crate) fn as_extent(&self) -> Option<Arc<Extent>> {
+        match self.content()? {
+            Content::Extent(extent) => extent.upgrade(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the bytes can be fetched again, from a source or from the backing store.
+    pub(crate) fn has_other_copy(&self) -> bool {
+        self.is_page() || self.origin_record().is_some() || self.residence.is_backed_up()
+    }
+
+    /// Returns its place in the eviction order. An extent is used whenever one of its values is.
+    pub(super) fn last_use(&self) -> u64 {
+        let heads = self.as_extent().map(|it| it.heads::<Self>());
+        for head in heads.iter().flatten().flatten() {
+            self.reference_bit.raise(head.reference_bit.stamp());
+        }
+        self.reference_bit.stamp()
     }
 
     /// Returns whether this is a page of an origin's object.
@@ -428,10 +511,10 @@ impl Object {
 /// Returns the label kind for an object with this key and this content.
 pub(crate) fn label_kind(key: &[u8], content: Option<&Content>) -> label::Kind {
     match content {
-        Some(Content::Parts(parts)) => label::Kind::Head(parts.last()),
-        Some(Content::Pages(origin)) => label::Kind::Paged(origin.record.id.counter),
-        None if Database::is_internal(key) => label::Kind::Internal,
-        None => label::Kind::Value,
+        Some(Content::Listed(list)) => list.label_kind(),
+        Some(Content::Paged(origin)) => label::Kind::Paged(origin.record.id.counter),
+        _ if Database::is_internal(key) => label::Kind::Internal,
+        _ => label::Kind::Value,
     }
 }
 
@@ -442,8 +525,7 @@ pub struct ObjectRef(pub(crate) Arc<Object>);
 impl ObjectRef {
     /// Returns the length of the value in bytes.
     pub fn size(&self) -> u64 {
-        let record = self.0.origin_record();
-        record.map_or_else(|| self.0.size(), |it| it.record.size)
+        self.0.size()
     }
 }
 

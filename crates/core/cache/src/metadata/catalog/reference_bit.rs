@@ -48,9 +48,9 @@ impl ReferenceBit {
         self.used.store(other.used.load(Relaxed), Relaxed);
     }
 
-    /// Raises the stamp to at least `stamp`, and returns whether it changed.
-    pub(crate) fn raise(&self, stamp: u64) -> bool {
-        self.stamp.fetch_max(stamp, Relaxed) < stamp
+    /// Raises the stamp to at least `stamp`.
+    pub(super) fn raise(&self, stamp: u64) {
+        self.stamp.fetch_max(stamp, Relaxed);
     }
 
     /// Ranks a recovered object by its write time, because its reads are unknown.

@@ -238,10 +238,7 @@ impl Ring {
     ) {
         let mut coldest = ColdestFirst::new();
         loop {
-            let stamp = |slot| {
-                self.at(slot as usize)
-                    .map_or(0, |it| it.reference_bit().stamp())
-            };
+            let stamp = |slot| self.at(slot as usize).map_or(0, |it| it.last_use());
             match coldest.next(self.queues(scope), stamp) {
                 Some(Step::Requeue(slot)) => self.requeue(slot),
                 Some(Step::Visit(slot)) if self.at(slot as usize).is_some_and(&mut visit) => {}

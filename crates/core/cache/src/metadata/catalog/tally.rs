@@ -58,10 +58,10 @@ impl Tally {
     pub(super) fn add(&mut self, object: &Object, is_visible: bool) {
         if object.residence.is_parked() {
             self.parked += 1;
-            self.parked_bytes += value_bytes(object);
+            self.parked_bytes += object.quota_bytes();
         } else {
             self.on_nodes += 1;
-            self.bytes += value_bytes(object);
+            self.bytes += object.quota_bytes();
         }
         if is_visible {
             let database = self.database_of(object);
@@ -73,10 +73,10 @@ impl Tally {
     pub(super) fn subtract(&mut self, object: &Object, is_visible: bool) {
         if object.residence.is_parked() {
             self.parked -= 1;
-            self.parked_bytes -= value_bytes(object);
+            self.parked_bytes -= object.quota_bytes();
         } else {
             self.on_nodes -= 1;
-            self.bytes -= value_bytes(object);
+            self.bytes -= object.quota_bytes();
         }
         if is_visible {
             let database = self.database_of(object);
@@ -112,15 +112,5 @@ impl Tally {
             Some(hidden) => &mut self.hidden[hidden],
             None => &mut self.databases[number],
         }
-    }
-}
-
-/// Returns the bytes that count toward quotas. A head counts for its whole value, and parts count
-/// as 0. An origin's object counts by its pages.
-fn value_bytes(object: &Object) -> u64 {
-    if !object.counts_for_quotas() {
-        0
-    } else {
-        object.size()
     }
 }

@@ -23,8 +23,8 @@ const MAX_COLDER: usize = 256;
 /// Colder values are evicted up to the victims' total size or this many bytes, whichever is more.
 const MIN_COLDER_BYTES: u64 = 64 << 10;
 
-/// The conditions under which an object may be evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The conditions under which an object may be evicted, from the weakest to the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EvictionClass {
     /// Evicted in LRU order.
     Now,
@@ -155,13 +155,13 @@ impl Candidates {
             }
         }
         victims.extend(self.last.into_iter().filter(|it| short.add(it)));
-        let bytes: u64 = victims.iter().map(|it| it.size()).sum();
+        let bytes: u64 = victims.iter().map(|it| it.stored_size()).sum();
         let mut left = bytes.max(MIN_COLDER_BYTES);
         for object in passed.into_iter().take(colder.min(MAX_COLDER)) {
             if left == 0 {
                 break;
             }
-            left = left.saturating_sub(object.size());
+            left = left.saturating_sub(object.stored_size());
             victims.push(object);
         }
         victims

@@ -42,7 +42,7 @@ pub(crate) async fn scan(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
 }
 
 pub(crate) async fn keys(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
-    let _turn = KEYS_LOCK.lock().await;
+    let _guard = KEYS_LOCK.lock().await;
     let (mut found, mut cursor) = (Vec::new(), 0);
     loop {
         let (keys, next) = keyspace.scan(cursor, BATCH_SIZE).await?;

@@ -51,7 +51,7 @@ pub(crate) async fn run(keyspace: &Keyspace, args: &[Bytes]) -> Result<Reply, Er
             None => Bytes::new(),
         });
     }
-    let _turn = PERMITS.acquire().await;
+    let _permit = PERMITS.acquire().await;
     let work = move || Common::of(&values[0], &values[1]).answer(options);
     let answer = task::spawn_blocking(work).await;
     answer.map_err(|_| ErrorReply::text("ERR LCS computation was aborted"))

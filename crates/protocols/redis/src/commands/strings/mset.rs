@@ -82,18 +82,19 @@ impl MSetForm {
         options: &[Bytes],
         now: u64,
     ) -> Result<WriteOptions, ErrorReply> {
-        let terms = WriteOptions::parse(options).and_then(|terms| with_absolute_expiry(terms, now));
-        let mut terms = terms.map_err(|error| match error {
+        let write_options = WriteOptions::parse(options)
+            .and_then(|write_options| with_absolute_expiry(write_options, now));
+        let mut write_options = write_options.map_err(|error| match error {
             WriteOptionsError::ExpireTime => ErrorReply::expire_time(name),
             other => other.into(),
         })?;
-        if terms.previous {
+        if write_options.previous {
             return Err(ErrorReply::SYNTAX);
         }
         if self == Self::IfAbsent {
-            terms.condition = Some(Condition::Absent);
+            write_options.condition = Some(Condition::Absent);
         }
-        Ok(terms)
+        Ok(write_options)
     }
 
     fn answer(self, is_stored: bool) -> BytesFrame {
@@ -107,32 +108,36 @@ impl MSetForm {
 pub(crate) async fn run(keyspace: &Keyspace, name: &str, form: MSetForm, args: &[Bytes]) -> Answer {
     let count = form.keys(name, args, args.len())?;
     let (pairs, options) = args[form.first()..].split_at(count * 2);
-    let terms = form.write_options(name, options, keyspace.now())?;
+    let write_options = form.write_options(name, options, keyspace.now())?;
     // If a key is repeated, the last value wins.
     let mut values = HashMap::default();
     for pair in pairs.chunks_exact(2) {
         values.insert(key(&pair[0])?.clone(), Pending::Kept(pair[1].clone()));
     }
-    Ok(form.answer(store_all(keyspace, values, terms).await?))
+    Ok(form.answer(store_all(keyspace, values, write_options).await?))
 }
 
 /// Stores all values, or none if their condition does not hold. Returns whether it stored them.
 async fn store_all(
     keyspace: &Keyspace,
     values: HashMap<Bytes, Pending>,
-    terms: WriteOptions,
+    write_options: WriteOptions,
 ) -> Result<bool, ErrorReply> {
     let keys: Vec<Bytes> = values.keys().cloned().collect();
     let keyspace = keyspace.hold(&keys).await;
-    let Some(terms) = check_condition(&keyspace, &keys, terms).await? else {
+    let Some(write_options) = check_condition(&keyspace, &keys, write_options).await? else {
         return Ok(false);
     };
     let put = |(key, value): (Bytes, Pending)| {
         let keyspace = &keyspace;
         async move {
             match value {
-                Pending::Kept(bytes) => keyspace.put(&key, bytes, terms).await.map(drop),
-                Pending::Uploaded(upload) => keyspace.adopt(upload).commit(&terms).await.map(drop),
+                Pending::Kept(bytes) => keyspace.put(&key, bytes, write_options).await.map(drop),
+                Pending::Uploaded(upload) => keyspace
+                    .adopt(upload)
+                    .commit(&write_options)
+                    .await
+                    .map(drop),
             }
         }
     };
@@ -149,23 +154,23 @@ async fn store_all(
 async fn check_condition(
     keyspace: &Keyspace,
     keys: &[Bytes],
-    terms: WriteOptions,
+    write_options: WriteOptions,
 ) -> Result<Option<WriteOptions>, ErrorReply> {
     for key in keys {
         keyspace.admit(key).await?;
     }
-    if terms.condition.is_some() {
+    if write_options.condition.is_some() {
         let found = keyspace.find_all(keys).await?;
         if !found
             .iter()
-            .all(|value| terms.condition_holds(value.is_some()))
+            .all(|value| write_options.condition_holds(value.is_some()))
         {
             return Ok(None);
         }
     }
     Ok(Some(WriteOptions {
         condition: None,
-        ..terms
+        ..write_options
     }))
 }
 
@@ -220,7 +225,7 @@ fn kept_cost(key: &[u8], value: &[u8]) -> usize {
 /// The received but uncommitted values of an `MSET`.
 pub(crate) struct ReceivedMSet {
     values: Values,
-    terms: WriteOptions,
+    write_options: WriteOptions,
     form: MSetForm,
 }
 
@@ -240,7 +245,7 @@ impl ReceivedMSet {
 
     /// Commits the values. `keyspace` may already hold the locks of their keys.
     pub(crate) async fn commit(self, keyspace: &Keyspace) -> Outcome {
-        let stored = store_all(keyspace, self.values.by_key, self.terms).await;
+        let stored = store_all(keyspace, self.values.by_key, self.write_options).await;
         let answer = stored.map(|is_stored| self.form.answer(is_stored).into());
         Outcome::Done(Done {
             moved: self.values.size,
@@ -320,9 +325,9 @@ async fn receive_all<R: Input, W: Output>(
             let options: Vec<Bytes> = args.collect();
             return Ok(form
                 .write_options(name, &options, keyspace.now())
-                .map(|terms| ReceivedMSet {
+                .map(|write_options| ReceivedMSet {
                     values,
-                    terms,
+                    write_options,
                     form,
                 }));
         };

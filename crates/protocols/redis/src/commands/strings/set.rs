@@ -59,17 +59,17 @@ impl SetForm {
         args: &[Bytes],
         now: u64,
     ) -> Result<WriteOptions, ErrorReply> {
-        let mut terms = WriteOptions::default();
+        let mut write_options = WriteOptions::default();
         match self {
             Self::Options => {}
             Self::Timed(unit) => {
                 let at = positive_time(name, &args[2], unit, Since::Now, now)?;
-                terms.expiry = Expiry::At(at);
+                write_options.expiry = Expiry::At(at);
             }
-            Self::IfAbsent => terms.condition = Some(Condition::Absent),
-            Self::GetBefore => terms.previous = true,
+            Self::IfAbsent => write_options.condition = Some(Condition::Absent),
+            Self::GetBefore => write_options.previous = true,
         }
-        Ok(terms)
+        Ok(write_options)
     }
 }
 
@@ -118,12 +118,14 @@ impl Set<'_> {
     }
 
     pub(crate) async fn run(self, keyspace: &Keyspace) -> Outcome {
-        let terms = self.options.terms;
-        if terms.previous || self.options.comparison.is_some() {
+        let write_options = self.options.write_options;
+        if write_options.previous || self.options.comparison.is_some() {
             let swapped = self.swap(keyspace).await;
             return swapped.unwrap_or_else(|refused| refuse(refused, 0));
         }
-        let stored = keyspace.put(self.key, self.value.clone(), terms).await;
+        let stored = keyspace
+            .put(self.key, self.value.clone(), write_options)
+            .await;
         outcome(keyspace, stored, self.value.len() as u64, false, self.form)
     }
 }
@@ -134,25 +136,29 @@ impl Set<'_> {
     async fn swap(self, keyspace: &Keyspace) -> Result<Outcome, ErrorReply> {
         let held = keyspace.hold(std::slice::from_ref(self.key)).await;
         let found = held.find(self.key).await?;
-        let SetOptions { terms, comparison } = self.options;
-        let is_met = terms.condition_holds(found.is_some())
+        let SetOptions {
+            write_options,
+            comparison,
+        } = self.options;
+        let is_met = write_options.condition_holds(found.is_some())
             && match comparison {
                 Some(comparison) => comparison.holds(&held, found.clone()).await?,
                 None => true,
             };
         let answer = match found {
-            Some(value) if terms.previous => Outcome::found(keyspace, value).await?,
-            _ if is_met && !terms.previous => done(Ok(BytesFrame::SimpleString(OK)), 0),
+            Some(value) if write_options.previous => Outcome::found(keyspace, value).await?,
+            _ if is_met && !write_options.previous => done(Ok(BytesFrame::SimpleString(OK)), 0),
             _ => done(Ok(BytesFrame::Null), 0),
         };
         if !is_met {
             return Ok(answer);
         }
-        let terms = WriteOptions {
+        let write_options = WriteOptions {
             previous: false,
-            ..terms
+            ..write_options
         };
-        held.put(self.key, self.value.clone(), terms).await?;
+        held.put(self.key, self.value.clone(), write_options)
+            .await?;
         Ok(answer.after_write(self.value.len() as u64))
     }
 }
@@ -176,7 +182,7 @@ impl ReceivedSet {
     /// Reconstructs the command for ACL checks, without the value and irrelevant options.
     pub(crate) fn call(&self, name: &'static str) -> Vec<Bytes> {
         let mut call = vec![name.into(), self.key.clone(), Bytes::new()];
-        if self.options.terms.previous || self.options.comparison.is_some() {
+        if self.options.write_options.previous || self.options.comparison.is_some() {
             call.push("get".into());
         }
         call
@@ -184,21 +190,24 @@ impl ReceivedSet {
 
     /// Commits the value. `keyspace` may already hold the lock of its key.
     pub(crate) async fn commit(self, keyspace: &Keyspace) -> Outcome {
-        let (size, previous, form) = (self.size, self.options.terms.previous, self.form);
+        let (size, previous, form) = (self.size, self.options.write_options.previous, self.form);
         outcome(keyspace, self.store(keyspace).await, size, previous, form)
     }
 
     async fn store(self, keyspace: &Keyspace) -> Result<SetOutcome, ErrorReply> {
-        let SetOptions { terms, comparison } = self.options;
+        let SetOptions {
+            write_options,
+            comparison,
+        } = self.options;
         let Some(comparison) = comparison else {
-            return Ok(keyspace.adopt(self.upload).commit(&terms).await?);
+            return Ok(keyspace.adopt(self.upload).commit(&write_options).await?);
         };
         let held = keyspace.hold(std::slice::from_ref(&self.key)).await;
         let current = held.find(&self.key).await?;
         if !comparison.holds(&held, current.clone()).await? {
             return Ok(SetOutcome::ConditionFailed { current });
         }
-        Ok(held.adopt(self.upload).commit(&terms).await?)
+        Ok(held.adopt(self.upload).commit(&write_options).await?)
     }
 }
 
@@ -222,13 +231,15 @@ pub(crate) async fn receive<R: Input, W: Output>(
 ) -> Result<Result<ReceivedSet, ErrorReply>, Error> {
     let now = keyspace.now();
     let args = &command.args[..];
-    let terms = if args.len() == form.value_at() {
+    let write_options = if args.len() == form.value_at() {
         key(&args[1]).and_then(|_| form.write_options(name, args, now))
     } else {
         Err(ErrorReply::SYNTAX)
     };
-    let refused = match terms {
-        Ok(terms) => return upload(keyspace, connection, form, terms, command).await,
+    let refused = match write_options {
+        Ok(write_options) => {
+            return upload(keyspace, connection, form, write_options, command).await;
+        }
         Err(refused) => refused,
     };
     connection.discard_rest().await?;
@@ -240,14 +251,14 @@ async fn upload<R: Input, W: Output>(
     keyspace: &Keyspace,
     connection: &mut Connection<R, W>,
     form: SetForm,
-    terms: WriteOptions,
+    write_options: WriteOptions,
     command: Command,
 ) -> Result<Result<ReceivedSet, ErrorReply>, Error> {
     let source = Body::new(connection.value(), command.reference.as_ref());
     let size = command.large.unwrap_or(0);
     let is_blind = match form {
         SetForm::Options => matches!(command.count, 3 | 5),
-        _ => terms.is_blind(),
+        _ => write_options.is_blind(),
     };
     let upload = match keyspace
         .upload(&command.args[1], size, is_blind, source)
@@ -266,7 +277,7 @@ async fn upload<R: Input, W: Output>(
     };
     let options = match form {
         SetForm::Options => SetOptions::parse(&rest, keyspace.now()),
-        _ => Ok(terms.into()),
+        _ => Ok(write_options.into()),
     };
     Ok(options.map(|options| ReceivedSet {
         key: command.args[1].clone(),

@@ -10,15 +10,15 @@ use crate::error_reply::ErrorReply;
 /// The options that follow the value of a `SET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SetOptions {
-    pub(crate) terms: WriteOptions,
+    pub(crate) write_options: WriteOptions,
     /// An additional condition on the previous value.
     pub(crate) comparison: Option<Comparison>,
 }
 
 impl From<WriteOptions> for SetOptions {
-    fn from(terms: WriteOptions) -> Self {
+    fn from(write_options: WriteOptions) -> Self {
         Self {
-            terms,
+            write_options,
             comparison: None,
         }
     }
@@ -26,39 +26,42 @@ impl From<WriteOptions> for SetOptions {
 
 impl SetOptions {
     pub(crate) fn parse(args: &[Bytes], now: u64) -> Result<Self, ErrorReply> {
-        let (terms, comparison) = match WriteOptions::parse(args) {
+        let (write_options, comparison) = match WriteOptions::parse(args) {
             // `WriteOptions` does not know comparisons: extract them and parse again.
             Err(WriteOptionsError::Syntax) => {
                 let (comparison, others) = Comparison::extract(args)?;
                 (WriteOptions::parse(&others)?, comparison)
             }
-            terms => (terms?, None),
+            write_options => (write_options?, None),
         };
-        if comparison.is_some() && terms.condition.is_some() {
+        if comparison.is_some() && write_options.condition.is_some() {
             return Err(ErrorReply::SYNTAX);
         }
-        let terms = with_absolute_expiry(terms, now)?;
-        Ok(Self { terms, comparison })
+        let write_options = with_absolute_expiry(write_options, now)?;
+        Ok(Self {
+            write_options,
+            comparison,
+        })
     }
 
     /// Returns whether the write is independent of the previous value.
     pub(crate) fn are_blind(&self) -> bool {
-        self.terms.is_blind() && self.comparison.is_none()
+        self.write_options.is_blind() && self.comparison.is_none()
     }
 }
 
 /// Converts a time to live into an absolute expiry, counted from `now`.
 pub(crate) fn with_absolute_expiry(
-    mut terms: WriteOptions,
+    mut write_options: WriteOptions,
     now: u64,
 ) -> Result<WriteOptions, WriteOptionsError> {
-    if let Expiry::After(ttl_ms) = terms.expiry {
+    if let Expiry::After(ttl_ms) = write_options.expiry {
         let at = now.checked_add(ttl_ms);
         // Redis stores times as signed integers.
         let at = at.filter(|&at| i64::try_from(at).is_ok());
-        terms.expiry = Expiry::At(at.ok_or(WriteOptionsError::ExpireTime)?);
+        write_options.expiry = Expiry::At(at.ok_or(WriteOptionsError::ExpireTime)?);
     }
-    Ok(terms)
+    Ok(write_options)
 }
 
 #[cfg(test)]
@@ -75,7 +78,7 @@ mod tests {
         ] {
             let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
             let options = SetOptions::parse(&args, 1_000_000).unwrap();
-            assert_eq!(options.terms.expiry, Expiry::At(at), "{line}");
+            assert_eq!(options.write_options.expiry, Expiry::At(at), "{line}");
         }
     }
 

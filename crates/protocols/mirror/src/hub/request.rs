@@ -1,4 +1,4 @@
-//! Asks a hub about a repository or a file, and hides Xet and the download hosts from its answer.
+//! Fetches the metadata of a repository or a file, and hides Xet and the download hosts in it.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use super::{
     xet,
 };
 use crate::{
-    answer::{Answer, MAX_BODY_BYTES},
     credentials::Caller,
     digest::name_of,
     error::MirrorError,
     intermediary::is_html,
-    question::{Question, Stored},
+    request::{MetadataRequest, Stored},
+    response::{MAX_BODY_BYTES, MetadataResponse},
     upstream::{self, Upstream},
 };
 
@@ -37,11 +37,11 @@ const MAX_ETAG_LEN: usize = 200;
 
 /// A request for a hub's API, or for the metadata of a file.
 #[derive(Clone)]
-pub(super) struct HubQuestion {
+pub(super) struct HubRequest {
     pub(super) route: Route,
     pub(super) query: Option<String>,
     pub(super) form: Option<Arc<Form>>,
-    /// The kind of client, if the answer depends on it.
+    /// The kind of client, if the response depends on it.
     pub(super) agent: Option<image::Agent>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Form {
     pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl HubQuestion {
+impl HubRequest {
     pub(super) fn new(route: Route, query: Option<&str>) -> Self {
         Self {
             route,
@@ -72,10 +72,10 @@ impl HubQuestion {
         &self,
         upstream: &Upstream,
         caller: &Caller,
-    ) -> Result<Answer, MirrorError> {
+    ) -> Result<MetadataResponse, MirrorError> {
         let mut request = upstream.request(Method::HEAD, &self.route.path());
         request.final_header = Some(HeaderName::from_static("x-linked-size"));
-        let mut response = upstream.ask(caller, request.clone()).await?;
+        let mut response = upstream.fetch_metadata(caller, request.clone()).await?;
         let linked_size = response
             .header("x-linked-size")
             .and_then(|it| it.parse().ok());
@@ -83,13 +83,13 @@ impl HubQuestion {
         if !is_final {
             upstream::check(&response)?;
         }
-        let mut answer = Answer::of(&response, &HEADERS);
-        answer.version = answer
+        let mut metadata = MetadataResponse::of(&response, &HEADERS);
+        metadata.version = metadata
             .header("x-repo-commit")
             .filter(|it| is_commit(it))
             .map(Into::into);
         if response.status().is_client_error() {
-            return Ok(answer);
+            return Ok(metadata);
         }
         // The ETag of a download host is another hash than the one that clients expect.
         let own_etag = response
@@ -100,24 +100,24 @@ impl HubQuestion {
             .or(own_etag)
             .unwrap_or_default();
         let etag = format!("\"{}\"", etag.trim_start_matches("W/").trim_matches('"'));
-        answer.size = linked_size.or(response.size());
-        if answer.size.is_none() {
+        metadata.size = linked_size.or(response.size());
+        if metadata.size.is_none() {
             drop(response);
             request.method = Method::GET;
-            response = upstream.ask(caller, request).await?;
-            answer.size = match (response.status().as_u16(), response.size()) {
+            response = upstream.fetch_metadata(caller, request).await?;
+            metadata.size = match (response.status().as_u16(), response.size()) {
                 (200, None) => Some(response.bytes(MAX_BODY_BYTES).await?.len() as u64),
                 (status, size) => size.filter(|_| status == 200),
             };
         }
-        let size = answer
+        let size = metadata
             .size
-            .filter(|_| answer.version.is_some() && (3..MAX_ETAG_LEN).contains(&etag.len()));
+            .filter(|_| metadata.version.is_some() && (3..MAX_ETAG_LEN).contains(&etag.len()));
         let size = size.ok_or_else(|| {
             MirrorError::invalid("the hub does not state the file's commit, ETag and size")
         })?;
-        answer.status = 200;
-        let content_type = answer.header("content-type").filter(|_| !is_final);
+        metadata.status = 200;
+        let content_type = metadata.header("content-type").filter(|_| !is_final);
         let content_type = content_type
             .unwrap_or("application/octet-stream")
             .to_owned();
@@ -127,13 +127,17 @@ impl HubQuestion {
             ("x-linked-etag", etag),
             ("x-linked-size", size.to_string()),
         ];
-        answer
+        metadata
             .headers
             .extend(headers.map(|(name, value)| (name.to_owned(), value)));
-        Ok(answer)
+        Ok(metadata)
     }
 
-    async fn call_api(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
+    async fn call_api(
+        &self,
+        upstream: &Upstream,
+        caller: &Caller,
+    ) -> Result<MetadataResponse, MirrorError> {
         let target = self.target();
         let mut request = upstream.request(Method::GET, &target);
         if let Some(form) = &self.form {
@@ -144,31 +148,31 @@ impl HubQuestion {
         }
         let response = upstream.send(&upstream.api, caller, request).await?;
         upstream::check(&response)?;
-        let mut answer = Answer::of(&response, &HEADERS);
-        answer.next = upstream.next_page(&response, &target);
+        let mut metadata = MetadataResponse::of(&response, &HEADERS);
+        metadata.next = upstream.next_page(&response, &target);
         // The hub confirms a permission with `OK`, under any media type.
         let is_text = self.route.operation == Operation::AuthCheck;
         let is_html = is_html(&response);
-        answer.body = response.bytes(MAX_BODY_BYTES).await?;
-        let is_markup = is_html && answer.body.contains(&b'<');
-        if answer.status != 200 || is_text && !is_markup {
-            return Ok(answer);
+        metadata.body = response.bytes(MAX_BODY_BYTES).await?;
+        let is_markup = is_html && metadata.body.contains(&b'<');
+        if metadata.status != 200 || is_text && !is_markup {
+            return Ok(metadata);
         }
-        let document = serde_json::from_slice(&answer.body);
+        let document = serde_json::from_slice(&metadata.body);
         let document: Value =
             document.map_err(|_| MirrorError::invalid("the hub's answer is not JSON"))?;
         if self.route.operation == Operation::Info {
-            answer.version = document["sha"]
+            metadata.version = document["sha"]
                 .as_str()
                 .filter(|it| is_commit(it))
                 .map(Into::into);
         }
-        answer.body = xet::remove_fields(&answer.body);
-        Ok(answer)
+        metadata.body = xet::remove_fields(&metadata.body);
+        Ok(metadata)
     }
 }
 
-impl Question for HubQuestion {
+impl MetadataRequest for HubRequest {
     fn name(&self) -> String {
         let form = self
             .form
@@ -204,11 +208,11 @@ impl Question for HubQuestion {
         })
     }
 
-    fn ask<'a>(
+    fn fetch<'a>(
         &'a self,
         upstream: &'a Upstream,
         caller: &'a Caller,
-    ) -> BoxFuture<'a, Result<Answer, MirrorError>> {
+    ) -> BoxFuture<'a, Result<MetadataResponse, MirrorError>> {
         match self.route.operation {
             Operation::File => self.describe_file(upstream, caller).boxed(),
             Operation::Manifest => {
@@ -219,7 +223,7 @@ impl Question for HubQuestion {
         }
     }
 
-    fn derive<'a>(&'a self, stored: &'a Stored<'a>) -> BoxFuture<'a, Option<Answer>> {
+    fn derive<'a>(&'a self, stored: &'a Stored<'a>) -> BoxFuture<'a, Option<MetadataResponse>> {
         let request = listing::Request {
             route: &self.route,
             query: self.query.as_deref().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! Asks a registry about a tag, a manifest, a blob or a list.
+//! Fetches the metadata of a tag, a manifest or a blob, or a list.
 //!
 //! Tags, manifests and blobs are described by a `HEAD`, which Docker Hub does not count as a pull.
 //! Some registries and download hosts refuse that and serve a `GET`, so only a `GET` proves a
@@ -18,13 +18,13 @@ use serde_json::Value;
 
 use super::route::Resource;
 use crate::{
-    answer::{Answer, MAX_BODY_BYTES},
     credentials::Caller,
     digest::Digest,
     error::MirrorError,
     fetcher::refuses_range,
     intermediary::{is_html, is_page},
-    question::Question,
+    request::MetadataRequest,
+    response::{MAX_BODY_BYTES, MetadataResponse},
     upstream::{self, Upstream},
 };
 
@@ -41,7 +41,7 @@ const MAX_MANIFEST_BYTES: usize = 4 << 20;
 const DIGEST: &str = "docker-content-digest";
 
 /// Returns the known manifest types in the `Accept` headers, or all of them if there is none. Clients
-/// that accept the same types therefore share their answers.
+/// that accept the same types therefore share their responses.
 pub(super) fn accepted_types(headers: &HeaderMap) -> String {
     let lists = headers
         .get_all(ACCEPT)
@@ -77,7 +77,7 @@ pub(super) fn headers_for(resource: &Resource) -> HeaderMap {
 
 /// A request for a resource's metadata, or for a list.
 #[derive(Clone)]
-pub(super) struct RegistryQuestion {
+pub(super) struct RegistryRequest {
     pub(super) resource: Resource,
     /// The accepted types for a tag, the query for a list, and otherwise empty.
     pub(super) variant: String,
@@ -95,7 +95,7 @@ async fn head(
         max_retries: Some(0),
         ..request.clone()
     };
-    match upstream.ask(caller, request).await {
+    match upstream.fetch_metadata(caller, request).await {
         Ok(response) => Ok(Some(response)),
         Err(error @ OriginError::Throttled(_)) => Err(error),
         // Repeating a wrong password could lock the account.
@@ -111,15 +111,15 @@ fn stated_size(response: &WebResponse) -> Option<u64> {
     response.size().filter(|it| is_success && *it > 0)
 }
 
-/// Returns the answer for content with this digest. `size` is `None` if its bytes are in `answer`.
-fn granted(mut answer: Answer, digest: &Digest, size: Option<u64>) -> Answer {
+/// Completes `metadata` for content with this digest. `size` is `None` if that is its body.
+fn granted(mut metadata: MetadataResponse, digest: &Digest, size: Option<u64>) -> MetadataResponse {
     let digest = digest.to_text();
-    (answer.status, answer.size) = (200, size);
+    (metadata.status, metadata.size) = (200, size);
     let etag = format!("\"{digest}\"");
-    answer.headers.insert("etag".into(), etag);
-    answer.headers.insert(DIGEST.into(), digest.clone());
-    answer.version = Some(digest);
-    answer
+    metadata.headers.insert("etag".into(), etag);
+    metadata.headers.insert(DIGEST.into(), digest.clone());
+    metadata.version = Some(digest);
+    metadata
 }
 
 async fn describe_blob(
@@ -127,12 +127,12 @@ async fn describe_blob(
     caller: &Caller,
     whole: WebRequest,
     digest: &Digest,
-) -> Result<Answer, MirrorError> {
+) -> Result<MetadataResponse, MirrorError> {
     let of_size = |size| {
-        let mut answer = Answer::default();
+        let mut metadata = MetadataResponse::default();
         let content_type = "application/octet-stream".into();
-        answer.headers.insert("content-type".into(), content_type);
-        Ok(granted(answer, digest, Some(size)))
+        metadata.headers.insert("content-type".into(), content_type);
+        Ok(granted(metadata, digest, Some(size)))
     };
     let (facts, mut was_challenged) = (&upstream.blobs, false);
     if !facts.challenges_head.load(Relaxed)
@@ -146,17 +146,17 @@ async fn describe_blob(
     let mut first_byte = whole.clone();
     let range = HeaderValue::from_static("bytes=0-0");
     first_byte.headers.insert(RANGE, range);
-    let mut response = upstream.ask(caller, first_byte).await?;
+    let mut response = upstream.fetch_metadata(caller, first_byte).await?;
     let is_unsized_part =
         response.status() == StatusCode::PARTIAL_CONTENT && stated_size(&response).is_none();
     // An empty blob has no first byte.
     if is_unsized_part || refuses_range(response.status()) {
         drop(response);
-        response = upstream.ask(caller, whole).await?;
+        response = upstream.fetch_metadata(caller, whole).await?;
     }
     upstream::check(&response)?;
     if !response.status().is_success() {
-        return Ok(Answer::of(&response, &[]));
+        return Ok(MetadataResponse::of(&response, &[]));
     }
     facts.challenges_head.fetch_or(was_challenged, Relaxed);
     let known = response.size().filter(|_| !is_html(&response));
@@ -182,48 +182,48 @@ async fn describe_manifest(
     caller: &Caller,
     request: WebRequest,
     expected: Option<&Digest>,
-) -> Result<Answer, MirrorError> {
+) -> Result<MetadataResponse, MirrorError> {
     let (mut refusal, began) = (None, clock::now());
     if let Some(response) = head(upstream, caller, &request).await? {
         let stated = || Digest::parse(response.header(DIGEST)?);
         let digest = expected.cloned().or_else(stated);
         let digest = digest.filter(|_| !is_page(&response));
         if let (Some(digest), Some(size)) = (digest, stated_size(&response)) {
-            let answer = Answer::of(&response, &["content-type"]);
-            return Ok(granted(answer, &digest, Some(size)));
+            let metadata = MetadataResponse::of(&response, &["content-type"]);
+            return Ok(granted(metadata, &digest, Some(size)));
         }
         let is_refused =
             response.link().is_none() && matches!(response.status().as_u16(), 401 | 403 | 404);
-        refusal = is_refused.then(|| Answer::of(&response, &[]));
+        refusal = is_refused.then(|| MetadataResponse::of(&response, &[]));
     } else if clock::now() - began >= upstream.timeout {
         // A pull starts here, and must not wait twice for a registry that is down.
         return Err(MirrorError::TimedOut);
     }
-    let response = match upstream.ask(caller, request).await {
+    let response = match upstream.fetch_metadata(caller, request).await {
         Ok(response) => response,
         // A pull limit applies only to the `GET`, and must not hide a challenge or a revocation.
         Err(error) => return refusal.ok_or_else(|| error.into()),
     };
     upstream::check(&response)?;
     if !response.status().is_success() {
-        return Ok(Answer::of(&response, &[]));
+        return Ok(MetadataResponse::of(&response, &[]));
     }
-    let mut answer = Answer::of(&response, &["content-type"]);
-    answer.body = response.bytes(MAX_MANIFEST_BYTES).await?;
+    let mut metadata = MetadataResponse::of(&response, &["content-type"]);
+    metadata.body = response.bytes(MAX_MANIFEST_BYTES).await?;
     let actual = expected.map_or_else(
-        || Digest::sha256_of(&answer.body),
+        || Digest::sha256_of(&metadata.body),
         |digest| {
-            let mut hasher = digest.hasher(answer.body.len() as u64);
-            hasher.update(&[&answer.body]);
+            let mut hasher = digest.hasher(metadata.body.len() as u64);
+            hasher.update(&[&metadata.body]);
             hasher.finish()
         },
     );
     if expected.is_some_and(|it| *it != actual) {
         return Err(MirrorError::Mismatch);
     } else if expected.is_none() {
-        check_manifest(&answer.body)?;
+        check_manifest(&metadata.body)?;
     }
-    Ok(granted(answer, &actual, None))
+    Ok(granted(metadata, &actual, None))
 }
 
 /// Fails unless `body` is JSON with a field of some kind of manifest.
@@ -242,8 +242,12 @@ pub(crate) fn check_manifest(body: &[u8]) -> Result<(), MirrorError> {
     Err(MirrorError::invalid("the origin's answer is no manifest"))
 }
 
-impl RegistryQuestion {
-    async fn describe(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
+impl RegistryRequest {
+    async fn describe(
+        &self,
+        upstream: &Upstream,
+        caller: &Caller,
+    ) -> Result<MetadataResponse, MirrorError> {
         let mut request = upstream.request(Method::GET, &self.resource.path(&caller.repository));
         request.headers = headers_for(&self.resource);
         match &self.resource {
@@ -258,26 +262,31 @@ impl RegistryQuestion {
         }
     }
 
-    async fn list(&self, upstream: &Upstream, caller: &Caller) -> Result<Answer, MirrorError> {
+    async fn list(
+        &self,
+        upstream: &Upstream,
+        caller: &Caller,
+    ) -> Result<MetadataResponse, MirrorError> {
         let mut target = self.resource.path(&caller.repository);
         if !self.variant.is_empty() {
             target = format!("{target}?{}", self.variant);
         }
         let response = upstream
-            .ask(caller, upstream.request(Method::GET, &target))
+            .fetch_metadata(caller, upstream.request(Method::GET, &target))
             .await?;
         upstream::check(&response)?;
-        let mut answer = Answer::of(&response, &["content-type", "oci-filters-applied"]);
-        answer.next = upstream.next_page(&response, &target);
-        answer.body = response.bytes(MAX_BODY_BYTES).await?;
-        if answer.is_granted() && serde_json::from_slice::<IgnoredAny>(&answer.body).is_err() {
+        let mut metadata =
+            MetadataResponse::of(&response, &["content-type", "oci-filters-applied"]);
+        metadata.next = upstream.next_page(&response, &target);
+        metadata.body = response.bytes(MAX_BODY_BYTES).await?;
+        if metadata.is_granted() && serde_json::from_slice::<IgnoredAny>(&metadata.body).is_err() {
             return Err(MirrorError::invalid("the registry's answer is not JSON"));
         }
-        Ok(answer)
+        Ok(metadata)
     }
 }
 
-impl Question for RegistryQuestion {
+impl MetadataRequest for RegistryRequest {
     fn name(&self) -> String {
         format!("{} {}", self.resource.path(""), self.variant)
     }
@@ -293,11 +302,11 @@ impl Question for RegistryQuestion {
         })
     }
 
-    fn ask<'a>(
+    fn fetch<'a>(
         &'a self,
         upstream: &'a Upstream,
         caller: &'a Caller,
-    ) -> BoxFuture<'a, Result<Answer, MirrorError>> {
+    ) -> BoxFuture<'a, Result<MetadataResponse, MirrorError>> {
         match self.resource {
             Resource::Tags | Resource::Referrers(_) => self.list(upstream, caller).boxed(),
             _ => self.describe(upstream, caller).boxed(),
@@ -305,11 +314,11 @@ impl Question for RegistryQuestion {
     }
 }
 
-/// Asks whether a registry needs no credentials at all. The answer has the header `x-open` if so.
+/// A check whether a registry needs no credentials. The response has the header `x-open` if so.
 #[derive(Clone)]
 pub(super) struct IsOpen;
 
-impl Question for IsOpen {
+impl MetadataRequest for IsOpen {
     fn name(&self) -> String {
         "open".into()
     }
@@ -322,21 +331,26 @@ impl Question for IsOpen {
         None
     }
 
-    fn ask<'a>(
+    fn fetch<'a>(
         &'a self,
         upstream: &'a Upstream,
         caller: &'a Caller,
-    ) -> BoxFuture<'a, Result<Answer, MirrorError>> {
+    ) -> BoxFuture<'a, Result<MetadataResponse, MirrorError>> {
         async move {
             let request = upstream.request(Method::GET, "/v2/");
-            let is_open = upstream.questions(caller).send(request).await?.status() == 200;
-            Ok(Answer {
+            let is_open = upstream
+                .metadata_client(caller)
+                .send(request)
+                .await?
+                .status()
+                == 200;
+            Ok(MetadataResponse {
                 status: 200,
                 headers: is_open
                     .then(|| ("x-open".into(), "true".into()))
                     .into_iter()
                     .collect(),
-                ..Answer::default()
+                ..MetadataResponse::default()
             })
         }
         .boxed()

@@ -15,18 +15,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{error::MirrorError, intermediary};
 
-/// The maximum size of an answer's body in bytes.
+/// The maximum size of a response's body in bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 32 << 20;
 
 /// Longer headers are not passed on.
 const MAX_HEADER_LEN: usize = 1024;
 
-/// The first byte of a stored answer.
+/// The first byte of a stored response.
 const FORMAT: u8 = b'1';
 
 /// A response without anything that is secret or would lead a client away from the mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct MetadataResponse {
     pub(crate) status: u16,
     /// The headers to pass on, by lower-case name.
     pub(crate) headers: BTreeMap<String, String>,
@@ -43,7 +43,7 @@ pub(crate) struct Answer {
     /// When the upstream was asked, if this process did that.
     #[serde(skip)]
     pub(crate) began: Option<Instant>,
-    /// The failure that it stands in for, if it is an older answer.
+    /// The failure that it stands in for, if it is an older response.
     #[serde(skip)]
     pub(crate) replaces: Option<MirrorError>,
     /// True if the response was text without any sign of a hub or a registry.
@@ -53,8 +53,8 @@ pub(crate) struct Answer {
     pub(crate) body: Bytes,
 }
 
-impl Answer {
-    /// Creates an answer with the status of `response`, and its headers that are among `names`.
+impl MetadataResponse {
+    /// Copies the status of `response`, and its headers that are among `names`.
     pub(crate) fn of(response: &WebResponse, names: &[&str]) -> Self {
         let header = |name: &&str| {
             let value = response
@@ -104,7 +104,7 @@ impl Answer {
         Duration::from_millis(clock::unix_ms().abs_diff(self.at_ms)) < limit
     }
 
-    /// Returns whether it is an older answer that stands in for a 429.
+    /// Returns whether it is an older response that stands in for a 429.
     pub(crate) fn replaces_429(&self) -> bool {
         self.replaces
             .as_ref()
@@ -132,21 +132,25 @@ impl Answer {
     }
 }
 
-/// A bounded map of answers in this process's memory.
-pub(crate) type AnswerMap<K> = Cache<K, Arc<Answer>, Weight>;
+/// A bounded map of responses in this process's memory.
+pub(crate) type ResponseMap<K> = Cache<K, Arc<MetadataResponse>, Weight>;
 
 /// Creates an empty map that holds about 32 MiB.
-pub(crate) fn answer_map<K: Eq + std::hash::Hash>() -> AnswerMap<K> {
+pub(crate) fn response_map<K: Eq + std::hash::Hash>() -> ResponseMap<K> {
     Cache::with_weighter(1024, 32 << 20, Weight)
 }
 
-/// Estimates the memory of an answer.
+/// Estimates the memory of a response.
 #[derive(Clone)]
 pub(crate) struct Weight;
 
-impl<K> Weighter<K, Arc<Answer>> for Weight {
-    fn weight(&self, _: &K, answer: &Arc<Answer>) -> u64 {
-        let texts = answer.headers.values().chain(&answer.next).map(String::len);
-        (1024 + texts.sum::<usize>() + answer.body.len()) as u64
+impl<K> Weighter<K, Arc<MetadataResponse>> for Weight {
+    fn weight(&self, _: &K, response: &Arc<MetadataResponse>) -> u64 {
+        let texts = response
+            .headers
+            .values()
+            .chain(&response.next)
+            .map(String::len);
+        (1024 + texts.sum::<usize>() + response.body.len()) as u64
     }
 }

@@ -1,0 +1,197 @@
+//! Decides whether an object may be evicted for a write, and evicts it.
+
+use std::{sync::Arc, time::Duration};
+
+use infinicache_host::fail_point;
+use tracing::debug;
+
+use super::delete::Deletes;
+use crate::{
+    capacity::backup_requests::{BackupRequests, awaits_backup},
+    keys::database::Database,
+    metadata::{
+        Metadata,
+        catalog::{Catalog, Object, victims::EvictionClass},
+        extents::Extent,
+        uploads::UnfinishedUpload,
+    },
+};
+
+/// How long a value counts as recently used.
+const RECENT: Duration = Duration::from_secs(600);
+
+/// The write for which objects are evicted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Evictor<'a> {
+    /// Its stored key.
+    pub(super) key: Option<&'a [u8]>,
+    /// True if the value of `key` may be evicted.
+    pub(super) blind: bool,
+    /// The upload of which it is a part.
+    pub(super) upload: Option<&'a UnfinishedUpload>,
+    /// The bytes of values that the pool or quota holds. Only needed with `upload`.
+    pub(super) capacity: u64,
+}
+
+impl<'a> Evictor<'a> {
+    pub(super) fn of(key: &'a [u8]) -> Self {
+        Self {
+            key: Some(key),
+            ..Self::default()
+        }
+    }
+}
+
+/// The parts of the cache that an eviction changes.
+pub(super) struct Eviction<'a> {
+    pub(super) metadata: &'a Metadata,
+    pub(super) deletes: &'a Deletes,
+    pub(super) backups: &'a BackupRequests,
+}
+
+impl Eviction<'_> {
+    /// Returns whether `object` needs a backup before eviction, and the store can take it now.
+    pub(super) fn can_await_backup(&self, object: &Object) -> bool {
+        let (log, size) = (self.metadata.log.as_ref(), object.size());
+        awaits_backup(self.metadata, object)
+            && log.is_some_and(|it| it.admits(size))
+            && self.backups.accepts(size)
+    }
+
+    /// Returns whether and when `object` may be evicted to free space on its members.
+    pub(super) fn class_for_space(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
+        // A head frees next to nothing. It is evicted when one of its extents is.
+        if object.extents().is_some() {
+            return EvictionClass::Never;
+        }
+        let own = self.class_of(object, by);
+        let Some(extent) = object.as_extent() else {
+            return own;
+        };
+        let heads = extent.heads::<Object>();
+        let of_head = |head: &Option<Arc<Object>>| match head {
+            None => EvictionClass::Later,
+            Some(head) if head.is_dead() => EvictionClass::Last,
+            Some(head) => self.refusal(head, by).unwrap_or_else(|| {
+                match self.metadata.read_leases.count(head.write()) {
+                    _ if Some(head.key()) == by.key => EvictionClass::Last,
+                    0 => EvictionClass::Now,
+                    _ => EvictionClass::Last,
+                }
+            }),
+        };
+        // Without a list, it belongs to a head that a new leader could still recover.
+        let of_heads = heads.iter().map(of_head).max();
+        own.max(of_heads.unwrap_or(EvictionClass::Later))
+    }
+
+    /// Returns whether and when `object` itself may be evicted.
+    pub(super) fn class_of(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
+        if let Some(class) = self.refusal(object, by) {
+            return class;
+        }
+        let is_unread = object.residence.is_read_for_backup() || Catalog::would_free(object, 0);
+        let leases = self.metadata.read_leases.count(object.write());
+        let would_free = is_unread || Catalog::would_free(object, leases);
+        if !would_free {
+            EvictionClass::Later
+        } else if Some(object.key()) == by.key {
+            EvictionClass::Replaced
+        } else if is_unread {
+            EvictionClass::Now
+        } else {
+            // Read leases are revoked only as a last resort.
+            EvictionClass::Last
+        }
+    }
+
+    /// Returns the class of `object` if it must stay, whether or not it is being read.
+    fn refusal(&self, object: &Object, by: Evictor<'_>) -> Option<EvictionClass> {
+        let is_needed = Some(object.key()) == by.key && !by.blind;
+        let is_beyond_bound = by.upload.is_some_and(|it| !it.may_displace(by.capacity))
+            && self.is_recent_only_copy(object)
+            && !self.can_await_backup(object);
+        if is_needed || is_beyond_bound || object.residence.is_parked() || is_uploading(object, by)
+        {
+            return Some(EvictionClass::Never);
+        }
+        let is_changing = self.metadata.may_hide_older_versions(object.key());
+        (is_changing && !fail_point("tombstones_stay_covered")).then_some(EvictionClass::Later)
+    }
+
+    fn is_recent_only_copy(&self, object: &Object) -> bool {
+        !object.is_internal() && !object.has_other_copy() && is_recent(object)
+    }
+
+    /// Removes an object from its members, revoking any read leases. An object with a backup is
+    /// parked. One that was replaced meanwhile is already being freed.
+    ///
+    /// Returns `false` if a backup was requested instead. The evictor's own value needs none.
+    pub(super) fn evict(&self, victim: &Arc<Object>, by: Evictor<'_>) -> bool {
+        let is_replaced = Some(victim.key()) == by.key;
+        if !is_replaced && self.can_await_backup(victim) {
+            self.backups.request(victim);
+            return false;
+        }
+        if let Some(extent) = victim.as_extent() {
+            return self.evict_extent(victim, &extent, by);
+        }
+        debug!(size = victim.size(), "evicted");
+        let leases = &self.metadata.read_leases;
+        if victim.residence.is_backed_up() {
+            leases.revoke(victim.write());
+            self.deletes.park(victim);
+        } else if victim.is_internal() && !victim.is_page() {
+            self.deletes.delete_internal(victim);
+        } else if self.metadata.catalog.evict_one(victim) {
+            leases.revoke(victim.write());
+            self.deletes.delete_in_background(victim, "evicted");
+            if !is_replaced && awaits_backup(self.metadata, victim) {
+                self.deletes.metrics.tiers.evicted_before_backup.inc();
+            }
+            if let Some(upload) = by.upload.filter(|_| self.is_recent_only_copy(victim)) {
+                upload.count_displaced(victim.size());
+            }
+        }
+        true
+    }
+
+    /// Evicts or parks the values that list `extent`, and then deletes its `object`. Returns `false`
+    /// if a backup was requested instead.
+    fn evict_extent(&self, object: &Arc<Object>, extent: &Extent, by: Evictor<'_>) -> bool {
+        let Some(heads) = extent
+            .heads::<Object>()
+            .into_iter()
+            .collect::<Option<Vec<_>>>()
+        else {
+            // A new value has listed it since it was chosen.
+            return true;
+        };
+        for head in &heads {
+            if head.is_dead() {
+                self.metadata.read_leases.revoke(head.write());
+            } else if !self.evict(head, by) {
+                return false;
+            }
+        }
+        self.deletes.delete_internal(object);
+        true
+    }
+}
+
+fn is_recent(object: &Object) -> bool {
+    object.reference_bit().idle() < RECENT
+}
+
+/// Returns whether `object` is the record or a part of an upload that is still in progress.
+fn is_uploading(object: &Object, by: Evictor<'_>) -> bool {
+    if Database::of(object.key()) != Database::UPLOADS || object.is_internal() {
+        return false;
+    }
+    match object.extents().and_then(|it| it.upload()) {
+        Some(upload) => {
+            upload.is_active() || by.upload.is_some_and(|it| std::ptr::eq(it, &**upload))
+        }
+        None => object.size() == 0 && is_recent(object),
+    }
+}

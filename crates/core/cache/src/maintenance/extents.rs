@@ -1,0 +1,99 @@
+//! Maintains listed values: deletes unused extents and pages, drops the values that have lost an
+//! extent, and merges those that have stopped growing.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use infinicache_host::{backoff::Backoff, stall_point};
+use tokio::time;
+use tracing::debug;
+
+use crate::{
+    cache::Cache,
+    metadata::{catalog::Object, extents::Extent},
+};
+
+const COLLECT_EVERY: Duration = Duration::from_millis(100);
+
+/// The minimum time between collections, so that each handles many changes.
+const COLLECT_PAUSE: Duration = Duration::from_millis(5);
+
+/// The pause between merge rounds. It grows while merges fail, for example in a full pool.
+const MERGE_PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+
+/// The number of extents or pages to delete before waiting for the nodes.
+const BATCH: usize = 1_000;
+
+/// Runs the maintenance loops. Never returns.
+pub(crate) async fn run(cache: Cache) {
+    tokio::join!(collect(&cache), merge(&cache));
+}
+
+async fn collect(cache: &Cache) {
+    let (metadata, deletes) = (cache.metadata(), cache.deletes());
+    loop {
+        time::sleep(COLLECT_PAUSE).await;
+        let _ = time::timeout(COLLECT_EVERY, metadata.extents.changed.notified()).await;
+        for extent in metadata.extents.take_removed() {
+            stall_point("drop_incomplete").await;
+            if drop_values_without(cache, &extent) {
+                metadata.extents.keep_removed(&extent);
+            }
+        }
+        let mut keys = metadata.take_unused_extents();
+        // Until the backing store's log is loaded, a record does not know all of its pages.
+        if cache.check_open().is_ok() {
+            let records = metadata.origin_records.take_unused();
+            keys.extend(records.iter().flat_map(|it| it.page_keys()));
+        }
+        for batch in keys.chunks(BATCH) {
+            batch.iter().for_each(|key| deletes.delete_unused(key));
+            for key in batch.iter().filter(|_| batch.len() == BATCH) {
+                // This only paces the deletes. Tombstones keep track of those that time out.
+                let _ = deletes.until_cleared(key).await;
+            }
+        }
+    }
+}
+
+/// Drops the values that list `extent` if that is gone. Returns whether any are left, because their
+/// keys are locked.
+fn drop_values_without(cache: &Cache, extent: &Extent) -> bool {
+    if cache.metadata().catalog.peek(extent.key()).is_some() {
+        return false;
+    }
+    let heads = extent.heads::<Object>();
+    let is_live = |head: &&Arc<Object>| !head.is_dead();
+    for head in heads.iter().flatten().filter(is_live) {
+        cache.holders().drop_incomplete(head);
+    }
+    heads
+        .iter()
+        .any(|it| it.as_ref().is_none_or(|it| !it.is_dead()))
+}
+
+/// Merges values that have not received a new piece for a while.
+async fn merge(cache: &Cache) {
+    let metadata = cache.metadata();
+    let mut failures = 0;
+    loop {
+        time::sleep(MERGE_PAUSE.wait(failures)).await;
+        metadata.uploads.sweep();
+        let mut has_failed = false;
+        for list in metadata.extents.growing() {
+            let is_due = |it: &Arc<Object>| !it.is_dead() && metadata.age(it) >= Cache::MERGE_AFTER;
+            let head = list
+                .upgrade()
+                .and_then(|it| it.head::<Object>())
+                .filter(is_due);
+            let Some(key) = head.map(|it| Bytes::copy_from_slice(it.key())) else {
+                continue;
+            };
+            if let Err(error) = cache.merge_extents(&key).await {
+                debug!(%error, "cannot merge the pieces of a value");
+                has_failed = true;
+            }
+        }
+        failures = if has_failed { failures + 1 } else { 0 };
+    }
+}
