@@ -17,6 +17,10 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [.ci/run, scripts/install-tools && scripts/test-full long simulation]
     container:
       # Debian 12 has the Redis version that tests compare with.
       image: rust:1.95-bookworm
@@ -30,7 +34,7 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: ${{ matrix.command }}
 
   images:
     runs-on: ubuntu-24.04
