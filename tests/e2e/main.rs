@@ -112,7 +112,6 @@ mod redis_values;
 mod replicas;
 mod resident;
 mod restart;
-mod retention;
 mod room;
 mod rust_clients;
 mod s3_clients;

@@ -86,11 +86,6 @@ fn loaders() {
 }
 
 #[test]
-fn pins() {
-    run("pins");
-}
-
-#[test]
 fn warm() {
     run("test_warm");
 }

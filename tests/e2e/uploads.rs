@@ -1,6 +1,6 @@
 //! Tests that multipart uploads and copies share their bytes, in full pools and across failures.
 
-pub(crate) mod client;
+mod client;
 
 use std::net::SocketAddr;
 

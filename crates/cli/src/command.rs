@@ -15,7 +15,6 @@ mod manifests;
 #[cfg(not(feature = "kubernetes"))]
 mod no_kubernetes;
 mod node;
-mod pin;
 mod policy;
 mod pool;
 mod proxy;
@@ -88,9 +87,6 @@ pub enum Command {
     /// Pages that are already cached are not fetched again. A web server has no
     /// listing, so name each of its objects.
     Warm(warm::Warm),
-
-    /// List or remove the pins that `warm --pin` has added
-    Pin(pin::PinCommand),
 
     /// List keys and their sizes
     ///
@@ -172,7 +168,6 @@ impl Cli {
             Command::Put(put) => put.run(),
             Command::Get(get) => get.run(),
             Command::Warm(warm) => warm.run(),
-            Command::Pin(pin) => pin.run(),
             Command::Ls(ls) => ls.run(),
             Command::Del(del) => del.run(),
             Command::Stat(stat) => stat.run(),

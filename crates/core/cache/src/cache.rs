@@ -47,7 +47,6 @@ mod eviction;
 pub(crate) mod fixture;
 mod flush;
 pub(crate) mod handover;
-mod kept;
 pub(crate) mod listed;
 mod metered_source;
 pub(crate) mod migration;
@@ -189,10 +188,7 @@ impl Cache {
     pub fn new(settings: Settings, nodes: Nodes) -> Self {
         let latencies = nodes.latencies().clone();
         let budget = Budget::new(settings.buffer_bytes);
-        let metrics = Arc::new(Metrics::new(
-            settings.tier_metrics.clone(),
-            &settings.policies.collections,
-        ));
+        let metrics = Arc::new(Metrics::new(settings.tier_metrics.clone()));
         let tombstones = Arc::new(Tombstones::default());
         let reclaimer = Arc::new(GcQueue::new(nodes.members().clone(), tombstones.clone()));
         let metadata = Arc::new(Metadata::new(

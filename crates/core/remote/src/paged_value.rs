@@ -185,12 +185,7 @@ impl Drop for Fetch {
         let (leader, bytes, failed) = (self.shared.leader(), self.bytes, self.failed);
         let report = fetch_command(
             &self.shared.value.key,
-            FetchRequest::Report {
-                bytes,
-                failed,
-                database: self.shared.value.database,
-                read: None,
-            },
+            FetchRequest::Report { bytes, failed },
         );
         let reporter = leader.clone();
         leader.notify(async move { reporter.control().execute(&report).await });

@@ -42,7 +42,6 @@ mod origin_key;
 mod payload;
 mod response;
 mod route;
-mod staging;
 mod target;
 mod through;
 mod write;

@@ -11,10 +11,7 @@ use infinicache_tiers::{Log, StoreUsage};
 use tracing::warn;
 
 use super::round::round;
-use crate::{
-    cache::Cache, metadata::catalog::Object, metadata::catalog::retention::Worth,
-    tier_options::TierOptions,
-};
+use crate::{cache::Cache, metadata::catalog::Object, tier_options::TierOptions};
 
 /// The minimum space that a file uses on a volume, in bytes.
 const BLOCK: u64 = 4096;
@@ -78,12 +75,9 @@ struct ParkedValues {
 
 impl ParkedValues {
     fn of(cache: &Cache) -> Self {
-        let (mut objects, retention) = (Vec::new(), cache.metadata().catalog.retention());
+        let mut objects = Vec::new();
         cache.metadata().catalog.for_each(|it| {
-            if it.residence.is_parked()
-                && it.residence.backup().is_some()
-                && retention.worth(&it) != Worth::Kept
-            {
+            if it.residence.is_parked() && it.residence.backup().is_some() {
                 objects.push((Arc::downgrade(&it), it.reference_bit().stamp(), it.size()));
             }
         });

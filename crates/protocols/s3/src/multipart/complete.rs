@@ -50,14 +50,7 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
     )?
     .records;
     if let Destination::Bucket(origin) = destination {
-        let part = |it: &Record| {
-            Some((
-                it.get("PartNumber")?.trim().parse().ok()?,
-                it.get("ETag")?.to_owned(),
-            ))
-        };
-        let parts = listed.iter().map_while(part).collect();
-        let completing = Through::new(&call, origin).complete(document, parts);
+        let completing = Through::new(&call, origin).document(document);
         return response::eventually(completing.inspect(|_| drop(memory)).boxed()).await;
     }
     let completing = async move {
