@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-multipart measure-mirrors
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-multipart measure-mirrors measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -72,6 +72,13 @@ measure-multipart *ARGUMENTS: tools
     mkdir -p target/measured
     tests/measure/multipart target/release/infinicache {{ARGUMENTS}} >target/measured/multipart.md
     @cat target/measured/multipart.md
+
+# Compare the bytes fetched from an origin with the least possible, and memory-time with Valkey's
+measure-eviction *ARGUMENTS:
+    [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
+    cargo build --release --locked
+    tests/measure/eviction target/release/infinicache {{ARGUMENTS}}
+    tests/measure/memory-time target/release/infinicache --valkey target/valkey/bin/valkey-server
 
 # Measure the mirrors with huggingface_hub and skopeo
 measure-mirrors *ARGUMENTS: tools

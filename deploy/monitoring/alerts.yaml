@@ -134,6 +134,15 @@ spec:
           annotations:
             summary: "The policies file cannot be loaded. The last valid policies stay in effect"
             runbook: docs/guide/alerts.md#infinicachepoliciesstale
+        - alert: InfinicacheKeptOvercommitted
+          expr: >-
+            max by (namespace, infinicache_io_cache) (infinicache_proxy_kept_reserved_bytes + infinicache_proxy_pinned_bytes)
+            > max by (namespace, infinicache_io_cache) (infinicache_proxy_kept_room_bytes)
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: "Pins and quotas with evict=never would not fit after the loss of nodes"
+            runbook: docs/guide/alerts.md#infinicachekeptovercommitted
         - alert: InfinicacheS3Errors
           expr: >-
             sum by (namespace, infinicache_io_cache) (rate(infinicache_proxy_s3_requests_total{status=~"5..",status!="501"}[5m]))

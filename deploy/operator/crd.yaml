@@ -457,6 +457,21 @@ spec:
                         uploads
                       pattern: ^(MD5|md5)$
                       type: string
+                    evict:
+                      description: never refuses writes beyond the quota instead of evicting. Defaults to auto
+                      pattern: ^(never|auto)$
+                      type: string
+                    keepUnread:
+                      description: >-
+                        Time without a read after which cached pages are dropped, or never. Defaults to
+                        24h
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "keepUnread: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     name:
                       description: Bucket name. Redis clients see the objects under the key prefix NAME/
                       maxLength: 63
@@ -814,6 +829,17 @@ spec:
                       - key
                       - name
                       type: object
+                    keepUnread:
+                      description: >-
+                        Time without a read after which cached pages are dropped, or never. Defaults to
+                        24h
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "keepUnread: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     originConcurrency:
                       description: >-
                         Maximum number of concurrent requests from each proxy to the upstream. Defaults
@@ -853,6 +879,15 @@ spec:
                       maxItems: 64
                       minItems: 1
                       type: array
+                    quota:
+                      description: Maximum total size of the mirror's files on nodes, such as 100Gi
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "quota: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
                     registry:
                       description: Name of the registry in image references. Defaults to the host and port of url
                       maxLength: 260
@@ -1005,6 +1040,21 @@ spec:
                         most as many chunks
                       pattern: ^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$
                       type: string
+                    evict:
+                      description: never refuses writes beyond the quota instead of evicting. Defaults to auto
+                      pattern: ^(never|auto)$
+                      type: string
+                    keepUnread:
+                      description: >-
+                        Time without a read after which cached pages are dropped, or never. Defaults to
+                        24h
+                      maxLength: 40
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "keepUnread: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     origin:
                       description: >-
                         URL to fetch on a miss, such as s3://BUCKET/{key}, where {key} is the key

@@ -112,6 +112,7 @@ mod redis_values;
 mod replicas;
 mod resident;
 mod restart;
+mod retention;
 mod room;
 mod rust_clients;
 mod s3_clients;

@@ -86,6 +86,11 @@ fn loaders() {
 }
 
 #[test]
+fn pins() {
+    run("pins");
+}
+
+#[test]
 fn warm() {
     run("test_warm");
 }

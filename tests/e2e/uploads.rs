@@ -1,6 +1,6 @@
 //! Tests that multipart uploads and copies share their bytes, in full pools and across failures.
 
-mod client;
+pub(crate) mod client;
 
 use std::net::SocketAddr;
 

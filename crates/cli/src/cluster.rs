@@ -16,6 +16,7 @@ mod class;
 mod greeting;
 mod held_ports;
 mod hibernation;
+mod kept;
 mod last_good;
 mod loops;
 mod plan;
@@ -82,6 +83,7 @@ pub async fn run(plan: Plan) -> Result<()> {
 
     let tls = plan.tls_address();
     let replicas = Replicas::plan(plan.proxies, plan.redis, tls, plan.admin, http).await?;
+    kept::check(&plan)?;
     loops::check(&plan, &replicas.all).await?;
     let claim = StoreClaim::new(plan.tiers.store.as_deref())?;
     let last_good = LastGoodFiles::start(&plan)?;

@@ -15,6 +15,7 @@ mod manifests;
 #[cfg(not(feature = "kubernetes"))]
 mod no_kubernetes;
 mod node;
+mod pin;
 mod policy;
 mod pool;
 mod proxy;
@@ -87,6 +88,9 @@ pub enum Command {
     /// Pages that are already cached are not fetched again. A web server has no
     /// listing, so name each of its objects.
     Warm(warm::Warm),
+
+    /// List or remove the pins that `warm --pin` has added
+    Pin(pin::PinCommand),
 
     /// List keys and their sizes
     ///
@@ -168,6 +172,7 @@ impl Cli {
             Command::Put(put) => put.run(),
             Command::Get(get) => get.run(),
             Command::Warm(warm) => warm.run(),
+            Command::Pin(pin) => pin.run(),
             Command::Ls(ls) => ls.run(),
             Command::Del(del) => del.run(),
             Command::Stat(stat) => stat.run(),

@@ -306,7 +306,8 @@ impl Config {
     /// Fails if the existence of the optional password file cannot be determined.
     pub fn resolve(&mut self) -> anyhow::Result<BoxFuture<'static, ()>> {
         self.reencode_after = self.deprecated.recode_after.unwrap_or(self.reencode_after);
-        self.tiers.extra_policies = self.gateway.s3.policies();
+        self.tiers.extra_policies = self.gateway.policies();
+        self.tiers.collections = self.gateway.collections();
         self.tiers.bucket_prefixes = self.gateway.s3.key_prefixes();
         self.gateway.s3.last_good_keys = self.last_good.s3_keys();
         let hot_cache_bytes = &mut self.hot_cache.hot_cache_bytes;

@@ -3,6 +3,7 @@
 //! They are clients of the leader in any role, so their connections outlive a leader's term.
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -14,10 +15,10 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
-use infinicache_cache::Policies;
+use infinicache_cache::{Collection, Policies};
 use infinicache_daemon::exposition;
 use infinicache_http::{Handler, HttpMetrics, ServerOptions, Store};
-use infinicache_mirror::{Mirror, MirrorMetrics, MirrorOptions};
+use infinicache_mirror::{Mirror, MirrorMetrics, MirrorOptions, MirrorSpec};
 use infinicache_origin::OriginOptions;
 use infinicache_remote::LeaderClient;
 use infinicache_s3::S3Options;
@@ -97,6 +98,23 @@ impl GatewayOptions {
         self.s3.check(requires_login)?;
         self.mirror.check()?;
         Ok(self.mirror.check_files()?)
+    }
+
+    /// Returns the lines that the buckets and mirrors add to the cache's policies.
+    pub fn policies(&self) -> Vec<String> {
+        let mirrors = self.mirror.mirrors.iter().filter_map(MirrorSpec::policy);
+        self.s3.policies().into_iter().chain(mirrors).collect()
+    }
+
+    /// Returns the buckets and mirrors whose usage the cache reports.
+    pub(crate) fn collections(&self) -> Vec<Collection> {
+        let hosts = BTreeSet::from_iter(self.mirror.mirrors.iter().map(MirrorSpec::host));
+        let mirrors = hosts.into_iter().map(|it| Collection::Mirror(it.into()));
+        let buckets = self
+            .s3
+            .buckets()
+            .map(|it| Collection::Bucket(it.name.clone()));
+        buckets.chain(mirrors).collect()
     }
 
     /// Returns the maximum number of connections to the leader. A lookup that waits for a slow

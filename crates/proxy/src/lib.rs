@@ -33,6 +33,7 @@ pub mod gateway;
 mod hot_cache;
 mod last_good;
 mod optional_password;
+mod pins;
 mod process;
 pub mod replica;
 mod session_options;

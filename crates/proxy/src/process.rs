@@ -118,6 +118,8 @@ async fn serve(
     let mut state = admin_state(&mut tasks, &config, &nodes, &cache, &secret);
     let mut shutdown = shutdown;
     let local = ports.local.listen();
+    let own = ProxyGateway::of_single(&config, &ports, &cache, &secret, cache.policies())?;
+    tasks.spawn(own.pin_keeper(&cache)?.run().boxed());
     // A replica runs the gateway itself, in any role.
     if term.is_none() && config.gateway.is_enabled() {
         let (policies, files) = config.follow_files(&tier_metrics)?;

@@ -11,14 +11,14 @@ use tokio::time;
 use crate::{cluster::WAIT_TIMEOUT, values::Value};
 
 /// The size of each part except the last.
-pub(super) const PART: u64 = 5 << 20;
+pub(crate) const PART: u64 = 5 << 20;
 
 /// The client of one gateway. Methods that return no error panic instead.
 #[derive(Clone, Copy)]
-pub(super) struct S3(SocketAddr);
+pub(crate) struct S3(SocketAddr);
 
 /// A multipart upload.
-pub(super) struct Upload {
+pub(crate) struct Upload {
     s3: S3,
     target: String,
     etags: Vec<String>,
@@ -45,12 +45,12 @@ fn range_header(range: Range<u64>) -> String {
 }
 
 impl S3 {
-    pub(super) fn new(gateway: SocketAddr) -> Self {
+    pub(crate) fn new(gateway: SocketAddr) -> Self {
         Self(gateway)
     }
 
     /// Sends a request on a new connection. An error is S3's code.
-    async fn send(
+    pub(crate) async fn send(
         self,
         method: &str,
         target: &str,
@@ -73,34 +73,34 @@ impl S3 {
     }
 
     /// Stores an object with one request, and returns its ETag.
-    pub(super) async fn put(self, key: &str, value: &Value) -> String {
+    pub(crate) async fn put(self, key: &str, value: &Value) -> String {
         etag(&self.send("PUT", key, &[], value.bytes()).await.unwrap())
     }
 
-    pub(super) async fn get(self, key: &str) -> Option<Value> {
+    pub(crate) async fn get(self, key: &str) -> Option<Value> {
         match self.send("GET", key, &[], Vec::new()).await {
             Err(code) if code == "NoSuchKey" => None,
             response => Some(Value::of(response.unwrap().body())),
         }
     }
 
-    pub(super) async fn get_range(self, key: &str, range: Range<u64>) -> Bytes {
+    pub(crate) async fn get_range(self, key: &str, range: Range<u64>) -> Bytes {
         let headers = [("range", &*range_header(range))];
         let response = self.send("GET", key, &headers, Vec::new()).await;
         response.unwrap().into_body()
     }
 
-    pub(super) async fn delete(self, key: &str) {
+    pub(crate) async fn delete(self, key: &str) {
         self.send("DELETE", key, &[], Vec::new()).await.unwrap();
     }
 
     /// Copies an object, and returns the ETag of the copy.
-    pub(super) async fn copy(self, source: &str, key: &str) -> String {
+    pub(crate) async fn copy(self, source: &str, key: &str) -> String {
         let headers = [("x-amz-copy-source", source)];
         etag(&self.send("PUT", key, &headers, Vec::new()).await.unwrap())
     }
 
-    pub(super) async fn create(self, key: &str) -> Upload {
+    pub(crate) async fn create(self, key: &str) -> Upload {
         let target = format!("{key}?uploads");
         let created = self.send("POST", &target, &[], Vec::new()).await.unwrap();
         Upload {
@@ -111,7 +111,7 @@ impl S3 {
     }
 
     /// Returns an unfinished upload with all parts of `value`.
-    pub(super) async fn upload_parts(self, key: &str, value: &Value) -> Upload {
+    pub(crate) async fn upload_parts(self, key: &str, value: &Value) -> Upload {
         let mut upload = self.create(key).await;
         for _ in 0..value.size.div_ceil(PART) {
             upload.add_part(value).await.unwrap();
@@ -120,7 +120,7 @@ impl S3 {
     }
 
     /// Stores an object in parts, and returns its ETag.
-    pub(super) async fn upload(self, key: &str, value: &Value) -> String {
+    pub(crate) async fn upload(self, key: &str, value: &Value) -> String {
         self.upload_parts(key, value)
             .await
             .complete()
@@ -130,18 +130,18 @@ impl S3 {
 }
 
 impl Upload {
-    pub(super) fn parts(&self) -> u64 {
+    pub(crate) fn parts(&self) -> u64 {
         self.etags.len() as u64
     }
 
     /// Uploads the next part of `value`.
-    pub(super) async fn add_part(&mut self, value: &Value) -> Result<(), String> {
+    pub(crate) async fn add_part(&mut self, value: &Value) -> Result<(), String> {
         let start = self.parts() * PART;
         self.send_part(&[], value.part(start, start + PART)).await
     }
 
     /// Makes `range` of `source` the next part.
-    pub(super) async fn copy_part(&mut self, source: &str, range: Range<u64>) {
+    pub(crate) async fn copy_part(&mut self, source: &str, range: Range<u64>) {
         let headers = [
             ("x-amz-copy-source", source),
             ("x-amz-copy-source-range", &range_header(range)),
@@ -157,12 +157,12 @@ impl Upload {
     }
 
     /// Leaves the last part out of the completion.
-    pub(super) fn omit_last_part(&mut self) {
+    pub(crate) fn omit_last_part(&mut self) {
         self.etags.pop();
     }
 
     /// Completes the upload, and returns the object's ETag.
-    pub(super) async fn complete(&self) -> Result<String, String> {
+    pub(crate) async fn complete(&self) -> Result<String, String> {
         let mut parts = String::new();
         for (number, etag) in (1..).zip(&self.etags) {
             let fields = format!("<PartNumber>{number}</PartNumber><ETag>{etag}</ETag>");
@@ -173,7 +173,7 @@ impl Upload {
         Ok(etag(&response.await?))
     }
 
-    pub(super) async fn abort(&self) {
+    pub(crate) async fn abort(&self) {
         let response = self.s3.send("DELETE", &self.target, &[], Vec::new());
         response.await.unwrap();
     }

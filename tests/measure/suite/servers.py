@@ -43,12 +43,12 @@ def hot_cache(admin):
 class Cache:
     """`infinicache up` on the loopback interface."""
 
-    def __init__(self, processes, binary, proxies=1, flags=()):
+    def __init__(self, processes, binary, proxies=1, flags=(), **variables):
         # Each proxy's ports are 10 higher than the previous one's.
         port = reserve_port([10 * proxy + offset for proxy in range(proxies) for offset in range(6)])
         self.processes, self.binary = processes, binary
         line = f"up --proxies {proxies} --port {port} --admin-port {port + 2}"
-        self.started = [processes.start([binary, *line.split(), *flags])]
+        self.started = [processes.start([binary, *line.split(), *flags], **variables)]
         ports = range(port, port + 10 * proxies, 10)
         admins = {f"{LOCAL}:{it}": f"{LOCAL}:{it + 2}" for it in ports}
         for address in admins:

@@ -32,6 +32,12 @@ pub struct CacheReport {
     /// The reads of keys that have an origin, if there have been any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origins: Option<OriginReport>,
+    /// The configured buckets and mirrors.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub collections: Vec<CollectionReport>,
+    /// The space for what is never evicted, if there are pins or quotas with `evict=never`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<KeptReport>,
     /// Number of objects that are missing chunks.
     pub degraded_objects: u64,
     /// Number of nodes that can fail simultaneously without data loss.
@@ -117,6 +123,50 @@ pub struct OriginReport {
     pub revalidations: u64,
     /// Lookups that returned an expired object because its origin was unavailable.
     pub stale_reads: u64,
+}
+
+/// The usage of one bucket or mirror. Counters start at zero when a leader takes over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CollectionReport {
+    /// `bucket` or `mirror`.
+    pub kind: String,
+    /// The bucket's name, or the upstream's host.
+    pub name: String,
+    /// Size of what it has on the nodes, without parity.
+    pub stored_bytes: u64,
+    /// Reads whose bytes were all cached.
+    pub hits: u64,
+    /// Other reads.
+    pub misses: u64,
+    /// Requested bytes that were cached.
+    pub hit_bytes: u64,
+    /// Requested bytes that were not.
+    pub miss_bytes: u64,
+    /// Bytes received from its origin.
+    pub fetched_bytes: u64,
+}
+
+/// The space for pins and for values with `evict=never`, in bytes without parity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptReport {
+    /// What fits after the loss of as many nodes as there is parity.
+    pub room_bytes: u64,
+    /// The sum of the quotas with `evict=never`.
+    pub reserved_bytes: u64,
+    /// What they and the pins use. Small values count with their additional parity.
+    pub used_bytes: u64,
+    /// Size of the pinned pages.
+    pub pinned_bytes: u64,
+}
+
+impl KeptReport {
+    /// Returns whether the quotas and the pins do not fit together.
+    pub fn is_overcommitted(&self) -> bool {
+        let promised = self.reserved_bytes.saturating_add(self.pinned_bytes);
+        promised.max(self.used_bytes) > self.room_bytes
+    }
 }
 
 /// Per-second throughput, averaged over [`ThroughputSample::SPAN`].

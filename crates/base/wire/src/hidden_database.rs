@@ -1,5 +1,18 @@
 //! The databases that Redis clients cannot see.
 
+/// The key in [`HiddenDatabase::Uploads`] of the [list of pins](crate::pins).
+pub const PINS_KEY: &str = ".pins";
+
+/// What follows a bucket's name and slash in [`HiddenDatabase::Uploads`], in the key of bytes that
+/// were written to its origin and are about to become pages.
+pub const STAGED: &str = "staged/";
+
+/// Returns whether a key in [`HiddenDatabase::Uploads`] has [`STAGED`] bytes.
+pub fn is_staged(key: &[u8]) -> bool {
+    let slash = key.iter().position(|it| *it == b'/');
+    slash.is_some_and(|at| !key.starts_with(b".") && key[at + 1..].starts_with(STAGED.as_bytes()))
+}
+
 /// A database that only `IC.SELECT` gives access to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HiddenDatabase {

@@ -52,6 +52,7 @@ pub mod listing;
 pub mod message;
 pub mod outbox;
 pub mod pages;
+pub mod pins;
 pub mod protocol;
 pub mod secret;
 pub mod token;

@@ -111,6 +111,12 @@ impl Record {
         }
     }
 
+    /// Returns the origin's ETag without quotes, if it identifies the bytes.
+    pub fn strong_etag(&self) -> Option<&str> {
+        let etag = self.validator.as_deref()?.strip_prefix(Self::STRONG)?;
+        Some(etag.trim_matches('"'))
+    }
+
     /// Returns whether the sizes are within their limits. The other methods require that.
     pub fn is_valid(&self) -> bool {
         (MIN_PAGE_BYTES..=PAGE_BYTES).contains(&self.page_bytes) && self.size <= MAX_OBJECT_BYTES
@@ -225,7 +231,7 @@ pub struct FindPage {
     pub index: u64,
     /// The reason for the question.
     pub intent: Intent,
-    /// The length of the whole read in bytes, by which the leader recognizes a scan.
+    /// The length of the whole read in bytes. Only the eviction of 0.2.0 uses it.
     pub length: u64,
     /// True to request direct routes to the members.
     pub direct: bool,
@@ -266,6 +272,12 @@ pub enum FetchRequest {
         bytes: u64,
         /// True if the request failed.
         failed: bool,
+        /// The key's database, or `None` for the one that the connection has selected.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        database: Option<u8>,
+        /// A read of a declared object to count as well: its length, and whether it was cached.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        read: Option<(u64, bool)>,
     },
     /// Returns the record of an object that never changes and whose readers supply its pages, and
     /// creates it if necessary.
@@ -274,6 +286,9 @@ pub enum FetchRequest {
         origin: u64,
         /// The object's size in bytes.
         size: u64,
+        /// A number that objects share if they are read together, such as the files of a model.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        group: Option<u64>,
     },
     /// Deletes the pages of a declared object, if its record still has this ID.
     Discard(Version),

@@ -281,7 +281,8 @@ impl Up {
         self.check_classes()?;
         self.access.check()?;
         self.gateway.check(self.access.is_set())?;
-        self.tiers.extra_policies = self.gateway.s3.policies();
+        self.tiers.extra_policies = self.gateway.policies();
+        self.tiers.drop_pages_when_idle = self.hibernate_after;
         let secret = match self.secret {
             Some(secret) => secret,
             None => cluster::random_secret()?,

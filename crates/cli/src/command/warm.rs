@@ -12,6 +12,7 @@ use infinicache_mirror::warm::Artifact;
 use infinicache_remote::ProxySet;
 
 use self::mirrored::Mirrored;
+use super::pin;
 use crate::{
     connect::{self, Servers},
     directory::batch::{Batch, Concurrency, with_retries},
@@ -23,6 +24,7 @@ use crate::{
 
 const EXAMPLES: &str = "  \
   infinicache warm models/llama/
+  infinicache warm --pin models/llama/
   infinicache warm web/config.json web/model.safetensors
   infinicache warm hf://openai-community/gpt2 oci://docker.io/library/redis:8";
 
@@ -38,6 +40,10 @@ pub struct Warm {
 
     #[command(flatten)]
     concurrency: Concurrency,
+
+    /// Keep the content cached and up to date until `infinicache pin rm`. The leader fetches it, with the mirrors' own credentials
+    #[arg(long)]
+    pin: bool,
 
     /// Do not show progress or a summary
     #[arg(long, short)]
@@ -55,6 +61,43 @@ type Objects = BTreeMap<Vec<u8>, Option<u64>>;
 
 impl Warm {
     pub fn run(mut self) -> Result<()> {
+        let count = if self.pin { self.pin()? } else { self.warm()? };
+        if self.quiet {
+            return Ok(());
+        }
+        let verb = if self.pin { "pinned" } else { "warmed" };
+        exit::print(&format!("{verb} {}\n", human::count(count, "object")))
+    }
+
+    /// Returns the number of objects.
+    fn pin(&self) -> Result<usize> {
+        let mut names = Vec::new();
+        for key in &self.prefixes {
+            let invalid = |reason: String| ExitReason::Invalid(format!("{key}: {reason}"));
+            let name = str::from_utf8(key.as_ref()).map_err(|it| invalid(it.to_string()))?;
+            if Artifact::has_scheme(name) {
+                name.parse::<Artifact>()
+                    .map_err(|it| invalid(it.to_string()))?;
+            }
+            names.push(name);
+        }
+        let mut count = 0;
+        self.servers.inspect(async |proxies| {
+            let (leader, platform) = (
+                pin::leader(&self.servers, proxies)?,
+                &self.mirrored.platform,
+            );
+            for name in names {
+                let added = pin::add(leader, name, platform, self.quiet).await;
+                count += added.with_context(|| format!("cannot pin {}", name.escape_debug()))?;
+            }
+            Ok(())
+        })?;
+        Ok(count)
+    }
+
+    /// Returns the number of objects.
+    fn warm(&mut self) -> Result<usize> {
         let named = self
             .prefixes
             .extract_if(.., |it| Artifact::has_scheme(&it.to_text()));
@@ -76,10 +119,7 @@ impl Warm {
         if !self.prefixes.is_empty() {
             count += self.warm_prefixes()?;
         }
-        if self.quiet {
-            return Ok(());
-        }
-        exit::print(&format!("warmed {}\n", human::count(count, "object")))
+        Ok(count)
     }
 
     /// Returns the number of objects.

@@ -47,6 +47,7 @@ mod eviction;
 pub(crate) mod fixture;
 mod flush;
 pub(crate) mod handover;
+mod kept;
 pub(crate) mod listed;
 mod metered_source;
 pub(crate) mod migration;
@@ -188,7 +189,10 @@ impl Cache {
     pub fn new(settings: Settings, nodes: Nodes) -> Self {
         let latencies = nodes.latencies().clone();
         let budget = Budget::new(settings.buffer_bytes);
-        let metrics = Arc::new(Metrics::new(settings.tier_metrics.clone()));
+        let metrics = Arc::new(Metrics::new(
+            settings.tier_metrics.clone(),
+            &settings.policies.collections,
+        ));
         let tombstones = Arc::new(Tombstones::default());
         let reclaimer = Arc::new(GcQueue::new(nodes.members().clone(), tombstones.clone()));
         let metadata = Arc::new(Metadata::new(

@@ -20,7 +20,7 @@ use infinicache_pool::Member;
 use parking_lot::Mutex;
 
 use crate::metadata::catalog::{
-    Catalog, Object,
+    Catalog, Object, Order,
     shortfall::Shortfall,
     victims::{EvictionClass, NotEnough, Wanted},
 };
@@ -73,6 +73,8 @@ pub(crate) struct InsufficientCapacity {
     /// Bytes of the key's previous value, which must stay until the write commits.
     pub(crate) previous: u64,
     pub(crate) outlook: Outlook,
+    /// True if the bytes that cannot be stored have another copy.
+    pub(crate) is_harmless: bool,
 }
 
 /// The prospect that space will become available.
@@ -99,6 +101,7 @@ impl InsufficientCapacity {
             capacity: member.memory.capacity(),
             retired: member.memory.retired(),
             previous: 0,
+            is_harmless: false,
             outlook,
             member,
         }
@@ -180,12 +183,13 @@ impl CapacityPlanner {
         &self,
         catalog: &Catalog,
         shares: &[Share],
+        order: Order,
         eviction_class: impl Fn(&Arc<Object>) -> EvictionClass,
         evict: impl FnMut(Arc<Object>),
     ) -> Result<(), InsufficientCapacity> {
         let _one_at_a_time = self.0.lock();
         if shares.iter().any(|it| it.member.memory.free() < it.total) {
-            match catalog.victims(&wanted(shares), eviction_class) {
+            match catalog.victims(&wanted(shares, order), eviction_class) {
                 Ok(victims) => victims.into_iter().for_each(evict),
                 // The space needed later cannot be freed right now, but this step already fits.
                 Err(found) if found.soon && shares.iter().all(Share::is_free) => {}
@@ -210,7 +214,7 @@ impl CapacityPlanner {
 
 /// Returns the shortfall that eviction has to cover. Space that is being freed reduces what is
 /// evicted now, but not the total, because it may turn out to be pinned.
-fn wanted(shares: &[Share]) -> Wanted {
+fn wanted(shares: &[Share], order: Order) -> Wanted {
     let shortfall = |needed: fn(&Share) -> u64, coming: fn(&Share) -> u64| {
         let on_member = |share: &Share| {
             let available = share.member.memory.free() + coming(share);
@@ -227,6 +231,7 @@ fn wanted(shares: &[Share]) -> Wanted {
     };
     Wanted {
         level: shares.first().map_or(0, |it| it.member.class.level()),
+        order,
         now: shortfall(|share| share.bytes, worth_waiting),
         in_all: shortfall(|share| share.total, |_| 0),
         at_best: shortfall(|share| share.total, |share| share.member.memory.retired()),
@@ -324,8 +329,13 @@ mod tests {
                 }
             };
             let retire = |victim: Arc<Object>| self.remove(&victim);
-            self.capacity
-                .reserve(&self.catalog, &shares, eviction_class, retire)
+            self.capacity.reserve(
+                &self.catalog,
+                &shares,
+                Order::default(),
+                eviction_class,
+                retire,
+            )
         }
 
         fn remove(&self, object: &Arc<Object>) {

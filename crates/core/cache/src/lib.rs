@@ -17,11 +17,12 @@
 //! - `policies`, `tier_options`, `origin_source` and `tiers`: node classes, the backing store and
 //!   origins;
 //! - `tasks`: starting the background tasks;
-//! - `status`, `metrics` and `per_thread_counter`: reports and metrics.
+//! - `status`, `collection`, `metrics` and `per_thread_counter`: reports and metrics.
 #![forbid(unsafe_code)]
 
 mod cache;
 mod capacity;
+mod collection;
 mod gc_queue;
 mod keys;
 mod keyspace;
@@ -43,6 +44,7 @@ pub use infinicache_origin::OriginOptions;
 
 pub use crate::{
     cache::{Cache, Closed, Settings},
+    collection::Collection,
     keys::{
         database::Database,
         namespace::Namespace,
@@ -57,7 +59,7 @@ pub use crate::{
     maintenance::consolidation::ScaleDownPolicy,
     metadata::{
         TenantUsage,
-        catalog::{KeyCount, ObjectRef, Tally},
+        catalog::{KeyCount, ObjectRef, Tally, retention::Pinned},
         key_changes,
     },
     policies::Policies,

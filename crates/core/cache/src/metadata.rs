@@ -6,6 +6,7 @@
 //! - [`extent_list`] and [`extents`]: values whose bytes are in several objects, or are shared;
 //! - [`uploads`]: what unfinished multipart uploads may evict;
 //! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
+//! - [`probation`]: decides which pages stay;
 //! - [`tombstones`]: deleted values that a new leader could still recover;
 //! - [`read_leases`]: keeps objects alive during remote reads;
 //! - [`quotas`]: size limits for tenants, policies and the whole cache;
@@ -18,12 +19,14 @@ pub mod key_changes;
 pub(crate) mod key_locks;
 pub(crate) mod origin_record;
 pub(crate) mod origin_records;
+pub(crate) mod probation;
 pub(crate) mod quotas;
 pub(crate) mod read_leases;
 pub(crate) mod removals;
 pub(crate) mod tombstones;
 pub(crate) mod uploads;
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -34,13 +37,15 @@ use infinicache_engine::Error;
 use infinicache_host::random;
 use infinicache_pool::PoolClock;
 use infinicache_tiers::Log;
+use infinicache_wire::hidden_database::PINS_KEY;
 
 use self::{
-    catalog::{Catalog, Object, ObjectRef, Tally},
+    catalog::{Catalog, Object, ObjectRef, Tally, retention::is_pin_list},
     extents::Extents,
     key_locks::{HeldKeys, KeyLocks},
     origin_record::OriginRecord,
     origin_records::OriginRecords,
+    probation::Probation,
     quotas::{QuotaOwner, Quotas},
     read_leases::ReadLeases,
     tombstones::Tombstones,
@@ -66,6 +71,9 @@ pub(crate) struct Metadata {
     pub(crate) extents: Arc<Extents>,
     pub(crate) uploads: Uploads,
     pub(crate) origin_records: OriginRecords,
+    pub(crate) probation: Probation,
+    /// The limit on the bytes of the chunks that are never evicted.
+    pub(crate) max_kept_footprint: AtomicU64,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) quotas: Quotas,
@@ -100,6 +108,8 @@ impl Metadata {
             extents: Arc::default(),
             uploads: Uploads::default(),
             origin_records: OriginRecords::default(),
+            probation: Probation::default(),
+            max_kept_footprint: AtomicU64::new(u64::MAX),
             tombstones,
             read_leases: ReadLeases::default(),
             quotas: Quotas::default(),
@@ -121,7 +131,7 @@ impl Metadata {
     /// Returns the expiry time that the policy gives a value of `key` stored now without a TTL.
     pub(crate) fn default_expiry(&self, key: &[u8]) -> Option<u64> {
         let ttl = self.policies.of(key, |policy| policy.ttl);
-        let ttl = ttl.filter(|_| !Database::is_internal(key))?;
+        let ttl = ttl.filter(|_| !Database::is_internal(key) && !is_pin_list(key))?;
         Some(self.now_ms().saturating_add(ttl.as_millis() as u64))
     }
 
@@ -157,6 +167,21 @@ impl Metadata {
         self.quotas.set(QuotaOwner::Policy, quotas, |all| {
             self.catalog.set_tenants(&all);
         });
+    }
+
+    /// Returns whether another `bytes` that are never evicted would fit after the loss of nodes.
+    pub(crate) fn may_keep(&self, bytes: u64) -> bool {
+        let footprint = self.catalog.kept().footprint.saturating_add(bytes);
+        footprint <= self.max_kept_footprint.load(Relaxed)
+    }
+
+    /// Returns whether `object` is a page, and the leader has yet to read its predecessor's pins.
+    pub(crate) fn may_be_pinned(&self, object: &Object) -> bool {
+        let has_pins = || {
+            self.peek(&Database::UPLOADS.encode(PINS_KEY.as_bytes()))
+                .is_some()
+        };
+        object.is_page() && self.catalog.retention().pinned.is_none() && has_pins()
     }
 
     /// Returns the usage and quota of each tenant.

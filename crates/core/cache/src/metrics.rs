@@ -1,5 +1,6 @@
 //! The cache's metrics. `docs/reference/metrics.md` lists all metrics of a proxy.
 
+mod collections;
 mod maintenance;
 mod origins;
 mod recovery;
@@ -19,6 +20,7 @@ use prometheus_client::{
 };
 
 pub(crate) use self::recovery::Recovered;
+use crate::{collection::Collection, keys::database::Database};
 
 /// All metrics of the cache.
 #[derive(Debug)]
@@ -33,6 +35,7 @@ pub(crate) struct Metrics {
     maintenance: maintenance::MaintenanceMetrics,
     pub(crate) tiers: tiers::TieringMetrics,
     pub(crate) origins: origins::OriginMetrics,
+    pub(crate) collections: collections::CollectionMetrics,
 }
 
 /// Gauges that are updated when metrics are scraped.
@@ -49,8 +52,21 @@ pub(crate) struct Gauges {
 }
 
 impl Metrics {
+    /// Counts bytes that were received from the source of a stored key.
+    pub(crate) fn count_fetched(&self, key: &[u8], bytes: u64) {
+        if Database::of(key) != Database::MIRRORS {
+            self.origins.fetched_bytes.inc_by(bytes);
+        }
+        if let Some(counters) = self.collections.of(key) {
+            counters.fetched.inc_by(bytes);
+        }
+    }
+
     /// Creates the metrics. `tier_requests` counts the requests to the store and the origins.
-    pub(crate) fn new(tier_requests: infinicache_tiers::TierMetrics) -> Self {
+    pub(crate) fn new(
+        tier_requests: infinicache_tiers::TierMetrics,
+        collections: &[Collection],
+    ) -> Self {
         let removals = [
             "deleted", "replaced", "expired", "evicted", "flushed", "lost", "parked", "migrated",
             "part",
@@ -66,6 +82,7 @@ impl Metrics {
             maintenance: maintenance::MaintenanceMetrics::default(),
             tiers: tiers::TieringMetrics::new(tier_requests),
             origins: origins::OriginMetrics::default(),
+            collections: collections::CollectionMetrics::new(collections),
         }
     }
 
@@ -74,6 +91,7 @@ impl Metrics {
         self.recovery.register(registry);
         self.tiers.register(registry);
         self.origins.register(registry);
+        self.collections.register(registry);
         self.maintenance.register(registry);
         register_metrics! { registry, self;
             incidents: "read_incidents", "Faults that reads recovered from, by reason";

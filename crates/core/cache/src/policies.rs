@@ -27,6 +27,7 @@ use tracing::warn;
 
 use self::extra::ExtraPolicy;
 use crate::{
+    collection::Collection,
     keys::{database::Database, tenant::Prefix},
     origin_source::{FetchError, OriginSource},
     tier_options::{LastPolicies, TierOptions},
@@ -44,6 +45,7 @@ pub struct Policies {
     file: Option<PathBuf>,
     extra: Vec<ExtraPolicy>,
     bucket_prefixes: Vec<String>,
+    pub(crate) collections: Vec<Collection>,
     has_store: bool,
     /// The pool's erasure code.
     code: Option<Code>,
@@ -74,6 +76,7 @@ impl Policies {
             file: options.policy_file.clone(),
             extra: ExtraPolicy::parse_all(&options.extra_policies)?,
             bucket_prefixes: options.bucket_prefixes.clone(),
+            collections: options.collections.clone(),
             has_store: options.has_store(),
             code: Some(code),
             unit_min: Some(options.unit_min),
@@ -241,6 +244,19 @@ impl Policies {
             .iter()
             .map(|(policy, _)| policy.clone())
             .collect()
+    }
+
+    /// Returns the sum of the quotas with `evict=never`, except those within another.
+    pub fn reserved_bytes(&self) -> u64 {
+        let mut never = self.all();
+        never.retain(|it| it.never_evicts);
+        let is_outermost = |inner: &&KeyPolicy| {
+            let contains =
+                |it: &KeyPolicy| it.prefix != inner.prefix && inner.prefix.starts_with(&it.prefix);
+            !never.iter().any(contains)
+        };
+        let quotas = never.iter().filter(is_outermost).filter_map(|it| it.quota);
+        quotas.fold(0, |sum, it| sum.saturating_add(it.0))
     }
 
     /// Returns a setting from the policy that matches a stored key.

@@ -1,6 +1,6 @@
 //! The state of the cache for operators: the report, usage statistics and metrics.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use infinicache_engine::{HotCacheStats, Pool};
 use infinicache_tiers::policy::KeyPolicy;
@@ -15,6 +15,7 @@ use crate::{
     cache::{Cache, Closed},
     keys::{database::Database, tenant::Prefix},
     metadata::{TenantUsage, catalog::KeyCount},
+    policies::Policies,
     tiers,
 };
 
@@ -84,6 +85,8 @@ impl Cache {
             store: tiers::report(self),
             origins: Some(self.metrics().origins.report())
                 .filter(|it| *it != OriginReport::default()),
+            collections: self.metrics().collections.report(),
+            kept: Some(self.kept()).filter(|it| it.reserved_bytes > 0 || it.pinned_bytes > 0),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,
             epoch: self.settings().epoch.get(),
@@ -93,11 +96,8 @@ impl Cache {
             misses,
             capacity_bytes: awake().map(|node| node.capacity).sum(),
             used_bytes: awake().map(|node| node.used).sum(),
-            total_capacity_bytes: tiers::capacity(
-                self,
-                NodeClass::Memory,
-                self.settings().presumed_capacity,
-            ),
+            total_capacity_bytes: self
+                .class_capacity(NodeClass::Memory, self.settings().presumed_capacity),
             evicted_objects: self.metrics().removals("evicted"),
             released: released(self),
             wanted_nodes: Some(self.writes().growth.update(|it| it.wanted_nodes())),
@@ -143,7 +143,7 @@ impl Cache {
             databases: all.databases,
             memory_limit: metadata.quotas.limit(),
             used_bytes: in_memory.map(|member| member.memory.used()).sum(),
-            capacity_bytes: tiers::capacity(self, NodeClass::Memory, 0),
+            capacity_bytes: self.class_capacity(NodeClass::Memory, 0),
             nodes: [
                 NodeState::Active,
                 NodeState::Asleep,
@@ -172,6 +172,11 @@ impl Cache {
             .catalog
             .tally(&Prefix::default())
             .keys_with_hidden()
+    }
+
+    /// Returns the policies, which follow their file.
+    pub fn policies(&self) -> Arc<Policies> {
+        self.metadata().policies.clone()
     }
 
     /// Returns the leader's epoch.
@@ -218,6 +223,10 @@ impl Cache {
         gauges.buffer_used.set(self.budget().used() as i64);
         gauges.buffer_capacity.set(self.budget().capacity() as i64);
         tiers.parked.set(all.parked);
+        let kept = self.kept();
+        tiers.kept_room.set(kept.room_bytes);
+        tiers.kept_reserved.set(kept.reserved_bytes);
+        tiers.pinned.set(kept.pinned_bytes);
         let is_failing = tiers.requests.store_failure().is_some();
         tiers.store_failing.set(is_failing.into());
         let is_full = metadata.log.as_ref().is_some_and(|it| it.is_full());

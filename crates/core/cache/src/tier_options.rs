@@ -13,6 +13,8 @@ use infinicache_tiers::{
 use infinicache_wire::pages::{MIN_PAGE_BYTES, PAGE_BYTES};
 use tokio_util::sync::CancellationToken;
 
+use crate::collection::Collection;
+
 /// Options for the backing store, node classes and key policies.
 #[derive(Args, Clone, Debug)]
 pub struct TierOptions {
@@ -27,6 +29,22 @@ pub struct TierOptions {
     /// Idle time after which a value is removed from the nodes and kept only in the backing store, or "never"
     #[arg(long, env = "INFINICACHE_PARK_AFTER", default_value = "never", value_name = "TIME", value_parser = parse_delay)]
     pub park_after: Duration,
+
+    /// Time without a read after which a page of an origin or a mirror is dropped, or "never"
+    #[arg(long, env = "INFINICACHE_KEEP_UNREAD", default_value = "1d", value_name = "TIME", value_parser = parse_delay)]
+    pub keep_unread: Duration,
+
+    /// How long after its last use the only copy of a value is not evicted for what can be fetched again
+    #[arg(long, env = "INFINICACHE_PROTECT_RECENT", default_value = "10m", value_name = "TIME", value_parser = parse_duration)]
+    pub protect_recent: Duration,
+
+    /// Idle time after which a cache that has only unpinned pages drops them, so that it can hibernate
+    #[arg(long, env = "INFINICACHE_DROP_PAGES_WHEN_IDLE", hide = true, value_name = "TIME", value_parser = parse_duration)]
+    pub drop_pages_when_idle: Option<Duration>,
+
+    /// Interval at which pinned content is compared with its origin
+    #[arg(long, env = "INFINICACHE_PIN_INTERVAL", default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
+    pub pin_interval: Duration,
 
     /// Bytes of a value per data chunk, from 16KiB to 256KiB; a larger size uses less CPU and more memory
     #[arg(long, env = "INFINICACHE_UNIT_MIN", default_value = "32KiB", value_name = "SIZE", value_parser = parse_unit_min)]
@@ -64,7 +82,7 @@ pub struct TierOptions {
         value_parser = clap::value_parser!(u64).range(1..1 << 32))]
     pub checkpoint_every: u64,
 
-    /// How long a write waits for cold values to move to the next node class before evicting them
+    /// How long a write waits without any cold value moving to the next node class before evicting them
     #[arg(long, env = "INFINICACHE_DEMOTION_WAIT", default_value = "2s", value_name = "TIME", value_parser = parse_duration)]
     pub demotion_wait: Duration,
 
@@ -87,6 +105,10 @@ pub struct TierOptions {
     /// The prefixes of the keys that S3 clients read. Their origins are revalidated by default.
     #[arg(skip)]
     pub bucket_prefixes: Vec<String>,
+
+    /// The buckets and mirrors whose usage is reported.
+    #[arg(skip)]
+    pub collections: Vec<Collection>,
 
     /// Options for all origins.
     #[command(flatten)]
@@ -132,6 +154,22 @@ impl TierOptions {
             (
                 "INFINICACHE_FINAL_BACKUP_TIMEOUT",
                 Some(format_delay(self.final_backup_timeout)),
+            ),
+            (
+                "INFINICACHE_KEEP_UNREAD",
+                Some(format_delay(self.keep_unread)),
+            ),
+            (
+                "INFINICACHE_PROTECT_RECENT",
+                Some(format_delay(self.protect_recent)),
+            ),
+            (
+                "INFINICACHE_DROP_PAGES_WHEN_IDLE",
+                self.drop_pages_when_idle.map(format_delay),
+            ),
+            (
+                "INFINICACHE_PIN_INTERVAL",
+                Some(format_delay(self.pin_interval)),
             ),
             ("INFINICACHE_UNIT_MIN", Some(self.unit_min.to_string())),
             (

@@ -15,6 +15,7 @@
 //! - `heads`: the lifetime of the key of an origin's object;
 //! - [`origin_pages`]: finds its pages for readers;
 //! - [`page_lease`] and `admission`: decide who fetches a page, and whether it is stored;
+//! - `unread`: drops pages that nobody reads;
 //! - `download`: reads an object from its start;
 //! - [`supplied`]: objects whose pages only their readers can fetch.
 
@@ -40,6 +41,7 @@ pub(crate) mod revalidation;
 mod round;
 pub(crate) mod store_limits;
 pub(crate) mod supplied;
+mod unread;
 
 use std::{
     ops::Range,
@@ -53,7 +55,6 @@ use infinicache_host::fail_point;
 use infinicache_pages::{Chunks, PageError, Pages};
 use infinicache_wire::{cache_report::StoreReport, pages::Offsets};
 
-pub(crate) use self::admission::capacity;
 pub use self::read::TieredReader;
 use self::{
     fill::Fills,
@@ -199,7 +200,7 @@ impl Tiers {
                 {
                     return Ok(Some(TieredReader::Nodes(reader)));
                 }
-                Some(self.read_origin(cache, record, range, length, false))
+                Some(self.read_origin(cache, record, range, false))
             }
             None => self.read_backup(cache, found, range),
         };
@@ -224,14 +225,12 @@ impl Tiers {
         self.restores.read(cache, &self.pages, &found.0, range)
     }
 
-    /// Returns `range` of an origin's object, as part of a read of `length` bytes. With `bypass`,
-    /// the nodes are not used.
+    /// Returns `range` of an origin's object. With `bypass`, the nodes are not used.
     pub(crate) fn read_origin(
         &self,
         cache: &Cache,
         record: &Arc<OriginRecord>,
         range: Range<u64>,
-        length: u64,
         bypass: bool,
     ) -> Chunks {
         let directory = OriginPages {
@@ -239,7 +238,6 @@ impl Tiers {
             pages: self.pages.clone(),
             restores: self.restores.clone(),
             record: record.clone(),
-            length,
             bypass,
             has_started_pass: false.into(),
         };
@@ -273,7 +271,7 @@ impl Tiers {
     ) -> Result<Option<ObjectRef>, Error> {
         let size = found.size();
         let bytes = match found.0.origin_record() {
-            Some(record) => Some(self.read_origin(cache, record, 0..size, size, false)),
+            Some(record) => Some(self.read_origin(cache, record, 0..size, false)),
             None if found.0.residence.is_parked() => {
                 parked::read(cache, &self.pages, &found.0, 0..size)
             }
@@ -307,6 +305,9 @@ pub(crate) fn count_read(cache: &Cache, record: &OriginRecord, range: &Range<u64
     let downloaded = record.uncounted.swap(0, Relaxed).min(length);
     let missing = missing_bytes(cache, record, range).max(downloaded);
     cache.metrics().origins.read(length, missing);
+    if let Some(counters) = cache.metrics().collections.of(&record.key) {
+        counters.read(length, missing);
+    }
     missing == 0
 }
 

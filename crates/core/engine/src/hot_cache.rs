@@ -13,7 +13,15 @@ mod admission;
 pub(crate) mod flights;
 mod stripe_id;
 
-use std::{fmt, num::NonZero, ops::Range, sync::Arc};
+use std::{
+    fmt,
+    num::NonZero,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::Geometry;
@@ -25,7 +33,10 @@ use quick_cache::{
 };
 
 pub(crate) use self::stripe_id::StripeId;
-use self::{admission::Admission, flights::Flights};
+use self::{
+    admission::{Admission, Verdict},
+    flights::Flights,
+};
 use crate::budget::Reservation;
 
 /// The bytes that an entry uses in addition to its data.
@@ -33,6 +44,9 @@ const OVERHEAD: u64 = 128;
 
 /// Values of up to this many bytes are admitted on their first read.
 const SMALL_VALUE: u64 = 16 << 10;
+
+/// The percentage of the capacity that a long loop may fill. Shards fill unevenly.
+const LOOP_PERCENT: u64 = 80;
 
 /// The minimum capacity of a shard. Each shard evicts on its own, so it must hold many stripes.
 const MIN_SHARD_BYTES: u64 = 32 << 20;
@@ -75,6 +89,7 @@ struct Shared {
     capacity: u64,
     hit_bytes: ShardedCounter,
     miss_bytes: ShardedCounter,
+    inserted_bytes: AtomicU64,
 }
 
 /// Bytes that were found in a [`HotCache`].
@@ -129,6 +144,7 @@ impl HotCache {
             capacity,
             hit_bytes: ShardedCounter::default(),
             miss_bytes: ShardedCounter::default(),
+            inserted_bytes: AtomicU64::new(0),
         }))
     }
 
@@ -206,7 +222,25 @@ impl HotCache {
     /// Records that `range` of a stripe of a value of `size` bytes was not cached. Returns whether
     /// it should be [inserted](Self::insert).
     pub(crate) fn is_admitted(&self, id: StripeId, size: u64, range: Range<usize>) -> bool {
-        self.0.capacity > 0 && (size <= SMALL_VALUE || self.0.admission.is_repeat(id, range))
+        let Shared {
+            entries, capacity, ..
+        } = &*self.0;
+        if *capacity == 0 || size <= SMALL_VALUE {
+            return *capacity > 0;
+        }
+        let activity = self.0.hit_bytes.get() + self.0.inserted_bytes.load(Relaxed);
+        let has_room = || entries.weight() + range.len() as u64 <= capacity / 100 * LOOP_PERCENT;
+        match self.0.admission.judge(id, range.clone(), activity) {
+            Verdict::Skip => false,
+            Verdict::Admit => true,
+            Verdict::AdmitIfFree => has_room(),
+            Verdict::ClearIfFull => {
+                if !has_room() {
+                    entries.clear();
+                }
+                true
+            }
+        }
     }
 
     /// Extends `range` to include what is cached of the stripe, which an insert replaces.
@@ -234,6 +268,7 @@ impl HotCache {
         copy.advance(lead);
         units.iter().for_each(|unit| copy.put_slice(unit));
         let bytes = copy.freeze();
+        self.0.inserted_bytes.fetch_add(length as u64, Relaxed);
         self.0.entries.insert(id, Entry { start, bytes });
     }
 

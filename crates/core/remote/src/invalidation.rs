@@ -21,6 +21,17 @@ impl LeaderClient {
         Ok(())
     }
 
+    /// Makes the next lookup of `key` revalidate the cached version, whose pages stay.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn expire_head(&self, key: &Bytes) -> Result<(), Error> {
+        let request = vec!["PEXPIRE".into(), key.clone(), "1".into()];
+        self.control().request(Repeat::Harmless, request).await?;
+        Ok(())
+    }
+
     /// Makes the leader ask the origin whether the cached version of `key` is current. If it is
     /// not, the next lookup gets the origin's version. Also forgets a remembered miss.
     ///

@@ -185,7 +185,12 @@ impl Drop for Fetch {
         let (leader, bytes, failed) = (self.shared.leader(), self.bytes, self.failed);
         let report = fetch_command(
             &self.shared.value.key,
-            FetchRequest::Report { bytes, failed },
+            FetchRequest::Report {
+                bytes,
+                failed,
+                database: self.shared.value.database,
+                read: None,
+            },
         );
         let reporter = leader.clone();
         leader.notify(async move { reporter.control().execute(&report).await });

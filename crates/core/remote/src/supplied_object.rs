@@ -56,7 +56,8 @@ pub struct SuppliedObject {
 
 impl LeaderClient {
     /// Returns the object `key` of `size` bytes, and creates it without pages if it does not exist.
-    /// Objects with the same `origin` share a limit on buffer memory.
+    /// Objects with the same `origin` share a limit on buffer memory, and those with the same `group`
+    /// do not displace each other in their first load.
     ///
     /// Reads fail once the cache has been failing or silent for `timeout`. That can be short,
     /// because a reader can turn to its supplier instead.
@@ -69,9 +70,17 @@ impl LeaderClient {
         key: Bytes,
         origin: u64,
         size: u64,
+        group: Option<u64>,
         timeout: Duration,
     ) -> Result<SuppliedObject, Error> {
-        let command = fetch_command(&key, FetchRequest::Declare { origin, size });
+        let command = fetch_command(
+            &key,
+            FetchRequest::Declare {
+                origin,
+                size,
+                group,
+            },
+        );
         match self.control().query(&command).await? {
             PageReply::Declared(state) if state.record.is_valid() && state.record.size == size => {
                 let leader = self.clone();
@@ -84,6 +93,38 @@ impl LeaderClient {
             }
             _ => Err(Error::Protocol("unexpected reply to IC.FETCH".into())),
         }
+    }
+
+    /// Counts a read of `length` bytes of the declared object `key` in the leader's statistics.
+    pub fn report_read(&self, key: &Bytes, length: u64, is_hit: bool) {
+        report(self, key, 0, Some((length, is_hit)));
+    }
+}
+
+fn report(leader: &LeaderClient, key: &Bytes, bytes: u64, read: Option<(u64, bool)>) {
+    let request = FetchRequest::Report {
+        bytes,
+        failed: false,
+        database: None,
+        read,
+    };
+    let (reporter, command) = (leader.clone(), fetch_command(key, request));
+    leader.notify(async move { reporter.control().execute(&command).await });
+}
+
+/// The bytes of a request to a supplier, which are reported when it ends.
+struct Received(SuppliedObject, u64);
+
+impl Received {
+    fn add(&mut self, piece: Bytes) -> Bytes {
+        self.1 += piece.len() as u64;
+        piece
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        report(&self.0.leader, &self.0.key, self.1, None);
     }
 }
 
@@ -191,7 +232,9 @@ impl Directory for SuppliedPages {
             *failure.lock() = Some((error.to_string(), clock::now()));
             interrupted(error)
         };
-        supplier.open(range, intent).map_err(failed).boxed()
+        let mut received = Received(self.object.clone(), 0);
+        let body = supplier.open(range, intent).map_err(failed);
+        body.map_ok(move |it| received.add(it)).boxed()
     }
 
     /// Streams a page that is parked in the backing store.

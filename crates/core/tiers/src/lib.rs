@@ -28,6 +28,7 @@ mod compaction;
 mod error;
 mod http;
 pub mod job;
+pub mod kept;
 mod log;
 mod metrics;
 pub mod policy;

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Only the line with the longest matching prefix applies to a key. On a tie, the line that names
-//! the key's database wins. `quota` and `until` are exceptions: they cover all keys with their
+//! the key's database wins. `quota`, `evict` and `until` are exceptions: they cover all keys with their
 //! prefix.
 
 mod settings;

@@ -15,7 +15,7 @@ use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOption
 use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
-use infinicache_wire::{Attributes, Version};
+use infinicache_wire::{Attributes, Version, listing::ListRequest};
 use tokio::time;
 
 use crate::{
@@ -189,6 +189,27 @@ impl Store {
     /// Fails if the leader does. Some keys may have been deleted.
     pub async fn delete_obsolete(&self, keys: &[Bytes]) -> Result<(), Error> {
         self.send_delete(keys, DELETE_ATTEMPTS).await
+    }
+
+    /// Deletes the keys that start with `prefix`, of which no later value is needed either.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does. Some keys may have been deleted.
+    pub async fn delete_prefix(&self, prefix: Bytes) -> Result<(), Error> {
+        let mut request = ListRequest {
+            prefix,
+            ..ListRequest::default()
+        };
+        loop {
+            let page = self.connect().await?.list_keys(&request).await?;
+            let keys: Vec<_> = page.entries.into_iter().map(|it| it.key).collect();
+            self.delete_obsolete(&keys).await?;
+            request.after = page.next;
+            if request.after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     async fn send_delete(&self, keys: &[Bytes], max_attempts: u32) -> Result<(), Error> {

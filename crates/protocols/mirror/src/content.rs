@@ -93,6 +93,7 @@ impl Content {
         }
         let is_hit = self.is_hit.get() == Some(&true) || file.size == 0;
         files.metrics.record_read(is_hit);
+        files.storage.report_read(&file.key, self.length, is_hit);
         file.has_begun.store(true, Relaxed);
         Ok(is_hit)
     }

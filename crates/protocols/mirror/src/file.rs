@@ -83,6 +83,7 @@ impl Files {
             files: self.clone(),
             seal_key: upstream.key("seal", &[scope, &content, &size]),
             rejection_key: upstream.key("rejection", &[&key]),
+            group: upstream.id_of(repository),
             size: location.size,
             digest,
             has_begun: AtomicBool::new(false),
@@ -99,6 +100,8 @@ pub(crate) struct File {
     pub(crate) key: String,
     pub(crate) seal_key: String,
     rejection_key: String,
+    /// The number that stands for its repository.
+    group: u64,
     pub(crate) size: u64,
     pub(crate) digest: Option<Digest>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -111,6 +114,8 @@ pub(crate) struct File {
 pub(crate) struct Cached {
     pub(crate) object: SuppliedObject,
     pub(crate) is_sealed: bool,
+    /// The key of `object`.
+    pub(crate) key: String,
 }
 
 /// The pages that were found to match a digest.
@@ -142,7 +147,7 @@ impl File {
         let files = &self.files;
         files
             .storage
-            .declare(&self.key, files.upstream.id(), self.size, need)
+            .declare(&self.key, files.upstream.id(), self.size, self.group, need)
             .await
     }
 
@@ -155,18 +160,29 @@ impl File {
         let seal = entry.and_then(|it| Seal::decode(&it));
         if let Some(seal) = seal.as_ref().filter(|it| it.key != self.key) {
             let other = storage
-                .declare(&seal.key, self.files.upstream.id(), self.size, need)
+                .declare(
+                    &seal.key,
+                    self.files.upstream.id(),
+                    self.size,
+                    self.group,
+                    need,
+                )
                 .await?;
             if Seal::of(&seal.key, &other).as_ref() == Some(seal) {
                 let is_sealed = true;
                 return Ok(Cached {
                     object: other,
+                    key: seal.key.clone(),
                     is_sealed,
                 });
             }
         }
         let is_sealed = own.is_some() && seal == own;
-        Ok(Cached { object, is_sealed })
+        Ok(Cached {
+            object,
+            is_sealed,
+            key: self.key.clone(),
+        })
     }
 
     /// Records that the stored pages of the repository's own `object` match the digest.

@@ -72,6 +72,8 @@ pub(crate) async fn of_file(
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     if request.method == Method::HEAD {
         headers.insert(CONTENT_LENGTH, size.into());
+        // For a caller within this process.
+        response.extensions_mut().insert(file);
         return Ok(response);
     }
     let header = request.headers.get(RANGE);

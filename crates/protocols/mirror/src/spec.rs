@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
-use infinicache_daemon::parse_duration;
+use infinicache_daemon::{ByteSize, parse_duration, units::format_duration};
 use infinicache_host::text::settings;
 use infinicache_origin::{HostPattern, OriginSettings};
 use url::{Host, Url};
@@ -88,6 +88,11 @@ pub struct MirrorSpec {
     pub(crate) credentials_file: Option<PathBuf>,
     allow: Vec<Pattern>,
     publish: Vec<Pattern>,
+    /// True in the mirrors through which the leader fetches pins, which no client can reach.
+    pub(crate) publishes_all: bool,
+    quota: Option<ByteSize>,
+    /// [`Duration::MAX`] means never.
+    keep_unread: Option<Duration>,
     pub(crate) settings: OriginSettings,
 }
 
@@ -100,6 +105,22 @@ impl MirrorSpec {
     /// Returns the upstream's URL, without a slash at the end.
     pub fn upstream(&self) -> &str {
         self.url.as_str().trim_end_matches('/')
+    }
+
+    /// Returns the upstream's host and port, by which the cache knows the mirror.
+    pub fn host(&self) -> &str {
+        self.url.authority()
+    }
+
+    /// Returns the policy line for the mirror's keys, if it needs one.
+    pub fn policy(&self) -> Option<String> {
+        let quota = self.quota.map(|it| format!(" quota={it}"));
+        let keep_unread = self.keep_unread.map(|it| match it {
+            Duration::MAX => " keep-unread=never".to_owned(),
+            _ => format!(" keep-unread={}", format_duration(it)),
+        });
+        let settings: String = quota.into_iter().chain(keep_unread).collect();
+        (!settings.is_empty()).then(|| format!("mirror/{}/*{settings}", self.host()))
     }
 
     /// Returns whether it has the setting `publish`, and so serves private content to any client.
@@ -143,7 +164,7 @@ impl MirrorSpec {
 
     /// Returns whether any client may read what the mirror's credentials can in a repository.
     pub(crate) fn is_published(&self, repository: &str) -> bool {
-        self.matches(&self.publish, repository)
+        self.publishes_all || self.matches(&self.publish, repository)
     }
 
     fn matches(&self, patterns: &[Pattern], repository: &str) -> bool {
@@ -165,6 +186,14 @@ impl MirrorSpec {
                 let expected =
                     |_| invalid("revalidate-after: expected a duration such as 2s, or never");
                 self.revalidate_after = Some(duration().map_err(expected)?);
+            }
+            "keep-unread" if value.eq_ignore_ascii_case("never") => {
+                self.keep_unread = Some(Duration::MAX);
+            }
+            "keep-unread" => self.keep_unread = Some(duration()?),
+            "quota" => {
+                let expected = |_| invalid("quota: expected a size such as 100GiB");
+                self.quota = Some(value.parse().map_err(expected)?);
             }
             "auth-ttl" if duration()? > MAX_AUTH_TTL => {
                 return Err(invalid("auth-ttl must be at most 1h"));
@@ -208,8 +237,8 @@ impl MirrorSpec {
             }
             _ => {
                 return Err(invalid(
-                    "unknown setting: expected allow, publish, credentials-file, ttl, \
-                     revalidate-after, auth-ttl, namespace (for oci), origin-redirect-host, \
+                    "unknown setting: expected allow, publish, credentials-file, quota, keep-unread, \
+                     ttl, revalidate-after, auth-ttl, namespace (for oci), origin-redirect-host, \
                      origin-proxy, origin-concurrency or origin-timeout",
                 ));
             }
@@ -325,6 +354,9 @@ impl FromStr for MirrorSpec {
             ttl: Duration::from_secs(10),
             revalidate_after: Some(Duration::from_secs(2)),
             auth_ttl: Duration::from_secs(60),
+            publishes_all: false,
+            quota: None,
+            keep_unread: None,
             credentials_file: None,
             allow: Vec::new(),
             publish: Vec::new(),

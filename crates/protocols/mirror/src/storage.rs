@@ -152,17 +152,33 @@ impl Storage {
         key: &str,
         origin: u64,
         size: u64,
+        group: u64,
         need: Need,
     ) -> Result<SuppliedObject, Error> {
         let (store, key) = (self.usable(need)?, Bytes::from(key.to_owned()));
         let declaring = async {
             let leader = store.connect().await?;
-            leader.declare(key, origin, size, self.timeout).await
+            leader
+                .declare(key, origin, size, Some(group), self.timeout)
+                .await
         };
         let declared = clock::within(self.leader_timeout(), declaring.boxed()).await;
         let declared = declared.unwrap_or_else(|| Err(failing()));
         self.record(declared.as_ref().err());
         declared
+    }
+
+    /// Counts a read of `length` bytes of a file in the leader's statistics.
+    pub(crate) fn report_read(&self, key: &str, length: u64, is_hit: bool) {
+        if let Some(store) = self
+            .store
+            .as_ref()
+            .filter(|_| !self.is_failing.load(Relaxed))
+        {
+            store
+                .leader()
+                .report_read(&key.to_owned().into(), length, is_hit);
+        }
     }
 
     fn usable(self: &Arc<Self>, need: Need) -> Result<&Store, Error> {

@@ -100,12 +100,18 @@ impl Upstream {
     /// Returns the key in the cache for `parts`. No other upstream has the same one.
     pub(crate) fn key(&self, kind: &str, parts: &[&str]) -> String {
         let name = name_of([self.spec.upstream()].iter().chain(parts));
-        format!("mirror/{}/{kind}/{name}", self.spec.url.authority())
+        format!("mirror/{}/{kind}/{name}", self.spec.host())
     }
 
     /// Returns the number that stands for this upstream in the records of its objects.
     pub(crate) fn id(&self) -> u64 {
         u64::from_str_radix(&name_of([self.spec.upstream()])[..16], 16).unwrap_or_default()
+    }
+
+    /// Returns the number that stands for one of its repositories.
+    pub(crate) fn id_of(&self, repository: &str) -> u64 {
+        let name = name_of([self.spec.upstream(), repository]);
+        u64::from_str_radix(&name[..16], 16).unwrap_or_default()
     }
 
     /// Returns the URL of an encoded absolute path, which may have a query.

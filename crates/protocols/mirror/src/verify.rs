@@ -149,6 +149,7 @@ impl CheckedRead {
                     && let Ok(Cached {
                         object,
                         is_sealed: true,
+                        ..
                     }) = file.find(Need::Optional).await
                     && let Ok(sealed) =
                         hash(Hasher::default(), object.read_stored(start..self.range.end)).await

@@ -7,6 +7,7 @@ mod artifact;
 mod client;
 mod gguf;
 mod item;
+mod pinned;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,6 +16,8 @@ use http::{
     header::{AUTHORIZATION, RANGE},
 };
 use infinicache_host::{backoff::Backoff, text::unquote};
+use infinicache_http::Store;
+use infinicache_origin::OriginOptions;
 use serde_json::Value;
 use tokio::time;
 
@@ -27,10 +30,12 @@ pub use self::{
     artifact::{Artifact, InvalidArtifact},
     client::WarmError,
     item::Item,
+    pinned::CachedFile,
 };
 use crate::{
     digest::Digest,
     hub::route::{Operation, Route},
+    options::MirrorOptions,
     path,
     registry::{
         request::{MANIFEST_TYPES, accepting},
@@ -78,6 +83,31 @@ impl Warmer {
         }
         let client = Client::new(url)?;
         Ok(Self { client, logins })
+    }
+
+    /// Creates a client that fetches into `store` with the mirrors' own credentials.
+    ///
+    /// # Errors
+    ///
+    /// Fails if those cannot be read.
+    pub fn private(
+        options: &MirrorOptions,
+        origins: &OriginOptions,
+        store: &Store,
+    ) -> Result<Self, WarmError> {
+        Ok(Self {
+            client: pinned::private_client(options, origins, store)?,
+            logins: Logins::default(),
+        })
+    }
+
+    /// Returns the state of `item` in the cache. Only a [private](Self::private) client can.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the mirror or the cache does.
+    pub async fn find(&self, item: &Item) -> Result<CachedFile, WarmError> {
+        pinned::find(&self.client, item).await
     }
 
     /// Caches the metadata of `artifact`, and returns its files. Of an image for several platforms,

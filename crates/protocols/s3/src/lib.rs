@@ -42,6 +42,7 @@ mod origin_key;
 mod payload;
 mod response;
 mod route;
+mod staging;
 mod target;
 mod through;
 mod write;

@@ -1,8 +1,9 @@
 //! Passes requests to a bucket's origin: writes with `write=through`, and those about tags.
 //!
 //! An S3 origin gets the client's request, so it decides about conditions and keeps multipart
-//! uploads itself. The cached object is dropped before and after each write: before, in case this
-//! process dies; after, because a reader may have fetched the old object in between.
+//! uploads itself. The cached object expires before each write, in case this process dies. It is
+//! dropped afterwards, unless the origin has refused the write, and [replaced](crate::staging) by the
+//! new one.
 
 use std::{io, sync::Arc};
 
@@ -31,6 +32,7 @@ use crate::{
     },
     response::{self, Outcome},
     route::ENCRYPTION,
+    staging::Staging,
     xml::escape,
 };
 
@@ -65,6 +67,7 @@ pub(crate) struct Through {
     bucket: Arc<Bucket>,
     /// The key that the client has named.
     client_key: String,
+    staging: Option<Staging>,
 }
 
 impl Through {
@@ -87,6 +90,7 @@ impl Through {
             },
             bucket: call.bucket.clone(),
             client_key: call.target.key.clone(),
+            staging: Staging::of(call),
         }
     }
 
@@ -118,9 +122,57 @@ impl Through {
     }
 
     /// Sends PutObject or UploadPart, and returns the origin's response.
-    pub(crate) async fn put(mut self, content: Content) -> Result<Response> {
+    pub(crate) async fn put(mut self, mut content: Content) -> Result<Response> {
         self.request.length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
-        self.respond(frames(content)).await
+        let Some(staging) = self.staging.clone() else {
+            return self.respond(frames(content)).await;
+        };
+        let mut query = self.request.query.iter();
+        let part = query
+            .find(|it| it.0 == "partNumber")
+            .map(|it| it.1.parse().unwrap_or(0));
+        let staged;
+        (content.stream, staged) =
+            staging.tee(part.unwrap_or(0), self.request.length, content.stream);
+        let response = self.respond(frames(content)).await?;
+        let etag = response
+            .headers()
+            .get(header::ETAG)
+            .and_then(|it| it.to_str().ok());
+        if let Some(etag) = etag.map(str::to_owned)
+            && staged.commit(&etag).await
+            && part.is_none()
+        {
+            staging.fill(vec![(0, etag.clone())], etag).await;
+        }
+        Ok(response)
+    }
+
+    /// Sends CompleteMultipartUpload, whose `document` lists `parts` with their ETags.
+    pub(crate) fn complete(
+        self,
+        document: Bytes,
+        parts: Vec<(u16, String)>,
+    ) -> BoxFuture<'static, Result<Outcome>> {
+        let staging = self.staging.clone();
+        let completing = async move {
+            let outcome = self.document(document).await?;
+            if let Some((staging, etag)) = staging.zip(xml::text(outcome.body(), "ETag")) {
+                staging.fill(parts, etag).await;
+            }
+            Ok(outcome)
+        };
+        completing.boxed()
+    }
+
+    /// Sends AbortMultipartUpload.
+    pub(crate) async fn abort(self) -> Result<Response> {
+        let staging = self.staging.clone();
+        let response = self.send().await?;
+        if let Some(staging) = staging {
+            staging.discard().await;
+        }
+        Ok(response)
     }
 
     /// Sends the bytes of a copy as PutObject or UploadPart, and returns the response's headers.
@@ -168,7 +220,7 @@ impl Through {
 
     /// Writes a file, and returns its ETag. Unless the caller `needs_md5`, that is the MD5 only if
     /// the file system has recorded it, so that reads report the same.
-    pub(crate) async fn put_file(self, content: Content, needs_md5: bool) -> Result<String> {
+    pub(crate) async fn put_file(self, mut content: Content, needs_md5: bool) -> Result<String> {
         let text = |name| {
             self.request
                 .headers
@@ -186,6 +238,11 @@ impl Through {
         };
         let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
         let OriginKey { origin, name, .. } = self.key.clone();
+        let mut staged = None;
+        if let Some(staging) = &self.staging {
+            let (stream, copy) = staging.tee(0, length, content.stream);
+            (content.stream, staged) = (stream, Some(copy));
+        }
         let writing = async move {
             let digests = content.digests.clone();
             let md5 = || etag::to_md5(&digests.get().ok()?.etag);
@@ -193,9 +250,16 @@ impl Through {
                 .put(&name, condition, length, frames(content), md5)
                 .await?;
             let md5 = file.md5.or(md5().filter(|_| needs_md5));
-            Ok(md5.map_or_else(|| etag::shown(&file.etag), etag::of_md5))
+            let shown = md5.map_or_else(|| etag::shown(&file.etag), etag::of_md5);
+            Ok((shown, file.etag))
         };
-        self.invalidating(writing.boxed()).await
+        let (shown, etag) = self.invalidating(writing.boxed(), |_| false).await?;
+        if let Some((staging, staged)) = self.staging.zip(staged)
+            && staged.commit(&etag).await
+        {
+            staging.fill(vec![(0, etag.clone())], etag).await;
+        }
+        Ok(shown)
     }
 
     async fn file_condition(&self, if_match: Option<&str>) -> Result<WriteCondition> {
@@ -218,7 +282,7 @@ impl Through {
         let condition = self.file_condition(if_match).await?;
         let OriginKey { origin, name, .. } = self.key.clone();
         let deleting = async move { Ok(origin.delete(&name, condition).await?) };
-        self.invalidating(deleting.boxed()).await
+        self.invalidating(deleting.boxed(), |()| false).await
     }
 
     async fn respond(self, frames: Frames) -> Result<Response> {
@@ -260,7 +324,8 @@ impl Through {
         let sending =
             async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
         let response = if is_write && !is_about_parts && !is_about_tags {
-            self.invalidating(sending).await?
+            self.invalidating(sending, |it| it.status().is_client_error())
+                .await?
         } else {
             sending.await?
         };
@@ -319,17 +384,26 @@ impl Through {
         }
     }
 
-    /// Runs `write` between two invalidations of the key, also if the client disconnects.
+    /// Runs `write` and invalidates the key, also if the client disconnects.
     async fn invalidating<T: Send + 'static>(
         &self,
         write: BoxFuture<'static, Result<T>>,
+        is_refusal: fn(&T) -> bool,
     ) -> Result<T> {
         let (store, key) = (self.store.clone(), self.key.stored_key.clone());
         let writing = task::spawn(async move {
             let leader = store.connect().await?;
-            leader.invalidate(&key).await?;
+            leader.expire_head(&key).await?;
             let result = write.await;
-            leader.invalidate(&key).await?;
+            let is_refused = result
+                .as_ref()
+                .map_or_else(|it| it.status().is_client_error(), is_refusal);
+            if is_refused {
+                // A failed condition may mean that the cached version is outdated.
+                let _ = leader.revalidate(&key).await;
+            } else {
+                leader.invalidate(&key).await?;
+            }
             result
         });
         writing.await.unwrap_or(Err(S3Error::INTERNAL))

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use infinicache_cache::{Cache, Policies};
 use infinicache_engine::{Budget, HotCache, Pool};
 use infinicache_host::task;
-use infinicache_http::ServerOptions;
+use infinicache_http::{ServerOptions, Store};
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::local::LocalPort;
 use infinicache_wire::Secret;
@@ -22,6 +22,7 @@ use super::ports::Ports;
 use crate::{
     config::Config,
     gateway::{Gateway, GatewayContext, GatewayPorts},
+    pins::{PinKeeper, Sources},
 };
 
 /// The maximum backoff between attempts to reach the leader.
@@ -29,6 +30,9 @@ const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
 /// How long requests may take to finish before a proxy without peers begins its own shutdown.
 const SINGLE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum buffer memory for fetching pinned content.
+const PIN_BUFFER_BYTES: u64 = 64 << 20;
 
 /// What a proxy shares with its gateway.
 pub(crate) struct ProxyGateway<'a> {
@@ -64,26 +68,53 @@ impl<'a> ProxyGateway<'a> {
         })
     }
 
-    pub(crate) fn create(self, ports: GatewayPorts) -> anyhow::Result<Gateway> {
-        let config = self.config;
+    /// Returns a client of the leader with `budget` bytes of buffers.
+    fn leader(&self, budget: u64) -> anyhow::Result<LeaderClient> {
         let mut own = self.own_address;
         if own.ip().is_unspecified() {
             own = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), own.port());
         }
         let options = ProxyOptions {
-            connections: config.gateway.leader_connections(),
+            connections: self.config.gateway.leader_connections(),
             max_backoff: MAX_BACKOFF,
-            secret: Some(self.secret),
-            hot_cache: self.hot_cache,
-            local: Some(self.local),
+            secret: Some(self.secret.clone()),
+            hot_cache: self.hot_cache.clone(),
+            local: Some(self.local.clone()),
             ..ProxyOptions::default()
         };
-        // Separate from the leader's, which must be able to relay while the gateway's is used up.
-        let budget = Budget::new(usize::try_from(config.buffer_bytes.0 / 2)?);
-        let (own, failover_wait) = (own.to_string().parse()?, self.failover_wait);
+        let (own, budget) = (own.to_string().parse()?, Budget::new(budget.try_into()?));
+        Ok(LeaderClient::with_failover(
+            own,
+            &options,
+            None,
+            budget,
+            self.failover_wait,
+        ))
+    }
+
+    /// Returns the task that keeps the pinned content of `cache`. It has buffers of its own, which
+    /// it uses only while it fetches.
+    pub(super) fn pin_keeper(mut self, cache: &Cache) -> anyhow::Result<PinKeeper> {
+        let config = self.config;
+        self.hot_cache = None;
+        let leader = self.leader(PIN_BUFFER_BYTES.min(config.buffer_bytes.0 / 2))?;
+        Ok(PinKeeper {
+            cache: cache.clone(),
+            store: Store::new(leader, Some(self.policies), self.failover_wait),
+            sources: Sources {
+                mirrors: config.gateway.mirror.clone(),
+                origins: config.tiers.origins.clone(),
+            },
+            interval: config.tiers.pin_interval,
+        })
+    }
+
+    pub(crate) fn create(self, ports: GatewayPorts) -> anyhow::Result<Gateway> {
+        let (config, failover_wait) = (self.config, self.failover_wait);
         let server = ServerOptions::default();
         let context = GatewayContext {
-            leader: LeaderClient::with_failover(own, &options, None, budget, failover_wait),
+            // Separate from the leader's budget, which must be able to relay while this is used up.
+            leader: self.leader(config.buffer_bytes.0 / 2)?,
             failover_wait,
             policies: Some(self.policies),
             origins: config.tiers.origins.clone(),

@@ -69,7 +69,7 @@ pub(crate) async fn discard_all(leader: &LeaderClient) -> Result<(), Error> {
 async fn declare(leader: &LeaderClient, file: u64) -> Result<SuppliedObject, Error> {
     let (key, size) = (format!("file{file}").into(), length_of(file) as u64);
     let leader = leader.hidden(HiddenDatabase::Mirrors);
-    leader.declare(key, 1, size, CACHE_TIMEOUT).await
+    leader.declare(key, 1, size, None, CACHE_TIMEOUT).await
 }
 
 impl Mirror {

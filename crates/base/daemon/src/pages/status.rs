@@ -28,6 +28,8 @@ pub fn leader_page(report: &CacheReport) -> Response {
         ("Capacity", capacity(report)),
         ("Traffic", traffic(report)),
         ("Origins", origins(report)),
+        ("Buckets and mirrors", collections(report)),
+        ("Never evicted", kept(report)),
         ("Redundancy", redundancy(report)),
         ("Backing store", backing_store(report)),
         ("Nodes", nodes(report)),
@@ -122,6 +124,51 @@ fn origins(report: &CacheReport) -> String {
         ("origin errors", origins.errors.to_string()),
         ("stale reads", origins.stale_reads.to_string()),
     ])
+}
+
+fn collections(report: &CacheReport) -> String {
+    if report.collections.is_empty() {
+        return String::new();
+    }
+    let rows = report.collections.iter().map(|it| {
+        [
+            it.name.clone(),
+            it.kind.clone(),
+            bytes(it.stored_bytes),
+            percent(it.hits, it.hits + it.misses),
+            percent(it.hit_bytes, it.hit_bytes + it.miss_bytes),
+            bytes(it.fetched_bytes),
+        ]
+    });
+    table(
+        [
+            "name",
+            "kind",
+            "cached",
+            "hit ratio",
+            "byte hit ratio",
+            "fetched",
+        ],
+        rows,
+    )
+}
+
+fn kept(report: &CacheReport) -> String {
+    let Some(kept) = &report.kept else {
+        return String::new();
+    };
+    let warning = if kept.is_overcommitted() {
+        "<p class=\"warn\">Pins and quotas would not fit after the loss of nodes.</p>"
+    } else {
+        ""
+    };
+    let totals = cards(&[
+        ("pinned", bytes(kept.pinned_bytes)),
+        ("quotas with evict=never", bytes(kept.reserved_bytes)),
+        ("used by both", bytes(kept.used_bytes)),
+        ("room after node failures", bytes(kept.room_bytes)),
+    ]);
+    format!("{warning}{totals}")
 }
 
 fn redundancy(report: &CacheReport) -> String {

@@ -30,7 +30,7 @@ pub(super) struct Mirrored {
 
     /// Platform to fetch of an image that has several: OS/ARCHITECTURE[/VARIANT], or all
     #[arg(long, default_value = "linux/amd64", value_name = "PLATFORM")]
-    platform: String,
+    pub(super) platform: String,
 }
 
 impl Mirrored {

@@ -1,6 +1,6 @@
 //! Decides whether an object may be evicted for a write, and evicts it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use infinicache_host::fail_point;
 use tracing::debug;
@@ -8,17 +8,22 @@ use tracing::debug;
 use super::delete::Deletes;
 use crate::{
     capacity::backup_requests::{BackupRequests, awaits_backup},
-    keys::database::Database,
+    keys::{database::Database, page_key::is_page},
     metadata::{
         Metadata,
-        catalog::{Catalog, Object, victims::EvictionClass},
+        catalog::{
+            Catalog, Object, Order,
+            retention::{Retention, Worth},
+            victims::EvictionClass,
+        },
         extents::Extent,
         uploads::UnfinishedUpload,
     },
 };
 
-/// How long a value counts as recently used.
-const RECENT: Duration = Duration::from_secs(600);
+/// How many recently used values a write that can be repeated passes over, in search of those with
+/// a backup.
+const MAX_RECENT: usize = 1_024;
 
 /// The write for which objects are evicted.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,14 +36,26 @@ pub(super) struct Evictor<'a> {
     pub(super) upload: Option<&'a UnfinishedUpload>,
     /// The bytes of values that the pool or quota holds. Only needed with `upload`.
     pub(super) capacity: u64,
+    /// True if its bytes have another copy.
+    pub(super) has_other_copy: bool,
 }
 
 impl<'a> Evictor<'a> {
     pub(super) fn of(key: &'a [u8]) -> Self {
         Self {
             key: Some(key),
+            has_other_copy: is_page(key),
             ..Self::default()
         }
+    }
+
+    pub(super) fn order(&self) -> Order {
+        let max_recent = if self.has_other_copy {
+            MAX_RECENT
+        } else {
+            usize::MAX
+        };
+        Order::Evict { max_recent }
     }
 }
 
@@ -47,6 +64,7 @@ pub(super) struct Eviction<'a> {
     pub(super) metadata: &'a Metadata,
     pub(super) deletes: &'a Deletes,
     pub(super) backups: &'a BackupRequests,
+    pub(super) retention: Arc<Retention>,
 }
 
 impl Eviction<'_> {
@@ -56,6 +74,22 @@ impl Eviction<'_> {
         awaits_backup(self.metadata, object)
             && log.is_some_and(|it| it.admits(size))
             && self.backups.accepts(size)
+    }
+
+    /// Returns whether and when `object` may move to a slower class.
+    pub(super) fn class_for_demotion(&self, object: &Arc<Object>) -> EvictionClass {
+        match self.class_for_space(object, Evictor::default()) {
+            EvictionClass::Never
+                if self.retention.worth(object) == Worth::Kept && object.extents().is_none() =>
+            {
+                if Catalog::would_free(object, 0) {
+                    EvictionClass::Now
+                } else {
+                    EvictionClass::Later
+                }
+            }
+            class => class,
+        }
     }
 
     /// Returns whether and when `object` may be evicted to free space on its members.
@@ -108,19 +142,46 @@ impl Eviction<'_> {
     /// Returns the class of `object` if it must stay, whether or not it is being read.
     fn refusal(&self, object: &Object, by: Evictor<'_>) -> Option<EvictionClass> {
         let is_needed = Some(object.key()) == by.key && !by.blind;
-        let is_beyond_bound = by.upload.is_some_and(|it| !it.may_displace(by.capacity))
-            && self.is_recent_only_copy(object)
-            && !self.can_await_backup(object);
-        if is_needed || is_beyond_bound || object.residence.is_parked() || is_uploading(object, by)
+        let spares_only_copies =
+            by.has_other_copy || by.upload.is_some_and(|it| !it.may_displace(by.capacity));
+        if is_needed
+            || spares_only_copies
+                && self.is_recent_only_copy(object)
+                && !self.can_await_backup(object)
+            || object.residence.is_parked()
+            || self.retention.worth(object) == Worth::Kept
+            || self.is_uploading(object, by)
         {
             return Some(EvictionClass::Never);
         }
         let is_changing = self.metadata.may_hide_older_versions(object.key());
-        (is_changing && !fail_point("tombstones_stay_covered")).then_some(EvictionClass::Later)
+        let must_wait = is_changing && !fail_point("tombstones_stay_covered");
+        (must_wait || self.metadata.may_be_pinned(object)).then_some(EvictionClass::Later)
     }
 
     fn is_recent_only_copy(&self, object: &Object) -> bool {
-        !object.is_internal() && !object.has_other_copy() && is_recent(object)
+        !object.is_internal()
+            && !object.has_other_copy()
+            && Database::of(object.key()) != Database::MIRRORS
+            && self.retention.worth(object) != Worth::Refetchable
+            && self.is_recent(object)
+    }
+
+    fn is_recent(&self, object: &Object) -> bool {
+        object.reference_bit().idle() < self.retention.recent
+    }
+
+    /// Returns whether `object` is the record or a part of an upload that is still in progress.
+    fn is_uploading(&self, object: &Object, by: Evictor<'_>) -> bool {
+        if Database::of(object.key()) != Database::UPLOADS || object.is_internal() {
+            return false;
+        }
+        match object.extents().and_then(|it| it.upload()) {
+            Some(upload) => {
+                upload.is_active() || by.upload.is_some_and(|it| std::ptr::eq(it, &**upload))
+            }
+            None => object.size() == 0 && self.is_recent(object),
+        }
     }
 
     /// Removes an object from its members, revoking any read leases. An object with a backup is
@@ -176,22 +237,5 @@ impl Eviction<'_> {
         }
         self.deletes.delete_internal(object);
         true
-    }
-}
-
-fn is_recent(object: &Object) -> bool {
-    object.reference_bit().idle() < RECENT
-}
-
-/// Returns whether `object` is the record or a part of an upload that is still in progress.
-fn is_uploading(object: &Object, by: Evictor<'_>) -> bool {
-    if Database::of(object.key()) != Database::UPLOADS || object.is_internal() {
-        return false;
-    }
-    match object.extents().and_then(|it| it.upload()) {
-        Some(upload) => {
-            upload.is_active() || by.upload.is_some_and(|it| std::ptr::eq(it, &**upload))
-        }
-        None => object.size() == 0 && is_recent(object),
     }
 }

@@ -22,7 +22,9 @@ use crate::{
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
     },
     gc_queue::{GcQueue, GcTask},
+    keys::page_key::is_page,
     metadata::catalog::Object,
+    metadata::catalog::retention::Worth,
     metrics::Metrics,
 };
 
@@ -89,8 +91,12 @@ impl Writes {
             None => None,
         };
         let mut refusal = None;
+        // Pages arrive faster than demotion makes space, so they first look for free space anywhere.
+        let has_choice = classes.len() > 1 && is_page(&key);
+        let free = classes.iter().filter(|_| has_choice).map(|it| (*it, true));
         // A write that one class cannot take overflows to the next.
-        for class in classes {
+        let attempts = Vec::from_iter(free.chain(classes.iter().map(|it| (*it, false))));
+        for (class, needs_free_space) in attempts {
             let opening = async {
                 let (code, members) = match self.current_placement(&key, size, class) {
                     Some(placed) => placed,
@@ -105,6 +111,7 @@ impl Writes {
                     members,
                 );
                 write.part.clone_from(&part);
+                write.is_optional = needs_free_space;
                 if let Some((admission, waiting_since)) = admitted.take() {
                     let mut state = write.state();
                     (state.admission, state.waiting_since) = (Some(admission), waiting_since);
@@ -530,6 +537,8 @@ impl Writes {
             blind: write.blind,
             upload: upload.as_deref(),
             capacity: upload.as_ref().map_or(0, capacity),
+            has_other_copy: shares.iter().any(|it| it.member.memory.free() < it.total)
+                && self.has_other_copy(write),
         };
         let catalog = &self.deletes.metadata.catalog;
         self.reservations.reserve_shares(shares, by, |victim| {
@@ -537,6 +546,19 @@ impl Writes {
             let is_gone = write.blind && victim.is_internal() && catalog.peek(&write.key).is_none();
             state.evicted_previous_value |= victim.key() == write.key || is_gone;
         })
+    }
+
+    /// Returns whether the bytes of `write` also exist at a source or in the backing store.
+    fn has_other_copy(&self, write: &OpenWrite) -> bool {
+        let (metadata, key) = (&self.deletes.metadata, &write.key);
+        let is_copied = |it: Arc<Object>| {
+            it.residence.is_being_restored() || write.migrates && it.has_other_copy()
+        };
+        let has_origin = metadata.policies.origin(key).is_some();
+        has_origin
+            || metadata.catalog.retention().worth_of_key(key, false) == Worth::Refetchable
+            || is_page(key)
+            || metadata.catalog.peek(key).is_some_and(is_copied)
     }
 
     /// Adjusts the reservation of a committed write to the exact size of its object.

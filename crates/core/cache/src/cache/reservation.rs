@@ -31,7 +31,7 @@ use crate::{
     metadata::{
         Metadata,
         catalog::{
-            Object, Scope,
+            Object, Order, Scope,
             shortfall::Shortfall,
             victims::{EvictionClass, Wanted},
         },
@@ -87,6 +87,7 @@ impl Reservations {
             metadata: &self.metadata,
             deletes: &self.deletes,
             backups: &self.backups,
+            retention: self.metadata.catalog.retention(),
         }
     }
 
@@ -129,9 +130,10 @@ impl Reservations {
                 .iter()
                 .for_each(|key| self.deletes.delete_unused(key));
         }
+        let eviction = LazyCell::new(|| self.eviction());
         let (mut is_backing_up, mut has_evicted) = (false, false);
         let evict = |victim: Arc<Object>| {
-            if self.eviction().evict(&victim, by) {
+            if eviction.evict(&victim, by) {
                 has_evicted |= Some(victim.key()) != by.key;
                 evicted(&victim);
             } else {
@@ -139,20 +141,21 @@ impl Reservations {
             }
         };
         let (spared, full) = (Cell::new(0), LazyCell::new(|| self.full_members()));
-        let eviction_class =
-            |object: &Arc<Object>| match self.eviction().class_for_space(object, by) {
-                EvictionClass::Now
-                    if spared.get() < MAX_SPARED
-                        && self.metadata.backup_lag(object).is_some()
-                        && !self.eviction().can_await_backup(object) =>
-                {
-                    spared.update(|it| it + 1);
-                    EvictionClass::Last
-                }
-                class => defer_unless_full(class, object, &full),
-            };
+        let eviction_class = |object: &Arc<Object>| match eviction.class_for_space(object, by) {
+            EvictionClass::Now
+                if spared.get() < MAX_SPARED
+                    && self.metadata.backup_lag(object).is_some()
+                    && !eviction.can_await_backup(object) =>
+            {
+                spared.update(|it| it + 1);
+                EvictionClass::Last
+            }
+            class => defer_unless_full(class, object, &full),
+        };
         let catalog = &self.metadata.catalog;
-        let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
+        let taken = self
+            .planner
+            .reserve(catalog, shares, by.order(), eviction_class, evict);
         if has_evicted {
             let mut last = self.last_eviction.lock();
             *last = Some(clock::now());
@@ -161,6 +164,7 @@ impl Reservations {
             self.back_up_coldest(Scope::Level(shares[0].member.class.level()));
         }
         taken.map_err(|mut insufficient| {
+            insufficient.is_harmless = by.has_other_copy;
             if is_backing_up {
                 insufficient.outlook = Outlook::BeingBackedUp;
             }
@@ -206,8 +210,20 @@ impl Reservations {
                 ..Evictor::of(key)
             };
             let replaced = write.part.as_ref().map_or(key, |it| &it.key);
-            if let Err(outlook) = self.keep_within(&quota, replaced, by) {
-                return Ok(Err(outlook));
+            let never_evicts = self
+                .metadata
+                .catalog
+                .retention()
+                .never
+                .contains(&quota.prefix);
+            if never_evicts && !self.metadata.may_keep(quota.incoming()) {
+                let text = "values with evict=never would not fit after the loss of nodes";
+                return Err(Error::OutOfMemory(text.into()));
+            }
+            match self.keep_within(&quota, replaced, by) {
+                Ok(()) => {}
+                Err(_) if never_evicts => return Err(quota.used_up()),
+                Err(outlook) => return Ok(Err(outlook)),
             }
         }
         Ok(Ok(()))
@@ -258,15 +274,17 @@ impl Reservations {
     /// Evicts the least recently used value with `prefix`.
     fn evict_next(&self, prefix: &Prefix, by: Evictor<'_>) -> Result<(), Outlook> {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
-        self.metadata.catalog.visit_coldest(scope, |object| {
-            let class = object
-                .counts_for_quotas()
-                .then(|| self.eviction().class_of(object, by));
-            if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
-                victim = Some(object.clone());
-            }
-            victim.is_none()
-        });
+        self.metadata
+            .catalog
+            .visit_coldest(scope, by.order(), |object| {
+                let class = object
+                    .counts_for_quotas()
+                    .then(|| self.eviction().class_of(object, by));
+                if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
+                    victim = Some(object.clone());
+                }
+                victim.is_none()
+            });
         if self
             .eviction()
             .evict(&victim.ok_or(Outlook::Uncertain)?, by)
@@ -280,13 +298,15 @@ impl Reservations {
     /// Requests backups of the values that are evicted next.
     fn back_up_coldest(&self, scope: Scope<'_>) {
         let (mut values, mut bytes) = BACKUP_AHEAD;
-        self.metadata.catalog.visit_coldest(scope, |object| {
-            if self.eviction().can_await_backup(object) {
-                self.backups.request(object);
-            }
-            (values, bytes) = (values - 1, bytes.saturating_sub(object.quota_bytes()));
-            values > 0 && bytes > 0
-        });
+        self.metadata
+            .catalog
+            .visit_coldest(scope, Order::default(), |object| {
+                if self.eviction().can_await_backup(object) {
+                    self.backups.request(object);
+                }
+                (values, bytes) = (values - 1, bytes.saturating_sub(object.quota_bytes()));
+                values > 0 && bytes > 0
+            });
     }
 
     fn full_members(&self) -> Vec<MemberId> {
@@ -301,17 +321,16 @@ impl Reservations {
         let short = Shortfall::new([(member.id, bytes)]);
         let wanted = Wanted {
             level: member.class.level(),
+            order: Order::Move,
             now: short.clone(),
             in_all: short,
             at_best: Shortfall::default(),
         };
         let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
-            ..=MAX_KEY_LEN_ON_DISK => defer_unless_full(
-                self.eviction().class_for_space(object, Evictor::default()),
-                object,
-                &full,
-            ),
+            ..=MAX_KEY_LEN_ON_DISK => {
+                defer_unless_full(self.eviction().class_for_demotion(object), object, &full)
+            }
             _ => EvictionClass::Never,
         };
         self.metadata.catalog.victims(&wanted, eviction_class).ok()
@@ -327,7 +346,11 @@ impl Reservations {
         object: &Object,
         shares: &[Share],
     ) -> Result<(), Error> {
-        let attempt = || Ok(self.reserve_shares(shares, Evictor::of(object.key()), |_| ()));
+        let by = Evictor {
+            has_other_copy: object.has_other_copy(),
+            ..Evictor::of(object.key())
+        };
+        let attempt = || Ok(self.reserve_shares(shares, by, |_| ()));
         self.until_capacity(attempt).await
     }
 
@@ -388,7 +411,9 @@ impl Reservations {
                     pause *= 2;
                 }
                 Outlook::Uncertain | Outlook::None => {
-                    info!(%insufficient, outlook = ?insufficient.outlook, "not enough space for a value");
+                    if !insufficient.is_harmless {
+                        info!(%insufficient, outlook = ?insufficient.outlook, "not enough space for a value");
+                    }
                     return Err(Error::OutOfMemory(insufficient.to_string()));
                 }
             }

@@ -18,6 +18,9 @@ use tracing::warn;
 /// How long writes stop waiting after one has timed out.
 const STALLED_PAUSE: Duration = Duration::from_secs(30);
 
+/// A write waits at most this many times the limit, even if demotion makes progress.
+const MAX_WAITS: u32 = 10;
+
 /// How often a waiting write checks again.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -39,6 +42,8 @@ pub(crate) struct Pressure {
 struct PressureState {
     wait_limit: Duration,
     paused_until: Option<Instant>,
+    /// When demotion last freed space.
+    progressed_at: Option<Instant>,
     wanted: u64,
 }
 
@@ -53,6 +58,11 @@ impl Pressure {
     /// Sets how long a write may wait. Initially, writes do not wait.
     pub(crate) fn set_wait_limit(&self, wait_limit: Duration) {
         self.state().wait_limit = wait_limit;
+    }
+
+    /// Records that demotion has freed space, so that the waiting writes keep waiting.
+    pub(crate) fn record_progress(&self) {
+        self.state().progressed_at = Some(clock::now());
     }
 
     /// Returns the most bytes that a write has needed on one member since the last call.
@@ -87,7 +97,9 @@ impl PressureState {
         if self.wait_limit.is_zero() || self.paused_until > Some(now) {
             return false;
         }
-        if now - since >= self.wait_limit {
+        let progressed_at = self.progressed_at.filter(|_| evicts).unwrap_or(since);
+        let stalled_for = now.saturating_duration_since(progressed_at.max(since));
+        if stalled_for >= self.wait_limit || now - since >= self.wait_limit * MAX_WAITS {
             if evicts {
                 warn!("demotion to the next class of nodes cannot keep up; evicting values");
                 self.paused_until = Some(now + STALLED_PAUSE);
@@ -119,5 +131,17 @@ mod tests {
         let waits = [(0, 1), (0, 2), (31, 31), (32, 32)]
             .map(|(since, now)| state.admit(1, at(since), at(now), true));
         assert_eq!(waits, [true, false, false, true]);
+    }
+
+    #[test]
+    fn writes_wait_longer_while_demotion_makes_progress() {
+        let (mut state, start) = (PressureState::default(), Instant::now());
+        state.wait_limit = Duration::from_secs(2);
+        let waits = [5, 19, 20].map(|seconds| {
+            let now = start + Duration::from_secs(seconds);
+            state.progressed_at = Some(now);
+            state.admit(1, start, now, true)
+        });
+        assert_eq!(waits, [true, true, false]);
     }
 }

@@ -39,6 +39,9 @@ impl Database {
     /// The hidden database of multipart uploads.
     pub(crate) const UPLOADS: Self = Self::hidden(HiddenDatabase::Uploads);
 
+    /// The hidden database of mirrors.
+    pub(crate) const MIRRORS: Self = Self::hidden(HiddenDatabase::Mirrors);
+
     /// Returns the database with this number, or `None` if it is out of range.
     pub fn new(number: u64) -> Option<Self> {
         let number = u8::try_from(number).ok()?;

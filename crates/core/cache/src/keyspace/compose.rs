@@ -163,6 +163,7 @@ impl Composer<'_> {
                 None => return Ok(Err(ComposeReply::MustCopy)),
             }
         }
+        self.check_kept_quotas(prefix, slices.iter().map(Slice::len).sum())?;
         let prepared = self.head(slices, &[record, prefix]).await?;
         if let Ok(upload) = &prepared {
             let write = self.cache.writes().open().get(upload.write());
@@ -170,6 +171,22 @@ impl Composer<'_> {
             write.ok_or(Error::NoWrite)?.state().consumed = parts;
         }
         Ok(prepared)
+    }
+
+    /// Checks the quotas with `evict=never` that have not counted the parts with this `prefix`.
+    fn check_kept_quotas(&self, prefix: &[u8], size: u64) -> Result<(), Error> {
+        let (metadata, catalog) = (self.cache.metadata(), &self.cache.metadata().catalog);
+        let replaced = catalog.peek(self.key).map_or(0, |it| it.quota_bytes());
+        for quota in metadata.quotas.of(self.key) {
+            let others = catalog.tally(&quota.prefix).bytes.saturating_sub(replaced);
+            if catalog.retention().never.contains(&quota.prefix)
+                && quota.prefix.strip(Database::key(prefix)).is_none()
+                && quota.max_bytes.is_some_and(|most| others + size > most)
+            {
+                return Err(quota.used_up());
+            }
+        }
+        Ok(())
     }
 
     async fn copy(&self, source: Option<Arc<Object>>) -> Result<Prepared, Error> {
@@ -201,7 +218,15 @@ impl Composer<'_> {
             return Ok(Err(ComposeReply::SourceChanged));
         };
         let (cache, placement) = (self.cache, &self.cache.writes().placement);
-        let policy = |key: &[u8]| (placement.full_code(key, None), placement.classes_for(key));
+        let retention = cache.metadata().catalog.retention();
+        let policy = |key: &[u8]| {
+            let worth = retention.worth_of_key(key, false);
+            (
+                placement.full_code(key, None),
+                placement.classes_for(key),
+                worth,
+            )
+        };
         let list = source.extents().filter(|_| range.end <= source.size());
         let Some(list) = list.filter(|_| policy(source.key()) == policy(self.key)) else {
             return Ok(Err(ComposeReply::MustCopy));

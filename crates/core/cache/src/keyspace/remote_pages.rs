@@ -45,12 +45,7 @@ impl Keyspace {
             return self.find_extents(&key, request);
         }
         let record = self.origin_record(&key, &request.record)?;
-        let FindPage {
-            index,
-            intent,
-            length,
-            ..
-        } = *request;
+        let FindPage { index, intent, .. } = *request;
         if index >= record.record.pages() {
             return Err(invalid());
         }
@@ -61,7 +56,7 @@ impl Keyspace {
             }
         }
         Ok(
-            match origin_pages::find_remote(cache, &record, index, intent, length, can_fetch) {
+            match origin_pages::find_remote(cache, &record, index, intent, can_fetch) {
                 RemotePage::Stored(page) => {
                     let lease = match page.geometry().stripes() {
                         ..=1 => None,
@@ -102,12 +97,28 @@ impl Keyspace {
                     .ok_or(Error::NoWrite)?;
             }
             FetchRequest::End(lease) => leases.get(lease).iter().for_each(|it| it.end()),
-            FetchRequest::Report { bytes, failed } => {
-                cache.metrics().origins.fetched_bytes.inc_by(bytes);
+            FetchRequest::Report {
+                bytes,
+                failed,
+                database,
+                read,
+            } => {
+                let key = self.encode_in(database, key)?;
+                cache.metrics().count_fetched(&key, bytes);
+                if let Some(((length, is_hit), counters)) =
+                    read.zip(cache.metrics().collections.of(&key))
+                {
+                    counters.read(length, if is_hit { 0 } else { length });
+                }
                 cache.metrics().origins.errors.inc_by(failed.into());
             }
-            FetchRequest::Declare { origin, size } => {
-                let declared = supplied::declare(cache, &self.keys.encode(key), origin, size);
+            FetchRequest::Declare {
+                origin,
+                size,
+                group,
+            } => {
+                let declared =
+                    supplied::declare(cache, &self.keys.encode(key), origin, size, group);
                 return declared.map(PageReply::Declared);
             }
             FetchRequest::Discard(id) => supplied::discard(cache, &self.keys.encode(key), id),
@@ -154,10 +165,9 @@ impl Keyspace {
         if request.record.source().is_external() {
             let record = self.origin_record(&key, &request.record)?;
             check(record.record.size)?;
-            let (length, bypass) = (request.length, request.bypass);
             let chunks = self
                 .tiers
-                .read_origin(cache, &record, range.clone(), length, bypass);
+                .read_origin(cache, &record, range.clone(), request.bypass);
             return TieredReader::begin(cache, chunks, range.end - range.start).await;
         }
         let found = self.find_version(&key, &request.record, Some(request.write));

@@ -189,6 +189,13 @@ impl Keyspace {
             let range = offsets.range(found.size());
             is_hit = range.is_empty() || tiers::count_read(cache, record, &range);
             page = tiers::only_page(cache, record);
+        } else if offsets != Offsets::NONE
+            && let Some(counters) = cache.metrics().collections.of(key)
+        {
+            match found.as_ref().map(|it| offsets.range(it.size())) {
+                Some(range) => counters.read(range.end - range.start, 0),
+                None => counters.absent(),
+            }
         }
         if wanted.is_none()
             && page.is_none()

@@ -112,7 +112,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_completes_at_any_rate() {
-        let metrics = Arc::new(Metrics::new(Default::default()));
+        let metrics = Arc::new(Metrics::new(Default::default(), &[]));
         RateLimiter::new(metrics.clone(), 0, 4)
             .begin()
             .throttle(10)
@@ -125,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_slows_down_while_clients_are_served() {
-        let metrics = Arc::new(Metrics::new(Default::default()));
+        let metrics = Arc::new(Metrics::new(Default::default(), &[]));
         let limiter = RateLimiter::new(metrics.clone(), 16_000, 1);
         let began = Instant::now();
         limiter.begin().throttle(16_000).await;

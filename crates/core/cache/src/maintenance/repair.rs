@@ -20,6 +20,7 @@ use super::rate_limiter::RateLimiter;
 use crate::{
     cache::{Cache, migration::migrate},
     capacity::Share,
+    metadata::catalog::retention::Worth,
     metadata::catalog::{ChunkReclaimer, Object, ObjectRef},
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
@@ -113,6 +114,7 @@ pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usiz
         class = NodeClass::Memory;
         let new_code = placement.code_for(object.key(), class, Some(size))?;
         let may_stay = object.reference_bit().is_set()
+            || cache.metadata().catalog.retention().worth(object) == Worth::Kept
             || placement.has_free_space(class, new_code.width(), size / new_code.data() as u64 + 1);
         if !may_stay && (cache.deletes().park(object) || cache.deletes().discard(object, "evicted"))
         {

@@ -6,6 +6,7 @@
 //!
 //! - [`object`]: one object, which outlives its key while it is being read;
 //! - [`expiration`], `reference_bit`, `residence`: an object's expiry time, last use and location;
+//! - [`retention`]: which objects must stay, and which can be fetched again;
 //! - `ring`: indexes objects by last use, expiry time and tenant;
 //! - [`label_attributes`]: the attributes that an object is stored with;
 //! - `ordered` and [`listing`]: index and list keys in byte order;
@@ -21,8 +22,9 @@ pub(crate) mod label_attributes;
 pub(crate) mod listing;
 pub(crate) mod object;
 mod ordered;
-mod reference_bit;
+pub(crate) mod reference_bit;
 mod residence;
+pub(crate) mod retention;
 mod ring;
 pub(crate) mod shortfall;
 mod tally;
@@ -35,13 +37,14 @@ use std::{
 
 use dashmap::Entry;
 use infinicache_host::{fail_point, hash::DashMap, task};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::{
     flushes::{Flush, Flushes},
     listing::Listing,
     object::ByKey,
-    ring::Ring,
+    retention::Retention,
+    ring::{KeptUsage, Ring},
     victims::{EvictionClass, NotEnough, Wanted},
 };
 pub use self::{
@@ -50,7 +53,7 @@ pub use self::{
 };
 pub(crate) use self::{
     object::{ChunkReclaimer, Object},
-    ring::Scope,
+    ring::{Order, Scope},
 };
 use super::{
     key_changes::{Change, KeyChanges, WatchedKey},
@@ -69,6 +72,8 @@ pub(crate) struct Catalog {
     ring: Mutex<Ring>,
     /// Shared with the ring.
     flushes: Arc<Flushes>,
+    /// A copy of the ring's, which can be read while the ring is locked.
+    retention: RwLock<Arc<Retention>>,
     key_changes: KeyChanges,
     removals: Arc<Removals>,
 }
@@ -80,6 +85,7 @@ impl Default for Catalog {
             objects: DashMap::default(),
             flushes: ring.flushes.clone(),
             ring: Mutex::new(ring),
+            retention: RwLock::default(),
             key_changes: KeyChanges::default(),
             removals: Arc::default(),
         }
@@ -322,10 +328,50 @@ impl Catalog {
         removed
     }
 
-    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns
-    /// `true`.
-    pub(crate) fn visit_coldest(&self, scope: Scope<'_>, visit: impl FnMut(&Arc<Object>) -> bool) {
-        self.ring().visit_coldest(scope, visit);
+    /// Visits the objects on nodes within `scope` in `order`, while `visit` returns `true`.
+    pub(crate) fn visit_coldest(
+        &self,
+        scope: Scope<'_>,
+        order: Order,
+        visit: impl FnMut(&Arc<Object>) -> bool,
+    ) {
+        self.ring().visit_coldest(scope, order, visit);
+    }
+
+    /// Makes a page the next to be evicted, until it is used again. Of several such pages the newest
+    /// goes first, because a loop needs it last.
+    pub(crate) fn reject(&self, page: &Arc<Object>) {
+        self.ring().reject(page);
+    }
+
+    /// Returns the stamp of the last use of the least recently used `bytes` within `scope` that a
+    /// page may displace, or `None` if there are fewer.
+    pub(crate) fn oldest_use(&self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
+        self.ring().oldest_use(scope, bytes)
+    }
+
+    pub(crate) fn retention(&self) -> Arc<Retention> {
+        self.retention.read().clone()
+    }
+
+    /// Changes the retention settings. If that changes which keys are kept, it visits every object.
+    pub(crate) fn change_retention(&self, change: impl FnOnce(&mut Retention)) {
+        let mut ring = self.ring();
+        let before = self.retention();
+        let mut after = Retention::clone(&before);
+        change(&mut after);
+        if after != *before {
+            let has_pins = |it: &Retention| it.pinned.as_ref().filter(|it| !it.is_empty()).cloned();
+            let moves = after.never != before.never || has_pins(&after) != has_pins(&before);
+            let after = Arc::new(after);
+            *self.retention.write() = after.clone();
+            ring.set_retention(after, moves);
+        }
+    }
+
+    /// Returns the size of the objects on nodes that are never evicted.
+    pub(crate) fn kept(&self) -> KeptUsage {
+        self.ring().kept
     }
 
     /// Replaces the set of prefixes whose usage is tracked.
@@ -476,6 +522,7 @@ mod tests {
         let shortfall = Shortfall::new([(MemberId(0), 1)]);
         let wanted = Wanted {
             level: 0,
+            order: Order::default(),
             now: shortfall.clone(),
             in_all: shortfall.clone(),
             at_best: shortfall,

@@ -17,10 +17,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_pages::PageError;
-use infinicache_wire::{
-    Attributes,
-    pages::{MAX_OBJECT_BYTES, Record},
-};
+use infinicache_wire::{Attributes, pages::Record};
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
@@ -49,6 +46,8 @@ pub(crate) struct RecordState {
     /// The pages that are being fetched.
     pub(crate) leases: BTreeMap<u64, LeaseState>,
     pub(crate) last_lease: u64,
+    /// The [group](super::probation) that its readers have named.
+    pub(crate) group: Option<u64>,
     /// True if the last attempt to store a page failed.
     pub(crate) is_store_failing: bool,
     /// True while the head is being written to the nodes.
@@ -151,11 +150,6 @@ impl OriginRecord {
     /// Returns whether this version came from `origin`, and is not known to have changed there.
     pub(crate) fn may_be_current_at(&self, origin: u64) -> bool {
         self.record.origin == Some(origin) && !self.has_changed()
-    }
-
-    /// Returns whether the object is being downloaded to find out its size.
-    pub(crate) fn is_size_unknown(&self) -> bool {
-        self.key_size == UNKNOWN_SIZE && self.record.size == MAX_OBJECT_BYTES
     }
 
     /// Records that the origin has another version. Returns `false` if that was known.

@@ -184,6 +184,11 @@ impl Quota {
         Ok(())
     }
 
+    /// Returns the error for a write beyond a quota whose values are never evicted.
+    pub(crate) fn used_up(&self) -> Error {
+        Error::OutOfMemory(format!("{self} is used up, and has evict=never"))
+    }
+
     /// Creates a quota that replaces `before`. Writes in progress keep counting toward it.
     fn replacing(before: Option<&Arc<Self>>, prefix: &Prefix, limit: Option<u64>) -> Arc<Self> {
         let incoming = before.map(|quota| quota.incoming.clone());

@@ -27,6 +27,9 @@ pub(crate) struct TieringMetrics {
     pub(crate) store_full: Level,
     pub(crate) evicted_before_backup: Counter,
     pub(crate) policies_stale: Level,
+    pub(crate) kept_room: Level,
+    pub(crate) kept_reserved: Level,
+    pub(crate) pinned: Level,
 }
 
 impl TieringMetrics {
@@ -61,6 +64,9 @@ impl TieringMetrics {
             evicted_before_backup: "evicted_before_backup", "Objects evicted before the backup that their policy requires";
             store_failing: "store_failing", "1 while requests to the backing store fail";
             store_full: "store_full", "1 while the backing store is out of space";
+            kept_room: "kept_room" in Bytes, "Space for pins and values with evict=never that remains after the loss of nodes";
+            kept_reserved: "kept_reserved" in Bytes, "Sum of the quotas with evict=never";
+            pinned: "pinned" in Bytes, "Size of the pinned pages on the nodes";
             policies_stale: "policies_stale", "1 while the policy file is invalid and the previous policies apply";
         }
     }

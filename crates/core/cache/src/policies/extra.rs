@@ -1,4 +1,4 @@
-//! The policies of `--bucket` flags, and how they are merged with the policy file.
+//! The policies of `--bucket` and `--mirror` flags, and how they are merged with the policy file.
 //!
 //! A flag's settings override those of the file's line for the same prefix. The other settings of
 //! that line still apply.
@@ -64,7 +64,11 @@ impl ExtraPolicy {
 /// Formats the flag without its settings, which may contain a signature.
 impl std::fmt::Debug for ExtraPolicy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "--bucket {}", self.prefix.trim_end_matches('/'))
+        let name = self.prefix.trim_end_matches('/');
+        match name.strip_prefix("mirror/") {
+            Some(upstream) => write!(f, "--mirror {upstream}"),
+            None => write!(f, "--bucket {name}"),
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub(super) fn start(
     options: &TierOptions,
     cache: &Cache,
 ) -> TierShutdown {
+    let catalog = &cache.metadata().catalog;
+    catalog.change_retention(|it| it.recent = options.protect_recent);
     let stripes = cache.settings().buffer_bytes / cache.full_stripe();
     let demotion = Demotion {
         cache: cache.clone(),
@@ -47,7 +49,7 @@ pub(super) fn start(
             timeout: options.final_backup_timeout,
         }
     });
-    if options.has_store() || options.has_policies() {
+    if options.has_store() || options.has_policies() || !options.collections.is_empty() {
         let backups = final_backup.as_ref().map(|it| it.backups.clone());
         tasks.spawn(parking::run(
             cache.clone(),

@@ -86,6 +86,7 @@ impl Demotion {
                 Some(cold) => {
                     if self.demote_all(cold, &lower).await {
                         failures = 0;
+                        pressure.record_progress();
                     } else {
                         time::sleep(RETRY.wait(failures)).await;
                         failures = failures.saturating_add(1);

@@ -36,7 +36,7 @@ pub(super) fn counted(cache: &Cache, record: &Arc<OriginRecord>, body: OriginBod
     let (metrics, record) = (cache.metrics().clone(), record.clone());
     let count = move |piece: Result<Bytes, FetchError>| match piece {
         Ok(piece) => {
-            metrics.origins.fetched_bytes.inc_by(piece.len() as u64);
+            metrics.count_fetched(&record.key, piece.len() as u64);
             Ok(piece)
         }
         Err(FetchError::NoRanges) => {
@@ -164,8 +164,7 @@ impl Pass {
 
     /// Returns `None` if another fetch has provided the page or is doing so.
     fn begin(&self, index: u64) -> Option<Incoming> {
-        let length = self.record.record.page_bytes;
-        let lease = match PageLease::claim(&self.cache, &self.record, index, length) {
+        let lease = match PageLease::claim(&self.cache, &self.record, index) {
             Claim::Granted(lease) => Some(Box::new(lease) as Box<dyn Lease>),
             Claim::Uncached => None,
             Claim::Busy => return None,
@@ -218,7 +217,7 @@ impl Pass {
     }
 
     /// Reads a response of unknown length to its end, and returns the record with the real size.
-    /// `first` is its first block. Pages are stored as far as [`admission`] allows.
+    /// `first` is its first block.
     pub(super) async fn measure(
         self,
         first: Bytes,
@@ -249,8 +248,7 @@ impl Pass {
             let is_failing = self.record.state().is_store_failing;
             if !page.is_empty()
                 && !is_failing
-                && let Claim::Granted(lease) =
-                    PageLease::claim(&self.cache, &self.record, index, size)
+                && let Claim::Granted(lease) = PageLease::claim(&self.cache, &self.record, index)
             {
                 lease.store(page).await;
             }
@@ -261,7 +259,6 @@ impl Pass {
                 };
                 let measured = OriginRecord::new(self.record.key.clone(), record, false);
                 *measured.state() = std::mem::take(&mut *self.record.state());
-                admission::evict_if_oversized(&self.cache, &measured);
                 return Ok(self.cache.metadata().origin_records.add(measured));
             }
         }

@@ -23,9 +23,6 @@ use crate::{
 /// The idle time after which a key without pages is dropped from the catalog.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
-/// The minimum time for which the pages of an expired object are kept for its revalidation.
-const KEEP_EXPIRED: Duration = Duration::from_secs(600);
-
 /// Returns a head for `record` that is not in the catalog.
 pub(super) fn detached(cache: &Cache, record: &Arc<OriginRecord>) -> ObjectRef {
     let head = Object::parked(
@@ -112,7 +109,7 @@ pub(super) fn maintain(cache: &Cache, head: &Arc<Object>, idle: Duration, should
     }
 }
 
-/// Retires the records without a head that are not worth a revalidation. Visits every record.
+/// Retires the records without a head whose pages are gone or cannot be revalidated. Visits every record.
 pub(super) fn retire_abandoned(cache: &Cache) {
     let metadata = cache.metadata();
     let is_abandoned = |record: &Arc<OriginRecord>| {
@@ -127,14 +124,12 @@ pub(super) fn retire_abandoned(cache: &Cache) {
         let Some((source, _)) = metadata.policies.origin(&record.key) else {
             return true;
         };
-        let mut keep = source.stale_if_error();
-        if record.record.validator.is_some() {
-            let ttl = metadata.policies.of(&record.key, |it| it.ttl);
-            keep = keep.max(KEEP_EXPIRED).max(ttl.unwrap_or_default());
-        }
         let expires_at = record.state().expires_at.unwrap_or(u64::MAX);
         let expired_for = Duration::from_millis(metadata.now_ms().saturating_sub(expires_at));
-        expired_for >= keep || !metadata.has_pages(record)
+        // Without a validator, the origin cannot confirm the pages.
+        let is_useless =
+            record.record.validator.is_none() && expired_for >= source.stale_if_error();
+        is_useless || !metadata.has_pages(record)
     };
     for key in metadata.origin_records.keys(|_| true) {
         metadata.origin_records.retire_if(&key, is_abandoned);

@@ -55,10 +55,13 @@ impl Reloader {
     pub(crate) fn reload(&self) -> anyhow::Result<bool> {
         let cache = self.0.lock();
         let refreshed = cache.metadata().policies.refresh();
-        let quotas = current_jobs(&cache)
-            .into_iter()
-            .map(|(prefix, it)| (prefix, it.quota.map(|it| it.0)));
-        cache.metadata().set_policy_quotas(quotas.collect());
+        let (jobs, metadata) = (current_jobs(&cache), cache.metadata());
+        let quota = |(prefix, policy): &Job| (prefix.clone(), policy.quota.map(|it| it.0));
+        // First, so that a lowered quota does not evict what must stay.
+        let never = jobs.iter().filter(|it| it.1.never_evicts);
+        let never = never.map(|it| it.0.clone()).collect();
+        metadata.catalog.change_retention(|it| it.never = never);
+        metadata.set_policy_quotas(jobs.iter().map(quota).collect());
         refreshed
     }
 }

@@ -64,7 +64,6 @@ pub(crate) fn find_remote(
     record: &Arc<OriginRecord>,
     index: u64,
     intent: Intent,
-    length: u64,
     can_fetch: bool,
 ) -> RemotePage {
     let (metadata, layout) = (cache.metadata(), &record.record);
@@ -93,7 +92,7 @@ pub(crate) fn find_remote(
     {
         return RemotePage::Relayed(page_end);
     }
-    match claim(cache, record, index, intent, length) {
+    match claim(cache, record, index, intent) {
         Some(lease) => RemotePage::Missing(lease),
         None => RemotePage::Busy,
     }
@@ -105,15 +104,13 @@ fn claim(
     record: &Arc<OriginRecord>,
     index: u64,
     intent: Intent,
-    length: u64,
 ) -> Option<Option<PageLease>> {
-    let length = match intent {
+    match intent {
         Intent::Bypass => return Some(None),
         Intent::Peek => return None,
-        Intent::Speculate => u64::MAX,
-        Intent::Read | Intent::ReadAhead => length,
-    };
-    match PageLease::claim(cache, record, index, length) {
+        Intent::Read | Intent::ReadAhead | Intent::Speculate => {}
+    }
+    match PageLease::claim(cache, record, index) {
         Claim::Granted(lease) => Some(Some(lease)),
         Claim::Uncached if intent != Intent::Speculate => Some(None),
         Claim::Uncached | Claim::Busy => None,
@@ -126,8 +123,6 @@ pub(super) struct OriginPages {
     pub(super) pages: Pages,
     pub(super) restores: Arc<Restores>,
     pub(super) record: Arc<OriginRecord>,
-    /// The length of the whole read in bytes.
-    pub(super) length: u64,
     /// True if the read should not use the nodes.
     pub(super) bypass: bool,
     /// True once the read has started a pass. It must not start one for each evicted page.
@@ -152,7 +147,7 @@ impl OriginPages {
         if is_sequential(record) {
             return self.find_sequential(index, query.intent, is_bypassed);
         }
-        Ok(match claim(cache, record, index, intent, self.length) {
+        Ok(match claim(cache, record, index, intent) {
             Some(lease) => Page::Missing(lease.map(|it| Box::new(it) as _)),
             None => Page::Busy,
         })

@@ -41,17 +41,12 @@ pub(crate) struct PageLease {
 }
 
 impl PageLease {
-    /// Asks for a lease on a missing page, for a read of `length` bytes.
-    pub(crate) fn claim(
-        cache: &Cache,
-        record: &Arc<OriginRecord>,
-        index: u64,
-        length: u64,
-    ) -> Claim {
+    /// Asks for a lease on a missing page.
+    pub(crate) fn claim(cache: &Cache, record: &Arc<OriginRecord>, index: u64) -> Claim {
         if is_leased(&mut record.state(), index) {
             return Claim::Busy;
         }
-        let is_admitted = admission::admits(cache, record, length);
+        let is_admitted = admission::admits(cache, record);
         let mut state = record.state();
         // A fetch ends its lease after it has stored its page, so check in the opposite order.
         let catalog = &cache.metadata().catalog;
@@ -77,7 +72,9 @@ impl PageLease {
     /// Returns the page's key and length. From now on, the lease counts as failed if it ends without
     /// the page in the catalog.
     pub(crate) fn begin_store(&self) -> (Bytes, u64) {
-        self.has_begun_store.store(true, Relaxed);
+        if !self.has_begun_store.swap(true, Relaxed) {
+            admission::begin_store(&self.cache, &self.record, self.index);
+        }
         self.record.state().pages.insert(self.index);
         let page = self.record.record.page(self.index);
         (self.record.page_key(self.index), page.end - page.start)
@@ -237,7 +234,7 @@ mod tests {
         // The page was stored once, and has been evicted.
         record.state().pages.insert(0);
         for begins_store in [false, true] {
-            let Claim::Granted(lease) = PageLease::claim(&one.cache, &record, 0, 1_000) else {
+            let Claim::Granted(lease) = PageLease::claim(&one.cache, &record, 0) else {
                 panic!("no lease");
             };
             if begins_store {

@@ -1,4 +1,4 @@
-//! Periodically visits every object, and backs it up or parks it when that is due.
+//! Periodically visits every object, and backs it up, parks it or drops it when that is due.
 
 use std::{
     cmp::Reverse,
@@ -10,7 +10,9 @@ use infinicache_host::{stall_point, task};
 use infinicache_tiers::StoreUsage;
 use tokio::time;
 
-use super::{backup::Backups, heads, round::round};
+use tracing::warn;
+
+use super::{backup::Backups, heads, round::round, unread::UnreadSweep};
 use crate::{
     cache::Cache, capacity::backup_requests::awaits_backup, metadata::catalog::Object,
     tier_options::TierOptions,
@@ -18,9 +20,11 @@ use crate::{
 
 /// Runs a parking round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
+    let mut was_overcommitted = false;
     loop {
         let end = time::Instant::now() + round(&cache);
         if cache.check_open().is_ok() {
+            was_overcommitted = check_kept(&cache, was_overcommitted);
             stall_point("park").await;
             // This visits every object, so it must not run on a thread that serves clients.
             let (all, by) = (cache.clone(), options.clone());
@@ -35,6 +39,21 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
     }
 }
 
+/// Updates the limit on what is never evicted, and returns whether more than that is promised.
+fn check_kept(cache: &Cache, was_overcommitted: bool) -> bool {
+    let kept = cache.kept();
+    if kept.is_overcommitted() && !was_overcommitted {
+        warn!(
+            event = "kept_overcommitted",
+            room = kept.room_bytes,
+            quotas = kept.reserved_bytes,
+            pinned = kept.pinned_bytes,
+            "pins and quotas with evict=never would not fit after the loss of nodes; add nodes, or writes will be refused early"
+        );
+    }
+    kept.is_overcommitted()
+}
+
 /// Parks the objects that are due, and returns those that need a backup, most overdue first. The
 /// references are weak, so that eviction still frees memory.
 fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
@@ -42,6 +61,9 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     let is_pool_deleted = !cache.nodes().platform().empty_for().is_zero();
     let metadata = cache.metadata();
     let (mut due, mut backed_up, mut longest) = (Vec::new(), StoreUsage::default(), Duration::ZERO);
+    let (collections, retention) = (&cache.metrics().collections, metadata.catalog.retention());
+    let mut stored = vec![0; collections.all().len()];
+    let mut sweep = UnreadSweep::new(cache, options);
     metadata.catalog.for_each(|object| {
         if !metadata.catalog.is_visible(&object) && !object.is_page() {
             return;
@@ -52,8 +74,18 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             .reference_bit()
             .idle()
             .saturating_sub(Duration::from_secs(1));
+        if sweep.visit(&object, idle) {
+            return;
+        }
+        if let Some(index) = collections
+            .index_of(object.key())
+            .filter(|_| !residence.is_parked())
+        {
+            stored[index] += object.quota_bytes();
+        }
         let park_after = metadata.policies.of(object.key(), |it| it.park_after);
         let unread = idle.checked_sub(park_after.unwrap_or(options.park_after));
+        let unread = unread.filter(|_| !retention.is_pinned(object.key()));
         if object.origin_record().is_some() {
             heads::maintain(cache, &object, idle, unread.is_some());
         } else if residence.is_backed_up() {
@@ -77,7 +109,12 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             }
         }
     });
+    sweep.finish();
     heads::retire_abandoned(cache);
+    metadata.probation.sweep();
+    for (counters, bytes) in collections.all().iter().zip(stored) {
+        counters.stored.set(bytes);
+    }
     let metrics = &cache.metrics().tiers;
     metrics.backed_up.set(backed_up.objects);
     metrics.backed_up_bytes.set(backed_up.bytes);

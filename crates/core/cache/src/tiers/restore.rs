@@ -171,6 +171,7 @@ async fn restore(cache: &Cache, parked: &Arc<Object>, bytes: Chunks) -> Result<(
         return Ok(());
     }
     let size = parked.size();
+    let _restoring = parked.residence.begin_restore();
     let upload = upload(cache, key, Some(size), ChunkSource::from(bytes)).await?;
     if commit_in_place(cache, upload, parked).await? {
         match parked.origin_record() {

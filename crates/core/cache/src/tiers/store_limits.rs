@@ -11,7 +11,10 @@ use infinicache_tiers::{Log, StoreUsage};
 use tracing::warn;
 
 use super::round::round;
-use crate::{cache::Cache, metadata::catalog::Object, tier_options::TierOptions};
+use crate::{
+    cache::Cache, metadata::catalog::Object, metadata::catalog::retention::Worth,
+    tier_options::TierOptions,
+};
 
 /// The minimum space that a file uses on a volume, in bytes.
 const BLOCK: u64 = 4096;
@@ -75,9 +78,12 @@ struct ParkedValues {
 
 impl ParkedValues {
     fn of(cache: &Cache) -> Self {
-        let mut objects = Vec::new();
+        let (mut objects, retention) = (Vec::new(), cache.metadata().catalog.retention());
         cache.metadata().catalog.for_each(|it| {
-            if it.residence.is_parked() && it.residence.backup().is_some() {
+            if it.residence.is_parked()
+                && it.residence.backup().is_some()
+                && retention.worth(&it) != Worth::Kept
+            {
                 objects.push((Arc::downgrade(&it), it.reference_bit().stamp(), it.size()));
             }
         });

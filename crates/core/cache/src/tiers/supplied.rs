@@ -22,6 +22,7 @@ pub(crate) fn declare(
     key: &[u8],
     origin: u64,
     size: u64,
+    group: Option<u64>,
 ) -> Result<Declared, Error> {
     let metadata = cache.metadata();
     if size > MAX_OBJECT_BYTES || metadata.policies.origin(key).is_some() {
@@ -40,6 +41,7 @@ pub(crate) fn declare(
     let (leased, mut known) = {
         let mut state = found.state();
         state.expires_at = Some(metadata.now_ms() + KEEP_EMPTY_MS);
+        state.group = group.or(state.group);
         is_leased(&mut state, 0);
         (
             Vec::from_iter(state.leases.keys().copied()),
@@ -98,13 +100,13 @@ mod tests {
         let one = OneNode::new().await;
         let (cache, metadata) = (&one.cache, one.cache.metadata());
         let size = metadata.policies.page_bytes() + 5;
-        let state = || declare(cache, b"key", 1, size).unwrap();
+        let state = || declare(cache, b"key", 1, size, None).unwrap();
         let first = state();
         assert_eq!((first.missing, first.newest), (2, None));
-        assert!(declare(cache, b"key", 1, size + 1).is_err());
+        assert!(declare(cache, b"key", 1, size + 1, None).is_err());
 
         let record = metadata.origin_records.current(b"key").unwrap();
-        let lease = PageLease::claim(cache, &record, 1, size);
+        let lease = PageLease::claim(cache, &record, 1);
         assert!(matches!(lease, Claim::Granted(_)));
         store(&one, b"key", 0, 1);
         assert_eq!((state().missing, state().newest), (0, None));
@@ -131,7 +133,7 @@ mod tests {
             (Database::hidden(HiddenDatabase::Mirrors), false),
         ] {
             let key = database.encode(b"key");
-            declare(&one.cache, &key, 1, 5).unwrap();
+            declare(&one.cache, &key, 1, 5, None).unwrap();
             let record = one.cache.metadata().origin_records.current(&key).unwrap();
             let next = || one.cache.writes().open().next_id_for(&record.page_key(0));
             assert_eq!(next().sequence.abs_diff(next().sequence) == 1, is_counted);
@@ -143,7 +145,7 @@ mod tests {
         let one = OneNode::new().await;
         let (cache, records) = (&one.cache, &one.cache.metadata().origin_records);
         for key in [b"empty", b"fresh", b"paged"] {
-            declare(cache, key, 1, 5).unwrap();
+            declare(cache, key, 1, 5, None).unwrap();
         }
         store(&one, b"paged", 0, 1);
         for key in [b"empty", b"paged"] {

@@ -1,13 +1,18 @@
 //! Decides which stripes enter the hot cache: those whose bytes are read again soon.
 //!
-//! A fixed table remembers recent misses. A miss is a repeat if it overlaps bytes of the same
-//! stripe that missed before, and less than the cache's capacity has missed in between. So nothing
-//! is admitted for a scan, whatever the size of its ranges, nor for a loop over more data than
-//! fits. Stripes that share a slot overwrite each other, which only delays their admission.
+//! A fixed table remembers misses. A miss is a repeat if it overlaps bytes of the same stripe that
+//! missed before, so nothing is admitted for a scan, whatever the size of its ranges. A repeat may
+//! evict other stripes if less than the cache's capacity has missed in between. In a longer loop it
+//! gets only free space, so that the cache keeps a part of the loop instead of churning. Stripes that
+//! share a slot overwrite each other, which only delays their admission.
 
-use std::{hash::BuildHasher, ops::Range};
+use std::{
+    hash::BuildHasher,
+    ops::Range,
+    time::{Duration, Instant},
+};
 
-use infinicache_host::hash::IdState;
+use infinicache_host::{clock, hash::IdState};
 use parking_lot::Mutex;
 
 use super::stripe_id::StripeId;
@@ -15,6 +20,9 @@ use super::stripe_id::StripeId;
 /// The table has one slot per this many bytes of capacity, within `SLOTS`.
 const BYTES_PER_SLOT: u64 = 8 << 10;
 const SLOTS: (u64, u64) = (1 << 10, 1 << 20);
+
+/// The minimum interval at which the cache is cleared, because refilling it costs copies.
+const CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Admission {
     capacity: u64,
@@ -27,6 +35,8 @@ struct Table {
     slots: Vec<Miss>,
     /// The total number of bytes that have missed.
     missed: u64,
+    /// When a loop last found the cache unused.
+    cleared_at: Option<Instant>,
 }
 
 /// The recent misses of one stripe.
@@ -37,6 +47,18 @@ struct Miss {
     range: Range<u32>,
     /// The value of [`Table::missed`] after the last one.
     at: u64,
+    /// The cache's activity at that time.
+    activity: u64,
+}
+
+/// What should become of a stripe that has missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Skip,
+    Admit,
+    AdmitIfFree,
+    /// A whole loop has had no use for the entries, so they should make room for a part of it.
+    ClearIfFull,
 }
 
 impl Admission {
@@ -47,26 +69,44 @@ impl Admission {
         }
     }
 
-    /// Records a miss of `range` in a stripe, and returns whether it repeats a recent one.
-    pub(super) fn is_repeat(&self, id: StripeId, range: Range<usize>) -> bool {
+    /// Records a miss of `range` in a stripe. `activity` is the sum of the bytes that have hit or
+    /// were inserted so far.
+    pub(super) fn judge(&self, id: StripeId, range: Range<usize>, activity: u64) -> Verdict {
         let hash = IdState::default().hash_one(id);
         let range = range.start as u32..range.end as u32;
-        let Table { slots, missed } = &mut *self.table.lock();
+        let Table {
+            slots,
+            missed,
+            cleared_at,
+        } = &mut *self.table.lock();
         if slots.is_empty() {
             let count = (self.capacity / BYTES_PER_SLOT).clamp(SLOTS.0, SLOTS.1);
             *slots = vec![Miss::default(); count as usize];
         }
         let index = (hash % slots.len() as u64) as usize;
         let slot = &mut slots[index];
-        let is_recent = slot.hash == hash && *missed - slot.at < self.capacity;
+        let is_known = slot.hash == hash;
+        let is_recent = is_known && *missed - slot.at < self.capacity;
+        let is_repeat = is_known && range.start < slot.range.end && slot.range.start < range.end;
+        let is_unused = activity.saturating_sub(slot.activity) < self.capacity / 16;
+        let verdict = if !is_repeat {
+            Verdict::Skip
+        } else if is_recent {
+            Verdict::Admit
+        } else if is_unused && cleared_at.is_none_or(|it| clock::now() >= it + CLEAR_INTERVAL) {
+            *cleared_at = Some(clock::now());
+            Verdict::ClearIfFull
+        } else {
+            Verdict::AdmitIfFree
+        };
         let earlier = if is_recent { &slot.range } else { &range };
-        let is_repeat = is_recent && range.start < earlier.end && earlier.start < range.end;
         *missed += u64::from(range.end - range.start);
         *slot = Miss {
             hash,
             range: range.start.min(earlier.start)..range.end.max(earlier.end),
             at: *missed,
+            activity,
         };
-        is_repeat
+        verdict
     }
 }

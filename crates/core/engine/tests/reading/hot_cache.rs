@@ -81,8 +81,8 @@ async fn scans_are_not_admitted() {
     let before = cached_bytes(&pool);
 
     let size = 6 * stripe(2);
-    let large = put(&pool, "large", &value(size)).await.unwrap();
-    for step in [size, size, 100_000, size] {
+    for step in [size, 100_000] {
+        let large = put(&pool, "large", &value(size)).await.unwrap();
         for start in (0..size as u64).step_by(step) {
             let range = start..start + step as u64;
             get_range(&pool, &large, range).await.unwrap();
@@ -92,6 +92,21 @@ async fn scans_are_not_admitted() {
     take_gets(&pool);
     assert_eq!(get(&pool, &found).await.unwrap(), hot);
     assert_eq!(take_gets(&pool), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn part_of_a_long_loop_stays_until_another_loop_needs_the_space() {
+    let (pool, stripes) = (pool(8 << 20), 24);
+    for key in ["first", "second"] {
+        let found = put(&pool, key, &value(stripes * stripe(2))).await.unwrap();
+        warm(&pool, &found).await;
+        for _ in 0..3 {
+            get(&pool, &found).await.unwrap();
+            let missed = take_gets(&pool) / 2;
+            assert!(missed <= stripes - 8, "{key}: {missed}");
+        }
+        sleep(Duration::from_secs(60)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,6 +43,10 @@ pub struct KeyPolicy {
     pub unit_min: Option<NonZero<u64>>,
     /// The maximum total size of the values on nodes.
     pub quota: Option<ByteSize>,
+    /// True if values are never evicted, so that writes beyond the quota are refused.
+    pub never_evicts: bool,
+    /// The time without reads after which a page is dropped. [`Duration::MAX`] means never.
+    pub keep_unread: Option<Duration>,
     /// The total size of values for which nodes are woken in advance, once.
     pub warm: Option<ByteSize>,
     /// The end of a [job](crate::job), when its values are dropped and new ones are rejected.
@@ -142,6 +146,8 @@ impl fmt::Display for KeyPolicy {
                 self.unit_min.map(|it| ByteSize(it.get()).to_string()),
             ),
             ("quota", self.quota.map(|it| it.to_string())),
+            ("evict", self.never_evicts.then(|| "never".to_owned())),
+            ("keep-unread", self.keep_unread.map(format_delay)),
             ("warm", self.warm.map(|it| it.to_string())),
             ("until", self.until.map(format_date)),
         ];

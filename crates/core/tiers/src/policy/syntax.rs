@@ -116,6 +116,14 @@ fn parse_line(line: &str) -> Result<(KeyPolicy, Vec<String>)> {
         "quota, warm and until require a prefix, and cannot be combined with db"
     );
     ensure!(
+        !policy.never_evicts || policy.origin.is_none(),
+        "evict=never cannot be combined with origin: use infinicache warm --pin"
+    );
+    ensure!(
+        !policy.never_evicts || policy.quota.is_some(),
+        "evict=never requires a quota, such as quota=1GiB"
+    );
+    ensure!(
         policy.until.is_none() || policy.origin.is_none(),
         "until cannot be combined with origin"
     );
@@ -138,7 +146,8 @@ fn warn_about(name: &str, value: &str) -> Option<String> {
                 size.decimal, size.binary
             )
         }),
-        "ttl" | "backup-after" | "park-after" | "revalidate-after" | "stale-if-error" => value
+        "ttl" | "backup-after" | "park-after" | "keep-unread" | "revalidate-after"
+        | "stale-if-error" => value
             .ends_with('M')
             .then(|| format!("{name}={value} is in minutes, not months: use m or d")),
         _ => None,
@@ -180,12 +189,17 @@ impl KeyPolicy {
             "code" => self.code = Some(CodeChoice::Exactly(value.parse().with_context(invalid)?)),
             "unit-min" => self.unit_min = Some(parse_unit_min(value).with_context(invalid)?),
             "quota" => self.quota = Some(value.parse().with_context(invalid)?),
+            "evict" if matches!(&*keyword, "never" | "auto") => {
+                self.never_evicts = keyword == "never";
+            }
+            "evict" => bail!("{}: expected never or auto", invalid()),
+            "keep-unread" => self.keep_unread = Some(parse_delay(value).with_context(invalid)?),
             "warm" => self.warm = Some(value.parse().with_context(invalid)?),
             "until" => self.until = Some(parse_date(value).with_context(invalid)?),
             _ => bail!(
                 "unknown setting {}: expected db, ttl, backup-after, park-after, origin, \
-                 origin-*, revalidate-after, stale-if-error, class, code, unit-min, quota, warm or \
-                 until",
+                 origin-*, revalidate-after, stale-if-error, class, code, unit-min, quota, evict, \
+                 keep-unread, warm or until",
                 excerpt(name)
             ),
         }

@@ -34,6 +34,10 @@ impl Desired<'_> {
         let mut variables = settings.variables();
         // Set this even if it is 0. Without it, a proxy writes at full width from the start.
         variables.insert("INFINICACHE_MIN_NODES".into(), spec.nodes.min.to_string());
+        if let Some(idle) = self.hibernate_after {
+            let idle = format!("{}s", idle.as_secs());
+            variables.insert("INFINICACHE_DROP_PAGES_WHEN_IDLE".into(), idle);
+        }
         variables.extend(access.variables);
         variables.extend(self.tiers.variables.clone());
         variables.extend(self.http_variables.clone());

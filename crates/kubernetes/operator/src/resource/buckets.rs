@@ -83,6 +83,16 @@ pub struct Bucket {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("quota")))]
     pub quota: Option<String>,
+
+    /// never refuses writes beyond the quota instead of evicting. Defaults to auto
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^(never|auto)$"))]
+    pub evict: Option<String>,
+
+    /// Time without a read after which cached pages are dropped, or never. Defaults to 24h
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("keepUnread")))]
+    pub keep_unread: Option<String>,
 }
 
 fn bucket_rules() -> Value {
@@ -109,6 +119,8 @@ impl Bucket {
             class: self.class.clone(),
             code: self.code.clone(),
             quota: self.quota.clone(),
+            evict: self.evict.clone(),
+            keep_unread: self.keep_unread.clone(),
             ..PrefixPolicy::default()
         }
     }

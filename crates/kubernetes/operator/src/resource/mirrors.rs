@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     origin::SecretKey,
-    schema::{delay, duration, rules},
-    units::{InvalidField, without_comma},
+    schema::{delay, duration, rules, size},
+    units::{FieldKind, InvalidField, without_comma},
 };
 
 /// The pattern of a repository's name with wildcards.
@@ -72,6 +72,16 @@ pub struct Mirror {
     )))]
     pub auth_ttl: Option<String>,
 
+    /// Maximum total size of the mirror's files on nodes, such as 100Gi
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("quota")))]
+    pub quota: Option<String>,
+
+    /// Time without a read after which cached pages are dropped, or never. Defaults to 24h
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("keepUnread")))]
+    pub keep_unread: Option<String>,
+
     /// Other hosts of the upstream's downloads and tokens: HOST, HOST:PORT or *.DOMAIN
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
@@ -134,7 +144,14 @@ impl Mirror {
         let credentials = self.credentials_secret_ref.as_ref();
         let credentials = credentials.map(|it| it.file("mirrors: credentialsSecretRef"));
         let credentials = credentials.transpose()?;
+        let quota = self
+            .quota
+            .clone()
+            .map(|it| FieldKind::Size.for_proxy("mirrors: quota", &it));
+        let quota = quota.transpose()?;
         let settings = [
+            ("quota", quota.as_ref()),
+            ("keep-unread", self.keep_unread.as_ref()),
             ("namespace", self.registry.as_ref()),
             ("ttl", self.ttl.as_ref()),
             ("auth-ttl", self.auth_ttl.as_ref()),

@@ -139,6 +139,16 @@ pub struct PrefixPolicy {
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("quota")))]
     pub quota: Option<String>,
 
+    /// never refuses writes beyond the quota instead of evicting. Defaults to auto
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^(never|auto)$"))]
+    pub evict: Option<String>,
+
+    /// Time without a read after which cached pages are dropped, or never. Defaults to 24h
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("keepUnread")))]
+    pub keep_unread: Option<String>,
+
     /// Total size of values for which nodes are woken in advance, once
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("warm")))]
@@ -171,6 +181,15 @@ impl PrefixPolicy {
             let field = format!("{section}: origin");
             let reason = "expected an s3://, gs://, az://, http:// or https:// URL";
             return Err(InvalidField::new(&field, &redact_url(origin), reason));
+        }
+        if self.evict.as_deref() == Some("never") && (self.quota.is_none() || self.origin.is_some())
+        {
+            let reason = "requires a quota, and cannot be combined with an origin";
+            return Err(InvalidField::new(
+                &format!("{section}: evict"),
+                "never",
+                reason,
+            ));
         }
         let mut words = String::new();
         for (name, kind, value) in self.clone().settings() {
@@ -205,7 +224,7 @@ impl PrefixPolicy {
         policy
     }
 
-    fn settings(&mut self) -> [(&'static str, FieldKind, &mut Option<String>); 10] {
+    fn settings(&mut self) -> [(&'static str, FieldKind, &mut Option<String>); 12] {
         use FieldKind::{Date, Delay, Lifetime, Size, Text, UnitSize};
         [
             ("ttl", Lifetime, &mut self.ttl),
@@ -216,6 +235,8 @@ impl PrefixPolicy {
             ("code", Text, &mut self.code),
             ("unit-min", UnitSize, &mut self.unit_min),
             ("quota", Size, &mut self.quota),
+            ("evict", Text, &mut self.evict),
+            ("keep-unread", Delay, &mut self.keep_unread),
             ("warm", Size, &mut self.warm),
             ("until", Date, &mut self.until),
         ]

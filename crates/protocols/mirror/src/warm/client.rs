@@ -1,17 +1,19 @@
-//! Sends requests to a mirror port.
+//! Sends requests to a mirror port, or to the mirrors of this process.
 
-use std::time::Duration;
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, StatusCode, header::LINK};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header::LINK};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use infinicache_host::{clock, text::unquote};
+use infinicache_http::{ByteStream, Handler};
 use infinicache_origin::http::{HttpPool, RequestBody};
 use serde_json::Value;
 use url::Url;
 
-use crate::{headers::next_link, response::MAX_BODY_BYTES};
+use crate::{headers::next_link, mirror::Mirror, response::MAX_BODY_BYTES};
 
 /// How long the mirror may be silent. It reports a silent upstream itself, after an
 /// `origin-timeout` that may be minutes.
@@ -67,21 +69,44 @@ fn base_url(text: &str) -> Option<String> {
     Some(format!("{}{path}", url.origin().ascii_serialization()))
 }
 
-/// The connections to one mirror.
+/// The way to the mirrors.
 #[derive(Debug)]
-pub(super) struct Client {
-    pool: HttpPool,
-    url: String,
+pub(super) enum Client {
+    /// The connections to a mirror port, and its URL.
+    Remote(HttpPool, String),
+    Local(Arc<Mirror>),
 }
 
 impl Client {
     pub(super) fn new(url: &str) -> Result<Self, WarmError> {
         let expected =
             "expected a URL such as http://127.0.0.1:9001, without credentials or a query";
-        Ok(Self {
-            url: base_url(url).ok_or(WarmError::Invalid(expected))?,
-            pool: HttpPool::new(None),
-        })
+        let url = base_url(url).ok_or(WarmError::Invalid(expected))?;
+        Ok(Self::Remote(HttpPool::new(None), url))
+    }
+
+    async fn exchange(
+        &self,
+        mut request: Request<()>,
+        target: &str,
+    ) -> Result<Response<ByteStream>, WarmError> {
+        let invalid = |_| WarmError::Invalid("the name is not valid in a URL");
+        match self {
+            Self::Remote(pool, url) => {
+                *request.uri_mut() = format!("{url}{target}").parse().map_err(invalid)?;
+                let response = pool.send(request.map(|()| RequestBody::default())).await;
+                let bytes = |it: Incoming| it.into_data_stream().map_err(io::Error::other).boxed();
+                Ok(response.map_err(broken)?.map(bytes))
+            }
+            Self::Local(mirror) => {
+                *request.uri_mut() = target.parse().map_err(invalid)?;
+                let response = mirror
+                    .clone()
+                    .handle(request.map(|()| stream::empty().boxed()))
+                    .await;
+                Ok(response.map(|it| it.into_data_stream().boxed()))
+            }
+        }
     }
 
     /// Returns the successful response to a `GET` of a path and query.
@@ -89,14 +114,21 @@ impl Client {
         &self,
         target: &str,
         headers: &HeaderMap,
-    ) -> Result<Response<Incoming>, WarmError> {
-        let mut request = Request::new(RequestBody::default());
-        let uri = format!("{}{target}", self.url).parse();
-        *request.uri_mut() =
-            uri.map_err(|_| WarmError::Invalid("the name is not valid in a URL"))?;
+    ) -> Result<Response<ByteStream>, WarmError> {
+        self.send(Method::GET, target, headers).await
+    }
+
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        target: &str,
+        headers: &HeaderMap,
+    ) -> Result<Response<ByteStream>, WarmError> {
+        let mut request = Request::new(());
+        *request.method_mut() = method;
         request.headers_mut().clone_from(headers);
-        let response = clock::within(TIMEOUT, self.pool.send(request)).await;
-        let mut response = response.ok_or_else(silence)?.map_err(broken)?;
+        let response = clock::within(TIMEOUT, self.exchange(request, target)).await;
+        let mut response = response.ok_or_else(silence)??;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -133,14 +165,13 @@ impl Client {
 
 /// Returns the next bytes of a response, or `None` at its end.
 pub(super) async fn next_bytes(
-    response: &mut Response<Incoming>,
+    response: &mut Response<ByteStream>,
 ) -> Result<Option<Bytes>, WarmError> {
-    let frame = clock::within(TIMEOUT, response.body_mut().frame()).await;
-    let frame = frame.ok_or_else(silence)?.transpose().map_err(broken)?;
-    Ok(frame.map(|it| it.into_data().unwrap_or_default()))
+    let piece = clock::within(TIMEOUT, response.body_mut().try_next()).await;
+    piece.ok_or_else(silence)?.map_err(broken)
 }
 
-async fn read_json(response: &mut Response<Incoming>) -> Result<Value, WarmError> {
+async fn read_json(response: &mut Response<ByteStream>) -> Result<Value, WarmError> {
     let mut body = Vec::new();
     while body.len() <= MAX_BODY_BYTES
         && let Some(piece) = next_bytes(response).await?

@@ -50,7 +50,14 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
     )?
     .records;
     if let Destination::Bucket(origin) = destination {
-        let completing = Through::new(&call, origin).document(document);
+        let part = |it: &Record| {
+            Some((
+                it.get("PartNumber")?.trim().parse().ok()?,
+                it.get("ETag")?.to_owned(),
+            ))
+        };
+        let parts = listed.iter().map_while(part).collect();
+        let completing = Through::new(&call, origin).complete(document, parts);
         return response::eventually(completing.inspect(|_| drop(memory)).boxed()).await;
     }
     let completing = async move {

@@ -148,7 +148,7 @@ enum Keeper {
 /// Answers AbortMultipartUpload.
 pub(crate) async fn abort(call: Call) -> Result<Response> {
     if let Destination::Bucket(origin) = Destination::of(&call)? {
-        return Through::new(&call, origin).send().await;
+        return Through::new(&call, origin).abort().await;
     }
     Upload::find(&call)
         .await?

@@ -135,7 +135,7 @@ impl Upload {
         store
             .delete_obsolete(std::slice::from_ref(&self.key))
             .await?;
-        delete_all(store, self.parts.clone()).await
+        Ok(store.delete_prefix(self.parts.clone()).await?)
     }
 }
 
@@ -179,22 +179,5 @@ pub(crate) fn part_number(query: &Query) -> Result<Option<u16>> {
     match query.number("partNumber") {
         Ok(number @ (None | Some(1..=MAX_PARTS))) => Ok(number),
         _ => Err(S3Error::INVALID_ARGUMENT.because("partNumber must be between 1 and 10000")),
-    }
-}
-
-/// Deletes the keys that start with `prefix`.
-pub(crate) async fn delete_all(store: &Store, prefix: Bytes) -> Result<()> {
-    let mut request = ListRequest {
-        prefix,
-        ..ListRequest::default()
-    };
-    loop {
-        let page = store.leader().list_keys(&request).await?;
-        let keys: Vec<_> = page.entries.into_iter().map(|it| it.key).collect();
-        store.delete_obsolete(&keys).await?;
-        request.after = page.next;
-        if request.after.is_none() {
-            return Ok(());
-        }
     }
 }

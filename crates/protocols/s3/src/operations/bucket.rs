@@ -12,7 +12,6 @@ use crate::{
     call::{Call, Services},
     error::{Result, S3Error},
     keys::Access,
-    multipart::upload::delete_all,
     names::is_valid_new_name,
     payload::Payload,
     response,
@@ -142,6 +141,6 @@ pub(crate) async fn delete(call: Call) -> Result<Response> {
         return Err(S3Error::BUCKET_NOT_EMPTY);
     }
     services.hidden.delete(&[marker(&bucket.name)]).await?;
-    delete_all(&services.hidden, first.prefix).await?;
+    services.hidden.delete_prefix(first.prefix).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }

@@ -20,7 +20,7 @@ impl ChunkReclaimer for NoopReclaimer {
 
 /// Returns an object of `size` bytes on members 0, 1, 2 and so on. Its chunks are never reclaimed.
 pub(crate) fn object(
-    name: &str,
+    name: impl AsRef<[u8]>,
     size: u64,
     code: (usize, usize),
     expires_at: Option<u64>,
@@ -30,7 +30,7 @@ pub(crate) fn object(
 
 /// Returns an object like [`object`] does, whose chunks are reclaimed by `reclaimer`.
 pub(crate) fn object_with_reclaimer(
-    name: &str,
+    name: impl AsRef<[u8]>,
     size: u64,
     (data, parity): (usize, usize),
     expires_at: Option<u64>,
@@ -39,7 +39,7 @@ pub(crate) fn object_with_reclaimer(
     let (epoch, sequence, counter) = (1, 1, 1);
     let code = Code::new(data, parity).unwrap();
     Object::new(
-        name.as_bytes().into(),
+        name.as_ref().into(),
         WriteId { epoch, sequence },
         Version { epoch, counter },
         Geometry::new(size, code),

@@ -329,7 +329,7 @@ impl Object {
     pub(super) fn last_use(&self) -> u64 {
         let heads = self.as_extent().map(|it| it.heads::<Self>());
         for head in heads.iter().flatten().flatten() {
-            self.reference_bit.raise(head.reference_bit.stamp());
+            self.reference_bit.raise(&head.reference_bit);
         }
         self.reference_bit.stamp()
     }

@@ -24,8 +24,11 @@ pub(crate) struct ReferenceBit {
 
 const BIT: u32 = 1;
 
-/// The lowest stamp that this process assigns. Recovered objects have lower ones.
+/// The lowest stamp that this process assigns to a use.
 const FIRST_STAMP: u64 = 1 << 62;
+
+/// The lowest stamp of a recovered object. Rejected ones have lower stamps, in reverse order.
+pub(super) const FIRST_ACCEPTED: u64 = 1 << 61;
 
 impl ReferenceBit {
     /// Creates the state of a new object.
@@ -48,17 +51,34 @@ impl ReferenceBit {
         self.used.store(other.used.load(Relaxed), Relaxed);
     }
 
-    /// Raises the stamp to at least `stamp`.
-    pub(super) fn raise(&self, stamp: u64) {
-        self.stamp.fetch_max(stamp, Relaxed);
+    /// Counts the last use of `other` as one of this object.
+    pub(super) fn raise(&self, other: &Self) {
+        if self.stamp.fetch_max(other.stamp(), Relaxed) < other.stamp() {
+            self.used.store(other.used.load(Relaxed), Relaxed);
+        }
+    }
+
+    /// Puts the object before all others in the eviction order, until its next use.
+    pub(super) fn reject(&self) {
+        let mirror = |it: u64| (FIRST_ACCEPTED - 1).checked_sub(it.checked_sub(FIRST_STAMP)?);
+        let _ = self.stamp.fetch_update(Relaxed, Relaxed, mirror);
+    }
+
+    /// Returns the stamp of the last use, even if the object has been rejected since.
+    pub(crate) fn last_use(&self) -> u64 {
+        match self.stamp() {
+            rejected @ ..FIRST_ACCEPTED => FIRST_STAMP + (FIRST_ACCEPTED - 1 - rejected),
+            stamp => stamp,
+        }
     }
 
     /// Ranks a recovered object by its write time, because its reads are unknown.
     pub(crate) fn rank_by_write(&self, version: Version) {
-        self.stamp.store(version.counter.min(FIRST_STAMP), Relaxed);
+        let stamp = FIRST_ACCEPTED.saturating_add(version.counter);
+        self.stamp.store(stamp.min(FIRST_STAMP), Relaxed);
     }
 
-    /// Returns a number that is higher for objects that were used later.
+    /// Returns a number that is higher for objects that are evicted later.
     pub(crate) fn stamp(&self) -> u64 {
         self.stamp.load(Relaxed)
     }
@@ -86,7 +106,7 @@ impl ReferenceBit {
 
 /// Returns nanoseconds of the monotonic clock, strictly increasing on each thread. A shared counter
 /// would make all reads contend for one cache line.
-fn next_stamp() -> u64 {
+pub(crate) fn next_stamp() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     thread_local!(static LAST: Cell<u64> = const { Cell::new(0) });
     let now = clock::now();

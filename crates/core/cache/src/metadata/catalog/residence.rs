@@ -24,12 +24,13 @@ pub(crate) struct Residence {
     level: AtomicU8,
     is_claimed_for_backup: AtomicBool,
     is_read_for_backup: AtomicBool,
+    is_being_restored: AtomicBool,
 }
 
-/// A guard that marks an object as being read for its backup.
-pub(crate) struct BackupRead<'a>(&'a AtomicBool);
+/// A guard that clears a flag when it is dropped.
+pub(crate) struct FlagGuard<'a>(&'a AtomicBool);
 
-impl Drop for BackupRead<'_> {
+impl Drop for FlagGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Relaxed);
     }
@@ -90,15 +91,25 @@ impl Residence {
         self.is_claimed_for_backup.store(false, Relaxed);
     }
 
-    pub(crate) fn begin_backup_read(&self) -> BackupRead<'_> {
+    pub(crate) fn begin_backup_read(&self) -> FlagGuard<'_> {
         self.is_read_for_backup.store(true, Relaxed);
-        BackupRead(&self.is_read_for_backup)
+        FlagGuard(&self.is_read_for_backup)
     }
 
     /// Returns whether a backup holds a reference to the object. The backup drops it when the
     /// object is removed.
     pub(crate) fn is_read_for_backup(&self) -> bool {
         self.is_read_for_backup.load(Relaxed)
+    }
+
+    pub(crate) fn begin_restore(&self) -> FlagGuard<'_> {
+        self.is_being_restored.store(true, Relaxed);
+        FlagGuard(&self.is_being_restored)
+    }
+
+    /// Returns whether the value is being copied back to the nodes.
+    pub(crate) fn is_being_restored(&self) -> bool {
+        self.is_being_restored.load(Relaxed)
     }
 
     fn lock_backup(&self) -> MutexGuard<'_, Option<Arc<Backup>>> {

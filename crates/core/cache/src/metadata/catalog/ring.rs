@@ -13,13 +13,15 @@ use std::{
 
 use infinicache_wire::NodeClass;
 
-pub(crate) use self::recency::Scope;
-use self::recency::{ColdestFirst, Queue, Step};
+use self::recency::{ColdestFirst, LastUse, Queues, Step};
+pub(crate) use self::recency::{Order, Scope};
 use super::{
     flushes::{Flush, Flushes},
     listing::{Listing, STEP},
     object::Object,
     ordered::{OrderedKeys, SlotsByKey},
+    reference_bit::FIRST_ACCEPTED,
+    retention::{Retention, Worth},
     tally::Tally,
 };
 use crate::keys::{
@@ -28,13 +30,20 @@ use crate::keys::{
     tenant::{PerTenant, Prefix},
 };
 
+/// The maximum number of objects that [`Ring::oldest_use`] adds up.
+const MAX_OLDEST: usize = 64;
+
 #[derive(Debug, Default)]
 pub(super) struct Ring {
     slots: Vec<Option<Arc<Object>>>,
     free: Vec<u32>,
     /// The stamp under which each slot's object is queued.
     queued: Vec<u64>,
-    levels: [Queue; NodeClass::LEVELS],
+    /// The kind of queue that each slot's object is in.
+    worths: Vec<Worth>,
+    levels: [Queues; NodeClass::LEVELS],
+    retention: Arc<Retention>,
+    pub(super) kept: KeptUsage,
     /// Expiry times and slots, earliest first.
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
@@ -45,12 +54,35 @@ pub(super) struct Ring {
     pub(super) flushed: u64,
 }
 
+/// The size of the objects on nodes that are never evicted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KeptUsage {
+    /// The bytes of all their chunks.
+    pub(crate) footprint: u64,
+    /// The size of the pages among them.
+    pub(crate) pinned_bytes: u64,
+}
+
 /// The index of one tenant's objects, which avoids scanning those of other tenants.
 #[derive(Debug, Default)]
 struct TenantIndex {
     slots: BTreeSet<u32>,
-    queue: Queue,
+    queues: Queues,
     tally: Tally,
+}
+
+impl KeptUsage {
+    fn of(object: &Object) -> Self {
+        let chunks = 0..object.code().width();
+        Self {
+            footprint: chunks.map(|index| object.footprint(index)).sum(),
+            pinned_bytes: if object.is_page() {
+                object.stored_size()
+            } else {
+                0
+            },
+        }
+    }
 }
 
 impl Ring {
@@ -58,6 +90,7 @@ impl Ring {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.queued.push(0);
+            self.worths.push(Worth::default());
             u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 objects")
         });
         self.slots[slot as usize] = Some(object.clone());
@@ -183,15 +216,84 @@ impl Ring {
             return;
         }
         let position = (object.reference_bit().stamp(), slot);
+        let worth = self.retention.worth(object);
         self.queued[slot as usize] = position.0;
-        self.levels[usize::from(object.residence.level())].insert(position);
-        self.change_tenants(object, |tenant| _ = tenant.queue.insert(position));
+        self.worths[slot as usize] = worth;
+        let level = &mut self.levels[usize::from(object.residence.level())];
+        level.of_mut(worth).insert(position);
+        self.change_tenants(object, |it| _ = it.queues.of_mut(worth).insert(position));
+        if worth == Worth::Kept {
+            let usage = KeptUsage::of(object);
+            self.kept.footprint += usage.footprint;
+            self.kept.pinned_bytes += usage.pinned_bytes;
+        }
     }
 
     fn dequeue(&mut self, object: &Object, slot: u32) {
         let position = (self.queued[slot as usize], slot);
-        self.levels[usize::from(object.residence.level())].remove(&position);
-        self.change_tenants(object, |tenant| _ = tenant.queue.remove(&position));
+        let worth = self.worths[slot as usize];
+        let level = &mut self.levels[usize::from(object.residence.level())];
+        if level.of_mut(worth).remove(&position) && worth == Worth::Kept {
+            let usage = KeptUsage::of(object);
+            self.kept.footprint -= usage.footprint;
+            self.kept.pinned_bytes -= usage.pinned_bytes;
+        }
+        self.change_tenants(object, |it| _ = it.queues.of_mut(worth).remove(&position));
+    }
+
+    /// Replaces the retention settings, and `moves` the objects whose worth changes.
+    pub(super) fn set_retention(&mut self, retention: Arc<Retention>, moves: bool) {
+        self.retention = retention;
+        if !moves {
+            return;
+        }
+        for slot in 0..self.slots.len() {
+            let has_changed = |it: &&Arc<Object>| self.retention.worth(it) != self.worths[slot];
+            if let Some(object) = self.at(slot).filter(has_changed).cloned() {
+                self.dequeue(&object, slot as u32);
+                self.enqueue(&object, slot as u32);
+            }
+        }
+    }
+
+    /// Makes `object` the next to be evicted, until it is used again.
+    pub(super) fn reject(&mut self, object: &Arc<Object>) {
+        if let Some(slot) = self.slot_of(object) {
+            object.reference_bit().reject();
+            self.requeue(slot);
+        }
+    }
+
+    /// Returns the stamp of the last use of the least recently used `bytes` within `scope` that a
+    /// page may displace, or `None` if there are fewer.
+    pub(super) fn oldest_use(&mut self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
+        let rejected = loop {
+            let queues = self
+                .queues(scope)
+                .iter()
+                .map(|it| it.of(Worth::Refetchable));
+            let lasts = queues.filter_map(|it| it.range(..(FIRST_ACCEPTED, 0)).next_back());
+            let Some(&(queued, slot)) = lasts.max() else {
+                break None;
+            };
+            let used = self.at(slot as usize)?.reference_bit();
+            if used.stamp() == queued {
+                break Some(used.last_use());
+            }
+            self.requeue(slot);
+        };
+        // A few small objects may stay for ever, because no write needs their space.
+        let (mut left, mut visits, mut accepted) = (bytes, 0, None);
+        let coldest = ColdestFirst::new(Order::Evict { max_recent: 0 }, FIRST_ACCEPTED);
+        self.iterate(scope, coldest, |object| {
+            left = left.saturating_sub(object.stored_size());
+            visits += 1;
+            if left == 0 || visits == MAX_OLDEST {
+                accepted = Some(object.reference_bit().last_use());
+            }
+            accepted.is_none()
+        });
+        rejected.into_iter().chain(accepted).min()
     }
 
     fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut TenantIndex)) {
@@ -222,24 +324,39 @@ impl Ring {
                     if tenant.slots.insert(slot) {
                         tenant.tally.add(object, is_visible);
                         if !object.residence.is_parked() {
-                            tenant.queue.insert((self.queued[slot as usize], slot));
+                            let queue = tenant.queues.of_mut(self.worths[slot as usize]);
+                            queue.insert((self.queued[slot as usize], slot));
                         }
                     }
                 });
         }
     }
 
-    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns
-    /// `true`.
+    /// Visits the objects on nodes within `scope` in `order`, while `visit` returns `true`.
     pub(super) fn visit_coldest(
         &mut self,
         scope: Scope<'_>,
+        order: Order,
+        visit: impl FnMut(&Arc<Object>) -> bool,
+    ) {
+        self.iterate(scope, ColdestFirst::new(order, 0), visit);
+    }
+
+    fn iterate(
+        &mut self,
+        scope: Scope<'_>,
+        mut coldest: ColdestFirst,
         mut visit: impl FnMut(&Arc<Object>) -> bool,
     ) {
-        let mut coldest = ColdestFirst::new();
         loop {
-            let stamp = |slot| self.at(slot as usize).map_or(0, |it| it.last_use());
-            match coldest.next(self.queues(scope), stamp) {
+            let last_use = |slot| {
+                let object = self.at(slot as usize);
+                object.map_or_else(LastUse::default, |it| LastUse {
+                    stamp: it.last_use(),
+                    is_recent: it.reference_bit().idle() < self.retention.recent,
+                })
+            };
+            match coldest.next(self.queues(scope), last_use) {
                 Some(Step::Requeue(slot)) => self.requeue(slot),
                 Some(Step::Visit(slot)) if self.at(slot as usize).is_some_and(&mut visit) => {}
                 _ => return,
@@ -247,14 +364,14 @@ impl Ring {
         }
     }
 
-    fn queues(&self, scope: Scope<'_>) -> &[Queue] {
+    fn queues(&self, scope: Scope<'_>) -> &[Queues] {
         match scope {
             Scope::Level(level) => slice::from_ref(&self.levels[usize::from(level)]),
             Scope::Prefix(prefix) if prefix.is_empty() => &self.levels,
             Scope::Prefix(prefix) => self
                 .tenants
                 .get(prefix)
-                .map_or(&[], |it| slice::from_ref(&it.queue)),
+                .map_or(&[], |it| slice::from_ref(&it.queues)),
         }
     }
 
@@ -473,7 +590,7 @@ mod tests {
         }
         let mut order = |scope: Scope<'_>| {
             let mut keys = Vec::new();
-            ring.visit_coldest(scope, |it| {
+            ring.visit_coldest(scope, Order::default(), |it| {
                 keys.push(it.key().escape_ascii().to_string());
                 true
             });

@@ -1,6 +1,6 @@
 //! Chooses the objects to evict.
 //!
-//! Objects are evicted in LRU order, regardless of size. The decision covers a whole write: if the
+//! Objects are evicted in the [`Order`] of their stamps, regardless of size. The decision covers a whole write: if the
 //! evictable objects cannot free enough space on all of its members, nothing is evicted.
 //!
 //! A small value is stored on few members, so a write rarely needs space exactly there, and the
@@ -13,7 +13,7 @@ use infinicache_wire::MemberId;
 
 use super::{
     object::Object,
-    ring::{Ring, Scope},
+    ring::{Order, Ring, Scope},
     shortfall::Shortfall,
 };
 
@@ -45,6 +45,7 @@ pub(crate) enum EvictionClass {
 pub(crate) struct Wanted {
     /// The level of the class in which the space is needed.
     pub(crate) level: u8,
+    pub(crate) order: Order,
     /// The space that is needed now.
     pub(crate) now: Shortfall,
     /// The space that the whole write needs. Nothing is evicted for a write that cannot fit.
@@ -109,7 +110,7 @@ impl Ring {
             at_best: wanted.at_best.clone(),
         };
         let (mut in_turn, mut colder) = (wanted.in_all.clone(), 0);
-        self.visit_coldest(Scope::Level(wanted.level), |object| {
+        self.visit_coldest(Scope::Level(wanted.level), wanted.order, |object| {
             if !in_turn.needs(object) && !candidates.at_best.needs(object) {
                 colder += 1;
                 if colder <= MAX_COLDER && eviction_class(object) == EvictionClass::Now {
@@ -184,7 +185,7 @@ mod tests {
     /// Returns an object for each pair of size and number of members.
     fn objects(sizes: &[(u64, usize)]) -> Vec<Arc<Object>> {
         let object = |(number, &(size, width)): (usize, &(u64, usize))| {
-            fixture::object(&number.to_string(), size, (1, width - 1), None)
+            fixture::object(number.to_string(), size, (1, width - 1), None)
         };
         sizes.iter().enumerate().map(object).collect()
     }
@@ -194,6 +195,7 @@ mod tests {
         let need = Shortfall::new((0..).map(MemberId).zip(bytes.iter().copied()));
         Wanted {
             level: 0,
+            order: Order::default(),
             now: need.clone(),
             in_all: need.clone(),
             at_best: need,

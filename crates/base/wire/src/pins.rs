@@ -1,0 +1,67 @@
+//! The list of pins, which is a JSON value at [`PINS_KEY`](crate::hidden_database::PINS_KEY).
+//!
+//! Clients add and remove entries, and the leader fills in the rest. Both replace only the version
+//! that they have read.
+
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of pins.
+pub const MAX_PINS: usize = 256;
+
+/// The maximum size of the list in bytes.
+pub const MAX_LIST_BYTES: u64 = 8 << 20;
+
+/// Content that stays cached.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pin {
+    /// A prefix of keys with an origin, or the `hf://` or `oci://` name of mirrored content.
+    pub name: String,
+    /// The platform to pin of an image that has several.
+    pub platform: String,
+    /// A random number that changes when a client asks for the pin again.
+    pub request: u64,
+    /// What has become of the last request.
+    pub state: PinState,
+    /// True once it has been found to fit. It is protected from then on.
+    pub is_accepted: bool,
+    /// The number of objects.
+    pub objects: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// How much of that was cached at the last check.
+    pub cached_bytes: u64,
+    /// The keys of the mirrored files.
+    pub files: Vec<String>,
+}
+
+/// The progress of a pin.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PinState {
+    /// The leader has not looked at the request yet.
+    #[default]
+    Requested,
+    /// Its objects are being listed.
+    Listing,
+    /// Missing pages are being fetched.
+    Fetching,
+    /// All of it is cached.
+    Cached,
+    /// It does not fit, for this reason.
+    NoRoom(String),
+    /// Its origin does not have it.
+    NotFound(String),
+    /// It could not be listed or fetched, for this reason.
+    Failed(String),
+}
+
+impl PinState {
+    /// Returns the reason why the content is not completely cached, if the leader has one.
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            Self::Requested | Self::Listing | Self::Fetching | Self::Cached => None,
+            Self::NoRoom(reason) | Self::NotFound(reason) | Self::Failed(reason) => Some(reason),
+        }
+    }
+}

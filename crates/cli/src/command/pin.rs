@@ -1,0 +1,193 @@
+//! `infinicache pin`: lists and removes pins. Also adds them, for `infinicache warm --pin`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Args, Subcommand};
+use infinicache_engine::Error;
+use infinicache_host::{clock, random};
+use infinicache_remote::{LeaderClient, ProxySet};
+use infinicache_wire::pins::{Pin, PinState};
+use tokio::time;
+
+use crate::{
+    connect::Servers,
+    directory::batch::with_retries,
+    exit::{self, ExitReason},
+    human,
+    progress::Progress,
+    table::{
+        Align::{Left, Right},
+        table,
+    },
+};
+
+const EXAMPLES: &str = "  \
+  infinicache pin ls
+  infinicache pin rm models/llama/";
+
+/// How often `warm --pin` asks for the leader's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long the leader may take to notice a request.
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Args)]
+#[command(after_help = exit::help(EXAMPLES))]
+pub struct PinCommand {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// List the pins, their sizes and their states
+    Ls {
+        #[command(flatten)]
+        servers: Servers,
+    },
+    /// Remove pins. Their content stays cached until its space is needed
+    Rm {
+        /// A name that `infinicache pin ls` prints
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+
+        #[command(flatten)]
+        servers: Servers,
+    },
+}
+
+impl PinCommand {
+    pub fn run(self) -> Result<()> {
+        match self.action {
+            Action::Ls { servers } => servers.inspect(async |proxies| {
+                let pins = leader(&servers, proxies)?.pins().await?;
+                let columns = [
+                    ("NAME", Left),
+                    ("OBJECTS", Right),
+                    ("SIZE", Right),
+                    ("CACHED", Right),
+                    ("STATE", Left),
+                ];
+                exit::print(&table(columns, &Vec::from_iter(pins.iter().map(row))))
+            }),
+            Action::Rm { names, servers } => servers.inspect(async |proxies| {
+                let remove = |pins: &mut Vec<Pin>| {
+                    let unknown = names
+                        .iter()
+                        .find(|name| pins.iter().all(|it| it.name != **name));
+                    pins.retain(|it| unknown.is_some() || !names.contains(&it.name));
+                    unknown
+                };
+                match leader(&servers, proxies)?.change_pins(remove).await? {
+                    Some(name) => Err(not_found(format!(
+                        "no pin is called {name:?}: see infinicache pin ls"
+                    ))),
+                    None => exit::print(&format!("removed {}\n", human::count(names.len(), "pin"))),
+                }
+            }),
+        }
+    }
+}
+
+fn row(pin: &Pin) -> [String; 5] {
+    let state = match (&pin.state, pin.state.error()) {
+        (_, Some(reason)) if pin.is_accepted => format!("incomplete: {}", reason.escape_debug()),
+        (_, Some(reason)) => format!("refused: {}", reason.escape_debug()),
+        (PinState::Cached, _) => "cached".into(),
+        (PinState::Requested, _) => "requested".into(),
+        (PinState::Listing, _) => "listing".into(),
+        _ => "fetching".into(),
+    };
+    [
+        pin.name.escape_debug().to_string(),
+        pin.objects.to_string(),
+        human::bytes(pin.bytes),
+        human::bytes(pin.cached_bytes),
+        state,
+    ]
+}
+
+/// Returns the one cache that `servers` name.
+pub(super) fn leader<'a>(servers: &Servers, proxies: &'a ProxySet) -> Result<&'a LeaderClient> {
+    let text = "pins require a single --server, and database 0";
+    ensure!(
+        servers.is_one_default_database(),
+        ExitReason::Invalid(text.into())
+    );
+    Ok(&proxies.all()[0])
+}
+
+/// Pins `name`, and waits until it is cached. Returns the number of its objects.
+pub(super) async fn add(
+    leader: &LeaderClient,
+    name: &str,
+    platform: &str,
+    is_quiet: bool,
+) -> Result<usize> {
+    let request = random::u64().context("cannot get a random number")?;
+    let ask = |pins: &mut Vec<Pin>| {
+        let known = pins.iter().position(|it| it.name == name);
+        let at = known.unwrap_or_else(|| {
+            pins.push(Pin::default());
+            pins.len() - 1
+        });
+        pins[at] = Pin {
+            name: name.into(),
+            platform: platform.into(),
+            request,
+            state: PinState::Requested,
+            ..pins[at].clone()
+        };
+    };
+    leader.change_pins(ask).await?;
+    let pin = wait(leader, name, is_quiet).await?;
+    let Some(reason) = pin.state.error() else {
+        return Ok(pin.objects as usize);
+    };
+    if pin.is_accepted {
+        bail!("it is pinned, and the cache keeps trying to complete it: {reason}");
+    }
+    let remove = |pins: &mut Vec<Pin>| pins.retain(|it| *it != pin);
+    leader.change_pins(remove).await?;
+    Err(match &pin.state {
+        PinState::NoRoom(_) => Error::OutOfMemory(reason.into()).into(),
+        PinState::NotFound(_) => not_found(reason.into()),
+        _ => anyhow::Error::msg(reason.to_owned()),
+    })
+}
+
+/// Returns the pin once it is cached or has failed. The leader's timeouts bound its fetches.
+async fn wait(leader: &LeaderClient, name: &str, is_quiet: bool) -> Result<Pin> {
+    let (began, mut progress, mut shown) = (clock::now(), None, 0);
+    loop {
+        let pins = with_retries(async || Ok(leader.pins().await?)).await?;
+        let pin = pins.into_iter().find(|it| it.name == name);
+        let pin = pin.context("the pin was removed or lost")?;
+        match pin.state {
+            PinState::Requested => ensure!(
+                clock::now() - began < ACKNOWLEDGE_TIMEOUT,
+                "the leader does not respond to pins, which stay requested: it may be an older release"
+            ),
+            PinState::Listing => {}
+            PinState::Fetching => {
+                let new = || Progress::new("pin".into(), Some(pin.bytes), is_quiet);
+                let more = pin.cached_bytes.saturating_sub(shown);
+                progress.get_or_insert_with(new).advance(more as usize);
+                shown += more;
+            }
+            _ => {
+                if let Some(progress) = progress.filter(|_| pin.state == PinState::Cached) {
+                    progress.advance(pin.bytes.saturating_sub(shown) as usize);
+                    progress.finish();
+                }
+                return Ok(pin);
+            }
+        }
+        time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn not_found(summary: String) -> anyhow::Error {
+    ExitReason::Incomplete { summary, status: 3 }.into()
+}

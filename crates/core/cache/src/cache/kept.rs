@@ -1,0 +1,123 @@
+//! The space for pins and for values with `evict=never`, which must fit even after nodes are lost.
+
+use std::{iter, ops::Range, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use infinicache_host::clock;
+use infinicache_pool::Usable;
+use infinicache_tiers::kept::{self, without_parity};
+use infinicache_wire::{
+    NodeClass, Version, cache_report::KeptReport, hidden_database::PINS_KEY, pages::LEASE_TIME,
+};
+use tokio::time;
+
+use super::Cache;
+use crate::{keys::database::Database, metadata::catalog::retention::Pinned};
+
+impl Cache {
+    /// Returns the capacity of all usable nodes of `class`, including those that are asleep. A node
+    /// that has never reported its capacity counts as `unknown` bytes.
+    pub(crate) fn class_capacity(&self, class: NodeClass, unknown: u64) -> u64 {
+        self.node_capacities(class, unknown).into_iter().sum()
+    }
+
+    fn node_capacities(&self, class: NodeClass, unknown: u64) -> Vec<u64> {
+        let capacity = |usable: Usable| {
+            let of_member = usable.member.map(|member| member.memory.capacity());
+            match of_member.unwrap_or(usable.capacity) {
+                0 => unknown,
+                known => known,
+            }
+        };
+        let usable = self.nodes().availability().usable_in(class);
+        usable.into_iter().map(capacity).collect()
+    }
+
+    /// Returns how much must stay on the nodes, and how much may. Also updates the limit on writes.
+    pub fn kept(&self) -> KeptReport {
+        let (metadata, settings) = (self.metadata(), self.settings());
+        let mut room = 0;
+        // The code of the memory class determines how much parity the chunks have.
+        let mut code = settings.code;
+        for class in self.writes().placement.classes() {
+            let mut nodes = self.node_capacities(class, settings.presumed_capacity);
+            if class.is_memory() {
+                let uncreated = self
+                    .nodes()
+                    .platform()
+                    .max_nodes()
+                    .saturating_sub(nodes.len());
+                let each = nodes.first().copied().unwrap_or(settings.presumed_capacity);
+                nodes.extend(iter::repeat_n(each, uncreated));
+                code = code.for_nodes(nodes.len()).unwrap_or(code);
+            }
+            room += kept::room(nodes, settings.code);
+        }
+        let limit = room / code.data() as u64 * code.width() as u64;
+        metadata.max_kept_footprint.store(limit, Relaxed);
+        let usage = metadata.catalog.kept();
+        KeptReport {
+            room_bytes: room,
+            reserved_bytes: metadata.policies.reserved_bytes(),
+            used_bytes: without_parity(usage.footprint, code),
+            pinned_bytes: usage.pinned_bytes,
+        }
+    }
+
+    /// Replaces the set of pinned keys.
+    pub fn set_pinned(&self, pinned: Pinned) {
+        let catalog = &self.metadata().catalog;
+        catalog.change_retention(|it| it.pinned = Some(pinned));
+    }
+
+    /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.
+    pub fn pins_version(&self) -> Option<Version> {
+        let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
+        Some(self.metadata().peek(&key)?.0.version())
+    }
+
+    /// Returns the smallest quota that applies to `key` in `database`.
+    pub fn quota_of(&self, database: Database, key: &[u8]) -> Option<u64> {
+        let quotas = self.metadata().quotas.of(&database.encode(key));
+        quotas.filter_map(|it| it.max_bytes).min()
+    }
+
+    /// Waits for the pages of an origin's object that are being stored. Returns whether all are cached.
+    pub async fn until_stored(&self, key: &[u8]) -> bool {
+        let origin = self
+            .metadata()
+            .origin_records
+            .current(&Database::default().encode(key));
+        let deadline = clock::now() + LEASE_TIME;
+        while origin
+            .as_ref()
+            .is_some_and(|it| !it.state().leases.is_empty())
+            && clock::now() < deadline
+        {
+            time::sleep(Duration::from_millis(10)).await;
+        }
+        origin.is_some() && self.missing_ranges(key).is_empty()
+    }
+
+    /// Returns the ranges of the current version of an origin's object that are not cached.
+    pub fn missing_ranges(&self, key: &[u8]) -> Vec<Range<u64>> {
+        let metadata = self.metadata();
+        let Some(origin) = metadata
+            .origin_records
+            .current(&Database::default().encode(key))
+        else {
+            return Vec::new();
+        };
+        let mut missing = Vec::<Range<u64>>::new();
+        for index in 0..origin.record.pages() {
+            let page = origin.record.page(index);
+            if page.is_empty() || metadata.catalog.peek(&origin.page_key(index)).is_some() {
+                continue;
+            }
+            match missing.last_mut() {
+                Some(last) if last.end == page.start => last.end = page.end,
+                _ => missing.push(page),
+            }
+        }
+        missing
+    }
+}

@@ -1,0 +1,57 @@
+//! Warms pinned content within the leader's process, with the mirrors' own credentials.
+
+use std::sync::Arc;
+
+use http::Method;
+use infinicache_http::Store;
+use infinicache_origin::OriginOptions;
+
+use super::{
+    client::{Client, WarmError},
+    item::Item,
+};
+use crate::{
+    file::File, metrics::MirrorMetrics, mirror::Mirror, options::MirrorOptions, storage::Need,
+};
+
+/// The state of a file in the cache.
+#[derive(Debug)]
+pub struct CachedFile {
+    /// The keys whose pages may have it, in the database of mirrors.
+    pub keys: Vec<String>,
+    /// True if all its pages are stored.
+    pub is_complete: bool,
+}
+
+/// Returns a client of mirrors that nobody else can reach, and that use their own credentials for
+/// every repository. Clients still need the upstream's permission to read what they have cached.
+pub(super) fn private_client(
+    options: &MirrorOptions,
+    origins: &OriginOptions,
+    store: &Store,
+) -> Result<Client, WarmError> {
+    let mut options = options.clone();
+    options.mirror_path_prefix = None;
+    for spec in options.mirrors.iter_mut() {
+        spec.publishes_all = true;
+    }
+    let mirror = Mirror::new(&options, origins, Some(store), &MirrorMetrics::default());
+    let invalid = |_| WarmError::Invalid("a mirror's credentials-file is missing or invalid");
+    Ok(Client::Local(mirror.map_err(invalid)?))
+}
+
+/// Looks `item` up without downloading it.
+pub(super) async fn find(client: &Client, item: &Item) -> Result<CachedFile, WarmError> {
+    let mut response = client
+        .send(Method::HEAD, &item.target, &item.headers)
+        .await?;
+    let Some(file) = response.extensions_mut().remove::<Arc<File>>() else {
+        return Err(WarmError::Invalid("the mirror does not cache this file"));
+    };
+    let cached = file.find(Need::Required).await;
+    let cached = cached.map_err(|it| WarmError::Connection(it.into()))?;
+    let mut keys = vec![file.key.clone(), cached.key];
+    keys.dedup();
+    let is_complete = file.size == 0 || cached.object.state().newest.is_some();
+    Ok(CachedFile { keys, is_complete })
+}
