@@ -97,6 +97,8 @@ async fn batches_request_all_their_values_before_any_arrives() {
             // A read that is retried counts again.
             let check = async || (requested().await >= all).then_some(());
             until("all reads have started", check).await;
+            // The late reply moves to a backlog, which must not affect the next batch.
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             nodes.iter().for_each(|node| node.thaw());
         };
         let (reply, ()) = tokio::join!(batch.query_async(&mut redis), thaw);
@@ -105,6 +107,11 @@ async fn batches_request_all_their_values_before_any_arrives() {
             replies => replies,
         };
         assert!(redis::from_redis_value::<Vec<Vec<u8>>>(reply).unwrap() == values);
+        until("the backlog has ended", async || {
+            let metrics = cluster.metrics().await;
+            (metrics.of("infinicache_proxy_commands_total", "command", "mget") > 0.0).then_some(())
+        })
+        .await;
     }
     let front = Front::start(&cluster).await;
     let client = redis::Client::open(format!("redis://{}", front.address)).unwrap();

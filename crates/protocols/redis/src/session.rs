@@ -270,7 +270,8 @@ impl<R: Input, W: Output> RedisSession<R, W> {
             && self.keyspace.database() == infinicache_cache::Database::default()
     }
 
-    /// Returns whether the client has a backlog of unread replies.
+    /// Returns whether a backlog has the connection's writer. It keeps that until the next reply, even
+    /// if it is no longer [sending](Self::is_sending).
     pub(crate) fn is_behind(&self) -> bool {
         self.backlog.is_some()
     }

@@ -264,7 +264,7 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
     if command.large.is_some() {
         return run_large(session, spec, verb, command).await;
     }
-    let buffering = Buffering::new(&session.keyspace, session.is_behind());
+    let buffering = Buffering::new(&session.keyspace, session.is_sending());
     let may_batch = session.presence.is_plain();
     let (state, client) = (&session.state, &session.client);
     let is_admitted =
@@ -301,7 +301,7 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
     let begun = session.begun;
     let (mut next, mut rest) = (Some(((spec, verb, command), first)), rest.into_iter());
     while let Some(((spec, _, command), mut outcome)) = next.take().or_else(|| rest.next()) {
-        if outcome.unread().is_some() && rest.len() > 0 && !session.is_behind() {
+        if outcome.unread().is_some() && rest.len() > 0 && !session.is_sending() {
             let later = rest.as_mut_slice().iter_mut().map(|(_, it)| it);
             let outcomes = iter::once(&mut outcome).chain(later).collect();
             Box::pin(start_window(&session.keyspace, outcomes)).await;
@@ -322,7 +322,7 @@ async fn run_large<R: Input, W: Output>(
 ) -> Result<Flow, Error> {
     // Make earlier commands visible in the metrics.
     session.flush_metrics();
-    let is_behind = session.is_behind();
+    let is_behind = session.is_sending();
     let (args, count) = (command.args.clone(), command.count);
     let (state, client) = (&session.state, &session.client);
     // Arguments that were still in the socket have not been checked, and rules may have changed.
