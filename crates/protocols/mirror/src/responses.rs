@@ -35,6 +35,9 @@ const STALE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client that has its own response waits to learn whether that is public.
 const PUBLIC_WAIT: Duration = Duration::from_secs(1);
 
+/// The name and the response of the request that has confirmed a branch, unless none was needed.
+type Confirmation = Option<(String, Arc<MetadataResponse>)>;
+
 /// The responses of one upstream.
 pub(crate) struct Responses {
     upstream: Arc<Upstream>,
@@ -43,8 +46,8 @@ pub(crate) struct Responses {
     stale_timeout: Duration,
     metrics: MirrorMetrics,
     fetching: SharedWork<(Identity, String), Arc<MetadataResponse>>,
-    /// The request that is confirming each branch. Its outcome includes its name.
-    confirming: SharedWork<(Identity, String), (String, Arc<MetadataResponse>)>,
+    /// The request that is confirming each branch.
+    confirming: SharedWork<(Identity, String), Confirmation>,
     health: Mutex<Health>,
 }
 
@@ -192,6 +195,15 @@ impl Responses {
         known.into_iter().flatten().max_by_key(|it| it.at_ms)
     }
 
+    /// Returns the commit of the request's branch, if the upstream need not be asked for it.
+    fn fresh_version(&self, request: &impl MetadataRequest, caller: &Caller) -> Option<String> {
+        let pointer = self.pointer(request, caller);
+        pointer
+            .filter(|it| self.is_fresh(it, false))?
+            .version
+            .clone()
+    }
+
     /// Returns `response` if the branch still has the commit of `pointer`, and otherwise a new one.
     /// All requests about the branch share one fetch for that.
     fn confirm(
@@ -204,9 +216,18 @@ impl Responses {
         let (responses, own, own_caller) = (self.clone(), request.clone(), caller.clone());
         let public = Some(response.clone()).filter(|it| it.is_public);
         let fetch = move || responses.fetch(&own, &own_caller, true, public.clone());
-        let (name, fetch_first) = (request.name(), fetch.clone());
-        let first_name = name.clone();
-        let work = async move { Ok((first_name, fetch_first().await?)) };
+        let name = request.name();
+        let work = {
+            let (responses, request, caller) = (self.clone(), request.clone(), caller.clone());
+            let fetch = fetch.clone();
+            async move {
+                // Another confirmation may have ended since `pointer` was read.
+                if responses.fresh_version(&request, &caller).is_some() {
+                    return Ok(None);
+                }
+                Ok(Some((request.name(), fetch().await?)))
+            }
+        };
         let key = self
             .store
             .key(caller, &branch_name(request.branch().unwrap_or_default()));
@@ -214,10 +235,14 @@ impl Responses {
         let shared = self
             .confirming
             .run_unless((caller.identity(), key), can_join, work.boxed());
+        let (responses, request, caller) = (self.clone(), request.clone(), caller.clone());
         let confirmed = async move {
             match shared.await {
-                Ok((requested, other)) if requested == name => Ok(other),
-                Ok((_, other)) if other.is_granted() && other.version == pointer.version => {
+                Ok(None) if responses.fresh_version(&request, &caller) == pointer.version => {
+                    Ok(response)
+                }
+                Ok(Some((requested, other))) if requested == name => Ok(other),
+                Ok(Some((_, other))) if other.is_granted() && other.version == pointer.version => {
                     Ok(response)
                 }
                 // A limit on another kind of request need not apply to this one.
