@@ -17,10 +17,16 @@ use sha2::Sha256;
 #[derive(Clone)]
 pub struct Secret(Arc<RwLock<Keys>>);
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(PartialEq)]
 struct Keys {
-    current: Vec<u8>,
-    previous: Option<Vec<u8>>,
+    current: Key,
+    previous: Option<Key>,
+}
+
+struct Key {
+    bytes: Vec<u8>,
+    /// The state after hashing the key. A lookup signs a token for each chunk, and starts from here.
+    mac: Hmac<Sha256>,
 }
 
 /// The error for a secret that is too short.
@@ -61,13 +67,12 @@ impl Secret {
     /// `purpose` prevents a proof for one type of message from being accepted for another.
     pub fn prove(&self, purpose: &str, parts: &[&[u8]]) -> String {
         let mut proof = String::with_capacity(2 * TAG_DIGITS + 1);
-        for key in self.keys().each() {
-            use fmt::Write;
+        for key in self.0.read().each() {
             if !proof.is_empty() {
                 proof.push(SEPARATOR);
             }
-            for byte in mac(key, purpose, parts).finalize().into_bytes() {
-                write!(proof, "{byte:02x}").expect("writing to a String cannot fail");
+            for byte in key.mac(purpose, parts).finalize().into_bytes() {
+                proof.extend([byte >> 4, byte & 15].map(|it| char::from(DIGITS[usize::from(it)])));
             }
         }
         proof
@@ -91,42 +96,59 @@ impl Secret {
                 None => return false,
             }
         }
-        let keys = self.keys();
+        let keys = self.0.read();
         // Do not short-circuit, so that timing reveals nothing.
         keys.each().fold(false, |is_genuine, key| {
-            let mac = mac(key, purpose, parts);
+            let mac = key.mac(purpose, parts);
             let fits = |tag: &Vec<u8>| mac.clone().verify_slice(tag).is_ok();
             tags.iter().fold(is_genuine, |any, tag| any | fits(tag))
         })
-    }
-
-    fn keys(&self) -> Keys {
-        let keys = self.0.read();
-        keys.clone()
     }
 }
 
 impl Keys {
     fn new(current: &[u8], previous: Option<&[u8]>) -> Result<Self, WeakSecret> {
-        let current = validate_key(current)?;
-        let previous = previous.map(validate_key).transpose()?;
+        let current = Key::new(current)?;
+        let previous = previous.map(Key::new).transpose()?;
         let previous = previous.filter(|previous| *previous != current);
         Ok(Self { current, previous })
     }
 
-    fn each(&self) -> impl Iterator<Item = &[u8]> {
-        let previous = self.previous.as_deref();
-        std::iter::once(&*self.current).chain(previous)
+    fn each(&self) -> impl Iterator<Item = &Key> {
+        std::iter::once(&self.current).chain(&self.previous)
     }
 }
 
-fn validate_key(bytes: &[u8]) -> Result<Vec<u8>, WeakSecret> {
-    let bytes = bytes.trim_ascii();
-    match bytes.len() {
-        weak if weak < MIN_SECRET => Err(WeakSecret(weak)),
-        _ => Ok(bytes.to_vec()),
+impl Key {
+    fn new(bytes: &[u8]) -> Result<Self, WeakSecret> {
+        let bytes = bytes.trim_ascii();
+        if bytes.len() < MIN_SECRET {
+            return Err(WeakSecret(bytes.len()));
+        }
+        Ok(Self {
+            bytes: bytes.to_vec(),
+            mac: Hmac::new_from_slice(bytes).expect("HMAC accepts keys of any length"),
+        })
+    }
+
+    fn mac(&self, purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
+        let mut mac = self.mac.clone();
+        // Length prefixes keep different lists of parts from producing the same input.
+        for part in std::iter::once(purpose.as_bytes()).chain(parts.iter().copied()) {
+            mac.update(&(part.len() as u64).to_le_bytes());
+            mac.update(part);
+        }
+        mac
     }
 }
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// The separator between the tags of a proof.
 const SEPARATOR: char = '.';
@@ -136,16 +158,6 @@ const MAX_TAGS: usize = 2;
 
 /// Number of hexadecimal digits in an HMAC-SHA-256.
 const TAG_DIGITS: usize = 64;
-
-fn mac(key: &[u8], purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
-    // Length prefixes keep different lists of parts from producing the same input.
-    for part in std::iter::once(purpose.as_bytes()).chain(parts.iter().copied()) {
-        mac.update(&(part.len() as u64).to_le_bytes());
-        mac.update(part);
-    }
-    mac
-}
 
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
