@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<Bytes, Error> {
         let (key, range) = (key.as_ref(), half_open(&range));
         let proxy = self.proxy(key);
-        let found = look_up(proxy, key, &range, false).await?;
+        let found = look_up(proxy, key, &range).await?;
         read_found(proxy, key, found, range, self.deadline()).await
     }
 
@@ -149,7 +149,7 @@ impl Client {
                 format!("a buffer of {capacity} bytes is too small for a value of {size} bytes");
             Err(Error::new(ErrorKind::InvalidInput, text))
         };
-        let mut found = match look_up(proxy, key, &range, false).await? {
+        let mut found = match look_up(proxy, key, &range).await? {
             Found::Located(found) => found,
             Found::Value(value) => {
                 check_fits(value.len() as u64)?;
@@ -222,10 +222,9 @@ impl Client {
         range: impl Fn(&Metadata) -> Range<u64>,
     ) -> Result<Download, Error> {
         let (proxy, deadline) = (self.proxy(key), self.deadline());
-        let Found::Located(mut found) = look_up(proxy, key, expected, true).await? else {
-            unreachable!("the lookup asked for a location");
-        };
         let mut read = Read::new(proxy, key, deadline);
+        let found = proxy.look_up_location(&read.key, expected).await;
+        let mut found = found.map_err(Error::from_engine)?.ok_or(Error::NOT_FOUND)?;
         loop {
             let metadata = Metadata::from_located(&found);
             match Download::begin(read.reader(found, range(&metadata)), metadata).await {
@@ -258,14 +257,9 @@ fn clamp(value: &Bytes, range: &Range<u64>) -> Bytes {
 }
 
 /// Looks up one key. See [`LeaderClient::look_up`].
-async fn look_up(
-    proxy: &LeaderClient,
-    key: &[u8],
-    range: &Range<u64>,
-    needs_location: bool,
-) -> Result<Found, Error> {
+async fn look_up(proxy: &LeaderClient, key: &[u8], range: &Range<u64>) -> Result<Found, Error> {
     let keys = [Bytes::copy_from_slice(key)];
-    let found = proxy.look_up(&keys, range, needs_location).await.pop();
+    let found = proxy.look_up(&keys, range, false).await.pop();
     let found = found.expect("each key has a result");
     found.map_err(Error::from_engine)?.ok_or(Error::NOT_FOUND)
 }

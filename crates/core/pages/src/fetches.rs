@@ -21,6 +21,7 @@ use crate::{
     directory::{Directory, Lease, PageError, PageQuery},
     flight::{End, Flight},
     memory::{Memory, Share},
+    reader::WINDOW,
     runs::Runs,
 };
 
@@ -28,11 +29,12 @@ use crate::{
 /// start of the page is fetched afterwards.
 const SKIP_BYTES: u64 = 1 << 20;
 
-/// How long a stored page stays in memory without being read.
+/// How long a stored page stays in memory without being read, once a reader is waiting for memory.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// The same for a page that was not stored, once a reader is waiting for memory.
-const LINGER_UNSTORED: Duration = Duration::from_secs(5);
+/// That time for a page that was not stored. It is also the limit for a stored one while nobody
+/// waits, because a full pool may evict the page before its reader arrives.
+const LONG_LINGER: Duration = Duration::from_secs(5);
 
 /// How long storing a page may take. Readers must not be slowed down by a failing pool for longer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,6 +52,17 @@ struct Shared {
     runs: Runs,
 }
 
+/// A guard that keeps fetched pages in memory as a reader does, within the same time limits.
+#[derive(Debug, Default)]
+pub struct HeldPages(Vec<Arc<Flight>>);
+
+impl HeldPages {
+    /// Drops the pages that end at or before `offset`.
+    pub fn release_until(&mut self, offset: u64) {
+        self.0.retain(|it| it.range.end > offset);
+    }
+}
+
 impl Pages {
     /// Creates the readers' shared state. Pages in memory count toward `budget`.
     pub fn new(budget: Budget) -> Self {
@@ -64,6 +77,19 @@ impl Pages {
     /// Announces a page that the caller will receive itself. Readers wait for it from now on.
     pub fn begin(&self, record: &Record, index: u64) -> Filling {
         self.begin_part(record, index, record.page(index))
+    }
+
+    /// Holds the pages of `range` that are in memory, for a reader that is about to start again.
+    pub fn hold(&self, record: &Record, range: &Range<u64>) -> HeldPages {
+        let first = record.page_of(range.start);
+        let end = record
+            .pages_of(range)
+            .end
+            .min(first + WINDOW + 1)
+            .max(first);
+        let flights = self.0.flights.lock();
+        let ahead = flights.range((record.id, first)..(record.id, end));
+        HeldPages(ahead.filter_map(|it| it.1.upgrade()).collect())
     }
 
     pub(crate) fn budget(&self) -> &Budget {
@@ -166,13 +192,13 @@ impl Pages {
             let Some(flight) = flight.upgrade() else {
                 break;
             };
-            let is_due = if was_stored {
-                flight.idle() >= LINGER
-            } else {
-                flight.idle() >= LINGER_UNSTORED && self.memory().is_wanted()
+            let is_due = match (was_stored, self.memory().is_wanted()) {
+                (true, true) => flight.idle() >= LINGER,
+                (true, false) | (false, true) => flight.idle() >= LONG_LINGER,
+                (false, false) => false,
             };
             if is_due {
-                flight.end(End::Released { was_stored });
+                flight.end(End::Released);
                 break;
             }
         }
@@ -272,10 +298,9 @@ impl Drop for Filling {
             Some(was_stored) if Arc::strong_count(&self.flight) > 1 => {
                 task::spawn(self.pages.clone().linger(self.id, flight, was_stored));
             }
-            was_stored => {
+            _ => {
                 self.pages.forget(self.id, &flight);
-                let was_stored = was_stored.unwrap_or(false);
-                self.flight.end(End::Released { was_stored });
+                self.flight.end(End::Released);
             }
         }
     }

@@ -40,9 +40,7 @@ struct State {
 pub(crate) enum End {
     Failed(PageError),
     /// Its memory was released. The reader has to find the page again.
-    Released {
-        was_stored: bool,
-    },
+    Released,
 }
 
 impl Flight {

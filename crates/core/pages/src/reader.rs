@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The maximum number of pages that a reader fetches ahead.
-const WINDOW: u64 = 16;
+pub(crate) const WINDOW: u64 = 16;
 
 /// The maximum number of pages that are fetched beyond a request that continues earlier ones.
 const MAX_BEYOND: u64 = 8;
@@ -146,7 +146,7 @@ impl Reader {
             Supply::Memory(flight) => match flight.read(self.range.start..segment.end).await {
                 Ok(pieces) => pieces,
                 Err(End::Failed(error)) => return Err(error),
-                Err(End::Released { .. }) => return Ok(None),
+                Err(End::Released) => return Ok(None),
             },
             Supply::Stored(chunks) | Supply::Relayed(chunks) => {
                 let ended = || PageError::Interrupted("a page ended early".into());
@@ -180,8 +180,8 @@ impl Reader {
         if let Some(Supply::Memory(flight)) = found.as_ref().map(|it| &it.supply) {
             is_cold = true;
             match flight.ended() {
-                // It was fetched in vain, because this reader is slow and memory is scarce.
-                Some(End::Released { was_stored: false }) => self.window = self.window.div_ceil(2),
+                // It was fetched too early for this reader, and may have to be fetched again.
+                Some(End::Released) => self.window = self.window.div_ceil(2),
                 Some(_) => {}
                 None => self.window = WINDOW.min(self.window + 1),
             }

@@ -262,6 +262,33 @@ async fn stalled_reader_does_not_pin_memory() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn slow_reader_keeps_its_read_ahead_although_the_pool_evicts_it() {
+    let object = Object::new(1, 24 * PAGE);
+    let mut chunks = process(256 * MIB).read(object.clone(), 0..24 * PAGE);
+    while chunks.try_next().await.unwrap().is_some() {
+        time::sleep(4 * LATENCY).await;
+        object.state.lock().stored.clear();
+    }
+    assert_eq!(object.fetched_bytes(), 24 * PAGE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_pages_serve_the_next_reader() {
+    let object = Object::new(1, 8 * PAGE);
+    let pages = process(256 * MIB);
+    let mut first = pages.read(object.clone(), 0..8 * PAGE);
+    first.try_next().await.unwrap();
+    let mut held = pages.hold(&object.record, &(PAGE..8 * PAGE));
+    drop(first);
+    time::sleep(LATENCY).await;
+    object.state.lock().stored.clear();
+    object.read(&pages, PAGE..8 * PAGE).await.unwrap();
+    assert_eq!(object.fetched_bytes(), 8 * PAGE);
+    held.release_until(8 * PAGE);
+    assert_eq!(pages.budget().used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn changed_object_ends_the_read() {
     let (object, pages) = (Object::new(1, 4 * PAGE), process(64 * MIB));
     object.read(&pages, 0..PAGE).await.unwrap();

@@ -68,7 +68,7 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
         }
         "TRYAGAIN" | "LOADING" => match rest.strip_prefix("timed out: ") {
             Some(what) => Error::TimedOut(what.to_owned().into()),
-            None => Error::Unreachable(rest.into()),
+            None => Error::Unreachable(rest.strip_prefix("unreachable: ").unwrap_or(rest).into()),
         },
         UPSTREAM => Error::Unreachable(rest.into()),
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
@@ -220,6 +220,8 @@ mod tests {
         assert!(
             matches!(parse_error_reply("TRYAGAIN later"), Error::Unreachable(why) if why == "later")
         );
+        let down = parse_error_reply("TRYAGAIN unreachable: down");
+        assert_eq!(down.to_string(), "unreachable: down");
         let late = Error::TimedOut("no quorum".into());
         let read = parse_error_reply(&format_error_reply(&late));
         assert!(matches!(read, Error::TimedOut(why) if why == "no quorum"));

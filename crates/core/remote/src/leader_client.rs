@@ -87,7 +87,7 @@ impl Default for ProxyOptions {
 #[derive(Clone, Debug)]
 pub struct LeaderClient(Arc<Inner>, Scope);
 
-/// What the keys of a client's requests are.
+/// The database and the multipart upload to which a client's requests apply.
 #[derive(Clone, Debug, Default)]
 struct Scope {
     hidden: Option<HiddenDatabase>,

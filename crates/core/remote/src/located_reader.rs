@@ -1,6 +1,6 @@
 //! Reads a range of a value from where it was located, and fails if it has moved.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -8,7 +8,7 @@ use infinicache_engine::{Error, Reader};
 use infinicache_host::clock;
 use infinicache_pages::{Chunks, PageError};
 
-use crate::leader_client::{LeaderClient, located_value::LocatedValue};
+use crate::leader_client::LeaderClient;
 
 /// One attempt to read a range. It holds a part of the buffer budget.
 pub(crate) enum LocatedReader {
@@ -19,10 +19,6 @@ pub(crate) enum LocatedReader {
 }
 
 impl LocatedReader {
-    pub(crate) fn whole(leader: &LeaderClient, found: &LocatedValue, range: Range<u64>) -> Self {
-        Self::Whole(Reader::new(leader.clone(), found.clone(), range))
-    }
-
     /// Returns the next bytes. The caller must know that some are left.
     ///
     /// # Errors

@@ -112,6 +112,26 @@ impl LeaderClient {
         results
     }
 
+    /// [Looks up](Self::look_up) the location of one key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader or the key's origin does.
+    pub async fn look_up_location(
+        &self,
+        key: &Bytes,
+        range: &Range<u64>,
+    ) -> Result<Option<LocatedValue>, Error> {
+        let found = self
+            .look_up(std::slice::from_ref(key), range, true)
+            .await
+            .pop();
+        Ok(found.expect("each key has a result")?.map(|it| match it {
+            Found::Located(found) => found,
+            Found::Value(_) => unreachable!("the lookup asked for a location"),
+        }))
+    }
+
     fn plan(
         &self,
         key: &[u8],

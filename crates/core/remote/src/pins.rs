@@ -1,6 +1,6 @@
 //! Reads and changes the [list of pins](infinicache_wire::pins).
 
-use std::{slice, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Condition, Error, ReadRetry, WriteOptions, upload};
@@ -13,14 +13,13 @@ use infinicache_wire::{
 
 use crate::{
     leader_client::LeaderClient,
-    lookup::Found,
     value_reader::{ReadFailure, ReadOptions, ValueReader},
 };
 
 /// How long the nodes may take to send the list.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-const KEY: Bytes = Bytes::from_static(PINS_KEY.as_bytes());
+static KEY: Bytes = Bytes::from_static(PINS_KEY.as_bytes());
 
 impl LeaderClient {
     /// Returns the pins. Requires the pool secret or a user with all keys.
@@ -56,14 +55,14 @@ impl LeaderClient {
     }
 
     async fn read_pins(&self) -> Result<(Vec<Pin>, Option<Version>), Error> {
-        let (key, mut retry) = (KEY, ReadRetry::default());
-        let mut found = self.look_up(slice::from_ref(&key), &(0..0), true).await;
-        let Some(Found::Located(mut found)) = found.pop().expect("each key has a result")? else {
+        let mut retry = ReadRetry::default();
+        let Some(mut found) = self.look_up_location(&KEY, &(0..0)).await? else {
             return Ok((Vec::new(), None));
         };
         loop {
             let (version, options) = (found.located().version, ReadOptions::new(TIMEOUT));
-            let mut reader = ValueReader::new(self.clone(), Some(KEY), found, 0..u64::MAX, options);
+            let mut reader =
+                ValueReader::new(self.clone(), Some(KEY.clone()), found, 0..u64::MAX, options);
             found = match Box::pin(reader.copy_next(MAX_LIST_BYTES)).await {
                 Ok(text) => {
                     let invalid = |it| Error::Protocol(format!("invalid list of pins: {it}"));

@@ -5,15 +5,15 @@
 //! key has another version by then, a caller that has passed nothing on may
 //! [restart](ReadFailure::restart) with that.
 
-use std::{io, ops::Range, slice, sync::Arc, time::Duration};
+use std::{io, ops::Range, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{
-    Error, Holders, Pool, ReadError, ReadRetry,
+    Error, Holders, Pool, ReadError, ReadRetry, Reader,
     read::{fetch, read_into, reserve, stripe_memory},
 };
 use infinicache_host::clock;
-use infinicache_pages::{Origins, Pages};
+use infinicache_pages::{HeldPages, Origins, Pages};
 use infinicache_wire::{
     decode::LARGE_PAYLOAD,
     pages::{Offsets, Wanted},
@@ -22,7 +22,6 @@ use infinicache_wire::{
 use crate::{
     leader_client::{LeaderClient, located_value::LocatedValue},
     located_reader::{LocatedReader, timed_out},
-    lookup::Found,
     paged_value::{FindLeader, PagedValue},
 };
 
@@ -61,6 +60,8 @@ pub struct ValueReader {
     /// The bytes that have not been returned yet.
     rest: Range<u64>,
     attempt: Option<LocatedReader>,
+    /// What earlier attempts have fetched ahead. A full pool may evict it before it is read.
+    ahead: HeldPages,
 }
 
 impl ReadOptions {
@@ -125,6 +126,7 @@ impl ValueReader {
             found,
             rest: range.start.min(end)..end,
             attempt: None,
+            ahead: HeldPages::default(),
         }
     }
 
@@ -148,14 +150,14 @@ impl ValueReader {
     }
 
     /// Returns the next `length` bytes, or all that are left, in one buffer. Neither the buffer nor
-    /// the reader holds any of the budget afterwards.
+    /// the reader holds any of the budget afterwards, except for pages that time out by themselves.
     ///
     /// # Errors
     ///
     /// See [`Self::next`]. [`Error::OutOfMemory`] if the buffer cannot be allocated.
     pub async fn copy_next(&mut self, length: u64) -> Result<Bytes, ReadFailure> {
         let end = self.rest.start + length.min(self.remaining());
-        self.attempt = None;
+        self.end_attempt();
         let mut retry = ReadRetry::default();
         while self.is_one_unit(end) {
             let unit =
@@ -174,7 +176,7 @@ impl ValueReader {
                 buffer.extend_from_slice(&piece);
             }
         }
-        self.attempt = None;
+        self.end_attempt();
         Ok(buffer.into())
     }
 
@@ -189,7 +191,8 @@ impl ValueReader {
     /// If the buffer is too short.
     pub async fn read_into(mut self, buffer: &mut [u8]) -> Result<usize, ReadFailure> {
         let buffer = &mut buffer[..self.remaining() as usize];
-        let (mut retry, timeout) = (ReadRetry::default(), self.options.timeout);
+        let timeout = self.options.timeout;
+        let mut retry = ReadRetry::default();
         while self.found.located().record.is_none() {
             match read_into(&self.leader, &self.found, self.rest.start, buffer, timeout).await {
                 Ok(length) => return Ok(length),
@@ -218,6 +221,7 @@ impl ValueReader {
                 Ok(pieces) if pieces.is_empty() => {}
                 Ok(pieces) => {
                     self.rest.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
+                    self.ahead.release_until(self.rest.start);
                     return Ok(pieces);
                 }
                 Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
@@ -226,9 +230,20 @@ impl ValueReader {
         Ok(Vec::new())
     }
 
+    fn end_attempt(&mut self) {
+        if self.attempt.is_some()
+            && let Some(pages) = &self.options.pages
+            && let Some(record) = &self.found.located().record
+        {
+            self.ahead = pages.hold(record, &self.rest);
+        }
+        self.attempt = None;
+    }
+
     fn open(&self, range: Range<u64>) -> Result<LocatedReader, Error> {
         let Some(record) = &self.found.located().record else {
-            return Ok(LocatedReader::whole(&self.leader, &self.found, range));
+            let reader = Reader::new(self.leader.clone(), self.found.clone(), range);
+            return Ok(LocatedReader::Whole(reader));
         };
         let no_key = || Error::Protocol("the leader sent a record without its key".into());
         let key = self.key.clone().ok_or_else(no_key)?;
@@ -298,15 +313,7 @@ impl ValueReader {
             let wanted = Wanted { offsets, database };
             self.leader.locate_range(key, wanted).await?
         } else {
-            let mut found = self
-                .leader
-                .look_up(slice::from_ref(&key), &(0..0), true)
-                .await;
-            match found.pop().expect("each key has a result")? {
-                Some(Found::Value(_)) => unreachable!("the lookup asked for a location"),
-                Some(Found::Located(found)) => Some(found),
-                None => None,
-            }
+            self.leader.look_up_location(&key, &(0..0)).await?
         };
         let current = current.ok_or(ReadFailure::Removed)?;
         if current.located().version != self.found.located().version {

@@ -6,9 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use infinicache_engine::{Error, Pool};
 use infinicache_pages::{Origins, Pages};
-use infinicache_remote::{
-    Found, LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader,
-};
+use infinicache_remote::{LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader};
 use infinicache_wire::{control::Located, pages::PageSource};
 
 use crate::body::ByteStream;
@@ -43,18 +41,13 @@ impl Object {
         key: &Bytes,
         expected: Range<u64>,
     ) -> Result<Option<Self>, Error> {
-        let keys = std::slice::from_ref(key);
-        let found = readers.leader.look_up(keys, &expected, true).await.pop();
-        Ok(match found.expect("each key has a result")? {
-            Some(Found::Located(found)) => Some(Self {
-                readers: readers.clone(),
-                key: key.clone(),
-                found,
-                described: None,
-            }),
-            Some(Found::Value(_)) => unreachable!("the lookup asked for a location"),
-            None => None,
-        })
+        let found = readers.leader.look_up_location(key, &expected).await?;
+        Ok(found.map(|found| Self {
+            readers: readers.clone(),
+            key: key.clone(),
+            found,
+            described: None,
+        }))
     }
 
     /// Returns the leader's description: the size, version and attributes.
