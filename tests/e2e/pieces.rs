@@ -39,8 +39,9 @@ async fn write_amplification_is_at_most_ten() {
             let bytes = value.part(start, start + piece);
             let _: u64 = query(&mut redis, command, (command, offset, bytes)).await;
         }
-        // The smart client reads directly from the nodes, which makes the proxy merge the parts.
         value.assert_is(&client.get(command).await.unwrap());
+        // Without a range, a lookup merges the pieces.
+        let _: String = query(&mut redis, "IC.LOCATE", command).await;
         let sent = cluster.total_of_nodes("received_bytes_total").await - before;
         let ratio = sent / size as f64;
         assert!((1.0..=10.0).contains(&ratio), "{command}: {ratio}");

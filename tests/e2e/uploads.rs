@@ -109,6 +109,37 @@ async fn upload_beyond_its_quota_evicts_a_quarter_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_parts_evict_nothing_while_they_wait() {
+    let (_cluster, s3) = start(|up| up).await;
+    let key = |number| format!("small/{number}");
+    for number in 0..20 {
+        s3.put(&key(number), &Value::new(number, 2 * MIB)).await;
+    }
+    let upload = s3.create("small/large").await;
+    assert!(upload.add_parts_concurrently(10).await < 10);
+    let mut left = 0;
+    for number in 0..20 {
+        left += u32::from(s3.get(&key(number)).await.is_some());
+    }
+    assert!(left >= 10, "{left}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appended_object_is_read_without_being_copied() {
+    let (cluster, s3) = start(|up| up).await;
+    let value = Value::new(1, 2 * PART);
+    let mut redis = cluster.redis().await;
+    for range in [0..2 * PART - 1000, 2 * PART - 1000..2 * PART] {
+        let piece = value.part(range.start, range.end);
+        let _: u64 = query(&mut redis, "APPEND", ("files/key", piece)).await;
+    }
+    let before = received(&cluster).await;
+    assert_eq!(s3.get("files/key").await, Some(value));
+    value.assert_is(&cluster.client().await.get("files/key").await.unwrap());
+    assert!(received(&cluster).await - before < PART);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upload_and_its_copy_survive_failovers_and_lost_nodes() {
     let (cluster, s3) = start(|up| up.nodes(8).min_nodes(8)).await;
     let value = Value::new(1, 3 * PART + 17);

@@ -140,6 +140,18 @@ impl Upload {
         self.send_part(&[], value.part(start, start + PART)).await
     }
 
+    /// Sends `count` parts concurrently, and returns how many were stored.
+    pub(crate) async fn add_parts_concurrently(self, count: u64) -> usize {
+        let send = async |number| {
+            let target = format!("{}&partNumber={number}", self.target);
+            self.s3
+                .send("PUT", &target, &[], vec![0; PART as usize])
+                .await
+        };
+        let results = futures_util::future::join_all((1..=count).map(send)).await;
+        results.into_iter().flatten().count()
+    }
+
     /// Makes `range` of `source` the next part.
     pub(crate) async fn copy_part(&mut self, source: &str, range: Range<u64>) {
         let headers = [

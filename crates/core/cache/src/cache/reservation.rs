@@ -199,11 +199,12 @@ impl Reservations {
             quota.check_size(write.size.unwrap_or(bytes))?;
             let upload = write.upload(state);
             let incoming = &mut state.incoming;
-            let counted = incoming.iter_mut().find(|it| it.counts_for(&quota));
-            match counted {
-                Some(counted) => counted.grow_to(bytes),
-                None => incoming.push(quota.begin(bytes)),
-            }
+            let known = incoming.iter().position(|it| it.counts_for(&quota));
+            let counted = match known {
+                Some(index) => &mut incoming[index],
+                None => incoming.push_mut(quota.begin()),
+            };
+            let added = counted.grow_to(bytes);
             let by = Evictor {
                 upload: upload.as_deref(),
                 capacity: quota.max_bytes.unwrap_or(u64::MAX),
@@ -220,10 +221,17 @@ impl Reservations {
                 let text = "values with evict=never would not fit after the loss of nodes";
                 return Err(Error::OutOfMemory(text.into()));
             }
-            match self.keep_within(&quota, replaced, by) {
-                Ok(()) => {}
-                Err(_) if never_evicts => return Err(quota.used_up()),
-                Err(outlook) => return Ok(Err(outlook)),
+            // A write that adds nothing, such as the head of a part, must not evict for others.
+            if added > 0
+                && let Err(outlook) = self.keep_within(&quota, replaced, by)
+            {
+                // Otherwise other writes would evict for this one while it waits, without its limits.
+                counted.shrink_by(added);
+                return if never_evicts {
+                    Err(quota.used_up())
+                } else {
+                    Ok(Err(outlook))
+                };
             }
         }
         Ok(Ok(()))

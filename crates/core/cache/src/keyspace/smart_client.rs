@@ -178,8 +178,7 @@ impl Keyspace {
             .tiers
             .resolve(cache, key, cache.metadata().find(key), offsets);
         let mut found = resolving.await?;
-        let list = found.as_ref().and_then(|it| it.0.extents());
-        if list.is_some_and(|it| wanted.is_none() || !it.is_composed()) {
+        if wanted.is_none() && found.as_ref().is_some_and(|it| it.0.extents().is_some()) {
             found = Box::pin(cache.merge_extents(&Bytes::copy_from_slice(key))).await?;
         }
         let (mut is_hit, mut page) = (true, None);
@@ -190,6 +189,7 @@ impl Keyspace {
             is_hit = range.is_empty() || tiers::count_read(cache, record, &range);
             page = tiers::only_page(cache, record);
         } else if offsets != Offsets::NONE
+            && !Database::of(key).is_hidden()
             && let Some(counters) = cache.metrics().collections.of(key)
         {
             match found.as_ref().map(|it| offsets.range(it.size())) {

@@ -204,12 +204,10 @@ impl Quota {
         self.incoming.load(Acquire)
     }
 
-    /// Starts counting a write of which `bytes` have arrived.
-    pub(crate) fn begin(&self, bytes: u64) -> Incoming {
+    /// Starts counting a write.
+    pub(crate) fn begin(&self) -> Incoming {
         let all = self.incoming.clone();
-        let mut incoming = Incoming { bytes: 0, all };
-        incoming.grow_to(bytes);
-        incoming
+        Incoming { bytes: 0, all }
     }
 }
 
@@ -229,11 +227,18 @@ impl Incoming {
         Arc::ptr_eq(&self.all, &quota.incoming)
     }
 
-    /// Records that a total of `bytes` have arrived.
-    pub(crate) fn grow_to(&mut self, bytes: u64) {
+    /// Records that a total of `bytes` have arrived, and returns how many of them are new.
+    pub(crate) fn grow_to(&mut self, bytes: u64) -> u64 {
         let more = bytes.saturating_sub(self.bytes);
         self.all.fetch_add(more, AcqRel);
         self.bytes += more;
+        more
+    }
+
+    /// Reverts a [`Self::grow_to`] that has added `bytes`.
+    pub(crate) fn shrink_by(&mut self, bytes: u64) {
+        self.all.fetch_sub(bytes, AcqRel);
+        self.bytes -= bytes;
     }
 }
 
