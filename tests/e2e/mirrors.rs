@@ -87,7 +87,7 @@ fn loaders() {
 
 #[test]
 fn pins() {
-    run("pins");
+    run("test_pins");
 }
 
 #[test]

@@ -92,6 +92,20 @@ async fn served_metrics_match_the_documentation() {
 }
 
 #[tokio::test]
+async fn leader_serves_the_usage_of_buckets() {
+    let [port] = crate::processes::ports();
+    let cluster = Cluster::start(|up| {
+        let up = up.nodes(3).code(2, 1).env("INFINICACHE_BUCKETS", "files");
+        up.env("INFINICACHE_S3_PORT", port)
+    })
+    .await;
+    let mut names = served(cluster.admin()).await;
+    names.retain(|it| it.contains("_collection_"));
+    assert_eq!(names.len(), 4);
+    assert_eq!(names, documented(&["Usage of buckets and mirrors"]));
+}
+
+#[tokio::test]
 async fn leader_also_serves_replica_metrics() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).proxies(2)).await;
     let leader = until("a proxy leads", async || {

@@ -191,11 +191,7 @@ async fn bucket_without_eviction_refuses_writes_and_outlasts_floods_and_repairs(
     let refused = redis
         .set::<_, _, ()>("locks/more", vec![0_u8; 2 << 20])
         .await;
-    let refused = refused.unwrap_err().to_string();
-    assert!(
-        refused.contains("OOM") && refused.contains("evict=never"),
-        "{refused}"
-    );
+    assert_eq!(refused.unwrap_err().code(), Some("OOM"));
 
     it.flood().await;
     assert_eq!(it.s3.get("files/source").await, None);
@@ -209,16 +205,23 @@ async fn bucket_without_eviction_refuses_writes_and_outlasts_floods_and_repairs(
 
     it.s3.delete("locks/data").await;
     it.s3.put("locks/more", &data).await;
+    let mut append = async |length| {
+        redis
+            .append::<_, _, ()>("locks/log", vec![0_u8; length])
+            .await
+    };
+    append(800 << 10).await.unwrap();
+    assert_eq!(append(400 << 10).await.unwrap_err().code(), Some("OOM"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pin_stays_follows_its_origin_and_is_fetched_again() {
     let it = Setup::start("", |up| up.env("INFINICACHE_PIN_INTERVAL", "1s")).await;
-    it.write_model("small", 3);
+    it.write_model("small", 2);
     it.write_model("large", 5);
     let pinned = it.run("warm --pin models/small/").await;
     assert!(
-        pinned.0 == 0 && pinned.1.contains("pinned 3 objects"),
+        pinned.0 == 0 && pinned.1.contains("pinned 2 objects"),
         "{pinned:?}"
     );
     for (name, status, reason) in [
@@ -240,21 +243,23 @@ async fn pin_stays_follows_its_origin_and_is_fetched_again() {
     );
 
     it.flood().await;
-    assert_eq!(it.load("small", 3).await, 0);
+    assert_eq!(it.load("small", 2).await, 0);
 
-    it.write_shard("small", 3, &Value::new(3, SHARD));
-    it.until_usage("models", "stored_bytes", 4 * SHARD).await;
-    assert_eq!(it.load("small", 4).await, 0);
-    let fetched = it.usage("models", "fetched_bytes").await;
-    it.s3.get("models/small/0").await;
+    // Not even a pin displaces values that have just been written.
+    for number in 0..30 {
+        it.s3.delete(&format!("files/flood{number}")).await;
+    }
+    it.write_shard("small", 2, &Value::new(2, SHARD));
+    it.until_usage("models", "stored_bytes", 3 * SHARD).await;
+    assert_eq!(it.load("small", 3).await, 0);
+    it.until_usage("models", "fetched_bytes", 3 * SHARD).await;
     it.cluster
         .redis()
         .await
         .del::<_, ()>("models/small/0")
         .await
         .unwrap();
-    it.until_usage("models", "fetched_bytes", fetched + SHARD)
-        .await;
+    it.until_usage("models", "fetched_bytes", 4 * SHARD).await;
 
     assert_eq!(it.run("pin rm models/large/").await.0, 3);
     assert_eq!(it.run("pin rm models/small/").await.0, 0);
@@ -366,4 +371,41 @@ async fn objects_written_to_s3_are_cached() {
     })
     .await;
     check_written_objects_hit(&it, "results").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_write_leaves_the_cached_object_for_an_outage() {
+    let minio = Minio::start().await;
+    let buckets = "results=s3://bucket,write=through,stale-if-error=1h";
+    let it = Setup::start("", |up| {
+        minio.configure(up).env("INFINICACHE_BUCKETS", buckets)
+    })
+    .await;
+    let value = Value::new(1, 2 * MIB);
+    it.s3.put("results/key", &value).await;
+    assert_eq!(it.run("warm --pin results/key").await.0, 0);
+    drop(minio);
+    let failed = it.s3.send("PUT", "results/key", &[], vec![1]).await;
+    assert_eq!(failed.unwrap_err(), "ServiceUnavailable");
+    assert_eq!(it.s3.get("results/key").await, Some(value));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pin_restores_parked_pages() {
+    let store = Scratch::new("retention-store");
+    let it = Setup::start(",park-after=1s", |up| {
+        up.env("INFINICACHE_STORE", store.0.display())
+    })
+    .await;
+    it.write_model("small", 1);
+    it.load("small", 1).await;
+    until("the pages are parked", async || {
+        (it.report().await["parked_bytes"] == SHARD).then_some(())
+    })
+    .await;
+    it.run("warm --pin models/small/").await;
+    until("the pages are on the nodes", async || {
+        (it.report().await["kept"]["pinned_bytes"] == SHARD).then_some(())
+    })
+    .await;
 }

@@ -242,12 +242,12 @@ impl Servers {
         Ok(password.map(|password| Login { user, password }))
     }
 
-    /// Returns the addresses with `--db` applied.
     /// Returns whether the flags select database 0 of a single cache.
     pub fn is_one_default_database(&self) -> bool {
         self.addresses.len() == 1 && self.addresses().all(|it| it.database() == 0)
     }
 
+    /// Returns the addresses with `--db` applied.
     fn addresses(&self) -> impl Iterator<Item = Address> {
         let select = |address: &Address| {
             let database = self.db.unwrap_or(address.database());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_cache::{Cache, Database, Pinned};
-use infinicache_daemon::ByteSize;
+use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_http::Store;
 use infinicache_wire::{
@@ -152,7 +152,7 @@ impl PinKeeper {
             match pin.state.error() {
                 _ if pin.state == before => {}
                 Some(reason) => {
-                    warn!(event = "pin_incomplete", pin = ?pin.name, reason, "pinned content is not cached");
+                    warn!(event = "pin_incomplete", pin = ?pin.name, reason, "cannot check or complete a pin");
                 }
                 None => {
                     info!(event = "pin_cached", pin = ?pin.name, bytes = pin.bytes, "pinned content is cached");
@@ -218,14 +218,16 @@ impl PinKeeper {
         let free = kept
             .room_bytes
             .saturating_sub(kept.reserved_bytes.saturating_add(pinned));
+        let size = format_size(bytes);
         Ok(match content.quota().filter(|it| bytes > *it) {
             Some(quota) => Some(format!(
-                "it has {bytes} bytes, but its quota is {}",
-                ByteSize(quota)
+                "it has {size}, but its quota is {}",
+                format_size(quota)
             )),
             None => (bytes > free).then(|| {
+                let free = format_size(free);
                 format!(
-                    "it has {bytes} bytes, but only {free} would fit after the loss of nodes, \
+                    "it has {size}, but only {free} would fit after the loss of nodes, \
                      beside other pins and quotas with evict=never"
                 )
             }),

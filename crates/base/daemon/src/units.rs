@@ -12,7 +12,7 @@ mod size;
 pub use date::{format_date, parse_date};
 pub use duration::{MAX_DURATION, format_duration, parse_duration};
 pub use error::ParseUnitError;
-pub use size::{AmbiguousSize, ByteSize};
+pub use size::{AmbiguousSize, ByteSize, format_size};
 
 #[cfg(test)]
 mod tests;

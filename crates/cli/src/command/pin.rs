@@ -92,7 +92,7 @@ impl PinCommand {
 
 fn row(pin: &Pin) -> [String; 5] {
     let state = match (&pin.state, pin.state.error()) {
-        (_, Some(reason)) if pin.is_accepted => format!("incomplete: {}", reason.escape_debug()),
+        (_, Some(reason)) if pin.is_accepted => format!("retrying: {}", reason.escape_debug()),
         (_, Some(reason)) => format!("refused: {}", reason.escape_debug()),
         (PinState::Cached, _) => "cached".into(),
         (PinState::Requested, _) => "requested".into(),
@@ -146,7 +146,7 @@ pub(super) async fn add(
         return Ok(pin.objects as usize);
     };
     if pin.is_accepted {
-        bail!("it is pinned, and the cache keeps trying to complete it: {reason}");
+        bail!("{reason}; the pin stays, and the cache keeps trying");
     }
     let remove = |pins: &mut Vec<Pin>| pins.retain(|it| *it != pin);
     leader.change_pins(remove).await?;

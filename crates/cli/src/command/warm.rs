@@ -89,7 +89,7 @@ impl Warm {
             );
             for name in names {
                 let added = pin::add(leader, name, platform, self.quiet).await;
-                count += added.with_context(|| format!("cannot pin {}", name.escape_debug()))?;
+                count += added.with_context(|| format!("cannot cache {}", name.escape_debug()))?;
             }
             Ok(())
         })?;

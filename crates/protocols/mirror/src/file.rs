@@ -100,7 +100,7 @@ pub(crate) struct File {
     pub(crate) key: String,
     pub(crate) seal_key: String,
     rejection_key: String,
-    /// The number that stands for its repository.
+    /// The ID of its repository.
     group: u64,
     pub(crate) size: u64,
     pub(crate) digest: Option<Digest>,

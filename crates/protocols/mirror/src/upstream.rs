@@ -108,7 +108,7 @@ impl Upstream {
         u64::from_str_radix(&name_of([self.spec.upstream()])[..16], 16).unwrap_or_default()
     }
 
-    /// Returns the number that stands for one of its repositories.
+    /// Returns the ID of one of its repositories.
     pub(crate) fn id_of(&self, repository: &str) -> u64 {
         let name = name_of([self.spec.upstream(), repository]);
         u64::from_str_radix(&name[..16], 16).unwrap_or_default()

@@ -30,7 +30,6 @@ pub use self::{
     artifact::{Artifact, InvalidArtifact},
     client::WarmError,
     item::Item,
-    pinned::CachedFile,
 };
 use crate::{
     digest::Digest,
@@ -101,13 +100,13 @@ impl Warmer {
         })
     }
 
-    /// Returns the state of `item` in the cache. Only a [private](Self::private) client can.
+    /// Returns the hidden keys whose pages may have `item`. Only a [private](Self::private) client can.
     ///
     /// # Errors
     ///
     /// Fails if the mirror or the cache does.
-    pub async fn find(&self, item: &Item) -> Result<CachedFile, WarmError> {
-        pinned::find(&self.client, item).await
+    pub async fn keys_of(&self, item: &Item) -> Result<Vec<String>, WarmError> {
+        pinned::keys_of(&self.client, item).await
     }
 
     /// Caches the metadata of `artifact`, and returns its files. Of an image for several platforms,

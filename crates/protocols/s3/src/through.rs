@@ -2,7 +2,7 @@
 //!
 //! An S3 origin gets the client's request, so it decides about conditions and keeps multipart
 //! uploads itself. The cached object expires before each write, in case this process dies. It is
-//! dropped afterwards, unless the origin has refused the write, and [replaced](crate::staging) by the
+//! dropped afterwards, if the origin has accepted the write, and [replaced](crate::staging) by the
 //! new one.
 
 use std::{io, sync::Arc};
@@ -253,7 +253,9 @@ impl Through {
             let shown = md5.map_or_else(|| etag::shown(&file.etag), etag::of_md5);
             Ok((shown, file.etag))
         };
-        let (shown, etag) = self.invalidating(writing.boxed(), |_| false).await?;
+        let (shown, etag) = self
+            .invalidating(writing.boxed(), |_| StatusCode::OK)
+            .await?;
         if let Some((staging, staged)) = self.staging.zip(staged)
             && staged.commit(&etag).await
         {
@@ -282,7 +284,8 @@ impl Through {
         let condition = self.file_condition(if_match).await?;
         let OriginKey { origin, name, .. } = self.key.clone();
         let deleting = async move { Ok(origin.delete(&name, condition).await?) };
-        self.invalidating(deleting.boxed(), |()| false).await
+        self.invalidating(deleting.boxed(), |()| StatusCode::OK)
+            .await
     }
 
     async fn respond(self, frames: Frames) -> Result<Response> {
@@ -324,8 +327,7 @@ impl Through {
         let sending =
             async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
         let response = if is_write && !is_about_parts && !is_about_tags {
-            self.invalidating(sending, |it| it.status().is_client_error())
-                .await?
+            self.invalidating(sending, http::Response::status).await?
         } else {
             sending.await?
         };
@@ -388,19 +390,20 @@ impl Through {
     async fn invalidating<T: Send + 'static>(
         &self,
         write: BoxFuture<'static, Result<T>>,
-        is_refusal: fn(&T) -> bool,
+        status_of: fn(&T) -> StatusCode,
     ) -> Result<T> {
         let (store, key) = (self.store.clone(), self.key.stored_key.clone());
         let writing = task::spawn(async move {
             let leader = store.connect().await?;
             leader.expire_head(&key).await?;
             let result = write.await;
-            let is_refused = result
-                .as_ref()
-                .map_or_else(|it| it.status().is_client_error(), is_refusal);
-            if is_refused {
+            let status = result.as_ref().map_or_else(S3Error::status, status_of);
+            if status.is_client_error() {
                 // A failed condition may mean that the cached version is outdated.
                 let _ = leader.revalidate(&key).await;
+            } else if status.is_server_error() {
+                // The outcome is unknown. The pages stay, and the next read revalidates them.
+                leader.expire_head(&key).await?;
             } else {
                 leader.invalidate(&key).await?;
             }

@@ -156,14 +156,18 @@ impl<'a> Content<'a> {
     }
 
     async fn fetch_pages(&self, key: &Bytes) -> Result<()> {
-        for range in self.cache.missing_ranges(key) {
+        for range in self
+            .cache
+            .missing_ranges(Database::default(), key)
+            .unwrap_or_default()
+        {
             let object = self.store.find(key, range.clone()).await?.ok_or(NoObject)?;
             let mut pieces = object.read(range).await.map_err(std::io::Error::from)?;
             while pieces.try_next().await?.is_some() {}
         }
         ensure!(
             self.cache.until_stored(key).await,
-            "the cache did not keep it: the pool or its quota may be full of recently used values"
+            "the cache did not keep it: the pool or its quota may be full of recently used values (see --protect-recent)"
         );
         Ok(())
     }
@@ -174,15 +178,23 @@ impl<'a> Content<'a> {
             Ok(match name {
                 Name::Key(key) => self.store.find(&key, 0..0).await?.map(|it| PinnedObject {
                     size: it.located().size,
-                    is_cached: self.cache.missing_ranges(&key).is_empty(),
+                    is_cached: self
+                        .cache
+                        .missing_ranges(Database::default(), &key)
+                        .is_none_or(|it| it.is_empty()),
                     name: Name::Key(key),
                 }),
                 Name::File(item, _) => {
-                    let cached = self.warmer().find(&item).await?;
+                    let keys = self.warmer().keys_of(&item).await?;
+                    let is_on_nodes = |key: &String| {
+                        let database = Database::hidden(HiddenDatabase::Mirrors);
+                        let missing = self.cache.missing_ranges(database, key.as_bytes());
+                        missing.is_some_and(|it| it.is_empty())
+                    };
                     Some(PinnedObject {
                         size: item.size,
-                        is_cached: cached.is_complete,
-                        name: Name::File(item, cached.keys),
+                        is_cached: item.size == 0 || keys.iter().any(is_on_nodes),
+                        name: Name::File(item, keys),
                     })
                 }
             })

@@ -10,6 +10,7 @@ use infinicache_wire::{
 };
 
 use super::html::{cards, chart, escape, table};
+use crate::units::format_size;
 
 /// Nodes choose their own names, so the browser must not run anything that the page contains.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
@@ -73,8 +74,8 @@ fn capacity(report: &CacheReport) -> String {
     let last_full = report.last_eviction_seconds;
     cards(&[
         ("objects", report.objects.to_string()),
-        ("used, with parity", bytes(report.used_bytes)),
-        ("capacity of all nodes", bytes(total)),
+        ("used, with parity", format_size(report.used_bytes)),
+        ("capacity of all nodes", format_size(total)),
         ("full", percent(report.used_bytes, total)),
         ("objects evicted", report.evicted_objects.to_string()),
         ("last out of space", last_full.map_or("never".into(), ago)),
@@ -85,7 +86,7 @@ fn traffic(report: &CacheReport) -> String {
     let samples = &report.throughput;
     let series = |of: fn(&ThroughputSample) -> u64| samples.iter().map(of).collect::<Vec<_>>();
     let count_rate = |count| format!("{count}/s");
-    let byte_rate = |count| format!("{}/s", bytes(count));
+    let byte_rate = |count| format!("{}/s", format_size(count));
     let charts = [
         chart("reads", &series(|it| it.reads), count_rate),
         chart("writes", &series(|it| it.writes), count_rate),
@@ -117,10 +118,10 @@ fn origins(report: &CacheReport) -> String {
     cards(&[
         ("hits", origins.hits.to_string()),
         ("misses", origins.misses.to_string()),
-        ("bytes that hit", bytes(origins.hit_bytes)),
-        ("bytes that missed", bytes(origins.miss_bytes)),
+        ("bytes that hit", format_size(origins.hit_bytes)),
+        ("bytes that missed", format_size(origins.miss_bytes)),
         ("byte hit ratio", percent(origins.hit_bytes, requested)),
-        ("fetched from origins", bytes(origins.fetched_bytes)),
+        ("fetched from origins", format_size(origins.fetched_bytes)),
         ("origin errors", origins.errors.to_string()),
         ("stale reads", origins.stale_reads.to_string()),
     ])
@@ -134,10 +135,10 @@ fn collections(report: &CacheReport) -> String {
         [
             it.name.clone(),
             it.kind.clone(),
-            bytes(it.stored_bytes),
+            format_size(it.stored_bytes),
             percent(it.hits, it.hits + it.misses),
             percent(it.hit_bytes, it.hit_bytes + it.miss_bytes),
-            bytes(it.fetched_bytes),
+            format_size(it.fetched_bytes),
         ]
     });
     table(
@@ -163,10 +164,10 @@ fn kept(report: &CacheReport) -> String {
         ""
     };
     let totals = cards(&[
-        ("pinned", bytes(kept.pinned_bytes)),
-        ("quotas with evict=never", bytes(kept.reserved_bytes)),
-        ("used by both", bytes(kept.used_bytes)),
-        ("room after node failures", bytes(kept.room_bytes)),
+        ("pinned", format_size(kept.pinned_bytes)),
+        ("quotas with evict=never", format_size(kept.reserved_bytes)),
+        ("used by both", format_size(kept.used_bytes)),
+        ("room after node failures", format_size(kept.room_bytes)),
     ]);
     format!("{warning}{totals}")
 }
@@ -179,7 +180,7 @@ fn redundancy(report: &CacheReport) -> String {
     };
     let repairs = cards(&[
         ("degraded objects", report.degraded_objects.to_string()),
-        ("repair backlog", bytes(report.repair_backlog_bytes)),
+        ("repair backlog", format_size(report.repair_backlog_bytes)),
         ("chunks rebuilt", report.repaired_chunks.to_string()),
         ("objects lost", report.lost_objects.to_string()),
     ]);
@@ -198,7 +199,7 @@ fn backing_store(report: &CacheReport) -> String {
     });
     let totals = cards(&[
         ("objects backed up", store.objects.to_string()),
-        ("size", bytes(store.bytes)),
+        ("size", format_size(store.bytes)),
         ("objects parked", report.parked_objects.to_string()),
         ("backup lag", format!("{} s", store.lag_seconds)),
     ]);
@@ -233,7 +234,7 @@ fn node(node: &NodeStatus) -> String {
         "<li class=\"{state}\"><b>{name}</b> <span>{state}{problem}</span> \
          <progress value=\"{used}\" max=\"{capacity}\"></progress> \
          <small>{}, chunks: {chunks}</small> <small>{place}</small></li>",
-        bytes(used)
+        format_size(used)
     )
 }
 
@@ -257,14 +258,6 @@ fn ago(seconds: u64) -> String {
         ..120 => format!("{seconds} s ago"),
         120..7_200 => format!("{} min ago", seconds / 60),
         _ => format!("{} h ago", seconds / 3_600),
-    }
-}
-
-fn bytes(count: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(shift, _)| count >> shift > 0) {
-        Some((shift, unit)) => format!("{:.1} {unit}", count as f64 / (1_u64 << shift) as f64),
-        None => format!("{count} B"),
     }
 }
 

@@ -81,36 +81,38 @@ impl Cache {
         quotas.filter_map(|it| it.max_bytes).min()
     }
 
-    /// Waits for the pages of an origin's object that are being stored. Returns whether all are cached.
+    /// Waits for the pages of an origin's object that are being stored or restored. Returns whether all
+    /// are on the nodes.
     pub async fn until_stored(&self, key: &[u8]) -> bool {
-        let origin = self
-            .metadata()
-            .origin_records
-            .current(&Database::default().encode(key));
+        let metadata = self.metadata();
+        let database = Database::default();
+        let Some(origin) = metadata.origin_records.current(&database.encode(key)) else {
+            return false;
+        };
+        let is_busy = || {
+            let mut pages = origin
+                .page_keys()
+                .filter_map(|it| metadata.catalog.peek(&it));
+            pages.any(|it| it.residence.is_being_restored()) || !origin.state().leases.is_empty()
+        };
         let deadline = clock::now() + LEASE_TIME;
-        while origin
-            .as_ref()
-            .is_some_and(|it| !it.state().leases.is_empty())
-            && clock::now() < deadline
-        {
+        while is_busy() && clock::now() < deadline {
             time::sleep(Duration::from_millis(10)).await;
         }
-        origin.is_some() && self.missing_ranges(key).is_empty()
+        self.missing_ranges(database, key)
+            .is_some_and(|it| it.is_empty())
     }
 
-    /// Returns the ranges of the current version of an origin's object that are not cached.
-    pub fn missing_ranges(&self, key: &[u8]) -> Vec<Range<u64>> {
+    /// Returns the ranges of the current version of a paged object that are not on the nodes, or
+    /// `None` if the leader knows no such object.
+    pub fn missing_ranges(&self, database: Database, key: &[u8]) -> Option<Vec<Range<u64>>> {
         let metadata = self.metadata();
-        let Some(origin) = metadata
-            .origin_records
-            .current(&Database::default().encode(key))
-        else {
-            return Vec::new();
-        };
+        let origin = metadata.origin_records.current(&database.encode(key))?;
         let mut missing = Vec::<Range<u64>>::new();
         for index in 0..origin.record.pages() {
             let page = origin.record.page(index);
-            if page.is_empty() || metadata.catalog.peek(&origin.page_key(index)).is_some() {
+            let stored = metadata.catalog.peek(&origin.page_key(index));
+            if page.is_empty() || stored.is_some_and(|it| !it.residence.is_parked()) {
                 continue;
             }
             match missing.last_mut() {
@@ -118,6 +120,6 @@ impl Cache {
                 _ => missing.push(page),
             }
         }
-        missing
+        Some(missing)
     }
 }

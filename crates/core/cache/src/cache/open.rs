@@ -93,10 +93,10 @@ impl Writes {
         let mut refusal = None;
         // Pages arrive faster than demotion makes space, so they first look for free space anywhere.
         let has_choice = classes.len() > 1 && is_page(&key);
-        let free = classes.iter().filter(|_| has_choice).map(|it| (*it, true));
+        let first = if has_choice { 0 } else { classes.len() };
         // A write that one class cannot take overflows to the next.
-        let attempts = Vec::from_iter(free.chain(classes.iter().map(|it| (*it, false))));
-        for (class, needs_free_space) in attempts {
+        for attempt in first..2 * classes.len() {
+            let class = classes[attempt % classes.len()];
             let opening = async {
                 let (code, members) = match self.current_placement(&key, size, class) {
                     Some(placed) => placed,
@@ -111,7 +111,7 @@ impl Writes {
                     members,
                 );
                 write.part.clone_from(&part);
-                write.is_optional = needs_free_space;
+                write.is_optional = attempt < classes.len();
                 if let Some((admission, waiting_since)) = admitted.take() {
                     let mut state = write.state();
                     (state.admission, state.waiting_since) = (Some(admission), waiting_since);

@@ -43,7 +43,16 @@ impl Cache {
         let is_old = object.extents().is_none() && self.metadata().age(object) >= Self::MERGE_AFTER;
         // Leave a value over its quota to the rewrite, which refuses it with the usual error.
         let mut quotas = self.metadata().quotas.of(object.key());
-        let is_too_large = quotas.any(|quota| quota.max_bytes.is_some_and(|most| end > most));
+        let catalog = &self.metadata().catalog;
+        let is_too_large = quotas.any(|quota| {
+            // With evict=never, the other values cannot make room afterwards.
+            let others = if catalog.retention().never.contains(&quota.prefix) {
+                catalog.tally(&quota.prefix).bytes.saturating_sub(size) + quota.incoming()
+            } else {
+                0
+            };
+            quota.max_bytes.is_some_and(|most| others + end > most)
+        });
         if is_cheap || is_old || is_too_large || object.residence.is_parked() {
             return Ok(false);
         }

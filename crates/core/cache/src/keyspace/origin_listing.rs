@@ -27,7 +27,12 @@ impl Keyspace {
     pub async fn list_origin(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, Error> {
         let stored = self.keys.encode(prefix);
         let origin = self.cache.metadata().policies.origin(&stored);
-        let no_origin = || Error::Refused("no policy gives this prefix an origin".into());
+        let no_origin = || {
+            Error::Refused(
+                "no policy gives this prefix an origin; for a bucket, write NAME/ or NAME/PREFIX"
+                    .into(),
+            )
+        };
         let (source, name) = origin.ok_or_else(no_origin)?;
         let rest = |it: ListedObject| Some((it.key.get(name.len()..)?.to_owned(), it.size));
         let objects = source.list(name).await?;

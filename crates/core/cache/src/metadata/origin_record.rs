@@ -17,7 +17,10 @@ use std::{
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_pages::PageError;
-use infinicache_wire::{Attributes, pages::Record};
+use infinicache_wire::{
+    Attributes,
+    pages::{MAX_OBJECT_BYTES, Record},
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
@@ -150,6 +153,11 @@ impl OriginRecord {
     /// Returns whether this version came from `origin`, and is not known to have changed there.
     pub(crate) fn may_be_current_at(&self, origin: u64) -> bool {
         self.record.origin == Some(origin) && !self.has_changed()
+    }
+
+    /// Returns whether the object is being downloaded to find out its size.
+    pub(crate) fn is_size_unknown(&self) -> bool {
+        self.key_size == UNKNOWN_SIZE && self.record.size == MAX_OBJECT_BYTES
     }
 
     /// Records that the origin has another version. Returns `false` if that was known.

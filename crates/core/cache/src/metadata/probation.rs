@@ -35,7 +35,7 @@ const WINDOW_DIVISOR: u64 = 20;
 /// next requests stay until then. It is limited to this fraction of the capacity.
 const MIN_WINDOW: (u64, u64) = (8, 8);
 
-/// The time without a new page after which the reading of a group begins anew.
+/// The time without a new page after which the reading of a group begins again.
 const GROUP_PAUSE: Duration = Duration::from_secs(300);
 
 /// How long ago the reading of a group can have begun, so that new pages in a directory that is

@@ -11,6 +11,10 @@ use crate::{
 /// An object fits if it needs at most this percentage of the space, because nodes fill unevenly.
 const FITS_PERCENT: u64 = 90;
 
+/// An object of unknown size may displace this fraction of the space without a probation. It would
+/// otherwise evict its own first pages, and be downloaded again for the reply.
+const UNKNOWN_SIZE_DIVISOR: u64 = 4;
+
 /// Returns whether all of the object can be cached.
 pub(super) fn fits(cache: &Cache, origin: &OriginRecord) -> bool {
     let record = &origin.record;
@@ -34,11 +38,23 @@ pub(super) fn admits(cache: &Cache, origin: &OriginRecord) -> bool {
 /// Puts a page on probation before it is stored, unless it is pinned.
 pub(super) fn begin_store(cache: &Cache, origin: &Arc<OriginRecord>, index: u64) {
     let metadata = cache.metadata();
-    if !metadata.catalog.retention().is_pinned(&origin.key) {
-        let arena = arena(cache, origin);
+    let arena = arena(cache, origin);
+    let is_exempt = origin.is_size_unknown()
+        && origin.record.page(index).end <= arena.capacity / UNKNOWN_SIZE_DIVISOR;
+    if !is_exempt && !metadata.catalog.retention().is_pinned(&origin.key) {
         metadata
             .probation
             .enter(&metadata.catalog, &arena, origin, index);
+    }
+}
+
+/// Makes the pages of an object whose size has just become known the next to be evicted, if it does
+/// not fit. Otherwise a few such objects in a row would empty the cache.
+pub(super) fn reject_if_oversized(cache: &Cache, origin: &OriginRecord) {
+    if !fits(cache, origin) {
+        let catalog = &cache.metadata().catalog;
+        let pages = origin.page_keys().filter_map(|key| catalog.peek(&key));
+        pages.for_each(|page| catalog.reject(&page));
     }
 }
 

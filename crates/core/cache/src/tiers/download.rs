@@ -259,6 +259,7 @@ impl Pass {
                 };
                 let measured = OriginRecord::new(self.record.key.clone(), record, false);
                 *measured.state() = std::mem::take(&mut *self.record.state());
+                admission::reject_if_oversized(&self.cache, &measured);
                 return Ok(self.cache.metadata().origin_records.add(measured));
             }
         }

@@ -14,15 +14,6 @@ use crate::{
     file::File, metrics::MirrorMetrics, mirror::Mirror, options::MirrorOptions, storage::Need,
 };
 
-/// The state of a file in the cache.
-#[derive(Debug)]
-pub struct CachedFile {
-    /// The keys whose pages may have it, in the database of mirrors.
-    pub keys: Vec<String>,
-    /// True if all its pages are stored.
-    pub is_complete: bool,
-}
-
 /// Returns a client of mirrors that nobody else can reach, and that use their own credentials for
 /// every repository. Clients still need the upstream's permission to read what they have cached.
 pub(super) fn private_client(
@@ -41,7 +32,7 @@ pub(super) fn private_client(
 }
 
 /// Looks `item` up without downloading it.
-pub(super) async fn find(client: &Client, item: &Item) -> Result<CachedFile, WarmError> {
+pub(super) async fn keys_of(client: &Client, item: &Item) -> Result<Vec<String>, WarmError> {
     let mut response = client
         .send(Method::HEAD, &item.target, &item.headers)
         .await?;
@@ -52,6 +43,5 @@ pub(super) async fn find(client: &Client, item: &Item) -> Result<CachedFile, War
     let cached = cached.map_err(|it| WarmError::Connection(it.into()))?;
     let mut keys = vec![file.key.clone(), cached.key];
     keys.dedup();
-    let is_complete = file.size == 0 || cached.object.state().newest.is_some();
-    Ok(CachedFile { keys, is_complete })
+    Ok(keys)
 }

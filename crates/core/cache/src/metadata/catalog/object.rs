@@ -57,7 +57,7 @@ pub(crate) trait ChunkReclaimer: Send + Sync {
     fn repair(&self, object: Arc<Object>);
 }
 
-/// What an object stands for, unless that is just its own bytes.
+/// The role of an object that is not a plain value.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
     /// It is the empty head of a value whose bytes are in these extents.
@@ -288,7 +288,7 @@ impl Object {
         }
     }
 
-    /// Returns whether this is an empty object that stands for extents or pages.
+    /// Returns whether this is an empty object whose value is in extents or pages.
     pub(crate) fn is_head(&self) -> bool {
         matches!(
             self.head_content(),
