@@ -21,9 +21,11 @@ use crate::{
     directory::{Directory, Lease, PageError, PageQuery},
     flight::{End, Flight},
     memory::{Memory, Share},
-    reader::WINDOW,
     runs::Runs,
 };
+
+/// The maximum number of pages that a reader fetches ahead.
+pub(crate) const WINDOW: u64 = 16;
 
 /// A fetch starts at the block that its reader wants if at least this many bytes precede it. The
 /// start of the page is fetched afterwards.

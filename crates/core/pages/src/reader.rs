@@ -18,13 +18,10 @@ use tokio::{task::JoinHandle, time};
 
 use crate::{
     directory::{Chunks, Directory, Page, PageError, PageQuery},
-    fetches::Pages,
+    fetches::{Pages, WINDOW},
     flight::{End, Flight},
     memory::Share,
 };
-
-/// The maximum number of pages that a reader fetches ahead.
-pub(crate) const WINDOW: u64 = 16;
 
 /// The maximum number of pages that are fetched beyond a request that continues earlier ones.
 const MAX_BEYOND: u64 = 8;
