@@ -102,7 +102,12 @@ async fn operator_uses_exactly_its_permissions() {
         "media",
         spec(json!({ "nodes": { "max": 5 }, "network": network })),
     );
-    let is_smaller = || world.names(Kind::NODE).len() == 5 && world.names(Kind::POLICY).is_empty();
+    let is_smaller = || {
+        // Ending hibernation replaces the proxies. The new leader does not know the surplus node,
+        // which is therefore deleted only once it has scaled to zero.
+        world.pass(300);
+        world.names(Kind::NODE).len() == 5 && world.names(Kind::POLICY).is_empty()
+    };
     until(&world, "the cache has shrunk", is_smaller).await;
     // A rolling update of the nodes.
     let nodes = json!({ "max": 5, "memory": "2Gi" });
