@@ -350,6 +350,11 @@ impl Catalog {
         self.ring().oldest_use(scope, bytes)
     }
 
+    /// Like [`Self::oldest_use`], but ignores rejected pages.
+    pub(crate) fn oldest_accepted_use(&self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
+        self.ring().oldest_accepted_use(scope, bytes)
+    }
+
     pub(crate) fn retention(&self) -> Arc<Retention> {
         self.retention.read().clone()
     }

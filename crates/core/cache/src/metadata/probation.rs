@@ -7,6 +7,9 @@
 //! Otherwise the page is [rejected](super::catalog::Catalog::reject), which makes it the next to be
 //! evicted, unless it is read again before the space is needed.
 //!
+//! Staggered readers and their read-ahead may span more than the window. If a page of a large
+//! object is needed again just after its rejection, its stay continues and the window widens.
+//!
 //! So a model that is larger than the pool keeps its first part instead of evicting what it needs
 //! next, while a new model replaces an unused one in its first load. The rule is a relative of LIRS
 //! (Jiang and Zhang, 2002), with the correlated references of LRU-K (O'Neil et al., 1993).
@@ -34,6 +37,15 @@ const WINDOW_DIVISOR: u64 = 20;
 /// The minimum number of full pages in the window, so that those that a reader has fetched for its
 /// next requests stay until then. It is limited to this fraction of the capacity.
 const MIN_WINDOW: (u64, u64) = (8, 8);
+
+/// The window widens to at most this fraction of the capacity.
+const MAX_WINDOW_DIVISOR: u64 = 4;
+
+/// The number of rejected pages that are watched for late readers.
+const MAX_WATCHED: usize = 32;
+
+/// A widened window narrows by this fraction of each new page.
+const NARROWING_DIVISOR: u64 = 128;
 
 /// The time without a new page after which the reading of a group begins again.
 const GROUP_PAUSE: Duration = Duration::from_secs(300);
@@ -73,6 +85,12 @@ struct State {
 struct Window {
     pages: VecDeque<NewPage>,
     bytes: u64,
+    /// The total size of the pages that have ever entered.
+    entered: u64,
+    /// The size in bytes that late readers have needed.
+    widened: u64,
+    /// The last rejected pages of large objects, each with the stamp of its last use until then.
+    watched: VecDeque<(NewPage, u64)>,
 }
 
 #[derive(Debug)]
@@ -82,6 +100,8 @@ struct NewPage {
     bytes: u64,
     /// It displaces only objects whose last use has a lower stamp.
     since: u64,
+    /// The value of [`Window::entered`] before it entered.
+    position: u64,
 }
 
 /// A map that forgets its older half when it is full.
@@ -113,16 +133,17 @@ impl Probation {
 
         let page = record.record.page(index);
         let window = windows.entry(arena.prefix.clone()).or_default();
-        window.bytes += page.end - page.start;
-        window.pages.push_back(NewPage {
+        let new = NewPage {
             record: Arc::downgrade(record),
             index,
             bytes: page.end - page.start,
             since: stays.get(hash((&record.key, index))).unwrap_or(began),
-        });
+            position: window.entered,
+        };
+        window.push(catalog, arena, new);
 
         let mut waiting = Vec::new();
-        while window.bytes > arena.window_bytes()
+        while window.bytes > arena.window_bytes().max(window.widened)
             && let Some(leaving) = window.pages.pop_front()
         {
             window.bytes -= leaving.bytes;
@@ -142,6 +163,9 @@ impl Probation {
             let oldest = catalog.oldest_use(Scope::Prefix(&arena.prefix), leaving.bytes);
             if oldest.is_none_or(|it| it >= leaving.since) {
                 catalog.reject(&page);
+                if record.record.pages() > 1 {
+                    window.watch(leaving, used);
+                }
             }
         }
         for page in waiting.into_iter().rev() {
@@ -159,6 +183,55 @@ impl Probation {
             }
             !window.pages.is_empty()
         });
+    }
+}
+
+impl Window {
+    /// Adds `new`, and takes back the rejected pages that late readers have read or fetched again.
+    fn push(&mut self, catalog: &Catalog, arena: &Arena, mut new: NewPage) {
+        self.entered += new.bytes;
+        self.widened = self.widened.saturating_sub(new.bytes / NARROWING_DIVISOR);
+        for (page, used) in mem::take(&mut self.watched).into_iter().rev() {
+            let span = self.entered - page.position + page.bytes;
+            if span > arena.capacity / MAX_WINDOW_DIVISOR {
+                continue;
+            }
+            let is_refetched = page.index == new.index && page.record.ptr_eq(&new.record);
+            if !is_refetched && page.last_use(catalog).is_none_or(|it| it <= used) {
+                self.watched.push_front((page, used));
+                continue;
+            }
+            // If nearly everything has been used since, this is the next pass of a loop.
+            let oldest =
+                catalog.oldest_accepted_use(Scope::Prefix(&arena.prefix), arena.window_bytes());
+            if oldest.is_none_or(|it| it >= used) {
+                continue;
+            }
+            self.widened = self.widened.max(span);
+            if is_refetched {
+                new.since = page.since;
+            } else {
+                self.bytes += page.bytes;
+                self.pages.push_front(page);
+            }
+        }
+        self.bytes += new.bytes;
+        self.pages.push_back(new);
+    }
+
+    fn watch(&mut self, rejected: NewPage, used: u64) {
+        if self.watched.len() == MAX_WATCHED {
+            self.watched.pop_front();
+        }
+        self.watched.push_back((rejected, used));
+    }
+}
+
+impl NewPage {
+    /// Returns the stamp of its last use, if it is stored.
+    fn last_use(&self, catalog: &Catalog) -> Option<u64> {
+        let page = catalog.peek(&self.record.upgrade()?.page_key(self.index))?;
+        Some(page.reference_bit().last_use())
     }
 }
 

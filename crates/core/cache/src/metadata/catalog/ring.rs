@@ -282,6 +282,12 @@ impl Ring {
             }
             self.requeue(slot);
         };
+        let accepted = self.oldest_accepted_use(scope, bytes);
+        rejected.into_iter().chain(accepted).min()
+    }
+
+    /// Like [`Self::oldest_use`], but ignores rejected pages.
+    pub(super) fn oldest_accepted_use(&mut self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
         // A few small objects may stay for ever, because no write needs their space.
         let (mut left, mut visits, mut accepted) = (bytes, 0, None);
         let coldest = ColdestFirst::new(Order::Evict { max_recent: 0 }, FIRST_ACCEPTED);
@@ -293,7 +299,7 @@ impl Ring {
             }
             accepted.is_none()
         });
-        rejected.into_iter().chain(accepted).min()
+        accepted
     }
 
     fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut TenantIndex)) {

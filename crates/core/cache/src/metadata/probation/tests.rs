@@ -110,6 +110,36 @@ fn staggered_readers_share_each_fetch() {
 }
 
 #[test]
+fn window_widens_for_readers_that_span_more_than_it() {
+    for cold in [0, POOL] {
+        let mut pool = Pool::default();
+        pool.load("cold", cold);
+        for rollout in 0..4 {
+            let mut misses = 0;
+            for time in 0..2 * POOL + 20 {
+                // The first is the read-ahead.
+                let pages = [0, 14, 17, 20].map(|lag| time.checked_sub(lag));
+                for page in pages.into_iter().flatten().filter(|it| *it < 2 * POOL) {
+                    misses += u64::from(pool.read("model/weights", page));
+                }
+            }
+            let most = if rollout == 0 { 2 * POOL } else { POOL } + 40;
+            assert!(misses <= most, "{cold}, {rollout}: {misses}");
+        }
+    }
+}
+
+#[test]
+fn loop_that_nearly_fits_does_not_widen_the_window() {
+    let mut pool = Pool::default();
+    pool.load("model", POOL + 5);
+    for _ in 0..20 {
+        let misses = pool.load("model", POOL + 5);
+        assert!(misses <= 17, "{misses}");
+    }
+}
+
+#[test]
 fn scan_leaves_a_hot_set_alone() {
     let mut pool = Pool::default();
     pool.load("hot", 100);
