@@ -34,9 +34,12 @@ const SKIP_BYTES: u64 = 1 << 20;
 /// How long a stored page stays in memory without being read, once a reader is waiting for memory.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// That time for a page that was not stored. It is also the limit for a stored one while nobody
-/// waits, because a full pool may evict the page before its reader arrives.
-const LONG_LINGER: Duration = Duration::from_secs(5);
+/// That time for a page that was not stored.
+const LINGER_UNSTORED: Duration = Duration::from_secs(5);
+
+/// How long a stored page stays while nobody waits for memory. A full pool may evict it before a slow
+/// reader arrives.
+const LINGER_UNCONTENDED: Duration = Duration::from_secs(20);
 
 /// How long storing a page may take. Readers must not be slowed down by a failing pool for longer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -196,7 +199,8 @@ impl Pages {
             };
             let is_due = match (was_stored, self.memory().is_wanted()) {
                 (true, true) => flight.idle() >= LINGER,
-                (true, false) | (false, true) => flight.idle() >= LONG_LINGER,
+                (true, false) => flight.idle() >= LINGER_UNCONTENDED,
+                (false, true) => flight.idle() >= LINGER_UNSTORED,
                 (false, false) => false,
             };
             if is_due {

@@ -266,7 +266,7 @@ async fn slow_reader_keeps_its_read_ahead_although_the_pool_evicts_it() {
     let object = Object::new(1, 24 * PAGE);
     let mut chunks = process(256 * MIB).read(object.clone(), 0..24 * PAGE);
     while chunks.try_next().await.unwrap().is_some() {
-        time::sleep(4 * LATENCY).await;
+        time::sleep(Duration::from_secs(1)).await;
         object.state.lock().stored.clear();
     }
     assert_eq!(object.fetched_bytes(), 24 * PAGE);
