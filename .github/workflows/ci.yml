@@ -20,7 +20,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [.ci/run, scripts/install-tools && scripts/test-full long simulation]
+        command:
+          - .ci/run
+          - scripts/install-tools && scripts/test-full fuzz image
+          - scripts/install-tools && scripts/test-full long simulation
     container:
       # Debian 12 has the Redis version that tests compare with.
       image: rust:1.95-bookworm
