@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure every figure of docs/reference/performance.md; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-multipart measure-mirrors measure-eviction
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -65,6 +65,16 @@ measure-s3 *ARGUMENTS: tools
     [ -x target/nginx/usr/sbin/nginx ] || (mkdir -p target/nginx && cd target/nginx && apt-get download nginx && dpkg -x nginx_*.deb .)
     cargo build --release --locked
     tests/measure/s3 target/release/infinicache {{ARGUMENTS}}
+
+# Compare an origin bucket with the caches of nginx and Varnish; needs nginx, varnishd and wrk
+measure-caches *ARGUMENTS:
+    cargo build --release --locked
+    tests/measure/caches target/release/infinicache {{ARGUMENTS}}
+
+# Load one model on 8 hosts with limited links; needs root and nginx
+measure-hosts *ARGUMENTS: tools
+    cargo build --release --locked
+    sudo tests/measure/hosts target/release/infinicache {{ARGUMENTS}}
 
 # Measure multipart uploads, and the leader's CPU time for cached pages
 measure-multipart *ARGUMENTS: tools

@@ -86,6 +86,14 @@ def resident(pid):
     return sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s*(\d+)", status))) << 10
 
 
+def cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of a process, more precisely than /proc does."""
+    clock = ctypes.c_int()
+    if LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise Failed(f"process {pid} has exited")
+    return time.clock_gettime(clock.value)
+
+
 def reserve_port(offsets=(0,)):
     """Returns a port below the ephemeral range. It stays bound at each of `offsets` until this program exits.
 

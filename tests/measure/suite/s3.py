@@ -9,6 +9,7 @@ import random
 import statistics
 import time
 
+from . import web
 from .load import GIB, KIB, MIB, Bench, alternate, ratio
 from .processes import Failed, Processes, reserve_port, until
 from .servers import LOCAL, Cache, page
@@ -34,6 +35,7 @@ RANGES, PARTS = f"{GET} --range {PIECE}", f"--mix set --part-size {PIECE} --part
 ROWS = [
     Row("get/100KiB", "GET of 100 KiB, uniform over 1 GiB", "MinIO", 2, 100 * KIB, GIB, GET),
     Row("get/1MiB", "GET of 1 MiB, uniform over 1 GiB", "MinIO", 1.5, MIB, GIB, GET),
+    Row("get/8MiB", "GET of 8 MiB, uniform over 1 GiB", "MinIO", 1, 8 * MIB, GIB, GET),
     Row("get/ranges", "GET of ranges of 8 MiB, uniform over 1 GiB", "MinIO", 1, 128 * MIB, GIB, RANGES),
     Row("hot/1MiB", "GET of 1 MiB, hot", "nginx", 0.8, MIB, HOT, GET),
     Row("hot/8MiB", "GET of 8 MiB, hot", "nginx", 0.8, 8 * MIB, HOT, GET),
@@ -68,20 +70,10 @@ def start_minio(processes, options):
 
 
 def start_nginx(processes, options):
-    port, folder = reserve_port(), processes.folder
-    (folder / "www").mkdir()
-    (folder / "www/ready").write_text("ready")
-    paths = " ".join(f"{name}_temp_path temp;" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    (folder / "nginx.conf").write_text(f"""
-        {"user root;" * (os.geteuid() == 0)} daemon off; worker_processes auto; pid nginx.pid; events {{}}
-        http {{
-            sendfile on; tcp_nopush on; access_log off; keepalive_requests 1000000000; {paths}
-            server {{ listen {LOCAL}:{port} reuseport; root www; dav_methods PUT DELETE; client_max_body_size 0; }}
-        }}
-    """)
-    processes.start([options.nginx, "-e", "stderr", "-p", folder, "-c", "nginx.conf"])
-    until(lambda: page(f"{LOCAL}:{port}", "ready"), "nginx")
-    return f"http://{LOCAL}:{port}"
+    address = f"{LOCAL}:{reserve_port()}"
+    (root := processes.folder / "www").mkdir()
+    web.start_nginx(processes, options.nginx, address, f"root {root}; dav_methods PUT DELETE; client_max_body_size 0;")
+    return f"http://{address}"
 
 
 def throughput(options, row):
@@ -90,6 +82,8 @@ def throughput(options, row):
     with Processes(options.tmpfs) as processes:
         rival = {"MinIO": start_minio, "nginx": start_nginx}[row.rival](processes, options)
         sides = {"infinicache": s3_url(start_cache(processes, options.binary)[1]), row.rival: rival}
+        if options.before:
+            sides = {"before": s3_url(start_cache(processes, options.before)[1]), **sides}
 
         def run(side, flags):
             flags = f"--size {size} --keys {keys} {row.flags} {flags}"
@@ -104,7 +98,9 @@ def throughput(options, row):
         rates = collections.defaultdict(list)
         for number, side in alternate(list(sides), options.rounds):
             rates[side].append(run(side, f"--no-fill {length} --seed {number + 2}"))
-    return {**dataclasses.asdict(row), "bytes_per_second": rates, "ratio": ratio(*(rates[side] for side in sides))}
+    ratios = {side: ratio(rates["infinicache"], rates[side]) for side in sides}
+    compared = {"ratio": ratios[row.rival], "before": ratios.get("before")}
+    return {**dataclasses.asdict(row), "bytes_per_second": rates, **compared}
 
 
 def page_seconds(port, starts):

@@ -35,7 +35,7 @@ ROWS = [
 ROUNDS_WITHOUT_BAR = 3
 
 
-def start_cache(network, binary):
+def start_cache(network, binary, flags=""):
     nodes = []
     for number in range(NODES):
         host = network.host()
@@ -43,7 +43,7 @@ def start_cache(network, binary):
         nodes.append(f"n{number}=http://{host.address}:8080")
     host = network.host()
     listen = f"--listen {host.address}:6379 --node-listen {host.address}:6381"
-    host.start(binary, f"proxy {listen} --predecessor none --nodes {','.join(nodes)}")
+    host.start(binary, f"proxy {listen} {flags} --predecessor none --nodes {','.join(nodes)}")
     wait_for(f"{host.address}:6379")
     return f"{host.address}:6379"
 
