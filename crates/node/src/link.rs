@@ -20,7 +20,7 @@ use futures_util::{
     stream::{self, BoxStream, once},
 };
 use infinicache_host::{clock, task};
-use infinicache_socket::Stream;
+use infinicache_socket::{Stream, zero_copy::ZeroCopyWrite};
 use infinicache_wire::{
     ByeReason, Decoder, Frame, FrameError, Kind, MAX_PAYLOAD, Outbox, Reply, Request,
     frame::NO_REPLY_ID,
@@ -30,7 +30,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use tokio_util::io::{poll_read_buf, poll_write_buf};
+use tokio_util::io::poll_read_buf;
 
 use crate::{
     instance::Instance, session_timer::LinkActivity, spill, tokens::Tokens, transfer::Transfers,
@@ -354,8 +354,10 @@ impl Link {
     }
 
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
-        let stream = Pin::new(&mut self.stream);
-        ready!(poll_write_buf(stream, context, &mut self.outbox))?;
+        let mut slices = [io::IoSlice::new(&[]); 64];
+        let count = self.outbox.chunks_vectored(&mut slices);
+        let written = ready!(self.stream.poll_write_zero_copy(context, &slices[..count]))?;
+        self.outbox.advance(written);
         (self.progress, self.input) = (clock::now(), 0);
         Poll::Ready(Ok(()))
     }

@@ -224,6 +224,7 @@ async fn node_serves_health_and_metrics() {
             "infinicache_node_",
             "infinicache_build_info",
             "infinicache_files_stale",
+            "infinicache_zero_copy_",
             "process_",
         ];
         assert!(prefixes.iter().any(|it| line.starts_with(it)), "{line}");

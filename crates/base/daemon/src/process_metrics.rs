@@ -24,6 +24,9 @@ pub fn process_metrics() -> String {
     let help = "1 while a file cannot be reloaded and its last valid content is used";
     let stale = f64::from(u8::from(has_stale_files()));
     emit("infinicache_files_stale", "gauge", help, stale);
+    let help = "Bytes sent to sockets without a copy";
+    let sent = infinicache_zero_copy::sent_bytes() as f64;
+    emit("infinicache_zero_copy_bytes_total", "counter", help, sent);
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     if let Some(ProcessTimes { used, age }) = times(&stat) {
         let help = "Total user and system CPU time in seconds";

@@ -24,6 +24,7 @@ pub mod shared;
 pub mod simulation;
 pub mod tls;
 mod validity;
+pub mod zero_copy;
 
 use std::{io, net::SocketAddr, os::fd::AsFd, time::Duration};
 

@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use crate::{ReadHalf, Stream, WriteHalf, migrate, renew};
+use crate::{ReadHalf, Stream, WriteHalf, migrate, renew, zero_copy::ZeroCopyWrite};
 
 /// The read half of a plain or TLS connection.
 #[derive(Debug)]
@@ -114,6 +114,9 @@ impl AsyncWrite for MaybeTlsWriter {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
+            Self::Plain(half) if bytes.len() >= infinicache_zero_copy::MIN_BYTES => {
+                half.poll_write_zero_copy(context, &[io::IoSlice::new(bytes)])
+            }
             Self::Plain(half) => Pin::new(half).poll_write(context, bytes),
             Self::Tls(half) => half.write(context, &[io::IoSlice::new(bytes)]),
             Self::Local(half) => Pin::new(half).poll_write(context, bytes),
@@ -126,7 +129,7 @@ impl AsyncWrite for MaybeTlsWriter {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Plain(half) => Pin::new(half).poll_write_vectored(context, slices),
+            Self::Plain(half) => half.poll_write_zero_copy(context, slices),
             Self::Tls(half) => half.write(context, slices),
             Self::Local(half) => Pin::new(half).poll_write_vectored(context, slices),
         }

@@ -109,10 +109,11 @@ impl Decoder {
             let length = header.length as usize;
             // The read-ahead must not add a page, because a node keeps this buffer.
             let end = self.lead + length;
-            let room =
-                (end + SHORT_READ_AHEAD).min(end.next_multiple_of(PAGE as usize)) - self.lead;
+            let capacity = end.next_multiple_of(PAGE as usize) - self.lead;
+            let room = capacity.min(length + SHORT_READ_AHEAD);
             if self.payload.capacity() == 0 {
-                self.payload = offset_buffer(self.lead, room);
+                // A buffer that owns all of its last page can be sent without a copy.
+                self.payload = offset_buffer(self.lead, capacity);
                 let head = self.ahead.len().min(length);
                 self.payload.put((&mut self.ahead).take(head));
             }

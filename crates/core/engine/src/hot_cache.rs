@@ -2,8 +2,7 @@
 //! that serves clients.
 //!
 //! Entries are keyed by write ID and stripe. The bytes of a write never change, and every reader
-//! has just asked the leader which write is current, so a hit is never stale and nothing has to be
-//! invalidated across processes.
+//! knows from the leader which write is current, so a hit is never stale.
 //!
 //! - `admission` admits a stripe when it is read again, so that a scan uses no memory.
 //! - `flights` lets concurrent readers share one fetch from the nodes.
@@ -26,7 +25,7 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::Geometry;
 use infinicache_host::{counter::ShardedCounter, hash::IdState, task};
-use infinicache_wire::WriteId;
+use infinicache_wire::{WriteId, footprint::PAGE};
 use quick_cache::{
     OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
@@ -45,14 +44,17 @@ const OVERHEAD: u64 = 128;
 /// Values of up to this many bytes are admitted on their first read.
 const SMALL_VALUE: u64 = 16 << 10;
 
+/// The size from which a value may be a part of a model, which several readers load together.
+const LARGE_VALUE: u64 = 4 << 20;
+
 /// The percentage of the capacity that a long loop may fill. Shards fill unevenly.
 const LOOP_PERCENT: u64 = 80;
 
 /// The minimum capacity of a shard. Each shard evicts on its own, so it must hold many stripes.
-const MIN_SHARD_BYTES: u64 = 32 << 20;
+const MIN_SHARD_BYTES: u64 = 64 << 20;
 
 /// The share of a shard that new entries compete for. The rest is for entries that have had a hit.
-const PROBATION_SHARE: f64 = 0.1;
+const PROBATION_SHARE: f64 = 0.2;
 
 /// The minimum space for new entries. If a stripe did not fit there, it would evict older ones.
 const MIN_PROBATION_BYTES: f64 = 3_000_000.0;
@@ -61,12 +63,30 @@ const MIN_PROBATION_BYTES: f64 = 3_000_000.0;
 /// kernel copies them: see [`Decoder::avoid_page_alignment`](infinicache_wire::Decoder).
 const LEAD: usize = 1024;
 
+/// The minimum size of an entry that is sent without a copy. The end of a Redis reply then needs a
+/// packet of its own, which costs a shorter one more than it gains.
+const ZERO_COPY_MIN: usize = 256 << 10;
+
+/// The number of hits that copy an entry into the socket. Many entries are evicted before that.
+const COPIED_HITS: usize = 3;
+
 /// Consecutive bytes of a stripe.
 #[derive(Clone)]
 struct Entry {
     /// The offset of `bytes` in the stripe.
     start: usize,
     bytes: Bytes,
+}
+
+impl Entry {
+    /// Returns its bytes that directly precede `range` of the stripe, and those that follow it.
+    fn around(&self, range: Range<usize>) -> (&[u8], &[u8]) {
+        let split = |offset: usize| self.bytes.split_at_checked(offset.checked_sub(self.start)?);
+        (
+            split(range.start).unwrap_or_default().0,
+            split(range.end).unwrap_or_default().1,
+        )
+    }
 }
 
 #[derive(Clone)]
@@ -228,9 +248,14 @@ impl HotCache {
         if *capacity == 0 || size <= SMALL_VALUE {
             return *capacity > 0;
         }
-        let activity = self.0.hit_bytes.get() + self.0.inserted_bytes.load(Relaxed);
+        let hit = self.0.hit_bytes.get();
+        let inserted = self.0.inserted_bytes.load(Relaxed);
         let has_room = || entries.weight() + range.len() as u64 <= capacity / 100 * LOOP_PERCENT;
-        match self.0.admission.judge(id, range.clone(), activity) {
+        match self
+            .0
+            .admission
+            .judge(id, range.clone(), size >= LARGE_VALUE, hit, inserted)
+        {
             Verdict::Skip => false,
             Verdict::Admit => true,
             Verdict::AdmitIfFree => has_room(),
@@ -243,11 +268,11 @@ impl HotCache {
         }
     }
 
-    /// Extends `range` to include what is cached of the stripe, which an insert replaces.
-    pub(crate) fn with_cached(&self, id: StripeId, range: Range<usize>) -> Range<usize> {
+    /// Extends `range` until it touches what is cached of the stripe, so that an insert joins them.
+    pub(crate) fn with_gap(&self, id: StripeId, range: Range<usize>) -> Range<usize> {
         match self.0.entries.peek(&id) {
             Some(Entry { start, bytes }) => {
-                range.start.min(start)..range.end.max(start + bytes.len())
+                range.start.min(start + bytes.len())..range.end.max(start)
             }
             None => range,
         }
@@ -258,16 +283,29 @@ impl HotCache {
     /// They are copied: a receive buffer can be much larger than its unit, and one buffer is
     /// cheaper to send.
     pub(crate) fn insert(&self, id: StripeId, start: usize, units: &[Bytes]) {
-        let length: usize = units.iter().map(Bytes::len).sum();
+        let end = start + units.iter().map(Bytes::len).sum::<usize>();
+        let cached = self.0.entries.peek(&id);
+        let (before, after) = cached
+            .as_ref()
+            .map(|it| it.around(start..end))
+            .unwrap_or_default();
+        let start = start - before.len();
+        let length = end + after.len() - start;
         if length as u64 > self.0.capacity / 2 {
             return;
         }
         let lead = if length as u64 > SMALL_VALUE { LEAD } else { 0 };
-        let mut copy = BytesMut::with_capacity(lead + length);
+        let alignment = if lead > 0 { PAGE as usize } else { 1 };
+        let mut copy = BytesMut::with_capacity((lead + length).next_multiple_of(alignment));
         copy.put_bytes(0, lead);
-        copy.advance(lead);
+        copy.put_slice(before);
         units.iter().for_each(|unit| copy.put_slice(unit));
-        let bytes = copy.freeze();
+        copy.put_slice(after);
+        let mut bytes = copy.freeze();
+        if length >= ZERO_COPY_MIN {
+            bytes = infinicache_zero_copy::register(bytes, COPIED_HITS);
+        }
+        bytes.advance(lead);
         self.0.inserted_bytes.fetch_add(length as u64, Relaxed);
         self.0.entries.insert(id, Entry { start, bytes });
     }

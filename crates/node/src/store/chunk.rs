@@ -14,6 +14,9 @@ use super::{
     units::{Medium, Payload, UnitEntry, Units},
 };
 
+/// The number of reads of a unit that copy it into the socket. Many units are read only once.
+const COPIED_READS: usize = 1;
+
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) units: Units,
@@ -48,6 +51,7 @@ pub(super) fn pack_unit(
     if bytes.len() <= RECORD_MAX {
         Payload::Packed(slabs.insert(&bytes, Owner { chunk, part }))
     } else {
+        let bytes = infinicache_zero_copy::register(bytes, COPIED_READS);
         Payload::Own(Medium::Memory(bytes))
     }
 }

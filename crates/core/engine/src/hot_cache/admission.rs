@@ -2,9 +2,14 @@
 //!
 //! A fixed table remembers misses. A miss is a repeat if it overlaps bytes of the same stripe that
 //! missed before, so nothing is admitted for a scan, whatever the size of its ranges. A repeat may
-//! evict other stripes if less than the cache's capacity has missed in between. In a longer loop it
-//! gets only free space, so that the cache keeps a part of the loop instead of churning. Stripes that
-//! share a slot overwrite each other, which only delays their admission.
+//! evict other stripes if at most an eighth of the cache's capacity has missed in between, or less
+//! than all of it twice in a row. In a longer loop it gets only free space, so that the cache keeps a
+//! part of the loop instead of churning. Stripes that share a slot overwrite each other, which only
+//! delays their admission.
+//!
+//! Readers that load one model together follow each other, and the second would fetch everything
+//! again. So while most bytes are read more than three times, the stripes of large values are admitted
+//! on their first read.
 
 use std::{
     hash::BuildHasher,
@@ -24,6 +29,9 @@ const SLOTS: (u64, u64) = (1 << 10, 1 << 20);
 /// The minimum interval at which the cache is cleared, because refilling it costs copies.
 const CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The part of the capacity over which the sharing of reads is judged.
+const SHARING_DIVISOR: u64 = 4;
+
 pub(super) struct Admission {
     capacity: u64,
     table: Mutex<Table>,
@@ -37,6 +45,12 @@ struct Table {
     missed: u64,
     /// When a loop last found the cache unused.
     cleared_at: Option<Instant>,
+    /// The bytes that have hit when the last miss was recorded.
+    hit: u64,
+    /// The bytes recently read again, minus twice those read for the first time.
+    sharing: i64,
+    /// The bytes that were admitted because of that. They do not show that the entries are in use.
+    speculated: i64,
 }
 
 /// The recent misses of one stripe.
@@ -48,7 +62,9 @@ struct Miss {
     /// The value of [`Table::missed`] after the last one.
     at: u64,
     /// The cache's activity at that time.
-    activity: u64,
+    activity: i64,
+    /// True if the last one was a recent repeat.
+    was_repeat: bool,
 }
 
 /// What should become of a stripe that has missed.
@@ -69,16 +85,26 @@ impl Admission {
         }
     }
 
-    /// Records a miss of `range` in a stripe. `activity` is the sum of the bytes that have hit or
-    /// were inserted so far.
-    pub(super) fn judge(&self, id: StripeId, range: Range<usize>, activity: u64) -> Verdict {
+    /// Records a miss of `range` in a stripe. `hit` and `inserted` are the cache's totals in bytes.
+    pub(super) fn judge(
+        &self,
+        id: StripeId,
+        range: Range<usize>,
+        is_large: bool,
+        hit: u64,
+        inserted: u64,
+    ) -> Verdict {
         let hash = IdState::default().hash_one(id);
         let range = range.start as u32..range.end as u32;
         let Table {
             slots,
             missed,
             cleared_at,
+            hit: hit_before,
+            sharing,
+            speculated,
         } = &mut *self.table.lock();
+        let activity = (hit + inserted) as i64 - *speculated;
         if slots.is_empty() {
             let count = (self.capacity / BYTES_PER_SLOT).clamp(SLOTS.0, SLOTS.1);
             *slots = vec![Miss::default(); count as usize];
@@ -88,9 +114,26 @@ impl Admission {
         let is_known = slot.hash == hash;
         let is_recent = is_known && *missed - slot.at < self.capacity;
         let is_repeat = is_known && range.start < slot.range.end && slot.range.start < range.end;
-        let is_unused = activity.saturating_sub(slot.activity) < self.capacity / 16;
-        let verdict = if !is_repeat {
+        let is_unused = activity - slot.activity < (self.capacity / 16) as i64;
+        let length = i64::from(range.end - range.start);
+        let new_hits = hit
+            .saturating_sub(std::mem::replace(hit_before, hit))
+            .min(self.capacity) as i64;
+        let own = if is_recent && is_repeat {
+            length
+        } else {
+            -2 * length
+        };
+        let limit = (self.capacity / SHARING_DIVISOR) as i64;
+        *sharing = (*sharing + new_hits + own).clamp(-limit, limit);
+        let verdict = if is_large && *sharing > 0 {
+            *speculated += length;
+            Verdict::Admit
+        } else if !is_repeat {
             Verdict::Skip
+        } else if is_recent && !slot.was_repeat && *missed - slot.at > self.capacity / 8 {
+            // With random reads of several times the capacity, each third miss would replace an entry.
+            Verdict::AdmitIfFree
         } else if is_recent {
             Verdict::Admit
         } else if is_unused && cleared_at.is_none_or(|it| clock::now() >= it + CLEAR_INTERVAL) {
@@ -106,6 +149,7 @@ impl Admission {
             range: range.start.min(earlier.start)..range.end.max(earlier.end),
             at: *missed,
             activity,
+            was_repeat: is_recent && is_repeat,
         };
         verdict
     }

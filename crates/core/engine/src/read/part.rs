@@ -67,7 +67,7 @@ impl<P: Pool> StripePart<P> {
         let size = self.found.geometry().size();
         let is_admitted = hot_cache.is_admitted(id, size, self.range.clone());
         let (mut fetch, range) = if is_admitted {
-            self.fetch(&hot_cache.with_cached(id, self.range.clone()))
+            self.fetch(&hot_cache.with_gap(id, self.range.clone()))
         } else {
             self.fetch(&self.range)
         };

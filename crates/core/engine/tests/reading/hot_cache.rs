@@ -127,6 +127,23 @@ async fn two_readers_of_a_large_value_evict_no_hot_value() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readers_that_follow_each_other_fetch_a_large_value_about_once() {
+    let pool = pool(8 << 20);
+    let value = value(32 * stripe(2));
+    let found = put(&pool, "model", &value).await.unwrap();
+    // The ranges end within stripes, whose halves are then joined.
+    for (number, expected) in (0..).zip(value.chunks(stripe(3))) {
+        let start = number * stripe(3) as u64;
+        for _ in 0..8 {
+            let read = get_range(&pool, &found, start..start + stripe(3) as u64).await;
+            assert!(read.unwrap() == expected);
+        }
+    }
+    // Only the first range is fetched twice.
+    assert_eq!(take_gets(&pool), 64 + 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn corrupt_unit_is_not_cached() {
     let (pool, value) = (pool(8 << 20), value(100_000));
     let found = put(&pool, "key", &value).await.unwrap();
