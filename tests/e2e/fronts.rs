@@ -62,6 +62,10 @@ impl Front {
         Self { process, address }
     }
 
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
+        crate::processes::kill(self.process.id().unwrap().into(), signal);
+    }
+
     pub(crate) async fn raw(&self) -> Raw {
         Raw::connect(self.address).await
     }

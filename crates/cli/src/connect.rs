@@ -2,6 +2,7 @@
 
 use std::{
     fmt, io,
+    num::NonZero,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -168,6 +169,7 @@ impl Servers {
         &self,
         secret: Option<Secret>,
         hot_cache: HotCache,
+        lease_threshold: Option<NonZero<u32>>,
     ) -> Result<(
         Address,
         LeaderClient,
@@ -199,6 +201,7 @@ impl Servers {
         let options = ProxyOptions {
             secret,
             hot_cache: Some(hot_cache),
+            lease_threshold,
             ..options
         };
         let reach = move |at| LeaderClient::new(at, &options, tls.as_ref(), budget.clone());
@@ -216,6 +219,7 @@ impl Servers {
         at: Address,
         secret: Option<Secret>,
         hot_cache: HotCache,
+        lease_threshold: Option<NonZero<u32>>,
         failover_wait: Duration,
         connections: usize,
     ) -> Result<LeaderClient> {
@@ -225,6 +229,7 @@ impl Servers {
             max_backoff: FRONT_PAUSE,
             secret,
             hot_cache: Some(hot_cache),
+            lease_threshold,
             ..self.proxy_options()?
         };
         let (tls, budget) = (tls.transpose()?, Budget::new(FRONT_BUDGET));

@@ -116,6 +116,12 @@ impl Acceptor {
         }
     }
 
+    /// Returns whether a successor would have to wait for a lease of the leader with `epoch`.
+    pub(crate) fn has_lease_of(&self, epoch: u64, now: Instant) -> bool {
+        let mut leases = self.earlier.iter().chain(&self.current);
+        leases.any(|it| it.epoch == epoch && now < it.until)
+    }
+
     /// Returns the state that a new leader needs about its predecessors.
     pub fn promise(&self, now: Instant) -> PromiseInfo {
         let time = |(time_ms, at): (u64, Instant)| time_ms.saturating_add(millis(now, at));

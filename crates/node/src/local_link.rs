@@ -21,6 +21,11 @@ impl LocalLink {
         self.0.identity.instance
     }
 
+    /// Returns whether a successor would have to wait for a lease of the leader with `epoch`.
+    pub fn has_lease_of(&self, epoch: u64) -> bool {
+        self.0.service.acceptor().has_lease_of(epoch, clock::now())
+    }
+
     /// Executes a request as if it came from the proxy. Disk reads block the calling thread, and
     /// nothing is written to disk.
     pub fn call(&self, request: Request) -> Reply {

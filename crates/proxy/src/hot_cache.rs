@@ -11,6 +11,16 @@ pub struct HotCacheOptions {
     /// of the container's memory limit, or 256MiB without a limit
     #[arg(long, env = "INFINICACHE_HOT_CACHE_BYTES", value_name = "SIZE")]
     pub hot_cache_bytes: Option<ByteSize>,
+
+    /// Reads per second from which a front or S3 gateway leases the keys that it reads, instead of
+    /// asking the leader each time; 0 disables leases
+    #[arg(
+        long,
+        env = "INFINICACHE_LEASE_THRESHOLD",
+        default_value_t = 32,
+        value_name = "N"
+    )]
+    pub lease_threshold: u32,
 }
 
 /// The default size without a container memory limit, and the divisor of such a limit. The rest of
@@ -55,7 +65,11 @@ mod tests {
     fn size_follows_the_container_limit_unless_it_is_set() {
         let size = |set: Option<u64>, limit| {
             let hot_cache_bytes = set.map(ByteSize);
-            HotCacheOptions { hot_cache_bytes }.capacity(limit)
+            HotCacheOptions {
+                lease_threshold: 0,
+                hot_cache_bytes,
+            }
+            .capacity(limit)
         };
         assert_eq!(size(None, Some(1 << 30)), 128 << 20);
         assert_eq!(size(None, None), 256 << 20);

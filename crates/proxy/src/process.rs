@@ -159,9 +159,14 @@ async fn serve(
         tiers.finish().await;
         resign(&nodes, &cache, tasks, term.as_deref()).await;
     };
+    let draining = async {
+        tiers.begin(shutdown).await;
+        // While their holders are still connected, and can acknowledge it.
+        cache.key_leases().end().await;
+    };
     tokio::select! {
         biased;
-        served = clients.serve(ports.redis, access, tiers.begin(shutdown), resigning) => served?,
+        served = clients.serve(ports.redis, access, draining, resigning) => served?,
         () = tiers.until_interrupted() => {}
     }
     admin.stop().await;
@@ -252,6 +257,7 @@ async fn report_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
 /// Resigns leadership and stops the background tasks. Members are notified before peers, because
 /// they would otherwise reject a peer that tries to take over.
 async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Option<&Term>) {
+    cache.key_leases().end().await;
     nodes.resign().await;
     drop(tasks);
     if let Some(term) = term {

@@ -102,6 +102,11 @@ impl Cluster {
 
     /// Returns the sum of the metric `infinicache_node_{name}` over the nodes that respond.
     pub(crate) async fn total_of_nodes(&self, name: &str) -> f64 {
+        self.sum_on_nodes(&format!("infinicache_node_{name}")).await
+    }
+
+    /// Returns the sum of a metric over the nodes that respond.
+    pub(crate) async fn sum_on_nodes(&self, name: &str) -> f64 {
         let mut total = 0.0;
         for address in self.awake().await.iter().filter_map(|node| node.address) {
             if let Ok((_, page)) =
@@ -109,7 +114,7 @@ impl Cluster {
             {
                 let metrics =
                     crate::exposition::Metrics::parse(&String::from_utf8_lossy(&page)).unwrap();
-                total += metrics.total(&format!("infinicache_node_{name}"));
+                total += metrics.total(name);
             }
         }
         total

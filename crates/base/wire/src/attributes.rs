@@ -103,8 +103,10 @@ impl Attributes {
 
     /// Returns the first value of `name`, ignoring the name's case.
     pub fn get(&self, name: &str) -> Option<&str> {
-        let found = self.iter().find(|(it, _)| it.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value)
+        let mut rest = self.as_bytes();
+        let mut pairs = iter::from_fn(|| take_bytes(&mut rest));
+        let (_, value) = pairs.find(|it| it.0.eq_ignore_ascii_case(name.as_bytes()))?;
+        str::from_utf8(value).ok()
     }
 
     /// Returns the names and values in their order.
@@ -140,11 +142,16 @@ fn put_pair(encoded: &mut Vec<u8>, name: &str, value: &str) {
 }
 
 fn take_pair<'a>(encoded: &mut &'a [u8]) -> Option<(&'a str, &'a str)> {
+    let (name, value) = take_bytes(encoded)?;
+    Some((str::from_utf8(name).ok()?, str::from_utf8(value).ok()?))
+}
+
+fn take_bytes<'a>(encoded: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     let (&[name_length, low, high], rest) = encoded.split_first_chunk()?;
     let (name, rest) = rest.split_at_checked(name_length.into())?;
     let (value, rest) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
     *encoded = rest;
-    Some((str::from_utf8(name).ok()?, str::from_utf8(value).ok()?))
+    Some((name, value))
 }
 
 impl fmt::Debug for Attributes {

@@ -14,9 +14,10 @@
 //!                                                 -> CommitReply   the options of SET, except GET
 //! IC.COMPOSE key sources [option ...]             -> ComposeReply  see the module `compose`
 //! IC.ABORT write                                  -> OK
-//! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]]
+//! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]] [LEASE holder]
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
+//! IC.LEASE renewal                                -> Renewed       see the module `key_lease`
 //! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
 //! IC.REVALIDATE key                               -> OK            checks a cached key at its origin
 //! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL] [CACHED]
@@ -62,6 +63,7 @@ use crate::{
     attributes::Attributes,
     class::NodeClass,
     id::{InstanceId, MemberId, Version, WriteId},
+    key_lease::Grant,
     pages::Record,
 };
 
@@ -151,6 +153,9 @@ pub struct Located {
     /// retries if it is overwritten during the read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
+    /// The [key lease](crate::key_lease), if one was requested and granted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grant: Option<Grant>,
     /// True if the value is not on any node, but in the backing store or at its origin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub parked: bool,

@@ -5,7 +5,7 @@
 //! and references take their place.
 //!
 //! ```text
-//! IC.FRONT address [PAGES]
+//! IC.FRONT address [PAGES [LEASE holder]]
 //!                        -> the leader's run; starts a session for the client at this address
 //! ...                       commands that restore the client's session from another proxy;
 //!                           they get no replies
@@ -76,7 +76,8 @@ pub struct ValueReference {
     pub length: u64,
     /// The value's location. The front must release its lease.
     pub located: Located,
-    /// Set if `located` has a record. Only a front that has announced [`PAGES`] gets those.
+    /// Set if `located` has a record, or is an origin's only page.
+    /// Only a front that has announced [`PAGES`] gets those.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paged: Option<PagedReference>,
 }

@@ -26,6 +26,7 @@
 //! - [`pages`]: the commands that read objects of origins and parked values;
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
+//! - [`key_lease`]: how a front reads without asking the leader;
 //! - [`class`]: node classes;
 //! - [`secret`]: proofs of the pool's shared secret.
 #![forbid(unsafe_code)]
@@ -47,6 +48,7 @@ pub mod handshake;
 pub mod hidden_database;
 pub mod id;
 pub mod inventory;
+pub mod key_lease;
 pub mod labelled_unit;
 pub mod listing;
 pub mod message;

@@ -1,6 +1,6 @@
 //! `infinicache front`: runs a sidecar that serves local Redis clients from a remote cache.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{net::SocketAddr, num::NonZero, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -73,11 +73,15 @@ impl Front {
             let secret = self.secret.load_if_any()?;
             self.gateway.check(false)?;
             let (hot_cache, failover_wait) = (self.hot_cache.create(), self.failover_wait);
-            let (first, probe, reach) = self.servers.pool(secret.clone(), hot_cache.clone())?;
+            let lease_threshold = NonZero::new(self.hot_cache.lease_threshold);
+            let (first, probe, reach) =
+                self.servers
+                    .pool(secret.clone(), hot_cache.clone(), lease_threshold)?;
             let leader = self.servers.gateway_client(
                 first.clone(),
                 secret.clone(),
                 hot_cache,
+                lease_threshold,
                 failover_wait,
                 self.gateway.leader_connections(),
             )?;

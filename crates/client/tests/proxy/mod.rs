@@ -358,6 +358,7 @@ impl Drop for OpenWrites {
 fn located(found: &FakeFound) -> Located {
     let code = found.geometry.code();
     Located {
+        grant: None,
         parked: false,
         record: None,
         extents: None,

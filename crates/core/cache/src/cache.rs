@@ -7,6 +7,7 @@
 //!
 //! - `open`: opens and aborts writes;
 //! - `placement`, `placement_group`: choose the members for a write;
+//! - `copies`: the code of small objects that can be fetched again;
 //! - `reservation`: reserves space on them, evicting if necessary;
 //! - `eviction`: decides what may be evicted for a write;
 //! - `room`: waits for the pool to grow instead of evicting;
@@ -40,6 +41,7 @@
 mod attributes;
 mod chunk_holders;
 mod commit;
+pub(crate) mod copies;
 mod delete;
 pub(crate) mod duplicate;
 mod eviction;
@@ -107,6 +109,7 @@ use crate::{
         sizing::Widths,
     },
     gc_queue::GcQueue,
+    metadata::key_leases::KeyLeases,
     metadata::{
         Metadata,
         catalog::{Object, ObjectRef},
@@ -232,7 +235,7 @@ impl Cache {
             policy,
             growth.clone(),
             nodes.clone(),
-            settings.policies.clone(),
+            metadata.clone(),
             latencies.clone(),
         );
         let reservations = Reservations::new(metadata.clone(), deletes.clone(), growth.clone());
@@ -349,6 +352,11 @@ impl Cache {
 
     pub(crate) fn metadata(&self) -> &Metadata {
         &self.shared.metadata
+    }
+
+    /// Returns the leases under which fronts read without asking.
+    pub fn key_leases(&self) -> &KeyLeases {
+        self.shared.metadata.catalog.key_leases()
     }
 
     pub(crate) fn writes(&self) -> &Writes {

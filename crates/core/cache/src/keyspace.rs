@@ -7,6 +7,7 @@ mod compose;
 pub(crate) mod connection_resources;
 mod cursor;
 mod extent_batch;
+mod key_leases;
 mod listing;
 mod origin_listing;
 mod remote_pages;

@@ -57,6 +57,7 @@ pub use crate::{
         smart_client::{Location, WriteTarget},
     },
     maintenance::consolidation::ScaleDownPolicy,
+    metadata::key_leases::{KeyLeases, LeaseRequest},
     metadata::{
         TenantUsage,
         catalog::{KeyCount, ObjectRef, Tally, retention::Pinned},

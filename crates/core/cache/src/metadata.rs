@@ -3,6 +3,7 @@
 //! - [`catalog`]: the objects, indexed by key and by last use;
 //! - [`key_locks`]: serializes changes to a key;
 //! - [`key_changes`]: notifies watchers and listeners of changes;
+//! - [`key_leases`]: lets fronts read keys without asking;
 //! - [`extent_list`] and [`extents`]: values whose bytes are in several objects, or are shared;
 //! - [`uploads`]: what unfinished multipart uploads may evict;
 //! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
@@ -16,6 +17,7 @@ pub(crate) mod catalog;
 pub(crate) mod extent_list;
 pub(crate) mod extents;
 pub mod key_changes;
+pub(crate) mod key_leases;
 pub(crate) mod key_locks;
 pub(crate) mod origin_record;
 pub(crate) mod origin_records;
@@ -177,11 +179,19 @@ impl Metadata {
 
     /// Returns whether `object` is a page, and the leader has yet to read its predecessor's pins.
     pub(crate) fn may_be_pinned(&self, object: &Object) -> bool {
-        let has_pins = || {
-            self.peek(&Database::UPLOADS.encode(PINS_KEY.as_bytes()))
+        object.is_page() && self.has_unread_pins()
+    }
+
+    /// Returns whether a stored key is pinned, or the leader has yet to read its predecessor's pins.
+    pub(crate) fn is_or_may_be_pinned(&self, key: &[u8]) -> bool {
+        self.has_unread_pins() || self.catalog.retention().is_pinned(key)
+    }
+
+    fn has_unread_pins(&self) -> bool {
+        self.catalog.retention().pinned.is_none()
+            && self
+                .peek(&Database::UPLOADS.encode(PINS_KEY.as_bytes()))
                 .is_some()
-        };
-        object.is_page() && self.catalog.retention().pinned.is_none() && has_pins()
     }
 
     /// Returns the usage and quota of each tenant.
@@ -252,13 +262,14 @@ impl Metadata {
         }
     }
 
-    /// Waits for the log before a change to `key`.
+    /// Waits for the log and for the holders of leases, before a change to the locked `key`.
     ///
     /// # Errors
     ///
     /// [`Error::Unreachable`] if the store does not respond. Rejecting the change up front keeps
     /// its outcome certain and the current value readable.
     pub(crate) async fn admit_change(&self, key: &[u8]) -> Result<(), Error> {
+        self.catalog.key_leases().revoke(key).await;
         let Some(log) = &self.log else { return Ok(()) };
         let is_logged = self
             .catalog

@@ -288,8 +288,8 @@ impl Tiers {
 
 /// Returns the page of an object that has only one, if it is on the nodes. Counts an access.
 pub(crate) fn only_page(cache: &Cache, record: &OriginRecord) -> Option<ObjectRef> {
-    let key = (record.record.pages() == 1).then(|| record.page_key(0))?;
-    let page = cache.metadata().find(&key)?;
+    let page =
+        (record.record.pages() == 1).then(|| origin_pages::find_stored(cache, record, 0))??;
     (!page.0.residence.is_parked()).then_some(page)
 }
 

@@ -86,6 +86,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::ReleaseWrite { .. } => Never,
         ControlCommand::Abort { .. }
         | ControlCommand::Release { .. }
+        | ControlCommand::Lease(_)
         | ControlCommand::Fetch { .. } => SameLeader,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }

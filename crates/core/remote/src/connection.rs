@@ -24,6 +24,9 @@ const MAX_REPLY_BYTES: usize = 256 << 20;
 /// The most bytes of a streamed reply that one read asks for.
 const PART_BYTES: u64 = 512 << 10;
 
+/// The least space for one read of replies, enough for the location of a wide value.
+const MIN_READ_BYTES: usize = 4 << 10;
+
 /// The two halves of a socket.
 pub type Halves = (MaybeTlsReader, MaybeTlsWriter);
 
@@ -84,8 +87,8 @@ impl Connection {
         &mut self,
         requests: [&[Vec<Bytes>]; 2],
     ) -> io::Result<Vec<BytesFrame>> {
-        let mut encoded = BytesMut::new();
         let count = requests[0].len() + requests[1].len();
+        let mut encoded = BytesMut::with_capacity(256 * count);
         for request in requests.into_iter().flatten() {
             request::encode(&mut encoded, request);
         }
@@ -193,6 +196,10 @@ async fn receive(reader: &mut MaybeTlsReader, buffer: &mut BytesMut) -> io::Resu
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         if let Some(answer) = taken.map_err(invalid)? {
             return Ok(answer);
+        }
+        // By itself, the buffer would grow by 64 bytes, and each step would take a read.
+        if buffer.capacity() - buffer.len() < MIN_READ_BYTES {
+            buffer.reserve(2 * MIN_READ_BYTES);
         }
         if reader.read_buf(buffer).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

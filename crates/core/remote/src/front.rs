@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use infinicache_engine::{Error, Pool, Upload, hand_over};
 use infinicache_wire::{
     control::{ControlCommand, Located},
-    front,
+    front, key_lease,
     pages::Wanted,
 };
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
@@ -46,19 +46,26 @@ impl LeaderClient {
     pub async fn forward_client(&self, peer: &str) -> Result<ForwardedConnection, Error> {
         let connector = self.control().endpoint().configured();
         let mut connection = connector.open().await?;
-        let request = [
+        let mut request = vec![
             Bytes::from_static(front::COMMAND.as_bytes()),
             peer.to_owned().into(),
             Bytes::from_static(front::PAGES.as_bytes()),
         ];
+        if let Some(holder) = self.holder() {
+            request.extend([
+                key_lease::OPTION.into(),
+                holder.lock().id.to_string().into(),
+            ]);
+        }
         let starting = async {
-            match connection.exchange(&request).await? {
-                // An older leader does not know the option.
-                BytesFrame::Error(text) if text.starts_with("ERR ") => {
-                    connection.exchange(&request[..2]).await
+            let mut answer = connection.exchange(&request).await?;
+            // Older leaders know one option, or none.
+            for words in [3, 2].into_iter().filter(|it| *it < request.len()) {
+                if matches!(&answer, BytesFrame::Error(text) if text.starts_with("ERR ")) {
+                    answer = connection.exchange(&request[..words]).await?;
                 }
-                answer => Ok(answer),
             }
+            Ok(answer)
         };
         let answer = time::timeout(SESSION_START_TIMEOUT, starting).await;
         match answer.map_err(|late| connector.connection_error(late.into()))? {
@@ -103,6 +110,7 @@ impl LeaderClient {
             direct: self.direct().is_some(),
             peek: false,
             wanted: Some(wanted),
+            holder: None,
         };
         let located = self.control().query_with_owner(&locate).await?;
         let found = |(located, owner)| LocatedValue::new(self.clone(), located, Some(owner));

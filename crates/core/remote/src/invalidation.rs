@@ -42,6 +42,7 @@ impl LeaderClient {
     /// [`Error::Unreachable`] if the origin is unavailable, [`Error::Refused`] if it denies access.
     /// The cached version stays.
     pub async fn revalidate(&self, key: &Bytes) -> Result<(), Error> {
+        self.forget_lease(key);
         let command = ControlCommand::Revalidate { key: key.clone() };
         match self.control().execute(&command).await {
             Err(error) if is_unknown_command(&error) => Ok(()),

@@ -2,6 +2,8 @@
 //! it fails or its tokens grow old.
 
 use std::{
+    collections::VecDeque,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -13,30 +15,70 @@ use parking_lot::Mutex;
 /// How long a batch is used. Its tokens must last until an extent has been read.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-/// The latest batch of extents, and the time of its arrival. Clones share it.
+/// The maximum number of extents that are remembered for one value.
+pub(crate) const MAX_EXTENTS: usize = 128;
+
+/// A batch of extents, and the time of its arrival.
+type Batch = Arc<(ExtentBatch, Instant)>;
+
+/// The latest batches of extents, newest first. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KnownExtents(Arc<Mutex<Option<(ExtentBatch, Instant)>>>);
+pub(crate) struct KnownExtents(Arc<Mutex<VecDeque<Batch>>>);
 
 impl KnownExtents {
     pub(crate) fn new(batch: ExtentBatch) -> Self {
-        Self(Arc::new(Mutex::new(Some((batch, clock::now())))))
+        let known = Self::default();
+        known.add(batch);
+        known
     }
 
-    pub(crate) fn replace(&self, batch: ExtentBatch) {
-        *self.0.lock() = Some((batch, clock::now()));
+    pub(crate) fn add(&self, batch: ExtentBatch) {
+        let mut batches = self.0.lock();
+        batches.push_front(Arc::new((batch, clock::now())));
+        trim(&mut batches);
+    }
+
+    /// Adds what an `earlier` lookup of the same version has found.
+    pub(crate) fn adopt(&self, earlier: &Self) {
+        let earlier = earlier.0.lock().clone();
+        let mut batches = self.0.lock();
+        batches.extend(earlier);
+        trim(&mut batches);
     }
 
     pub(crate) fn clear(&self) {
-        *self.0.lock() = None;
+        self.0.lock().clear();
+    }
+
+    /// Returns whether the locations of all of `range` are known.
+    pub(crate) fn covers(&self, range: &Range<u64>) -> bool {
+        let mut offset = range.start;
+        while offset < range.end
+            && let Some(end) = self.find(offset, |it, _| it.range.end)
+        {
+            offset = end;
+        }
+        offset >= range.end
+    }
+
+    /// Calls `take` with the extent that has the byte at `offset`, and the age of its location.
+    pub(crate) fn find<T>(
+        &self,
+        offset: u64,
+        take: impl FnOnce(&StoredExtent, Duration) -> T,
+    ) -> Option<T> {
+        let batches = self.0.lock();
+        let mut extents = batches
+            .iter()
+            .flat_map(|batch| batch.0.stored.iter().map(|it| (it, batch.1)));
+        let (extent, arrived) = extents.find(|it| it.0.range.contains(&offset))?;
+        let age = clock::now().saturating_duration_since(arrived);
+        (age < MAX_AGE).then(|| take(extent, age))
     }
 
     /// Returns the extent that has the byte at `offset`.
     pub(crate) fn at(&self, offset: u64) -> Option<StoredExtent> {
-        let known = self.0.lock();
-        let (batch, arrived) = known.as_ref()?;
-        let age = clock::now().saturating_duration_since(*arrived);
-        let extent = batch.stored.iter().find(|it| it.range.contains(&offset));
-        let mut extent = extent.filter(|_| age < MAX_AGE)?.clone();
+        let (mut extent, age) = self.find(offset, |it, age| (it.clone(), age))?;
         // A node closes a link on which an expired token is presented.
         for route in &mut extent.located.routes {
             route.ttl_ms = route.ttl_ms.saturating_sub(age.as_millis() as u64);
@@ -44,11 +86,20 @@ impl KnownExtents {
         Some(extent)
     }
 
-    /// Returns whether the byte at `offset` was cached when the batch was made.
+    /// Returns whether the byte at `offset` was cached when a batch was made.
     pub(crate) fn is_cached(&self, offset: u64) -> bool {
         let known = self.0.lock();
         let cached = |it: &ExtentBatch| Some(it.stored.first()?.range.start..it.cached_until);
-        let cached = known.as_ref().and_then(|it| cached(&it.0));
-        cached.is_some_and(|it| it.contains(&offset))
+        let mut cached = known.iter().filter_map(|it| cached(&it.0));
+        cached.any(|it| it.contains(&offset))
     }
+}
+
+/// Drops the batches that are empty or exceed [`MAX_EXTENTS`].
+fn trim(batches: &mut VecDeque<Batch>) {
+    let mut extents = 0;
+    batches.retain(|it| {
+        extents += it.0.stored.len();
+        !it.0.stored.is_empty() && extents <= MAX_EXTENTS
+    });
 }

@@ -1,14 +1,18 @@
 //! The client of a cache's leader: its connections, and the state that all its operations share.
 //!
 //! - `compose`: makes values of bytes that the cache already has.
-//! - `located_value`: locates values, and holds their routes and read leases.
+//! - `holder`: its key leases.
+//! - `locate` and `located_value`: locate values, and hold their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
 
 mod compose;
+pub(crate) mod holder;
+mod locate;
 pub(crate) mod located_value;
 pub(crate) mod pool;
 
 use std::{
+    num::NonZero,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -16,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
 use infinicache_host::{clock, hash::HashMap, random, task};
 use infinicache_socket::{local::LocalPort, tls::TlsClient};
@@ -27,6 +32,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
 use tracing::debug;
 
+use self::holder::Holder;
 use crate::{
     address::{Address, Login},
     connection::Owner,
@@ -35,6 +41,7 @@ use crate::{
     direct::{Direct, Registration},
     endpoint::Endpoint,
     error_reply::plain_redis,
+    lease_table::{LeaseScope, LeasedKey},
     pool_status::StatusCache,
     recent::RecentReads,
     relay::Relay,
@@ -65,6 +72,8 @@ pub struct ProxyOptions {
     pub hot_cache: Option<HotCache>,
     /// A port that is open while this process is the leader, and then replaces all addresses.
     pub local: Option<LocalPort>,
+    /// The reads per second from which the client takes key leases, if it takes any.
+    pub lease_threshold: Option<NonZero<u32>>,
 }
 
 impl Default for ProxyOptions {
@@ -79,6 +88,7 @@ impl Default for ProxyOptions {
             secret: None,
             hot_cache: None,
             local: None,
+            lease_threshold: None,
         }
     }
 }
@@ -101,6 +111,7 @@ struct Inner {
     /// The database of the address.
     selected: DatabaseState,
     hidden: [DatabaseState; HiddenDatabase::ALL.len()],
+    holder: Option<Mutex<Holder>>,
     relay: Arc<Relay>,
     direct: Option<Arc<Direct>>,
     view: StatusCache,
@@ -186,10 +197,18 @@ impl LeaderClient {
             ),
             recent: RecentReads::default(),
         };
+        let holder = |threshold| {
+            Some(Holder::new(
+                random::u64().ok()?,
+                threshold,
+                clock::boottime(),
+            ))
+        };
         let inner = Inner {
             address,
             selected: database(None),
             hidden: HiddenDatabase::ALL.map(|it| database(Some(it))),
+            holder: options.lease_threshold.and_then(holder).map(Mutex::new),
             relay: Arc::new(Relay::new(endpoint, options.links)),
             // Links to nodes are not encrypted.
             direct: (options.is_direct && !at.is_tls()).then(Direct::new),
@@ -240,6 +259,28 @@ impl LeaderClient {
 
     pub(crate) fn direct(&self) -> Option<&Arc<Direct>> {
         self.0.direct.as_ref()
+    }
+
+    /// Returns the key leases, if this client takes any.
+    pub(crate) fn holder(&self) -> Option<&Mutex<Holder>> {
+        self.0.holder.as_ref()
+    }
+
+    /// Returns the name of the lease for this client's own lookups of `key`.
+    pub(crate) fn leased_key(&self, key: &Bytes) -> LeasedKey {
+        (LeaseScope::Lookup(self.1.hidden), key.clone())
+    }
+
+    /// Returns whether the keys of this client are in a hidden database.
+    pub fn is_hidden(&self) -> bool {
+        self.1.hidden.is_some()
+    }
+
+    /// Makes the next lookup of `key` ask the leader.
+    pub(crate) fn forget_lease(&self, key: &Bytes) {
+        if let Some(holder) = self.holder() {
+            holder.lock().table.remove(&self.leased_key(key));
+        }
     }
 
     pub(crate) fn recent(&self) -> &RecentReads {

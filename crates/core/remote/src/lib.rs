@@ -7,6 +7,7 @@
 //!
 //! - `leader_client`: [`LeaderClient`], a remote [`Pool`](infinicache_engine::Pool);
 //! - `lookup` and `recent`: lookups that use what earlier reads found;
+//! - `key_leases` and `lease_table`: reads that need no lookup;
 //! - `listing`: pages of keys in byte order;
 //! - `invalidation`: changes of an origin's objects;
 //! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
@@ -40,9 +41,11 @@ mod hash_ring;
 mod interrupted_write;
 mod invalidation;
 mod key_command;
+mod key_leases;
 mod known_extents;
 mod known_proxies;
 mod leader_client;
+mod lease_table;
 mod listing;
 mod located_reader;
 mod lookup;

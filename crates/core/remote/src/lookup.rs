@@ -48,6 +48,8 @@ struct Plan {
     fetches_value: bool,
     before: Option<Arc<Location>>,
     reuses_tokens: bool,
+    /// This client's ID, if it asks for a key lease.
+    holder: Option<u64>,
     early: Option<(EarlyReads, Reservation)>,
 }
 
@@ -65,13 +67,24 @@ impl LeaderClient {
         range: &Range<u64>,
         needs_location: bool,
     ) -> Vec<Lookup> {
+        self.look_up_as(None, keys, range, needs_location).await
+    }
+
+    async fn look_up_as(
+        &self,
+        holder: Option<u64>,
+        keys: &[Bytes],
+        range: &Range<u64>,
+        needs_location: bool,
+    ) -> Vec<Lookup> {
         if self.control().endpoint().needs_status() {
             self.cached_status();
         }
         let mut allowance = MAX_EARLY_BYTES;
         let (mut plans, mut requests) = (Vec::new(), Vec::new());
         for key in keys {
-            let plan = self.plan(key, range, needs_location, &mut allowance);
+            let mut plan = self.plan(key, range, needs_location, &mut allowance);
+            plan.holder = holder;
             requests.push(self.request(key, range, &plan));
             plans.push(plan);
         }
@@ -122,8 +135,18 @@ impl LeaderClient {
         key: &Bytes,
         range: &Range<u64>,
     ) -> Result<Option<LocatedValue>, Error> {
+        self.look_up_one(key, range, None).await
+    }
+
+    /// Looks up the location of one key, and asks for a lease if there is a `holder`.
+    pub(crate) async fn look_up_one(
+        &self,
+        key: &Bytes,
+        range: &Range<u64>,
+        holder: Option<u64>,
+    ) -> Result<Option<LocatedValue>, Error> {
         let found = self
-            .look_up(std::slice::from_ref(key), range, true)
+            .look_up_as(holder, std::slice::from_ref(key), range, true)
             .await
             .pop();
         Ok(found.expect("each key has a result")?.map(|it| match it {
@@ -195,6 +218,7 @@ impl LeaderClient {
             key: key.clone(),
             direct: self.direct().is_some() && !plan.reuses_tokens,
             peek: false,
+            holder: plan.holder,
             wanted: self.knows_pages().then(|| Wanted {
                 offsets: range.clone().into(),
                 database: None,
@@ -238,7 +262,10 @@ impl LeaderClient {
                 Err(error) => return Some(Err(error)),
             },
             Err(error) if is_syntax_error(&error) => {
-                self.stop_using_pages();
+                // The next attempt asks for no lease, which may be all that the leader lacks.
+                if plan.holder.is_none() {
+                    self.stop_using_pages();
+                }
                 return None;
             }
             Err(error) => return Some(Err(error)),

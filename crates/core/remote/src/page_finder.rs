@@ -84,7 +84,7 @@ impl PageFinder {
             Some((PageReply::Extents(batch), _)) => {
                 let first = batch.stored.first().cloned().ok_or_else(unexpected)?;
                 if !is_ahead {
-                    self.extents.replace(batch);
+                    self.extents.add(batch);
                 }
                 return self.read(leader, first, wanted, None);
             }

@@ -1,4 +1,4 @@
-//! Remembers where recently read values were. An entry is only a hint: every read asks the leader.
+//! Remembers where recently read values were. An entry is only a hint, which the leader confirms.
 
 use std::sync::Arc;
 

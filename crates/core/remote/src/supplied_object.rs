@@ -50,6 +50,8 @@ pub struct SuppliedObject {
     leader: LeaderClient,
     key: Bytes,
     state: Declared,
+    /// The locations that all reads of its stored pages share.
+    stored: KnownExtents,
     /// How long the leader or the nodes may fail or be silent.
     timeout: Duration,
 }
@@ -88,6 +90,7 @@ impl LeaderClient {
                     leader,
                     key,
                     state,
+                    stored: KnownExtents::default(),
                     timeout,
                 })
             }
@@ -171,7 +174,10 @@ impl SuppliedObject {
                 write: None,
                 range: range.clone(),
                 timeout: self.timeout,
-                extents: KnownExtents::default(),
+                extents: match supplier {
+                    Some(_) => KnownExtents::default(),
+                    None => self.stored.clone(),
+                },
             },
             supplier,
             failure: Arc::default(),
@@ -244,6 +250,7 @@ impl Directory for SuppliedPages {
             key,
             state,
             timeout,
+            ..
         } = self.object.clone();
         let request = ReadRequest {
             database: None,

@@ -25,6 +25,10 @@ use crate::{
     paged_value::{FindLeader, PagedValue},
 };
 
+/// How long the first attempts wait for the only copy of a small value. If its node has stopped
+/// responding, the leader soon turns to the value's origin.
+const SINGLE_COPY_TIMEOUTS: [Duration; 3] = [Duration::from_secs(1); 3];
+
 /// How a process reads values.
 #[derive(Clone)]
 pub struct ReadOptions {
@@ -62,6 +66,8 @@ pub struct ValueReader {
     attempt: Option<LocatedReader>,
     /// What earlier attempts have fetched ahead. A full pool may evict it before it is read.
     ahead: HeldPages,
+    /// The number of attempts that have failed.
+    failures: usize,
 }
 
 impl ReadOptions {
@@ -127,6 +133,7 @@ impl ValueReader {
             rest: range.start.min(end)..end,
             attempt: None,
             ahead: HeldPages::default(),
+            failures: 0,
         }
     }
 
@@ -160,8 +167,7 @@ impl ValueReader {
         self.end_attempt();
         let mut retry = ReadRetry::default();
         while self.is_one_unit(end) {
-            let unit =
-                clock::within(self.options.timeout, read_unit(&self.leader, &self.found)).await;
+            let unit = clock::within(self.timeout(), read_unit(&self.leader, &self.found)).await;
             match unit.unwrap_or_else(|| Err(timed_out())) {
                 Ok(unit) => {
                     self.rest.start = end;
@@ -191,10 +197,17 @@ impl ValueReader {
     /// If the buffer is too short.
     pub async fn read_into(mut self, buffer: &mut [u8]) -> Result<usize, ReadFailure> {
         let buffer = &mut buffer[..self.remaining() as usize];
-        let timeout = self.options.timeout;
         let mut retry = ReadRetry::default();
         while self.found.located().record.is_none() {
-            match read_into(&self.leader, &self.found, self.rest.start, buffer, timeout).await {
+            match read_into(
+                &self.leader,
+                &self.found,
+                self.rest.start,
+                buffer,
+                self.timeout(),
+            )
+            .await
+            {
                 Ok(length) => return Ok(length),
                 Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
             }
@@ -216,8 +229,9 @@ impl ValueReader {
             if self.attempt.is_none() {
                 self.attempt = Some(self.open(self.rest.start..end)?);
             }
+            let timeout = self.timeout();
             let attempt = self.attempt.as_mut().expect("it has just been opened");
-            match attempt.next(self.options.timeout).await {
+            match attempt.next(timeout).await {
                 Ok(pieces) if pieces.is_empty() => {}
                 Ok(pieces) => {
                     self.rest.start += pieces.iter().map(|it| it.len() as u64).sum::<u64>();
@@ -228,6 +242,18 @@ impl ValueReader {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Returns how long the nodes may send nothing in the current attempt.
+    fn timeout(&self) -> Duration {
+        let located = self.found.located();
+        let is_single_copy = located.record.is_none()
+            && located.members.len() == 1
+            && self.found.geometry().stripes() == 1;
+        match SINGLE_COPY_TIMEOUTS.get(self.failures) {
+            Some(&short) if is_single_copy && self.key.is_some() => short.min(self.options.timeout),
+            _ => self.options.timeout,
+        }
     }
 
     fn end_attempt(&mut self) {
@@ -278,7 +304,12 @@ impl ValueReader {
         let Some(key) = self.key.clone() else {
             return Err(error.into());
         };
-        let current = if matches!(error, Error::Lost { .. }) {
+        self.leader.forget_lease(&key);
+        let is_early = matches!(error, Error::TimedOut(_)) && self.timeout() < self.options.timeout;
+        self.failures += 1;
+        let current = if is_early {
+            self.locate(key).await?
+        } else if matches!(error, Error::Lost { .. }) {
             let current = self.locate(key).await?;
             let (before, now) = (self.found.located(), current.located());
             let has_moved = (before.write, &before.members) != (now.write, &now.members);

@@ -238,6 +238,9 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         command: Command,
         to: &mut Upstream<'_, P>,
     ) -> Result<(), Interruption> {
+        if self.try_answer(&command, to.proxy) {
+            return Ok(());
+        }
         if command.large.is_some() {
             if let Err(lost) = self.flush(to).await {
                 self.client.put_back(command);
@@ -268,6 +271,16 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         }
         self.lengths.push(self.requests.len() - before);
         Ok(())
+    }
+
+    /// Answers `command` without the leader if possible, and returns whether it did.
+    fn try_answer(&self, command: &Command, proxy: &LeaderClient) -> bool {
+        let mut journal = lock(self.journal);
+        let is_alone =
+            self.lengths.is_empty() && journal.unanswered() == 0 && command.large.is_none();
+        journal
+            .leased_reads
+            .try_answer(proxy, &command.args, is_alone)
     }
 
     /// Forwards a command that has large arguments. All earlier commands must have been flushed.

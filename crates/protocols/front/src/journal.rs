@@ -20,6 +20,8 @@ use infinicache_wire::{
     front::{self, FrontCommand},
 };
 
+use crate::leased_reads::LeasedReads;
+
 /// Bytes of commands that each session can always store. More needs spare memory from the budget.
 const GUARANTEED_BYTES: usize = 64 << 10;
 
@@ -55,6 +57,8 @@ pub(crate) struct Journal {
     /// True if the client has authenticated or does not need to. Until then, the leader accepts
     /// only commands with few arguments.
     pub(crate) is_authenticated: bool,
+    /// The reads that never reach a leader.
+    pub(crate) leased_reads: LeasedReads,
     commands: VecDeque<Sent>,
     /// Number of commands at the front of `commands` that were answered and are queued for `EXEC`.
     waiting: usize,
@@ -83,6 +87,7 @@ impl Default for Journal {
             session: Some(Bytes::new()),
             is_silent: false,
             is_authenticated: false,
+            leased_reads: LeasedReads::default(),
             commands: VecDeque::new(),
             waiting: 0,
             bytes: 0,

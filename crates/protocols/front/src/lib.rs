@@ -19,6 +19,7 @@
 //!   `write` uploads those to the nodes.
 //! - `replies` forwards replies. `scanner` finds the references and marks among them, and
 //!   `values` reads what they refer to.
+//! - `leased_reads` answers `GET` without the leader.
 //! - `journal` records the state needed for a failover, `subscribers` orders the sessions after one,
 //!   and `counters` has the failover metrics.
 #![forbid(unsafe_code)]
@@ -30,6 +31,7 @@ mod counters;
 mod error;
 mod journal;
 mod leader;
+mod leased_reads;
 mod options;
 mod replies;
 mod scanner;

@@ -3,7 +3,7 @@
 //! Replies are buffered until the leader marks their commands as answered, so that a client never
 //! receives part of a reply that the next leader would repeat. Large replies are streamed instead.
 
-use std::{collections::VecDeque, io, mem};
+use std::{collections::VecDeque, future::poll_fn, io, mem, task::Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
@@ -11,7 +11,7 @@ use infinicache_engine::Error as PoolError;
 use infinicache_host::watch;
 use infinicache_remote::{LeaderClient, format_error_reply};
 use infinicache_resp::Outbox;
-use infinicache_wire::front::Mark;
+use infinicache_wire::{front::Mark, front::ValueReference};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::sync::CancellationToken;
@@ -122,8 +122,17 @@ impl<W: Output> Replies<'_, W> {
             }
             self.client.send(&mut outbox).await?;
             received.reserve(RECEIVE);
+            // No waker is needed: the session polls this half right after the one that reads commands.
+            let answer = poll_fn(|_| {
+                let answer = lock(self.journal).leased_reads.take_answer();
+                answer.map_or(Poll::Pending, Poll::Ready)
+            });
             let read = tokio::select! {
                 biased;
+                value = answer => {
+                    queue_value(&mut outbox, value);
+                    continue;
+                }
                 read = upstream.read_buf(&mut received) => read,
                 () = given_up.cancelled() => return Ok(Ended::Lost),
             };
@@ -132,6 +141,18 @@ impl<W: Output> Replies<'_, W> {
                 return Ok(Ended::Lost);
             }
         }
+    }
+
+    /// Sends the answer to a leased read that came just as the leader's connection ended, and forgets
+    /// the session's scope.
+    pub(crate) async fn end_leased_reads(&mut self) -> Result<(), SessionError> {
+        let answer = mem::take(&mut lock(self.journal).leased_reads).take_answer();
+        if let Some(value) = answer.filter(|_| !self.is_mid_reply) {
+            let mut outbox = Outbox::default();
+            queue_value(&mut outbox, value);
+            self.client.send(&mut outbox).await?;
+        }
+        Ok(())
     }
 
     /// Records the leader's description of the session. A leader describes a session that has any
@@ -164,7 +185,11 @@ impl<W: Output> Replies<'_, W> {
         let mut references = VecDeque::new();
         for piece in held.iter() {
             if let Piece::Reference(text) = piece {
-                references.push_back(serde_json::from_slice(text)?);
+                let reference: ValueReference = serde_json::from_slice(text)?;
+                lock(self.journal)
+                    .leased_reads
+                    .record_reply(proxy, &reference.located);
+                references.push_back(reference);
             }
         }
         let mut begun = Vec::new().into_iter();
@@ -235,4 +260,10 @@ impl<W: Output> Replies<'_, W> {
         outbox.end_bulk();
         Ok(())
     }
+}
+
+fn queue_value(outbox: &mut Outbox, pieces: Vec<Bytes>) {
+    outbox.begin_bulk(pieces.iter().map(|it| it.len() as u64).sum());
+    pieces.into_iter().for_each(|it| outbox.part(it));
+    outbox.end_bulk();
 }

@@ -124,6 +124,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             let ended = self
                 .exchange(&proxy, spoken, peer, leader, draining)
                 .await?;
+            self.replies.end_leased_reads().await?;
             match ended {
                 Ended::Over => return Ok(()),
                 Ended::Away => {}
@@ -261,7 +262,8 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         let timeout = self.options.failover_wait / SUBSCRIBER_WAIT_DIVISOR;
         let may_run = self.options.subscribers.until_resumed(&run, timeout);
         let sending = self.commands.forward(resumption, may_run, to, stop);
-        let both = async { tokio::try_join!(receiving, sending) };
+        // In this order, so that the answer to a leased read leaves in the same poll.
+        let both = async { tokio::try_join!(biased; sending, receiving) };
         let watchdog = Watchdog {
             leader,
             journal: self.journal,
@@ -280,7 +282,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         };
         tokio::select! {
             biased;
-            both = both => Ok(both?.0),
+            both = both => Ok(both?.1),
             never = replaced => never,
         }
     }

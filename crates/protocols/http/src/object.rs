@@ -4,7 +4,7 @@ use std::{io, ops::Range, sync::Arc, time::Duration, vec};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use infinicache_engine::{Error, Pool};
+use infinicache_engine::{Error, Holders, Pool};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader};
 use infinicache_wire::{control::Located, pages::PageSource};
@@ -41,7 +41,13 @@ impl Object {
         key: &Bytes,
         expected: Range<u64>,
     ) -> Result<Option<Self>, Error> {
-        let found = readers.leader.look_up_location(key, &expected).await?;
+        let leader = &readers.leader;
+        // The completion of an upload removes its hidden keys without waiting for leases.
+        let found = if leader.is_hidden() {
+            Box::pin(leader.look_up_location(key, &expected)).await?
+        } else {
+            leader.look_up_leased(key, &expected).await?
+        };
         Ok(found.map(|found| Self {
             readers: readers.clone(),
             key: key.clone(),
@@ -63,6 +69,21 @@ impl Object {
             ..self.located().clone()
         }));
         self
+    }
+
+    /// Returns `range` if it is within one stripe in the hot cache. That is much cheaper than a stream.
+    pub fn cached(&self, range: Range<u64>) -> Option<Bytes> {
+        let leader = &self.readers.leader;
+        let hot_cache = leader
+            .hot_cache()
+            .filter(|_| self.found.located().record.is_none())?;
+        let geometry = self.found.geometry();
+        let memory = leader.budget().reserve_spare(geometry.stripe())?;
+        Some(
+            hot_cache
+                .get(self.found.write(), &geometry, range)?
+                .hold(memory),
+        )
     }
 
     /// Returns the bytes of `range`, which is clamped to the size. The first of them have arrived,

@@ -7,12 +7,14 @@
 use std::{
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
+    time::Instant,
 };
 
 use infinicache_engine::Error;
-use infinicache_host::clock;
+use infinicache_host::{clock, hash::HashMap};
 use infinicache_remote::SuppliedObject;
 use infinicache_wire::Version;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tracing::warn;
@@ -34,12 +36,21 @@ const REJECTED_FOR: Duration = Duration::from_secs(30);
 /// The number of large files that are verified at a time, and the number that are sealed.
 const MAX_VERIFYING: usize = 8;
 
+/// How long sealed pages are read without asking the leader. They cannot change, but only a lookup
+/// protects them from eviction.
+const SEALED_FOR: Duration = Duration::from_secs(1);
+
+/// The maximum number of files whose sealed pages are remembered.
+const MAX_SEALED: usize = 128;
+
 /// What the reads of one upstream's files share.
 pub(crate) struct Files {
     pub(crate) upstream: Arc<Upstream>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) metrics: MirrorMetrics,
     downloads: Downloads,
+    /// The sealed pages that were found recently, and until when they are used, by the key of the file.
+    sealed: Mutex<HashMap<String, (SuppliedObject, Instant)>>,
     pub(crate) verifying: SharedWork<String, ()>,
     pub(crate) sealing: SharedWork<String, bool>,
     pub(crate) verifying_permits: Semaphore,
@@ -57,6 +68,7 @@ impl Files {
             storage,
             metrics,
             downloads: Downloads::default(),
+            sealed: Mutex::default(),
             verifying: SharedWork::default(),
             sealing: SharedWork::default(),
             verifying_permits: Semaphore::new(MAX_VERIFYING),
@@ -183,6 +195,32 @@ impl File {
             is_sealed,
             key: self.key.clone(),
         })
+    }
+
+    /// Like [`Self::find`], but reuses a recent result. Returns the pages, and whether they are sealed.
+    pub(crate) async fn find_recent(&self, need: Need) -> Result<(SuppliedObject, bool), Error> {
+        let now = clock::now();
+        if let Some((object, _)) = self
+            .files
+            .sealed
+            .lock()
+            .get(&self.key)
+            .filter(|it| now < it.1)
+        {
+            return Ok((object.clone(), true));
+        }
+        let found = self.find(need).await?;
+        let mut sealed = self.files.sealed.lock();
+        sealed.retain(|_, it| now < it.1);
+        if found.is_sealed && sealed.len() < MAX_SEALED {
+            sealed.insert(self.key.clone(), (found.object.clone(), now + SEALED_FOR));
+        }
+        Ok((found.object, found.is_sealed))
+    }
+
+    /// Makes the next read ask the leader, because the sealed pages could not be read.
+    pub(crate) fn forget_sealed(&self) {
+        self.files.sealed.lock().remove(&self.key);
     }
 
     /// Records that the stored pages of the repository's own `object` match the digest.

@@ -117,6 +117,9 @@ impl Source {
                 } else {
                     Some(chunks.next().await)
                 };
+                if !matches!(read, Some(Some(Ok(_)))) {
+                    self.file.forget_sealed();
+                }
                 match read {
                     Some(Some(Ok(pieces))) => return Ok(Some((*supply, pieces))),
                     Some(Some(Err(PageError::Refused(reason)))) => {
@@ -129,6 +132,7 @@ impl Source {
                     }
                     // A sealed page has been evicted.
                     Some(Some(Err(PageError::Changed))) if *supply == Supply::Sealed => {
+                        self.is_hit.take_if(|_| self.needs_first_byte);
                         Stage::Find(Need::Optional, false)
                     }
                     Some(end) => {
@@ -193,7 +197,7 @@ impl Source {
             return self.bypass(u64::MAX);
         };
         let found = if uses_seals && file.digest.is_some() {
-            file.find(need).await.map(|it| (it.object, it.is_sealed))
+            file.find_recent(need).await
         } else {
             file.declare(need).await.map(|it| (it, false))
         };

@@ -24,7 +24,7 @@ pub(crate) mod turn;
 
 use bytes::Bytes;
 use infinicache_connection::{Input, Output};
-use infinicache_wire::{front::PAGES, write_reference::WriteReference};
+use infinicache_wire::{front::PAGES, key_lease, write_reference::WriteReference};
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::link::FrontLink;
@@ -48,12 +48,19 @@ pub(crate) fn attach_front<R: Input, W: Output>(
             "ERR a front is already attached to this connection",
         ));
     }
-    let reads_pages = match &args[2..] {
-        [] => false,
-        [option] if option.eq_ignore_ascii_case(PAGES.as_bytes()) => true,
+    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let holder = match &args[2..] {
+        [] => None,
+        [pages] if is(pages, PAGES) => None,
+        [pages, lease, holder] if is(pages, PAGES) && is(lease, key_lease::OPTION) => {
+            let holder = str::from_utf8(holder).ok().and_then(|it| it.parse().ok());
+            Some(holder.ok_or(ErrorReply::SYNTAX)?)
+        }
         _ => return Err(ErrorReply::SYNTAX),
     };
-    let link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
+    let reads_pages = args.len() > 2;
+    let mut link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
+    link.holder = holder;
     connection::reset(&session.state, &mut session.keyspace, &mut session.client);
     session.keyspace = session.keyspace.through_front(reads_pages);
     session.front = Some(Box::new(link));

@@ -28,7 +28,7 @@ use std::sync::{
     },
 };
 
-use infinicache_cache::key_changes::KeyChanges;
+use infinicache_cache::{KeyLeases, key_changes::KeyChanges};
 
 use self::{
     channels::Channels, clients::ClientRegistry, key_events::KeyEvents, monitors::Monitors,
@@ -43,13 +43,14 @@ pub(crate) struct Hub {
     pub(crate) tracked_keys: Arc<TrackedKeys>,
     pub(crate) monitors: Monitors,
     pub(crate) pause: Pause,
+    key_leases: KeyLeases,
     /// Number of changes to users, settings and loaded scripts.
     changes: AtomicU64,
 }
 
 impl Hub {
     /// Creates a hub that notifies clients of the changes reported by `key_changes`.
-    pub(crate) fn new(key_changes: KeyChanges) -> Self {
+    pub(crate) fn new(key_changes: KeyChanges, key_leases: KeyLeases) -> Self {
         let clients = Arc::<ClientRegistry>::default();
         let channels = Arc::<Channels>::default();
         Self {
@@ -59,6 +60,7 @@ impl Hub {
             clients,
             monitors: Monitors::default(),
             pause: Pause::default(),
+            key_leases,
             changes: AtomicU64::new(0),
         }
     }
@@ -73,6 +75,8 @@ impl Hub {
     /// Makes every session check itself against the current users, settings and scripts.
     pub(crate) fn announce_change(&self) {
         self.changes.fetch_add(1, Release);
+        // A front's lease stands for a permission that the leader has checked.
+        self.key_leases.begin_revoke_all();
         self.wake_connections();
     }
 

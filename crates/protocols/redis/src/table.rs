@@ -142,6 +142,7 @@ const fn smart(
     let flags: &[&str] = match verb {
         control::Verb::Nodes
         | control::Verb::Locate
+        | control::Verb::Lease
         | control::Verb::Page
         | control::Verb::Revalidate
         | control::Verb::List
@@ -507,6 +508,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.compose", control::Verb::Compose, ANY_KEY, "", "Make a value of bytes that the cache already has"),
     smart("ic.delete", control::Verb::Delete, keys(ONE, DELETE), "", "Delete a key if it has a given version"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
+    smart("ic.lease", control::Verb::Lease, ANY_KEY, "", "Renew the key leases of a front"),
     smart("ic.release", control::Verb::Release, ANY_KEY, "", "Finish a read"),
     smart("ic.replace", control::Verb::Replace, ANY_KEY, "", "Move a chunk of a write to another node"),
     smart("ic.abort", control::Verb::Abort, ANY_KEY, "", "Abort a write"),

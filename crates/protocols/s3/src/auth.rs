@@ -72,7 +72,7 @@ impl Authenticator {
             }
             _ => {
                 *last = None;
-                let is_open = store.connect().await?.allows_anonymous().await?;
+                let is_open = Box::pin(store.connect().await?.allows_anonymous()).await?;
                 last.insert((is_open, clock::now())).0
             }
         };

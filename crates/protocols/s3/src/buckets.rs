@@ -156,7 +156,8 @@ impl Buckets {
             return Ok(None);
         }
         // This counts as a use of the marker, so it is not evicted before the bucket's objects.
-        let marker = self.hidden.find(&marker(name), 0..0).await?;
+        let leader = self.hidden.connect().await?;
+        let marker = leader.look_up_leased(&marker(name), &(0..0)).await?;
         Ok(marker.map(|_| Arc::new(Bucket::new(name))))
     }
 

@@ -116,18 +116,20 @@ impl Services {
     ) -> Result<Object> {
         let located = object.located();
         let (attributes, version) = (located.attributes.as_ref(), located.version);
-        let subject = [Subject::new(
-            key,
-            self.buckets.origin(key),
-            attributes,
-            version,
-        )];
-        let mut etags = bucket
-            .md5s
-            .corrections(&self.objects, bucket.has_md5_etags, &subject)
-            .await?;
+        let subject = Subject::new(key, self.buckets.origin(key), attributes, version);
+        let etag = match bucket.md5s.known_correction(bucket.has_md5_etags, &subject) {
+            Some(etag) => etag,
+            None => {
+                let subjects = [subject];
+                let correcting =
+                    bucket
+                        .md5s
+                        .corrections(&self.objects, bucket.has_md5_etags, &subjects);
+                Box::pin(correcting).await?.pop().flatten()
+            }
+        };
         let replace = |it: String| metadata::with_etag(attributes, version, &it);
-        Ok(match etags.pop().flatten().map(replace) {
+        Ok(match etag.map(replace) {
             Some(attributes) => object.with_attributes(attributes),
             None => object,
         })

@@ -171,7 +171,11 @@ impl Handler for Gateway {
             let id = format!("{:016X}", self.next_request_id.fetch_add(1, Relaxed));
             let answer = self.answer(request).await;
             let mut response = answer.unwrap_or_else(|error| error_response(&error, &id));
-            response::set(&mut response, "x-amz-request-id", &id);
+            response::set(
+                &mut response,
+                const { header::HeaderName::from_static("x-amz-request-id") },
+                &id,
+            );
             response
         })
     }

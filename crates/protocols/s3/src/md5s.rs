@@ -94,6 +94,22 @@ impl Md5s {
         })
     }
 
+    /// Returns what [`Self::corrections`] would for `subject`, if that needs nothing to be read.
+    pub(crate) fn known_correction(
+        &self,
+        needs_md5s: bool,
+        subject: &Subject,
+    ) -> Option<Option<String>> {
+        if etag::to_md5(&subject.etag).is_some() {
+            return Some(subject.is_misleading.then(|| etag::opaque(&subject.etag)));
+        }
+        if subject.file().is_none() && (subject.origin.is_some() || !needs_md5s) {
+            return Some(None);
+        }
+        let md5 = self.known.get(subject.id())?;
+        (md5.is_some() || !needs_md5s).then(|| md5.map(etag::of_md5))
+    }
+
     /// Returns the ETag that each of `subjects` has instead of its stored one, if it has another.
     /// With `needs_md5s`, computes those that are unknown.
     pub(crate) async fn corrections(
@@ -102,31 +118,27 @@ impl Md5s {
         needs_md5s: bool,
         subjects: &[Subject],
     ) -> Result<Vec<Option<String>>> {
-        // Most reads end here, and the futures below would cost them several percent.
-        let may_differ = |it: &Subject| it.is_misleading || it.file().is_some();
-        if !needs_md5s && !subjects.iter().any(may_differ) {
-            return Ok(vec![None; subjects.len()]);
+        let known = subjects
+            .iter()
+            .map(|it| self.known_correction(needs_md5s, it));
+        if let Some(all) = known.collect() {
+            return Ok(all);
         }
-        // Otherwise an MD5 is not worth failing a read of cached bytes.
+        // Without `needs_md5s`, an MD5 is not worth failing a read of cached bytes.
         if let Err(error) = self.load_records(subjects).await
             && needs_md5s
         {
             return Err(error);
         }
         let correct = async |subject: &Subject| {
-            let (key, etag) = (&subject.key, &subject.etag);
-            let hashing = match (subject.file(), &subject.origin) {
-                _ if etag::to_md5(etag).is_some() => {
-                    return Ok(subject.is_misleading.then(|| etag::opaque(etag)));
-                }
-                (Some(_), _) if !needs_md5s => {
-                    return Ok(self.known.get(subject.id()).flatten().map(etag::of_md5));
-                }
-                (Some(file), _) => hash_file(file.clone(), etag.clone()).boxed(),
-                (_, None) if needs_md5s => {
-                    hash_value(store.clone(), key.clone(), etag.clone()).boxed()
-                }
-                _ => return Ok(None),
+            let known = self.known_correction(needs_md5s, subject);
+            if known.is_some() || !needs_md5s {
+                return Ok(known.flatten());
+            }
+            let etag = subject.etag.clone();
+            let hashing = match subject.file() {
+                Some(file) => hash_file(file.clone(), etag).boxed(),
+                None => hash_value(store.clone(), subject.key.clone(), etag).boxed(),
             };
             Ok(self.compute(subject.id(), hashing).await?.map(etag::of_md5))
         };

@@ -3,6 +3,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    num::NonZero,
     sync::Arc,
     time::Duration,
 };
@@ -80,6 +81,8 @@ impl<'a> ProxyGateway<'a> {
             secret: Some(self.secret.clone()),
             hot_cache: self.hot_cache.clone(),
             local: Some(self.local.clone()),
+            lease_threshold: NonZero::new(self.config.hot_cache.lease_threshold)
+                .filter(|_| self.hot_cache.is_some()),
             ..ProxyOptions::default()
         };
         let (own, budget) = (own.to_string().parse()?, Budget::new(budget.try_into()?));

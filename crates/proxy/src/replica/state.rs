@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    num::NonZero,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -70,6 +71,7 @@ pub(crate) struct Replica {
     pub(crate) shedder: Shedder,
     /// The hot cache of both its front and its proxy.
     pub(crate) hot_cache: HotCache,
+    lease_threshold: Option<NonZero<u32>>,
     /// The store and origin traffic of both.
     pub(crate) tier_metrics: TierMetrics,
     /// The admin routes of the current term, if there is one.
@@ -128,6 +130,7 @@ impl Replica {
             sessions,
             shedder: Shedder::default(),
             hot_cache: options.proxy.hot_cache.create(),
+            lease_threshold: NonZero::new(options.proxy.hot_cache.lease_threshold),
             tier_metrics: TierMetrics::default(),
             term_pages: watch::Sender::new(None),
             stop: CancellationToken::new(),
@@ -192,6 +195,7 @@ impl Replica {
             secret: Some(self.secret.clone()),
             hot_cache: Some(self.hot_cache.clone()),
             local: None,
+            lease_threshold: self.lease_threshold,
         };
         let address = address
             .parse()

@@ -11,6 +11,7 @@
 //! - `gateway`: S3 requests, and the page requests of mirrors.
 //! - `uploads`: multipart uploads and copies.
 //! - `internal_objects`: values written in pieces, and flush markers.
+//! - `key_leases`: a front reads without asking the leader.
 //! - `origins`: the objects of an origin change.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
@@ -22,6 +23,7 @@ mod departures;
 mod direct_links;
 mod gateway;
 mod internal_objects;
+mod key_leases;
 mod origins;
 mod replicas;
 mod silence;
@@ -134,6 +136,9 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::CutOffFollower => replicas::cut_off_follower(world).await,
         Directed::InMinority => replicas::in_minority(world).await,
         Directed::HotReads => replicas::hot_reads(world).await,
+        Directed::LeasedKey => key_leases::changes(world).await,
+        Directed::LeasedInHandover => key_leases::handover(world).await,
+        Directed::LeasedInIsolation => key_leases::isolation(world).await,
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,
         Directed::WithoutWitness => replicas::without_witness(world).await,

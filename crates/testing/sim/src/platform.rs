@@ -225,6 +225,8 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
                 "0B"
             }
         ),
+        // Simulated clients read too rarely for the default.
+        format!("--lease-threshold={}", u8::from(world.swarm.has_hot_cache)),
         "--scrub-bytes-per-second=100KiB".into(),
     ];
     let replica_flags = [
@@ -284,6 +286,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
 pub(crate) fn leader_client(run: &Run) -> LeaderClient {
     let options = ProxyOptions {
         secret: Secret::new(SECRET.as_bytes()).ok(),
+        lease_threshold: std::num::NonZero::new(1),
         ..ProxyOptions::default()
     };
     let budget = Budget::new(16 << 20);

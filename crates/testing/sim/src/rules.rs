@@ -43,6 +43,11 @@ pub const RULES: &[Rule] = &[
         "a blob is deleted only after its withdrawal is durable in the log",
     ),
     rule(
+        "changes_wait_for_key_leases",
+        Directed::LeasedKey,
+        "a change becomes visible only when no front can use a lease on its key",
+    ),
+    rule(
         "completion_ends_upload",
         Directed::EndedUpload,
         "a new leader that recovers a completed object drops its upload and the parts",
@@ -198,6 +203,21 @@ pub const RULES: &[Rule] = &[
         "the hot cache serves only bytes of the write that the leader has just named",
     ),
     rule(
+        "key_leases_end_before_resignation",
+        Directed::LeasedInHandover,
+        "a leader resigns only when no front can use its key leases",
+    ),
+    rule(
+        "key_leases_end_with_the_leaders",
+        Directed::LeasedInIsolation,
+        "a front's session never outlasts the lease of its leader",
+    ),
+    rule(
+        "key_leases_expire",
+        Directed::LeasedKey,
+        "a front uses its key leases only while its session is valid",
+    ),
+    rule(
         "leader_is_kept",
         Directed::OneTooMany,
         "a node that is in contact with a live leader does not follow another proxy",
@@ -261,6 +281,11 @@ pub const RULES: &[Rule] = &[
         "missing_blobs_withdrawn",
         Directed::FullStore,
         "a leader that finds the store's reserve released drops the values whose blobs are missing",
+    ),
+    rule(
+        "no_key_lease_during_a_change",
+        Directed::LeasedKey,
+        "no lease is granted on a key that is locked",
     ),
     rule(
         "no_lease_after_losing_all",

@@ -151,6 +151,12 @@ pub enum Directed {
     Covered,
     /// A popular value is read through both replicas while it changes and the leader fails.
     HotReads,
+    /// A key changes while a front has a lease on it, or asks for one.
+    LeasedKey,
+    /// The leader resigns while a front that it cannot reach has a lease.
+    LeasedInHandover,
+    /// The leader loses its members, but still reaches a front that has a lease.
+    LeasedInIsolation,
     /// Another value is stored between two attempts to commit one.
     CommittedAgain,
     /// A node becomes unresponsive during a write, so the first attempt is aborted.
@@ -266,6 +272,9 @@ impl Directed {
         Self::Overwrite,
         Self::Covered,
         Self::HotReads,
+        Self::LeasedKey,
+        Self::LeasedInHandover,
+        Self::LeasedInIsolation,
         Self::CommittedAgain,
         Self::SecondAttempt,
         Self::UnstoredView,
@@ -349,6 +358,7 @@ impl Directed {
             | Self::BusyOrigin
             | Self::WithoutWitness
             | Self::HotReads
+            | Self::LeasedInHandover
             | Self::ConditionalWrites
             | Self::InterruptedDelete
             | Self::Multipart
@@ -389,7 +399,12 @@ impl Directed {
             | Self::SuppliedPages
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
-            Self::Overtaken | Self::RefetchedPages | Self::LostExtent => Faults::Beyond,
+            Self::Overtaken
+            | Self::RefetchedPages
+            | Self::LostExtent
+            | Self::LeasedKey
+            | Self::LeasedInHandover
+            | Self::LeasedInIsolation => Faults::Beyond,
             _ => Faults::Often,
         }
     }

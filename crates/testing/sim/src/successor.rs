@@ -272,6 +272,13 @@ pub(crate) fn all_report_leases(world: &World) -> bool {
     of_members(world).iter().all(|it| !it.leases.is_empty())
 }
 
+/// Returns whether no node would make a new leader wait for the lease of the one with `epoch`.
+pub(crate) fn need_not_wait(world: &World, epoch: u64) -> bool {
+    let state = world.state();
+    let mut links = state.instances.values().filter_map(|it| it.inside.get());
+    !links.any(|it| it.has_lease_of(epoch))
+}
+
 /// Returns whether any node has stored a view, from which a new proxy would learn of a leader.
 pub(crate) fn finds_members(world: &World) -> bool {
     !of_members(world).is_empty()

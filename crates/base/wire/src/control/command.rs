@@ -8,6 +8,7 @@ use crate::{
     compose::{Composition, ValueVersion},
     hidden_database::HiddenDatabase,
     id::{MemberId, Version, WriteId},
+    key_lease::{self, Renewal},
     listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
     write_options::{WriteOptions, WriteOptionsError},
@@ -86,7 +87,11 @@ pub enum ControlCommand {
         peek: bool,
         /// Set if the caller can read the value page by page.
         wanted: Option<Wanted>,
+        /// The caller's ID, if it wants a [key lease](key_lease).
+        holder: Option<u64>,
     },
+    /// `IC.LEASE`: renews the session of a holder of key leases.
+    Lease(Box<Renewal>),
     /// `IC.PAGE`: returns the location of a page.
     Page {
         /// The key of the page's object.
@@ -153,6 +158,7 @@ pub enum Verb {
     Compose,
     Abort,
     Locate,
+    Lease,
     Page,
     Fetch,
     Revalidate,
@@ -191,7 +197,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -200,6 +206,7 @@ impl Verb {
         Self::Compose,
         Self::Abort,
         Self::Locate,
+        Self::Lease,
         Self::Page,
         Self::Fetch,
         Self::Revalidate,
@@ -222,6 +229,7 @@ impl Verb {
             Self::Compose => "IC.COMPOSE",
             Self::Abort => "IC.ABORT",
             Self::Locate => "IC.LOCATE",
+            Self::Lease => "IC.LEASE",
             Self::Page => "IC.PAGE",
             Self::Fetch => "IC.FETCH",
             Self::Revalidate => "IC.REVALIDATE",
@@ -238,7 +246,12 @@ impl Verb {
     pub const fn arity(self) -> i64 {
         match self {
             Self::Nodes | Self::Link => 1,
-            Self::Abort | Self::Revalidate | Self::List | Self::Select | Self::Release => 2,
+            Self::Abort
+            | Self::Revalidate
+            | Self::List
+            | Self::Select
+            | Self::Release
+            | Self::Lease => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
             Self::Delete => 3,
@@ -266,6 +279,7 @@ impl ControlCommand {
             Self::Compose { .. } => Verb::Compose,
             Self::Abort { .. } => Verb::Abort,
             Self::Locate { .. } => Verb::Locate,
+            Self::Lease(_) => Verb::Lease,
             Self::Page { .. } => Verb::Page,
             Self::Fetch { .. } => Verb::Fetch,
             Self::Revalidate { .. } => Verb::Revalidate,
@@ -336,6 +350,7 @@ impl ControlCommand {
                 direct,
                 peek,
                 wanted,
+                holder,
             } => {
                 words.push(key.clone());
                 words.extend(direct.then(|| word(DIRECT)));
@@ -344,7 +359,13 @@ impl ControlCommand {
                     words.extend([word(RANGE), text(offsets.0), text(offsets.1)]);
                     words.extend(database.iter().flat_map(|it| [word(DB), text(it)]));
                 }
+                words.extend(
+                    holder
+                        .iter()
+                        .flat_map(|it| [word(key_lease::OPTION), text(it)]),
+                );
             }
+            Self::Lease(renewal) => words.push(json(renewal)),
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::Revalidate { key } => words.push(key.clone()),
@@ -438,8 +459,18 @@ impl ControlCommand {
                     direct: take(&mut rest, DIRECT),
                     peek: take(&mut rest, PEEK),
                     wanted: wanted(&mut rest)?,
+                    holder: take(&mut rest, key_lease::OPTION)
+                        .then(|| next_number(&mut rest))
+                        .transpose()?,
                 };
                 (locate, rest)
+            }
+            (Verb::Lease, [renewal, rest @ ..]) => {
+                let renewal: Box<Renewal> = document(renewal)?;
+                if renewal.reads.len() > key_lease::MAX_REPORTS {
+                    return Err(CommandError::SYNTAX);
+                }
+                (Self::Lease(renewal), rest)
             }
             (Verb::Page, [key, request, rest @ ..]) => {
                 let (key, request) = (key.clone(), document(request)?);

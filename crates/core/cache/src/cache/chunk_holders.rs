@@ -10,7 +10,7 @@ use infinicache_wire::{MemberId, NodeClass, Reply, Request, inventory::Expiry};
 use tokio::time;
 use tracing::warn;
 
-use super::delete::Deletes;
+use super::{copies::is_expendable, delete::Deletes};
 use crate::{
     gc_queue::{GcQueue, GcTask},
     metadata::{
@@ -136,9 +136,9 @@ impl ChunkHolders {
         });
     }
 
-    /// Returns whether `object` has less parity than the pool's code, because nodes were missing.
+    /// Returns whether `object` has less parity than the pool's code, and should get more.
     pub(crate) fn has_reduced_parity(&self, object: &Object) -> bool {
-        object.code().parity() < self.deletes.parity
+        object.code().parity() < self.deletes.parity && !is_expendable(&self.metadata, object)
     }
 
     /// Removes `object` if too few of its chunks are left, or parks it if it has a backup.
@@ -152,6 +152,10 @@ impl ChunkHolders {
         } else if object.as_extent().is_some() {
             // Its values are dropped next, and count as lost.
             self.deletes.delete_internal(object);
+        } else if is_expendable(&self.metadata, object) {
+            if self.metadata.catalog.remove(object, Change::Evicted) {
+                self.deletes.delete_in_background(object, "evicted");
+            }
         } else if self.metadata.catalog.remove(object, Change::Evicted) {
             let members = object.members();
             warn!(event = "object_lost", ?object, ?members, "object lost");
@@ -184,6 +188,7 @@ impl ChunkHolders {
         let mut is_needed = false;
         self.metadata.catalog.for_each(|object| {
             is_needed |= object.is_held_by(member)
+                && !is_expendable(&self.metadata, &object)
                 && object
                     .held_by()
                     .into_iter()
@@ -199,6 +204,8 @@ impl ChunkHolders {
         self.metadata
             .catalog
             .for_each(|object| self.lose_holder(object, member));
+        // Their locations still name the member.
+        self.metadata.catalog.key_leases().begin_revoke_all();
     }
 
     /// Marks the chunk of `object` on `member` as lost, then queues a repair or drops the object.

@@ -44,6 +44,7 @@ impl Cache {
         prefix: &Prefix,
         database: Option<Database>,
     ) -> Result<(), Error> {
+        let _suspension = self.key_leases().suspend().await;
         let _flushing = self
             .metadata()
             .catalog
@@ -71,6 +72,7 @@ impl Cache {
     ) -> Result<(), Error> {
         let metadata = self.metadata();
         let catalog = &metadata.catalog;
+        let _suspension = self.key_leases().suspend().await;
         let _flushing = catalog.key_changes().flushing(prefix.clone());
         let is_worthwhile = catalog.tally(prefix).only(database).keys_with_hidden() > FEW_KEYS
             && catalog.flushes().len() < MAX_FLUSHES

@@ -11,7 +11,11 @@ use infinicache_wire::{
 use tokio::time;
 
 use super::Cache;
-use crate::{keys::database::Database, metadata::catalog::retention::Pinned};
+use crate::{
+    keys::database::Database,
+    metadata::catalog::retention::Pinned,
+    metadata::catalog::{ChunkReclaimer, Object},
+};
 
 impl Cache {
     /// Returns the capacity of all usable nodes of `class`, including those that are asleep. A node
@@ -66,7 +70,25 @@ impl Cache {
     /// Replaces the set of pinned keys.
     pub fn set_pinned(&self, pinned: Pinned) {
         let catalog = &self.metadata().catalog;
+        let has_changed = catalog
+            .retention()
+            .pinned
+            .as_ref()
+            .unwrap_or(&Pinned::default())
+            != &pinned;
         catalog.change_retention(|it| it.pinned = Some(pinned));
+        // Small objects that were cached before their pin get their parity now.
+        if has_changed {
+            catalog.for_each(|object| {
+                if self.lacks_parity(&object) {
+                    self.reclaimer().repair(object);
+                }
+            });
+        }
+    }
+
+    fn lacks_parity(&self, page: &Object) -> bool {
+        page.is_page() && !page.residence.is_parked() && self.holders().has_reduced_parity(page)
     }
 
     /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.

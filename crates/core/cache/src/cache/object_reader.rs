@@ -7,7 +7,7 @@ use infinicache_engine::{Error, ReadError, hot_cache::Hit};
 use infinicache_wire::WriteId;
 use tracing::warn;
 
-use super::{Cache, value_reader::ValueReader};
+use super::{Cache, copies::is_expendable, value_reader::ValueReader};
 use crate::{metadata::catalog::ObjectRef, metrics::Metrics};
 
 /// A reader of a value that counts the bytes sent to the client.
@@ -114,7 +114,7 @@ impl Cache {
             let text = "the value's chunks moved repeatedly during the read";
             return Err(ReadError::Transient(Error::Unreachable(text.into())));
         }
-        if !found.0.residence.is_backed_up() {
+        if !found.0.residence.is_backed_up() && !is_expendable(self.metadata(), &found.0) {
             warn!(object = ?found.0, have, need, "read failed: the value is lost");
             self.shared.metrics.requests().read_lost();
         }

@@ -25,14 +25,14 @@ use infinicache_wire::{
 };
 use tracing::debug;
 
-use super::placement_group::PlacementGroups;
+use super::{copies, placement_group::PlacementGroups};
 use crate::{
     capacity::{
         growth::Growth,
         sizing::{WAKE_PERCENT, within},
     },
+    metadata::Metadata,
     metadata::catalog::Object,
-    policies::Policies,
 };
 
 /// How long a placement waits for its preferred nodes to wake before it settles for others.
@@ -60,7 +60,7 @@ pub(crate) struct Placement {
     policy: PlacementPolicy,
     growth: Arc<Growth>,
     nodes: Nodes,
-    policies: Arc<Policies>,
+    metadata: Arc<Metadata>,
     latencies: Arc<LatencyTracker>,
     draws: AtomicU64,
     overwrites: AtomicU64,
@@ -72,14 +72,14 @@ impl Placement {
         policy: PlacementPolicy,
         growth: Arc<Growth>,
         nodes: Nodes,
-        policies: Arc<Policies>,
+        metadata: Arc<Metadata>,
         latencies: Arc<LatencyTracker>,
     ) -> Self {
         Self {
             policy,
             growth,
             nodes,
-            policies,
+            metadata,
             latencies,
             draws: AtomicU64::new(0),
             overwrites: AtomicU64::new(1),
@@ -109,7 +109,7 @@ impl Placement {
         if key.len() > MAX_KEY_LEN_ON_DISK {
             classes.truncate(1);
         }
-        let chosen = self.policies.of(key, |it| it.class);
+        let chosen = self.metadata.policies.of(key, |it| it.class);
         let first = classes.iter().position(|it| Some(*it) == chosen);
         classes.rotate_left(first.unwrap_or(0));
         classes
@@ -131,7 +131,9 @@ impl Placement {
 
     /// Returns the code for a value of `key` in a pool of full width.
     pub(crate) fn full_code(&self, key: &[u8], size: Option<u64>) -> Code {
-        self.policies.code(key, size, self.policy.code)
+        let usual = self.metadata.policies.code(key, size, self.policy.code);
+        size.and_then(|it| copies::code(&self.metadata, key, it, usual))
+            .unwrap_or(usual)
     }
 
     /// Returns the full code of a value if the pool has not grown wide enough for it.
@@ -204,7 +206,9 @@ impl Placement {
                 usable.len()
             })
         })
-        .filter(|it| class.is_memory() || it.parity() >= self.policy.code.parity())
+        .filter(|it| {
+            class.is_memory() || it.parity() >= self.policy.code.parity().min(widest.parity())
+        })
         .ok_or_else(|| Error::Unreachable("no node is available".into()))
     }
 

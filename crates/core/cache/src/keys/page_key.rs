@@ -44,6 +44,12 @@ pub(crate) fn encode(owner: &[u8], record: &Record, size: u64, index: u64) -> By
     stored.into()
 }
 
+/// Returns the size of the whole object if a stored key is that of a page.
+pub(crate) fn object_size(stored: &[u8]) -> Option<u64> {
+    let end = stored.last_chunk::<25>().filter(|_| is_page(stored))?;
+    Some((&end[..]).get_u64_le())
+}
+
 /// Returns the owner, record and page number in a stored key, or `None` if it is not a page's.
 pub(crate) fn decode(stored: &[u8]) -> Option<(Bytes, Record, u64)> {
     let body = is_page(stored).then(|| Database::key(stored))?;

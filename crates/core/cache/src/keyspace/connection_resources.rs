@@ -11,7 +11,7 @@ use infinicache_engine::Pool;
 use infinicache_host::hash::HashSet;
 use infinicache_wire::WriteId;
 
-use crate::{cache::Cache, tiers::page_lease::RemoteLease};
+use crate::{cache::Cache, metadata::key_leases::LeaseRequest, tiers::page_lease::RemoteLease};
 
 /// The minimum number of entries that triggers pruning.
 const MIN_PRUNE_AT: usize = 64;
@@ -22,6 +22,8 @@ pub struct ConnectionResources {
     writes: HashSet<WriteId>,
     leases: HashSet<u64>,
     fetches: Vec<Arc<RemoteLease>>,
+    /// The request of a front's running `GET`.
+    pub(super) lease_request: Option<LeaseRequest>,
     /// The number of entries that triggers the next pruning.
     prune_at: usize,
 }
@@ -34,6 +36,7 @@ impl ConnectionResources {
             writes: HashSet::default(),
             leases: HashSet::default(),
             fetches: Vec::new(),
+            lease_request: None,
             prune_at: MIN_PRUNE_AT,
         }
     }

@@ -5,9 +5,12 @@ use std::ops::Range;
 use infinicache_wire::control::{ExtentBatch, StoredExtent};
 
 use super::Keyspace;
-use crate::metadata::{
-    catalog::{ObjectRef, object::Layout},
-    origin_record::OriginRecord,
+use crate::{
+    metadata::{
+        catalog::{ObjectRef, object::Layout},
+        origin_record::OriginRecord,
+    },
+    tiers::origin_pages::find_stored,
 };
 
 /// The number of extents in the reply to a lookup, whose caller may never read them.
@@ -70,7 +73,7 @@ impl Keyspace {
         let (metadata, record) = (self.cache.metadata(), &origin.record);
         let indexes = record.pages_of(&(range.start..range.end.min(record.size)));
         let locate = |index| {
-            let page = metadata.find(&origin.page_key(index))?;
+            let page = find_stored(&self.cache, origin, index)?;
             let is_on_nodes = !page.0.residence.is_parked();
             is_on_nodes.then(|| self.stored_extent(record.page(index), 0, &page, direct))
         };

@@ -164,14 +164,16 @@ impl Keyspace {
     }
 
     /// Locates a value. Unless the caller can read what it `wanted` page by page, the value is first
-    /// brought onto the nodes. `owned` gets the read lease.
+    /// brought onto the nodes. `owned` gets the read lease, and `holder` may get a key lease.
     pub async fn locate(
         &self,
         owned: &mut ConnectionResources,
         key: &[u8],
         direct: bool,
         wanted: Option<Wanted>,
+        holder: Option<u64>,
     ) -> Result<Option<Location>, Error> {
+        let request = holder.map(|it| self.key_leases().request(it));
         let key = &*self.encode_in(wanted.and_then(|it| it.database), key)?;
         let (cache, offsets) = (&self.cache, wanted.map_or(Offsets::ALL, |it| it.offsets));
         let resolving = self
@@ -215,7 +217,9 @@ impl Keyspace {
             .then(|| leases.grant(leased, clock::now()))
             .flatten();
         lease.into_iter().for_each(|lease| owned.add_lease(lease));
+        let grant = request.and_then(|it| self.grant_key_lease(it, &found));
         let mut location = self.location(&found, page.as_ref(), lease, direct);
+        location.located.grant = grant;
         if location.located.record.is_some() {
             let range = offsets.range(found.size());
             location.located.extents = self.first_extents(&found, range, direct);
@@ -272,11 +276,13 @@ impl Keyspace {
         if let Some(record) = record {
             tiers::count_read(cache, record, &range);
         }
+        let request = owned.lease_request.take();
         Some(ValueReference {
             offset: range.start,
             length,
             located: Located {
                 attributes: None,
+                grant: request.and_then(|it| self.grant_key_lease(it, found)),
                 extents: is_paged
                     .then(|| self.first_extents(found, range, true))
                     .flatten(),
@@ -284,7 +290,8 @@ impl Keyspace {
                     .location(found, page.as_ref(), Some(lease), true)
                     .located
             },
-            paged: is_paged.then(|| PagedReference {
+            // A page may be lost at any time, and is then found again by its key.
+            paged: (is_paged || page.is_some() && self.front_reads_pages).then(|| PagedReference {
                 database: Database::of(object.key()).number(),
                 key: Database::key(object.key()).to_vec(),
                 offsets,
@@ -337,6 +344,7 @@ impl Keyspace {
             parked: record.is_some(),
             record: record.map(Box::new),
             extents: None,
+            grant: None,
             attributes: (found.0.attributes().cloned()).or_else(implied),
             level: holder.level(),
             members,

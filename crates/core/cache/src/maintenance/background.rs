@@ -192,6 +192,7 @@ pub(crate) async fn expire_idle(cache: Cache) {
             cache.writes().abort_idle();
             cache.deletes().retry_overdue(idle_at);
             cache.metadata().read_leases.sweep(idle_at);
+            cache.key_leases().sweep();
         }
     }
 }

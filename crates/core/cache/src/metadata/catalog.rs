@@ -57,6 +57,7 @@ pub(crate) use self::{
 };
 use super::{
     key_changes::{Change, KeyChanges, WatchedKey},
+    key_leases::KeyLeases,
     removals::Removals,
 };
 use crate::keys::{
@@ -75,6 +76,7 @@ pub(crate) struct Catalog {
     /// A copy of the ring's, which can be read while the ring is locked.
     retention: RwLock<Arc<Retention>>,
     key_changes: KeyChanges,
+    key_leases: KeyLeases,
     removals: Arc<Removals>,
 }
 
@@ -87,6 +89,7 @@ impl Default for Catalog {
             ring: Mutex::new(ring),
             retention: RwLock::default(),
             key_changes: KeyChanges::default(),
+            key_leases: KeyLeases::default(),
             removals: Arc::default(),
         }
     }
@@ -168,6 +171,10 @@ impl Catalog {
         &self.key_changes
     }
 
+    pub(crate) fn key_leases(&self) -> &KeyLeases {
+        &self.key_leases
+    }
+
     /// Starts watching a key for changes.
     pub(crate) fn watch(&self, key: &[u8], now_ms: u64) -> WatchedKey {
         self.key_changes.watch(key, || {
@@ -247,6 +254,8 @@ impl Catalog {
                 ring.insert(moved);
                 ring.replace(moved, object);
                 entry.replace_entry(());
+                drop(ring);
+                self.key_leases.begin_revoke(object.key());
                 true
             }
             _ => false,
@@ -283,6 +292,7 @@ impl Catalog {
             let is_visible = self.is_visible(object);
             self.ring().remove(object);
             if is_visible {
+                self.key_leases.begin_revoke(object.key());
                 self.key_changes.changed(object.key(), reason);
             }
         }

@@ -104,6 +104,12 @@ impl Counters {
         self.read_bytes[1].inc_by(missing);
     }
 
+    /// Counts reads of `bytes` in all that were cached.
+    pub(crate) fn add_hits(&self, count: u64, bytes: u64) {
+        self.reads[0].inc_by(count);
+        self.read_bytes[0].inc_by(bytes);
+    }
+
     /// Counts a read of a key that does not exist.
     pub(crate) fn absent(&self) {
         self.reads[1].inc();

@@ -59,6 +59,12 @@ impl OriginMetrics {
         }
     }
 
+    /// Counts reads of `bytes` in all that needed nothing from an origin.
+    pub(crate) fn add_hits(&self, count: u64, bytes: u64) {
+        self.reads.get_or_create(&HIT).inc_by(count);
+        self.bytes.get_or_create(&HIT).inc_by(bytes);
+    }
+
     pub(crate) fn report(&self) -> OriginReport {
         let get = |family: &Family<_, Counter>, result| family.get_or_create(result).get();
         OriginReport {

@@ -29,6 +29,7 @@ pub(crate) struct RequestMetrics {
     hits: Counter,
     misses: Counter,
     lost: Counter,
+    leased: Counter,
     small_reads: Family<ByResult, PerThreadCounter>,
     small_hits: PerThreadCounter,
     small_misses: PerThreadCounter,
@@ -51,6 +52,7 @@ impl Default for RequestMetrics {
             hits: read("hit"),
             misses: read("miss"),
             lost: read("lost"),
+            leased: Counter::default(),
             reads,
             small_hits: small_read("hit"),
             small_misses: small_read("miss"),
@@ -66,6 +68,7 @@ impl RequestMetrics {
             relayed: "relayed" in Bytes, "Bytes relayed for smart clients, in both directions";
             writes: "writes", "Values written, including those fetched from origins";
             reads: "reads", "Reads by result: hit, miss or lost";
+            leased: "leased_reads", "Reads that gateways and fronts served without asking the leader";
             small_reads: "small_reads", "Lookups of small values in the hot cache, by result";
         }
     }
@@ -82,6 +85,12 @@ impl RequestMetrics {
     pub(crate) fn add_reads(&self, hits: u64, misses: u64) {
         self.hits.inc_by(hits);
         self.misses.inc_by(misses);
+    }
+
+    /// Counts reads under key leases, which are hits.
+    pub(crate) fn add_leased_reads(&self, count: u64) {
+        self.leased.inc_by(count);
+        self.hits.inc_by(count);
     }
 
     /// Counts value bytes received from a client.

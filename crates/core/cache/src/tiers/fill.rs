@@ -318,6 +318,7 @@ impl Fills {
         let Some(held) = held.filter(|_| !token.revoked.is_cancelled()) else {
             return is_persistent().then(|| Ok(Some(heads::detached(&cache, &record))));
         };
+        held.key_leases().revoke(key).await;
         // While older values of the key cannot be deleted, the object is served without a head.
         let head = match held.deletes().until_cleared(key).await {
             Ok(()) => heads::insert(&held, &record),

@@ -55,6 +55,9 @@ impl Reloader {
     pub(crate) fn reload(&self) -> anyhow::Result<bool> {
         let cache = self.0.lock();
         let refreshed = cache.metadata().policies.refresh();
+        if matches!(refreshed, Ok(true)) {
+            cache.key_leases().begin_revoke_all();
+        }
         let (jobs, metadata) = (current_jobs(&cache), cache.metadata());
         let quota = |(prefix, policy): &Job| (prefix.clone(), policy.quota.map(|it| it.0));
         // First, so that a lowered quota does not evict what must stay.

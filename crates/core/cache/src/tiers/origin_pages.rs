@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     cache::Cache,
+    cache::copies::is_expendable,
     metadata::{catalog::ObjectRef, origin_record::OriginRecord},
 };
 
@@ -54,6 +55,24 @@ pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<
     range.end - range.start - stored.map(|it| overlap(record.page(it))).sum::<u64>()
 }
 
+/// Returns a stored page, and counts an access. Evicts it instead if it has little parity and none of
+/// its nodes responds, because the origin is then the faster way.
+pub(crate) fn find_stored(cache: &Cache, record: &OriginRecord, index: u64) -> Option<ObjectRef> {
+    let ObjectRef(page) = cache.metadata().find(&record.page_key(index))?;
+    let responds = |member| cache.nodes().availability().responds(member);
+    let is_dropped = page.code().parity() < cache.settings().code.parity()
+        && !page.residence.is_parked()
+        && !page.members().into_iter().flatten().any(responds)
+        && is_expendable(cache.metadata(), &page)
+        && (cache.deletes().park(&page) || cache.deletes().discard(&page, "evicted"));
+    let current = || cache.metadata().find(page.key());
+    if is_dropped {
+        current()
+    } else {
+        Some(ObjectRef(page))
+    }
+}
+
 fn is_sequential(record: &OriginRecord) -> bool {
     !record.record.source().has_ranges() || record.state().is_in_one_pass()
 }
@@ -68,7 +87,7 @@ pub(crate) fn find_remote(
 ) -> RemotePage {
     let (metadata, layout) = (cache.metadata(), &record.record);
     let page_end = layout.page(index).end;
-    let stored = metadata.find(&record.page_key(index));
+    let stored = find_stored(cache, record, index);
     match stored.filter(|_| intent != Intent::Bypass) {
         Some(page) if page.0.residence.is_parked() => return RemotePage::Relayed(page_end),
         Some(page) => return RemotePage::Stored(page),
@@ -137,7 +156,7 @@ impl OriginPages {
             intent => intent,
         };
         let is_bypassed = self.bypass || intent == Intent::Bypass;
-        let stored = cache.metadata().find(&record.page_key(index));
+        let stored = find_stored(cache, record, index);
         if let Some(page) = stored.filter(|_| !is_bypassed) {
             return Ok(self.stored(page, query));
         }

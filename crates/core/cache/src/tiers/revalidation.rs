@@ -67,6 +67,16 @@ pub(super) fn is_recent(found: &ObjectRef, freshness: Freshness) -> bool {
         || record.is_none_or(|it| is_confirmed(it, freshness.early()))
 }
 
+/// Returns how long reads of `found` would start no check, or `None` if it has no origin.
+pub(crate) fn until_due(cache: &Cache, found: &ObjectRef) -> Option<Duration> {
+    let record = found.0.origin_record()?;
+    let (source, _) = cache.metadata().policies.origin(&record.key)?;
+    let freshness = Some(Freshness::of(&source)).filter(|it| it.max_age != Duration::MAX)?;
+    let confirmed_at = record.state().confirmed_at;
+    let age = confirmed_at.map_or(Duration::MAX, |it| freshness.read_began - it);
+    Some(freshness.early().max_age.saturating_sub(age))
+}
+
 fn is_confirmed(record: &OriginRecord, freshness: Freshness) -> bool {
     let confirmed_at = record.state().confirmed_at;
     confirmed_at.is_some_and(|it| freshness.accepts(it))
@@ -181,6 +191,7 @@ pub(crate) async fn revalidate(cache: &Cache, key: &Bytes) -> Result<(), PageErr
 /// read does not fall back on a stale version.
 pub(crate) async fn expire(cache: &Cache, key: &Bytes, version: Version) {
     let (held, metadata) = (cache.lock(slice::from_ref(key)).await, cache.metadata());
+    cache.key_leases().revoke(key).await;
     if let Some(record) = metadata.origin_records.find(key, version) {
         let mut state = record.state();
         (state.expires_at, state.is_confirmed) = (Some(metadata.now_ms()), false);

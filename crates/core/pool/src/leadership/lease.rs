@@ -77,6 +77,15 @@ impl ServingLease {
         }
     }
 
+    /// Returns how much is left of the members' lease, which any successor waits for. That is nothing
+    /// if there are no members.
+    pub fn remaining(&self) -> Duration {
+        match self.valid_until.load(Relaxed) {
+            NO_LEASE_NEEDED => Duration::ZERO,
+            until => Duration::from_millis(until.saturating_sub(self.elapsed_ms() + 1)),
+        }
+    }
+
     /// Returns how long a member's reply extends the lease.
     pub(crate) fn length(&self) -> Duration {
         self.length

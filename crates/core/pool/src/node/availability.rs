@@ -55,6 +55,16 @@ impl Availability {
         self.rely_on(&member, clock::now()).map(|(link, _)| link)
     }
 
+    /// Returns whether a member is connected, and is not overdue with its heartbeats.
+    pub fn responds(&self, id: MemberId) -> bool {
+        self.members.get(id).is_some_and(|member| {
+            let limit = self.nodes.at(member.node).state().lifecycle.max_silence();
+            member
+                .link()
+                .is_some_and(|it| clock::now() < it.mux().heard() + limit)
+        })
+    }
+
     /// Returns a member if it can take chunks immediately. Starts a preflight or a wake in the
     /// background if the member needs one.
     pub fn ready(&self, id: MemberId, now: Instant) -> Option<Arc<Member>> {

@@ -137,6 +137,13 @@ impl Lifecycle {
             .is_some_and(|it| now < it.last_seen + freshness)
     }
 
+    /// Returns a time within which a healthy member is heard from.
+    pub(crate) fn max_silence(&self) -> Duration {
+        self.timing
+            .preflight_freshness
+            .max(2 * self.timing.ping_every)
+    }
+
     /// Returns whether its wakes fail or its member is unresponsive.
     pub(crate) fn is_doubtful(&self, now: Instant) -> bool {
         self.is_failing() || (self.active().is_some() && !self.is_fresh(now))

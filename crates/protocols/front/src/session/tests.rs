@@ -94,6 +94,7 @@ fn address(proxy: SocketAddr) -> Address {
 
 fn reach(address: Address) -> LeaderClient {
     let options = ProxyOptions {
+        lease_threshold: None,
         hot_cache: None,
         local: None,
         login: None,

@@ -52,6 +52,7 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
             "NOPERM this database requires the pool secret",
         ));
     }
+    let was_intercepting = session.state.hub.intercepts_commands();
     let call = Call {
         state: &session.state,
         keyspace: &mut session.keyspace,
@@ -67,6 +68,14 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
         }
         _ => call.call_handler(verb).await,
     };
+    // Once the client has this reply, no front may answer a `GET` by the old rules.
+    let begins_to_intercept = !was_intercepting && session.state.hub.intercepts_commands();
+    if begins_to_intercept {
+        session.keyspace.key_leases().begin_revoke_all();
+    }
+    if begins_to_intercept || matches!(verb, Verb::Acl | Verb::Config) {
+        Box::pin(session.keyspace.key_leases().until_revoked()).await;
+    }
     // The user may have changed even if the command failed.
     auth::apply_user_prefix(session);
     session.connection.replies().protocol = session.client.protocol;

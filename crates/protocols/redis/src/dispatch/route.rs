@@ -156,7 +156,8 @@ async fn run_session_command<R: Input, W: Output>(
         Ok((reply, flow)) => (Ok(reply), flow),
         Err(refused) => (Err(refused), Flow::Continue),
     };
-    if spec.verb.is_logged() {
+    // `IC.LEASE` waits on purpose.
+    if spec.verb.is_logged() && spec.name != "ic.lease" {
         session.record_slow_log_with(spec, &args, args.len(), clock::now() - session.begun);
     }
     let is_unsubscribed = matches!(

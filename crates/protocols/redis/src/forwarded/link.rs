@@ -17,6 +17,8 @@ use crate::acl::accounts::Account;
 pub(crate) struct FrontLink {
     /// The front's own user, not its client's.
     pub(crate) account: Arc<Account>,
+    /// The front's ID, if it wants key leases.
+    pub(super) holder: Option<u64>,
     /// The number of announced changes that the description of the session reflects.
     pub(super) described_at: u64,
     /// True if the front knows the pool secret. Cleared when the client's commands begin.
@@ -56,6 +58,7 @@ impl FrontLink {
     pub(super) fn new(account: Arc<Account>, is_peer: bool) -> Self {
         Self {
             account,
+            holder: None,
             described_at: 0,
             is_peer,
             is_restoring: true,

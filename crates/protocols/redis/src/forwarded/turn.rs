@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use infinicache_cache::Closed;
+use infinicache_cache::{Closed, LeaseRequest};
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::Command;
@@ -88,6 +88,9 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
         (Some(spec), Some(since)) => again::decide(session, spec, &command, since).await,
         _ => Repeat::Run,
     };
+    session
+        .keyspace
+        .request_key_lease(spec.and_then(|it| lease_request(session, it)));
     let flow = match repeat {
         Repeat::Run => route::execute(session, command).await?,
         answered => answer(session, spec, &command, answered).await?,
@@ -96,6 +99,19 @@ pub(crate) async fn run_forwarded<R: Input, W: Output>(
         spec.is_some_and(|spec| matches!(spec.verb, Verb::Values(_) | Verb::Ping));
     finish_command(session, !keeps_session_state);
     Ok(flow)
+}
+
+/// Returns the request for a key lease, if the command is a `GET` that the front could answer itself.
+fn lease_request<R, W>(session: &RedisSession<R, W>, spec: &Spec) -> Option<LeaseRequest> {
+    let holder = session
+        .front
+        .as_ref()?
+        .holder
+        .filter(|_| spec.name == "get")?;
+    let identity = (session.client.account.name(), session.keyspace.database());
+    let request = session.keyspace.key_leases().request_for(holder, identity);
+    // After the request, which a monitor or pause that begins later makes void.
+    (session.presence.is_plain() && !session.transaction.is_begun()).then_some(request)
 }
 
 /// Records what the finished command changed in the session, for the next marks to the front.

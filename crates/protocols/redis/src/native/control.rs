@@ -99,8 +99,10 @@ pub(crate) async fn run(
             key,
             direct,
             wanted,
+            holder,
             ..
-        } => location(keyspace.locate(owned, &key, direct, wanted).await?),
+        } => location(keyspace.locate(owned, &key, direct, wanted, holder).await?),
+        ControlCommand::Lease(renewal) => document(&keyspace.renew_key_leases(&renewal).await),
         ControlCommand::Page { key, request } => {
             document(&keyspace.find_page(owned, &key, &request, false)?)
         }
@@ -157,6 +159,7 @@ fn document(document: &impl Serialize) -> Answer {
 
 /// Serializes `document` as JSON.
 pub(crate) fn json(document: &impl Serialize) -> Bytes {
-    let json = serde_json::to_vec(document);
-    json.expect("plain data serializes to JSON").into()
+    let mut json = Vec::with_capacity(512);
+    serde_json::to_writer(&mut json, document).expect("plain data serializes to JSON");
+    json.into()
 }

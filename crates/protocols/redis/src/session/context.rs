@@ -53,7 +53,10 @@ impl ServerContext {
     /// Creates the context for clients of `cache`.
     pub(crate) fn new(cache: Cache, settings: ServerSettings) -> Self {
         let keyspace = Keyspace::new(cache.clone());
-        let hub = Arc::new(Hub::new(keyspace.key_changes()));
+        let hub = Arc::new(Hub::new(
+            keyspace.key_changes(),
+            keyspace.key_leases().clone(),
+        ));
         let (tenants_of, key_events) = (keyspace.clone(), hub.key_events.clone());
         let announcer = hub.clone();
         settings.accounts.listen(AccountListener {

@@ -42,12 +42,21 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     loop {
         let (bucket, key) = (&call.bucket, &call.target.key);
         let object = find(&call.services, bucket, key, expected.clone(), &conditions).await?;
-        let object = origin_checksum::add(&call, object).await;
+        let object = if call.wants_checksum() {
+            Box::pin(origin_checksum::add(&call, object)).await
+        } else {
+            object
+        };
         let (mut response, range) = head(&call, &object, &conditions, range)?;
         if is_head || range.is_empty() {
             return Ok(response);
         }
-        match object.read(range.clone()).await {
+        if let Some(bytes) = object.cached(range.clone()) {
+            *response.body_mut() = bytes.into();
+            return Ok(response);
+        }
+        // The rare futures are boxed, because every request would copy them.
+        match Box::pin(object.read(range.clone())).await {
             Ok(bytes) => {
                 *response.body_mut() = Body::stream(bytes, Some(range.end - range.start));
                 return Ok(response);
@@ -81,11 +90,13 @@ pub(crate) async fn find(
         )
     {
         let permit = bucket.permit().await?;
-        services
-            .objects
-            .leader()
-            .revalidate(&bucket.stored_key(key))
-            .await?;
+        Box::pin(
+            services
+                .objects
+                .leader()
+                .revalidate(&bucket.stored_key(key)),
+        )
+        .await?;
         drop(permit);
         object = services.find(bucket, key, expected).await?;
     }
@@ -104,12 +115,16 @@ fn head(
     let etag = metadata::etag(attributes, located.version);
     let modified = metadata::modified(attributes, located.version);
     let mut response = response::empty(StatusCode::OK);
+    response.headers_mut().reserve(12);
     response::set(&mut response, header::ETAG, &etag);
     response
         .headers_mut()
         .insert(header::LAST_MODIFIED, http_date(modified));
-    let compared = metadata::compared_etag(attributes, located.version, conditions);
-    match conditions.evaluate(&compared, modified) {
+    let compared = conditions
+        .if_match
+        .or(conditions.if_none_match)
+        .map(|_| metadata::compared_etag(attributes, located.version, conditions));
+    match conditions.evaluate(compared.as_ref().unwrap_or(&etag), modified) {
         Precondition::Met => {}
         Precondition::NotModified => {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -155,8 +170,14 @@ fn head(
     response
         .headers_mut()
         .insert(header::CONTENT_LENGTH, (range.end - range.start).into());
-    response::set(&mut response, header::ACCEPT_RANGES, "bytes");
-    response::set(&mut response, header::CONTENT_TYPE, "binary/octet-stream");
+    response.headers_mut().insert(
+        header::ACCEPT_RANGES,
+        const { HeaderValue::from_static("bytes") },
+    );
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        const { HeaderValue::from_static("binary/octet-stream") },
+    );
     for (name, value) in metadata::sent_headers(attributes) {
         response::set(&mut response, name, value);
     }

@@ -43,6 +43,15 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
         Just(ControlCommand::Nodes),
         Just(ControlCommand::Link),
         keys().prop_map(|key| ControlCommand::Revalidate { key }),
+        any::<(u64, u64, u32, bool)>().prop_map(|(holder, number, count, is_last)| {
+            ControlCommand::Lease(Box::new(Renewal {
+                holder,
+                session: is_last.then(Version::default),
+                acknowledged: number,
+                reads: vec![key_lease::LeasedReads(holder, 0..number, count)],
+                is_last,
+            }))
+        }),
         (open, option::of(keys())).prop_map(|((key, size, proposal, [direct, blind]), part_of)| {
             ControlCommand::Open {
                 key,
@@ -93,6 +102,7 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
         sample::select(&HiddenDatabase::ALL[..]).prop_map(ControlCommand::Select),
         writes().prop_map(|write| ControlCommand::Abort { write }),
         (keys(), any::<[bool; 2]>()).prop_map(|(key, [direct, peek])| ControlCommand::Locate {
+            holder: direct.then_some(u64::MAX),
             wanted: (!peek).then(|| Wanted {
                 offsets: Offsets(3, -1),
                 database: direct.then_some(2)

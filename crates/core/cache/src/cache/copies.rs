@@ -1,0 +1,30 @@
+//! Stores a small object that can be fetched again as whole copies, so that a read asks one node.
+//!
+//! It gets as many copies as fit in the memory that its usual code would take, which may be one. So
+//! its loss is an eviction, and nothing waits for its node.
+
+use infinicache_erasure::{Code, UNIT_MAX};
+
+use crate::{
+    keys::page_key,
+    metadata::{Metadata, catalog::Object},
+};
+
+/// Returns the code for `size` bytes under a stored key, if it is not their `usual` one.
+pub(super) fn code(metadata: &Metadata, key: &[u8], size: u64, usual: Code) -> Option<Code> {
+    let has_choice = || metadata.policies.of(key, |it| it.code).is_none();
+    (usual.data() > 1 && applies(metadata, key, size) && has_choice())
+        .then(|| Code::new(1, usual.parity() / usual.data()).ok())?
+}
+
+/// Returns whether `object` is stored this way, and needs no more parity than it has.
+pub(crate) fn is_expendable(metadata: &Metadata, object: &Object) -> bool {
+    object.code().data() == 1 && applies(metadata, object.key(), object.stored_size())
+}
+
+fn applies(metadata: &Metadata, key: &[u8], size: u64) -> bool {
+    // The short last page of a large object keeps its parity, like the rest of it.
+    size <= UNIT_MAX as u64
+        && page_key::object_size(key) == Some(size)
+        && !metadata.is_or_may_be_pinned(key)
+}

@@ -1,0 +1,105 @@
+//! Decides which reads get a [key lease](infinicache_wire::key_lease), and counts the reads under one.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use infinicache_host::failpoint::fail_point;
+use infinicache_wire::key_lease::{Grant, LeasedReads, Renewal, Renewed};
+
+use super::Keyspace;
+use crate::{
+    metadata::{
+        catalog::ObjectRef,
+        key_leases::{KEY_LEASE_TIME, KeyLeases, LeaseRequest},
+    },
+    tiers::revalidation,
+};
+
+/// The age below which a value is not leased, so that a key's writers rarely wait if it changes often.
+const MIN_AGE: Duration = Duration::from_millis(100);
+
+/// The number of pages of one report that count as used. A holder knows no more locations.
+const MAX_REPORTED_PAGES: usize = 128;
+
+impl Keyspace {
+    /// Returns the key leases of all databases.
+    pub fn key_leases(&self) -> &KeyLeases {
+        self.cache.key_leases()
+    }
+
+    /// Makes the next [reference](Self::reference) for this client's front ask for a lease.
+    pub fn request_key_lease(&self, request: Option<LeaseRequest>) {
+        if let Some(resources) = &self.front_resources {
+            resources.lock().lease_request = request;
+        }
+    }
+
+    /// Answers `IC.LEASE`. Returns `None` if the holder has no session afterwards.
+    pub async fn renew_key_leases(&self, renewal: &Renewal) -> Option<Renewed> {
+        for LeasedReads(id, range, count) in &renewal.reads {
+            if let Some(key) = self.key_leases().key(renewal.holder, *id) {
+                self.count_leased_reads(&key, range, (*count).into());
+            }
+            tokio::task::consume_budget().await;
+        }
+        let limit = || {
+            if fail_point("key_leases_end_with_the_leaders") {
+                return Duration::MAX;
+            }
+            self.cache.nodes().lease().remaining()
+        };
+        let new_id = || self.cache.next_version();
+        self.key_leases().renew(renewal, new_id, limit).await
+    }
+
+    /// Grants a lease on the key of `found`, if that is its current value and will be for a while.
+    pub(super) fn grant_key_lease(
+        &self,
+        request: LeaseRequest,
+        found: &ObjectRef,
+    ) -> Option<Grant> {
+        let metadata = self.cache.metadata();
+        let key = found.0.key();
+        if metadata.age(&found.0) < MIN_AGE {
+            return None;
+        }
+        let grant = self.key_leases().grant(request, key)?;
+        // In this order: a change that locks the key after this check finds the lease, and one that
+        // has unlocked it before shows in the catalog.
+        let is_changing =
+            metadata.key_locks.is_locked(key) && !fail_point("no_key_lease_during_a_change");
+        if is_changing || !Arc::ptr_eq(&metadata.peek(key)?.0, &found.0) {
+            return None;
+        }
+        // Half, because the pool's clock can jump ahead.
+        let half_ttl = |at: u64| Duration::from_millis(at.saturating_sub(metadata.now_ms()) / 2);
+        let limits = [
+            found.0.expiration().at_ms().map(half_ttl),
+            revalidation::until_due(&self.cache, found),
+        ];
+        let valid = limits.into_iter().flatten().fold(KEY_LEASE_TIME, Ord::min);
+        let valid_ms = valid.as_millis() as u32;
+        (valid_ms > 0).then_some(Grant { valid_ms, ..grant })
+    }
+
+    /// Counts hits of `range` of a stored key, and marks its bytes as used.
+    fn count_leased_reads(&self, key: &[u8], range: &Range<u64>, count: u64) {
+        let metadata = self.cache.metadata();
+        let metrics = self.cache.metrics();
+        let found = metadata.find(key);
+        metrics.requests().add_leased_reads(count);
+        if range.is_empty() {
+            return;
+        }
+        let bytes = (range.end - range.start).saturating_mul(count);
+        if let Some(counters) = metrics.collections.of(key) {
+            counters.add_hits(count, bytes);
+        }
+        if let Some(origin) = found.as_ref().and_then(|it| it.0.origin_record()) {
+            metrics.origins.add_hits(count, bytes);
+            let range = range.start..range.end.min(origin.record.size);
+            for index in origin.record.pages_of(&range).take(MAX_REPORTED_PAGES) {
+                metadata.find(&origin.page_key(index));
+            }
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Reads under [key leases](infinicache_wire::key_lease), and the task that renews their session.
+
+use std::{
+    mem,
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use infinicache_engine::{Error, Holders, Pool};
+use infinicache_host::{clock, task};
+use infinicache_wire::{
+    control::{ControlCommand, Located},
+    key_lease::{Renewal, Renewed},
+};
+use parking_lot::Mutex;
+use tracing::debug;
+
+use crate::{
+    error_reply::document,
+    known_extents::MAX_EXTENTS,
+    leader_client::{LeaderClient, holder::Holder, located_value::LocatedValue},
+    lease_table::{LeaseScope, LeasedKey},
+};
+
+/// How long a session continues after its process was last busy.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a renewal may take.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause between two sessions. It is longer if the leader is too old, or denies the command.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
+
+/// How long an unused location keeps its read lease, which delays the value's eviction.
+const READ_LEASE_IDLE: Duration = Duration::from_millis(250);
+
+/// The approximate size of a location without its routes, and of one route, in bytes.
+const LOCATION_BYTES: usize = 768;
+const ROUTE_BYTES: usize = 160;
+
+impl LeaderClient {
+    /// Like [`Self::look_up_location`], but asks the leader only if no lease covers `range`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader or the key's origin does.
+    pub async fn look_up_leased(
+        &self,
+        key: &Bytes,
+        range: &Range<u64>,
+    ) -> Result<Option<LocatedValue>, Error> {
+        let now = clock::boottime();
+        let name = self.leased_key(key);
+        let leased = self.read_leased(Some(&name), now, |found| {
+            let end = range.end.min(found.located().size);
+            let range = range.start.min(end)..end;
+            found.covers(&range).then(|| (range, found.clone()))
+        });
+        if leased.is_some() {
+            return Ok(leased);
+        }
+        let holder = self
+            .holder()
+            .map(Mutex::lock)
+            .filter(|it| it.table.wants_grants())
+            .map(|it| it.id);
+        let found = Box::pin(self.look_up_one(key, range, holder)).await?;
+        // Beside a long read from the nodes, a lookup costs too little to delay an eviction for.
+        if let Some(found) = &found
+            && holder.is_some()
+            && (!found.has_read_lease() || range.is_empty() || self.is_hot(found, range.start))
+        {
+            self.keep(&name, found.without_early_reads(), now);
+        }
+        Ok(found)
+    }
+
+    /// Returns the value of `key` for a client in `scope`, if it is leased and entirely in the hot
+    /// cache. Call it also for a client without a scope, because reads start the session.
+    pub fn leased_value(&self, scope: Option<u64>, key: &Bytes) -> Option<Vec<Bytes>> {
+        let hot_cache = self.hot_cache()?;
+        let name = scope.map(|it| (LeaseScope::Clients(it), key.clone()));
+        self.read_leased(name.as_ref(), clock::boottime(), |found| {
+            let geometry = found.geometry();
+            let size = geometry.size();
+            let mut memory = self.budget().reserve_spare(size.try_into().ok()?)?;
+            let stripes = 0..geometry.stripes();
+            if !stripes
+                .clone()
+                .skip(1)
+                .all(|it| hot_cache.contains(found.write(), it))
+            {
+                return None;
+            }
+            let read = |stripe| {
+                let start = geometry.stripe_offset(stripe);
+                let length = geometry.stripe_len(stripe);
+                let hit = hot_cache.get(found.write(), &geometry, start..start + length as u64)?;
+                Some(hit.hold(memory.split(length)))
+            };
+            Some((0..size, stripes.map(read).collect::<Option<_>>()?))
+        })
+    }
+
+    /// Keeps the lease in the reply to a `GET` of `key`, which was `sent` at that time of the lease
+    /// clock. Returns the client's scope if there is a lease.
+    pub fn keep_lease(&self, key: Bytes, located: &Located, sent: Instant) -> Option<u64> {
+        let scope = located.grant.as_ref()?.scope?;
+        if located.record.is_none() {
+            // Only the hot cache is read under this lease.
+            let located = Located {
+                lease: None,
+                routes: Vec::new(),
+                ..located.clone()
+            };
+            self.keep(
+                &(LeaseScope::Clients(scope), key),
+                LocatedValue::new(self.clone(), located, None).ok()?,
+                sent,
+            );
+        }
+        Some(scope)
+    }
+
+    fn read_leased<R>(
+        &self,
+        key: Option<&LeasedKey>,
+        now: Instant,
+        read: impl FnOnce(&LocatedValue) -> Option<(Range<u64>, R)>,
+    ) -> Option<R> {
+        let mut holder = self.holder()?.lock();
+        if holder.count_read(now) {
+            task::spawn(self.clone().hold_leases());
+        }
+        holder.table.read(key?, now, read)
+    }
+
+    fn keep(&self, key: &LeasedKey, found: LocatedValue, sent: Instant) -> Option<()> {
+        let located = found.located();
+        let grant = located.grant.as_ref()?;
+        let bytes = approximate_size(located);
+        let before = self
+            .holder()?
+            .lock()
+            .table
+            .insert(key, grant, sent, found.clone(), bytes);
+        let before = before.filter(|it| it.located().record == located.record)?;
+        found.extents()?.adopt(before.extents()?);
+        Some(())
+    }
+
+    /// Returns whether the hot cache has the byte of `found` at `offset`.
+    fn is_hot(&self, found: &LocatedValue, offset: u64) -> bool {
+        let stripe = found.stripe_at(offset).zip(self.hot_cache());
+        stripe.is_some_and(|((write, stripe), cache)| cache.contains(write, stripe))
+    }
+
+    /// Runs one session, until reads become rare or a renewal fails.
+    async fn hold_leases(self) {
+        let Some(holder) = self.holder() else { return };
+        let result = self.renew_while_busy(holder).await;
+        debug!(?result, "session of key leases ended");
+        let mut table = mem::take(&mut holder.lock().table);
+        let last = Renewal {
+            is_last: true,
+            ..table.renewal(holder.lock().id)
+        };
+        drop(table);
+        let pause = match result {
+            Ok(()) => {
+                holder.lock().ended = last.session;
+                // If this fails, the session expires.
+                let _ = self.renew(last).await;
+                Duration::ZERO
+            }
+            Err(Error::Refused(_)) => PAUSE_AFTER_REFUSAL,
+            Err(_) => PAUSE,
+        };
+        holder.lock().may_start_at = Some(clock::boottime() + pause);
+    }
+
+    async fn renew_while_busy(&self, holder: &Mutex<Holder>) -> Result<(), Error> {
+        let id = holder.lock().id;
+        let mut swept = clock::boottime();
+        loop {
+            let renewal = holder.lock().table.renewal(id);
+            let sent = clock::boottime();
+            let reply = self.renew(renewal).await?;
+            let mut holder = holder.lock();
+            let reply = reply.filter(|it| Some(it.session) != holder.ended);
+            let refused = || Error::Unreachable("the leader starts no session".into());
+            holder.table.renewed(&reply.ok_or_else(refused)?, sent);
+            let now = clock::boottime();
+            if now >= holder.busy_at + IDLE_TIMEOUT {
+                return Ok(());
+            }
+            if now >= swept + READ_LEASE_IDLE {
+                swept = now;
+                holder.table.sweep(now, |it, idle| {
+                    it.has_read_lease() && idle >= READ_LEASE_IDLE
+                });
+            }
+        }
+    }
+
+    /// Sends a renewal outside the limit on concurrent requests. Those may all be writes that wait
+    /// for it.
+    async fn renew(&self, renewal: Renewal) -> Result<Option<Renewed>, Error> {
+        let control = self.control();
+        let request = ControlCommand::Lease(Box::new(renewal)).encode();
+        let exchange = async {
+            let (mut connection, generation) = control.check_out().await?;
+            let reply = connection.exchange(&request).await;
+            let reply = reply.map_err(|it| control.endpoint().configured().connection_error(it))?;
+            control.check_in(connection, generation);
+            document(reply)
+        };
+        let reply = clock::within(RENEWAL_TIMEOUT, Box::pin(exchange)).await;
+        reply.ok_or_else(|| Error::TimedOut("the proxy did not respond".into()))?
+    }
+}
+
+/// Returns the memory that a location may come to use, in bytes.
+fn approximate_size(located: &Located) -> usize {
+    let attributes = located
+        .attributes
+        .as_ref()
+        .map_or(0, |it| it.as_bytes().len());
+    // Extents rarely have less than 4 MiB, or more than 12 chunks.
+    let extents = located
+        .record
+        .as_ref()
+        .map_or(0, |it| it.size.div_ceil(4 << 20));
+    let extents = extents.min(MAX_EXTENTS as u64) as usize;
+    attributes
+        + (1 + extents) * LOCATION_BYTES
+        + (located.members.len() + 12 * extents) * ROUTE_BYTES
+}
