@@ -15,7 +15,7 @@ def start_nginx(processes: Processes, binary: str, address: str, location: str, 
     (folder / "nginx.conf").write_text(f"""
         {"user root;" * (os.geteuid() == 0)} daemon off; worker_processes auto; pid nginx.pid; events {{}}
         http {{
-            sendfile on; tcp_nopush on; access_log off; keepalive_requests 1000000000; {paths}
+            sendfile on; access_log off; keepalive_requests 1000000000; {paths}
             proxy_cache_path cache keys_zone=cache:40m inactive=1h;
             server {{
                 listen {address} reuseport;
