@@ -70,6 +70,7 @@ fn node_image_contains_no_proxy_code() {
         "infinicache-node",
         "infinicache-socket",
         "infinicache-wire",
+        "infinicache-zero-copy",
     ];
     assert_eq!(ours.into_iter().collect::<Vec<_>>(), expected);
     for foreign in ["kube", "redis-protocol", "reed-solomon-erasure"] {
