@@ -73,7 +73,7 @@ pub(super) enum Verdict {
     Skip,
     Admit,
     AdmitIfFree,
-    /// A whole loop has had no use for the entries, so they should make room for a part of it.
+    /// A whole loop has had little use for the entries, so they should make room for a part of it.
     ClearIfFull,
 }
 
@@ -114,7 +114,10 @@ impl Admission {
         let is_known = slot.hash == hash;
         let is_recent = is_known && *missed - slot.at < self.capacity;
         let is_repeat = is_known && range.start < slot.range.end && slot.range.start < range.end;
-        let is_unused = activity - slot.activity < (self.capacity / 16) as i64;
+        let limit = (self.capacity / SHARING_DIVISOR) as i64;
+        // A new loop may have had up to half the limit admitted for the sharing of earlier reads.
+        // Its hits on those stripes must not keep all the other entries.
+        let is_unused = activity - slot.activity < (self.capacity / 16) as i64 + limit / 2;
         let length = i64::from(range.end - range.start);
         let new_hits = hit
             .saturating_sub(std::mem::replace(hit_before, hit))
@@ -124,7 +127,6 @@ impl Admission {
         } else {
             -2 * length
         };
-        let limit = (self.capacity / SHARING_DIVISOR) as i64;
         *sharing = (*sharing + new_hits + own).clamp(-limit, limit);
         let verdict = if is_large && *sharing > 0 {
             *speculated += length;
