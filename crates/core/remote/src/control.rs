@@ -17,7 +17,7 @@ use crate::{
     connection::{Connection, Owner},
     endpoint::Endpoint,
     error_reply::{Interruption, duplicate, explain_unknown_command, parse_error_reply},
-    releases::Releases,
+    releases::{Releases, Sending},
 };
 
 /// How often a request is resent to an unchanged leader after its connection broke.
@@ -240,17 +240,14 @@ impl Control {
         repeat: Repeat,
         requests: &[Vec<Bytes>],
     ) -> io::Result<Vec<BytesFrame>> {
-        let releases = match repeat {
-            // A follower could not tell the outcome of a change that is pipelined behind others.
-            Repeat::Never => Vec::new(),
-            _ => self.releases.take(generation),
-        };
-        let mut ahead = Vec::with_capacity(releases.len());
-        for release in &releases {
-            let lease = release.lease;
+        // A follower could not tell the outcome of a change that is pipelined behind others.
+        let releases = (repeat != Repeat::Never).then(|| self.releases.take(generation));
+        let mut ahead = Vec::new();
+        for lease in releases.iter().flat_map(Sending::leases) {
             ahead.push(ControlCommand::Release { lease }.encode());
         }
         let mut replies = connection.pipeline([&ahead, requests]).await?;
+        releases.into_iter().for_each(Sending::confirm);
         replies.drain(..ahead.len());
         Ok(replies)
     }

@@ -47,10 +47,87 @@ impl Releases {
         self.0.lock().releases.is_empty()
     }
 
-    /// Empties the queue, and returns the releases of `generation`.
-    pub(crate) fn take(&self, generation: u64) -> Vec<Release> {
-        let mut releases = std::mem::take(&mut self.0.lock().releases);
+    /// Takes the releases of `generation`, and discards older ones. Newer ones stay queued, because
+    /// a request may still use a connection from before the leader changed.
+    pub(crate) fn take(&self, generation: u64) -> Sending<'_> {
+        let mut queue = self.0.lock();
+        let is_due = |it: &mut Release| it.generation <= generation;
+        let mut releases = Vec::from_iter(queue.releases.extract_if(.., is_due));
+        drop(queue);
         releases.retain(|it| it.generation == generation);
+        Sending {
+            queue: self,
+            releases,
+        }
+    }
+}
+
+/// Releases on their way to the leader. They are queued again unless they are confirmed, because a
+/// lost one would keep a deleted value in memory until its lease expires.
+pub(crate) struct Sending<'a> {
+    queue: &'a Releases,
+    releases: Vec<Release>,
+}
+
+impl Sending<'_> {
+    pub(crate) fn leases(&self) -> impl Iterator<Item = u64> {
+        self.releases.iter().map(|it| it.lease)
+    }
+
+    /// Records that the leader has received them.
+    pub(crate) fn confirm(mut self) {
+        self.releases.clear();
+    }
+}
+
+impl Drop for Sending<'_> {
+    fn drop(&mut self) {
+        if !self.releases.is_empty() {
+            let queued = &mut self.queue.0.lock().releases;
+            let room = MAX_QUEUED.saturating_sub(queued.len());
+            queued.extend(self.releases.drain(..).take(room));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a queue with a release for each generation, whose lease has the same number.
+    fn queue(generations: &[u64]) -> Releases {
+        let releases = Releases::default();
+        for &generation in generations {
+            let release = Release {
+                lease: generation,
+                generation,
+                _owner: None,
+            };
+            releases.push(release, Instant::now());
+        }
         releases
+    }
+
+    fn send(releases: &Releases, generation: u64) -> Vec<u64> {
+        let sending = releases.take(generation);
+        let leases = sending.leases().collect();
+        sending.confirm();
+        leases
+    }
+
+    #[test]
+    fn old_connection_leaves_newer_releases_queued() {
+        let releases = queue(&[1, 2, 3]);
+        assert_eq!(send(&releases, 2), [2]);
+        assert_eq!(send(&releases, 3), [3]);
+        assert!(releases.is_empty());
+    }
+
+    #[test]
+    fn unconfirmed_releases_are_sent_again() {
+        let releases = queue(&[1]);
+        drop(releases.take(1));
+        assert_eq!(send(&releases, 1), [1]);
+        assert!(releases.is_empty());
     }
 }
