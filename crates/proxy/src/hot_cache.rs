@@ -12,8 +12,8 @@ pub struct HotCacheOptions {
     #[arg(long, env = "INFINICACHE_HOT_CACHE_BYTES", value_name = "SIZE")]
     pub hot_cache_bytes: Option<ByteSize>,
 
-    /// Reads per second from which a front or S3 gateway leases the keys that it reads, instead of
-    /// asking the leader each time; 0 disables leases
+    /// Reads per second from which this process leases the keys that it reads, instead of asking the
+    /// leader each time; with 0 it never does. Redis reads of values up to 16KiB are not leased
     #[arg(
         long,
         env = "INFINICACHE_LEASE_THRESHOLD",

@@ -56,6 +56,8 @@ pub struct Plan {
     pub buffer_bytes: ByteSize,
     /// The size of each proxy's hot cache.
     pub hot_cache_bytes: ByteSize,
+    /// The read rate from which a proxy leases keys, or `None` for its default.
+    pub lease_threshold: Option<u32>,
     /// The files that configure client authentication.
     pub access: AccessFiles,
     /// TLS for clients. The port is that of the first proxy.
@@ -191,6 +193,9 @@ impl Plan {
         {
             launcher = launcher.env(name, value);
         }
+        if let Some(threshold) = self.lease_threshold {
+            launcher = launcher.env("INFINICACHE_LEASE_THRESHOLD", threshold);
+        }
         let s3 = self.gateway.s3.environment();
         launcher
             .env
@@ -293,6 +298,7 @@ pub(super) mod tests {
             max_object_bytes: None,
             buffer_bytes: ByteSize(1 << 30),
             hot_cache_bytes: ByteSize(1 << 29),
+            lease_threshold: None,
             access: AccessFiles::default(),
             tls: TlsOptions::from_arg_matches(&flags).unwrap(),
             tiers: TierOptions::from_arg_matches(&flags).unwrap(),
@@ -338,6 +344,18 @@ pub(super) mod tests {
         );
         assert_eq!(variable(&proxy, "INFINICACHE_MAX_OBJECT_BYTES"), None);
         assert_eq!(variable(&proxy, "INFINICACHE_LOG").unwrap(), "info");
+    }
+
+    #[test]
+    fn proxy_gets_a_lease_threshold_only_if_one_is_given() {
+        for (lease_threshold, expected) in [(None, None), (Some(0), Some("0"))] {
+            let plan = Plan {
+                lease_threshold,
+                ..plan()
+            };
+            let value = variable(&proxy(&plan, "127.0.0.1:99"), "INFINICACHE_LEASE_THRESHOLD");
+            assert_eq!(value.as_deref(), expected);
+        }
     }
 
     #[test]

@@ -149,6 +149,11 @@ pub struct Up {
     #[arg(long, env = "INFINICACHE_HOT_CACHE_BYTES", value_name = "SIZE")]
     hot_cache_bytes: Option<ByteSize>,
 
+    /// Reads per second from which a follower or S3 gateway leases the keys that it reads, instead of
+    /// asking the leader each time; with 0 it never does. The default is that of `proxy`
+    #[arg(long, env = "INFINICACHE_LEASE_THRESHOLD", value_name = "N")]
+    lease_threshold: Option<u32>,
+
     /// Deprecated: use --hot-cache-bytes
     #[arg(long, env = "INFINICACHE_SMALL_VALUES_BYTES", hide = true)]
     small_values_bytes: Option<ByteSize>,
@@ -305,6 +310,7 @@ impl Up {
             // A container's limit is no guide here, because the nodes share it.
             hot_cache_bytes: (self.hot_cache_bytes.or(self.small_values_bytes))
                 .unwrap_or(ByteSize(self.buffer_bytes.0 / 2)),
+            lease_threshold: self.lease_threshold,
             access: self.access,
             tls: self.tls,
             tiers: self.tiers,
