@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use infinicache_wire::{
     Attributes,
     control::{CommitReply, Located, NodeStatus, Opened, Placed, PoolStatus},
+    key_lease::{Renewal, Renewed},
     listing::ListPage,
     message::NodeReport,
 };
@@ -18,6 +19,8 @@ fuzz_target!(|json: &[u8]| {
     read::<Placed>(json);
     read::<CommitReply>(json);
     read::<Located>(json);
+    read::<Renewal>(json);
+    read::<Renewed>(json);
     read::<PoolStatus>(json);
     read::<NodeStatus>(json);
     read::<NodeReport>(json);
