@@ -39,7 +39,7 @@ deny:
 seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
-# Measure every figure of docs/reference/performance.md; scaling and failover need root
+# Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
 measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
