@@ -3,15 +3,18 @@
 //! Only the proxy knows what its nodes hold, so it computes the values and the operator copies
 //! them.
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Secret, control::NodeStatus};
 
-/// Annotation on the Knative Services of memory nodes: the number of nodes that the operator may create.
+/// Annotation on each memory node: the number of nodes that the operator may create.
 /// While fewer exist, a write waits for new nodes before it evicts.
 pub const MAX_NODES_ANNOTATION: &str = "infinicache.io/max-nodes";
+
+/// Label on a node's pods, if it runs without Knative: the name of the node.
+pub const NODE_LABEL: &str = "infinicache.io/node";
 
 /// The state of a cache, as seen by its proxy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +45,12 @@ pub struct CacheReport {
     pub degraded_objects: u64,
     /// Number of nodes that can fail simultaneously without data loss.
     pub losses_survivable: u32,
+    /// The tolerance of host failures, if nodes are awake and their hosts are known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<HostReport>,
+    /// The progress of the content that the proxy is configured to load.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preload: Vec<PreloadReport>,
     /// Reads that found a value, since the proxy started.
     pub hits: u64,
     /// Reads that found no value, since the proxy started.
@@ -60,6 +69,9 @@ pub struct CacheReport {
     pub total_capacity_bytes: u64,
     /// The nodes of the pool, including those that are leaving it.
     pub nodes: Vec<NodeStatus>,
+    /// Seconds since each node was last woken, or else since this leader learned of it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub seconds_since_wake: BTreeMap<String, u64>,
     /// Names of nodes that have left the pool and hold no data.
     pub released: Vec<String>,
     /// Total size of the missing chunks.
@@ -87,6 +99,36 @@ pub struct CacheReport {
     pub throughput: Vec<ThroughputSample>,
     /// Recent slow commands, newest first.
     pub slow_commands: Vec<SlowCommandReport>,
+}
+
+/// The distribution of a cache's content over hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostReport {
+    /// Number of hosts that have an awake node.
+    pub count: u32,
+    /// Number of hosts that can fail simultaneously without data loss.
+    pub losses_survivable: u32,
+    /// The erasure code that a large value gets now, such as `4+2`.
+    pub code: String,
+}
+
+/// The progress of one prefix, model or image that is loaded before clients ask for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PreloadReport {
+    /// The prefix, model or image, exactly as it is configured.
+    pub source: String,
+    /// True if the content is pinned.
+    pub pinned: bool,
+    /// True if all of it has been loaded.
+    pub complete: bool,
+    /// Size of the content, or 0 until it has been listed.
+    pub total_bytes: u64,
+    /// Size of the part that has been loaded.
+    pub loaded_bytes: u64,
+    /// The error of the last attempt, if it failed.
+    pub failure: Option<String>,
 }
 
 /// The state of a backing store.
