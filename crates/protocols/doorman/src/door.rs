@@ -345,6 +345,35 @@ mod tests {
         }
     }
 
+    /// A cache that wakes after 19 s, and reports each attempt.
+    struct Slow(Semaphore, SocketAddr);
+
+    impl Sleeper for Slow {
+        fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>> {
+            Box::pin(async {
+                self.0.add_permits(1);
+                time::sleep(Duration::from_secs(19)).await;
+                Ok(self.1)
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn registry_requests_share_one_timeout() {
+        let (proxy, address) = bind().await;
+        let cache = Arc::new(Slow(Semaphore::new(0), address));
+        let door = open_http(cache.clone(), HttpApi::Mirror, 10).await;
+        let request = b"GET /v2/ HTTP/1.1\r\n\r\n";
+        let _first = send(door, request).await;
+        cache.0.acquire().await.unwrap().forget();
+        skip(Duration::from_secs(10)).await;
+        let mut second = send(door, request).await;
+        tokio::select! {
+            response = rest(&mut second) => assert!(response.starts_with("HTTP/1.1 503")),
+            _ = accept(&proxy) => panic!("the second request was held until the cache woke"),
+        }
+    }
+
     #[tokio::test]
     async fn http_door_forwards_requests_and_handshakes() {
         let (proxy, address) = bind().await;

@@ -1,6 +1,6 @@
 //! Decides how to treat an HTTP request from its head, without I/O.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use infinicache_wire::cache_report::is_http_probe;
 
@@ -13,8 +13,8 @@ const MAX_HEADERS: usize = 100;
 /// How long a request waits for the cache. Many clients time out after 30 s.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// How long a registry request is held. The runtime can fall back to the registry, and may be
-/// pulling the image of the proxy that it waits for.
+/// How long after the start of a wake registry requests are held. The runtime can fall back to the
+/// registry, and may be pulling the image of the proxy that it waits for, one request after another.
 const REGISTRY_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const PROBE_RESPONSE: &[u8] =
@@ -76,8 +76,8 @@ pub(crate) enum Head {
 /// How a request is held and forwarded.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Held {
-    /// How long it may wait for the cache.
-    pub(crate) timeout: Duration,
+    /// True for a request to a container registry.
+    is_registry: bool,
     /// True for `HEAD`, whose response has no body.
     pub(crate) is_head: bool,
     /// True if the client needs interim responses, because it times out after 10 s of silence.
@@ -90,11 +90,20 @@ pub(crate) struct Held {
 impl Held {
     /// For input whose content is unknown.
     pub(crate) const OPAQUE: Self = Self {
-        timeout: HOLD_TIMEOUT,
+        is_registry: false,
         is_head: false,
         needs_interim: false,
         headers_end: None,
     };
+
+    /// Returns until when a request that arrives `now` may wait for the cache.
+    pub(crate) fn deadline(&self, now: Instant, waking_since: Option<Instant>) -> Instant {
+        if self.is_registry {
+            waking_since.unwrap_or(now) + REGISTRY_HOLD_TIMEOUT
+        } else {
+            now + HOLD_TIMEOUT
+        }
+    }
 
     /// Makes the proxy close the connection after the request in `received`, so that the client
     /// sends its next one to a proxy directly.
@@ -135,11 +144,7 @@ pub(crate) fn parse(received: &[u8], api: HttpApi) -> Head {
         && (target.contains("connection") || signature.is_some_and(|it| it.contains("connection")));
     let empty_line = 1 + usize::from(received[..length].ends_with(b"\r\n"));
     Head::Request(Held {
-        timeout: if is_mirror && target.starts_with("/v2/") {
-            REGISTRY_HOLD_TIMEOUT
-        } else {
-            HOLD_TIMEOUT
-        },
+        is_registry: is_mirror && target.starts_with("/v2/"),
         is_head: method == "HEAD",
         needs_interim: is_mirror && request.version == Some(1) && agent.contains("hf_hub/"),
         headers_end: (!is_signed).then_some(length - empty_line),

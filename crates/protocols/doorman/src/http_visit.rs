@@ -46,7 +46,7 @@ impl Host {
         };
         let is_tls = received[0] == TLS_HANDSHAKE;
         let began = clock::now();
-        let mut reaching = pin!(self.reach(None, began + held.timeout));
+        let mut reaching = pin!(self.reach(None, held.deadline(began, self.waking.since())));
         let reached = loop {
             match time::timeout(INTERIM_INTERVAL, &mut reaching).await {
                 Ok(reached) => break reached,

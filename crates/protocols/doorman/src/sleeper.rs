@@ -1,13 +1,17 @@
 //! Wakes a cache, with one attempt shared by all waiting clients.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use infinicache_host::task;
+use infinicache_host::{clock, task};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
@@ -37,7 +41,8 @@ pub(crate) struct Waking {
     sleeper: Arc<dyn Sleeper>,
     /// Limits how many caches are woken concurrently.
     permits: Arc<Semaphore>,
-    last: Mutex<Option<Attempt>>,
+    /// The last attempt, and when it began.
+    last: Mutex<Option<(Attempt, Instant)>>,
 }
 
 impl Waking {
@@ -56,9 +61,16 @@ impl Waking {
         let mut last = self.last.lock();
         match &*last {
             // A finished attempt is stale, because the cache may have hibernated again.
-            Some(attempt) if attempt.peek().is_none() => attempt.clone(),
-            _ => last.insert(self.attempt()).clone(),
+            Some((attempt, _)) if attempt.peek().is_none() => attempt.clone(),
+            _ => last.insert((self.attempt(), clock::now())).0.clone(),
         }
+    }
+
+    /// Returns when the attempt in progress began, if there is one.
+    pub(crate) fn since(&self) -> Option<Instant> {
+        let last = self.last.lock();
+        let (attempt, began) = last.as_ref()?;
+        attempt.peek().is_none().then_some(*began)
     }
 
     fn attempt(&self) -> Attempt {
