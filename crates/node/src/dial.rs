@@ -30,6 +30,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the proxy's welcome.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Timeout for all addresses together.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Maximum number of addresses to try.
 const MAX_ADDRESSES: usize = 8;
 
@@ -75,40 +78,46 @@ pub(crate) enum DialError {
 /// # Errors
 ///
 /// Returns the error of the last address tried. Gives up after [`LOOKUP_TIMEOUT`] per name, plus
-/// [`CONNECT_TIMEOUT`] and [`WELCOME_TIMEOUT`] for all addresses together.
+/// [`DIAL_TIMEOUT`].
 pub(crate) async fn dial(
     proxy: &str,
     hello: Hello,
     direct: Option<SocketAddr>,
     secret: &Secret,
 ) -> Result<WelcomedConnection, DialError> {
-    let mut addresses: Vec<SocketAddr> = Vec::new();
+    let limit = DIAL_TIMEOUT / proxy.split(',').count() as u32;
+    let mut known = BTreeSet::new();
     let mut failure = None;
+    // A name is resolved only when it is needed: DNS may have failed together with the last leader.
     for name in proxy.split(',') {
         let found = timeout(LOOKUP_TIMEOUT, infinicache_socket::resolve(name)).await;
-        match found {
-            Ok(Ok(found)) => addresses.extend(found),
-            Ok(Err(error)) => failure = Some(DialError::Lookup(error)),
-            Err(_) => failure = Some(DialError::LookupTimeout),
+        let found = found.map_err(|_| DialError::LookupTimeout);
+        let mut addresses = match found.and_then(|it| it.map_err(DialError::Lookup)) {
+            Ok(addresses) => addresses,
+            Err(error) => {
+                failure.get_or_insert(error);
+                continue;
+            }
+        };
+        addresses.retain(|it| known.len() < MAX_ADDRESSES && known.insert(*it));
+        match dial_in_turn(&addresses, &hello, direct, secret, limit).await {
+            Ok(dialled) => return Ok(dialled),
+            Err(DialError::NoAddress) => {}
+            Err(error) => failure = Some(error),
         }
     }
-    let mut known = BTreeSet::new();
-    addresses.retain(|it| known.insert(*it));
-    addresses.truncate(MAX_ADDRESSES);
-    match failure {
-        Some(failure) if addresses.is_empty() => Err(failure),
-        _ => dial_in_turn(&addresses, &hello, direct, secret).await,
-    }
+    Err(failure.unwrap_or(DialError::NoAddress))
 }
 
-/// Tries each address in turn until one welcomes the node.
+/// Tries each address in turn until one welcomes the node, within `limit`.
 async fn dial_in_turn(
     addresses: &[SocketAddr],
     hello: &Hello,
     direct: Option<SocketAddr>,
     secret: &Secret,
+    limit: Duration,
 ) -> Result<WelcomedConnection, DialError> {
-    let end = clock::now() + CONNECT_TIMEOUT + WELCOME_TIMEOUT;
+    let end = clock::now() + limit;
     let mut failure = DialError::NoAddress;
     for (left, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
         // Share the remaining time, so that an unresponsive address cannot use all of it.
@@ -288,7 +297,7 @@ mod tests {
             spawn_proxy(Proxy::Refuses).await,
             spawn_proxy(Proxy::Welcomes { epoch: 7 }).await,
         ];
-        let dialled = dial_in_turn(&addresses, &hello(7), None, &secret()).await;
+        let dialled = dial_in_turn(&addresses, &hello(7), None, &secret(), DIAL_TIMEOUT).await;
         assert_eq!(
             dialled
                 .expect("the last address should succeed")
@@ -301,9 +310,9 @@ mod tests {
     #[tokio::test]
     async fn last_error_is_returned_if_all_addresses_fail() {
         let other = spawn_proxy(Proxy::Refuses).await;
-        let refused = dial_in_turn(&[other], &hello(7), None, &secret()).await;
+        let refused = dial_in_turn(&[other], &hello(7), None, &secret(), DIAL_TIMEOUT).await;
         assert!(matches!(refused, Err(DialError::Lost(_))));
-        let nowhere = dial_in_turn(&[], &hello(7), None, &secret()).await;
+        let nowhere = dial_in_turn(&[], &hello(7), None, &secret(), DIAL_TIMEOUT).await;
         assert!(matches!(nowhere, Err(DialError::NoAddress)));
     }
 
@@ -315,7 +324,7 @@ mod tests {
             silent.local_addr().unwrap(),
             spawn_proxy(Proxy::Welcomes { epoch: 7 }).await,
         ];
-        let dialled = dial_in_turn(&addresses, &hello(7), None, &secret()).await;
+        let dialled = dial_in_turn(&addresses, &hello(7), None, &secret(), DIAL_TIMEOUT).await;
         assert!(dialled.is_ok());
     }
 }

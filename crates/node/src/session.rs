@@ -184,6 +184,13 @@ impl Session {
         true
     }
 
+    /// Stops dialing a proxy that has lost to the linked leader. Returns whether it did.
+    pub(crate) fn abandon_candidate(&mut self, acceptor: &Acceptor, now: Instant) -> bool {
+        let epoch = self.next().map(|(wake, _)| wake.epoch);
+        let has_lost = epoch.is_some_and(|it| self.check_leader(it, acceptor, now).is_err());
+        self.dialling.take_if(|_| has_lost).is_some()
+    }
+
     /// Handles a welcome from the dialed proxy, whose link replaces any other. Returns its wake.
     ///
     /// # Errors
@@ -454,6 +461,29 @@ mod tests {
         assert_eq!(session.on_wake(other(2), &no_lease(), now), Ok(false));
         let welcomed = session.on_welcome(Leader { epoch: 2, run }, &no_lease(), now);
         assert!(welcomed.is_ok());
+    }
+
+    #[test]
+    fn candidate_is_not_dialed_once_the_linked_proxy_leads() {
+        let now = Instant::now();
+        let mut session = linked("s", now);
+        let mut acceptor = Acceptor::default();
+        acceptor.on_welcome(1, Duration::from_secs(5), now);
+        session
+            .on_wake(of_epoch(2, "other"), &acceptor, now)
+            .unwrap();
+        assert!(!session.abandon_candidate(&acceptor, now));
+
+        let lease = LeaseOffer {
+            ms: 5_000,
+            leads: true,
+        };
+        acceptor.on_ping(1, lease, now);
+        assert!(session.abandon_candidate(&acceptor, now));
+        assert_eq!(dialled(&session), None);
+
+        session.on_wake(wake("next"), &acceptor, now).unwrap();
+        assert!(!session.abandon_candidate(&acceptor, now));
     }
 
     #[test]

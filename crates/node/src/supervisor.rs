@@ -266,7 +266,16 @@ impl Supervisor {
     }
 
     fn on_failure(&self, error: &(dyn Error + 'static)) {
-        if self.session().on_failure(clock::now(), random()) {
+        let is_abandoned = {
+            let acceptor = self.instance.service.acceptor();
+            self.session().abandon_candidate(&acceptor, clock::now())
+        };
+        if is_abandoned {
+            info!(
+                error,
+                "failed to connect to a candidate; staying with the leader"
+            );
+        } else if self.session().on_failure(clock::now(), random()) {
             self.instance.service.counters.redials.inc();
             warn!(error, "failed to connect to proxy; retrying");
         } else {

@@ -30,8 +30,10 @@ pub(crate) enum AdmissionError {
     Protocol { node: String, protocols: Protocols },
     #[error("node {0:?} is not in the pool")]
     Unknown(String),
-    #[error("node {0} has the wrong secret, or was not woken by this proxy")]
+    #[error("node {0} has the wrong secret")]
     Unproven(String),
+    #[error("node {0} was not woken by this proxy")]
+    NotWoken(String),
     #[error("this instance of node {0} has been replaced")]
     Replaced(String),
     #[error("node {node} follows a newer leader with epoch {epoch}")]
@@ -111,7 +113,7 @@ impl Admission {
         };
         let is_replaced = !has_session && same.is_none() && state.lifecycle.current().is_some();
         if !(has_session || is_replaced) {
-            return Err(AdmissionError::Unproven(hello.node.clone()));
+            return Err(AdmissionError::NotWoken(hello.node.clone()));
         }
         // Recovery is the exception: a new leader's wakes never reach a replaced instance, and its
         // chunks would be lost if Kubernetes replaced all nodes together with the proxy.

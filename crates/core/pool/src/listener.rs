@@ -54,8 +54,8 @@ async fn admit(
     let frame = read_frame(&mut stream, &mut decoder).await?;
     let hello = Hello::from_frame(&frame).map_err(invalid)?;
     let admitted = match admission.admit(&hello) {
-        // A replaced instance keeps retrying until it is stopped, so this is not worth a warning.
-        Err(error @ AdmissionError::Replaced(_)) => {
+        // Such an instance keeps retrying until it is woken or stopped, which is not worth a warning.
+        Err(error @ (AdmissionError::Replaced(_) | AdmissionError::NotWoken(_))) => {
             debug!(%error, "node rejected");
             return Ok(());
         }
