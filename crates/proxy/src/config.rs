@@ -326,14 +326,20 @@ impl Config {
     ///
     /// Fails if a setting is invalid, or names a file that cannot be read.
     pub fn check(&self) -> anyhow::Result<()> {
-        let code = self.code()?;
-        self.secret.load()?;
+        self.code()?;
         let has_store = self.tiers.bucket()?.is_some();
         anyhow::ensure!(
             !has_store || self.buffer_bytes >= MIN_BUFFER_WITH_STORE,
             "--store requires --buffer-bytes of at least {MIN_BUFFER_WITH_STORE}, got {}",
             self.buffer_bytes
         );
+        self.check_serving()
+    }
+
+    /// Validates the settings that apply in any role, which excludes the nodes and the store.
+    pub(crate) fn check_serving(&self) -> anyhow::Result<()> {
+        let code = Code::new(self.data, self.parity)?;
+        self.secret.load()?;
         self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
         let requires_login = self.access.password_file.is_some() || self.access.acl_file.is_some();
@@ -354,7 +360,8 @@ impl Config {
         metrics: &TierMetrics,
     ) -> anyhow::Result<(Arc<Policies>, impl Future<Output = ()> + Send + use<>)> {
         let users = self.access.load()?.follow(|_| ());
-        let policies = Policies::load(&self.tiers, self.code()?, metrics)?;
+        let code = Code::new(self.data, self.parity)?;
+        let policies = Policies::load(&self.tiers, code, metrics)?;
         let has_policies = self.tiers.policy_file.is_some();
         Ok((policies.clone(), async move {
             let policies = async {

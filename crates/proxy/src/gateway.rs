@@ -68,6 +68,8 @@ pub struct GatewayContext {
     pub origins: OriginOptions,
     /// True if `leader` has the pool secret, without which a mirror caches nothing.
     pub has_secret: bool,
+    /// True if the leader should not even fetch the first page of an origin's object.
+    pub fetches_first_pages: bool,
     /// The limits of each port.
     pub server: ServerOptions,
 }
@@ -184,7 +186,12 @@ impl Gateway {
         context: GatewayContext,
     ) -> anyhow::Result<Self> {
         let origins = context.policies.clone().map(|it| it as _);
-        let store = Store::new(context.leader, origins, context.failover_wait);
+        let mut store = Store::new(context.leader, origins, context.failover_wait);
+        if let Some(policies) = &context.policies
+            && context.fetches_first_pages
+        {
+            store = store.fetching_first_pages(policies.clone());
+        }
         let mut registry = Registry::with_prefix("infinicache_proxy");
         let (mut apis, mut tasks) = (Vec::new(), Vec::new());
         let mut add = |name, registry: &mut Registry, listeners: Vec<ClientListener>, handler| {

@@ -214,7 +214,13 @@ async fn begin_term(
     tasks.spawn(term::end_when_fenced(nodes.clone()));
     tokio::select! {
         biased;
-        () = shutdown => Some(Ok(())),
+        () = shutdown => {
+            // It may be elected and still read the store's log. The next leader need not wait for it.
+            if !nodes.prepare_phase().is_recovering() {
+                nodes.resign().await;
+            }
+            Some(Ok(()))
+        }
         why = nodes.termination().wait() => Some(Err(why.into())),
         () = open.cancelled() => None,
     }

@@ -3,7 +3,8 @@
 //! One replica is the **leader**: it runs the [proxy](crate), which owns the metadata and serves
 //! requests under a lease from its members. The others are **followers**: each serves Redis clients
 //! through a [front](infinicache_front), which forwards commands to the leader and transfers large
-//! values directly to and from the nodes. Any follower may become the next leader.
+//! values directly to and from the nodes. Any follower may become the next leader, unless it runs
+//! with `--front-only`.
 //!
 //! Only the members and the witness decide who leads (see [`infinicache_membership`] and
 //! [`infinicache_platform::witness`]). Two replicas that both consider themselves the leader do no
@@ -13,6 +14,7 @@
 //! - `process`: the main loop, and `state`: the state that outlives terms;
 //! - `status`: the message that replicas exchange, which `listener` sends and `peers` receives;
 //! - `election`: a pure state machine that decides when to become a candidate;
+//! - `startup`: what the witness tells a replica that has not found its peers yet;
 //! - `candidacy`: one attempt to lead, and the resulting term;
 //! - `readiness`: the readiness probe;
 //! - `rebalance`: redistributing clients over the replicas;
@@ -28,6 +30,7 @@ mod peers;
 mod process;
 mod readiness;
 mod rebalance;
+mod startup;
 mod state;
 mod status;
 

@@ -110,6 +110,7 @@ impl Front {
                 .gateway
                 .bind(self.listen.ip(), Keepalive::INTERNAL, None);
             let context = GatewayContext {
+                fetches_first_pages: false,
                 leader,
                 failover_wait,
                 policies: policies.clone(),

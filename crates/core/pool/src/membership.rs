@@ -250,6 +250,9 @@ impl Membership {
 
     /// Proposes removing a permanently lost member from the view.
     pub(crate) fn remove_lost(self: &Arc<Self>, member: &Member) {
+        if member.has_left() {
+            self.lease.begin_transition();
+        }
         let was_entered = self.state().remove_lost(member);
         if was_entered {
             self.advance();

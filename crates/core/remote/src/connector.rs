@@ -263,6 +263,11 @@ impl Pause {
         (!rest.is_zero()).then_some(rest)
     }
 
+    /// Returns whether the last attempt has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
     /// Records a failed attempt. Concurrent failures count as one.
     pub(crate) fn extend(&mut self, now: Instant, backoff: Backoff, random: u32) {
         if self.remaining(now).is_some() {

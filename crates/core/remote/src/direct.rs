@@ -1,7 +1,7 @@
 //! Direct links, which transfer units between a client and the nodes without the proxy.
 //!
 //! When a client opens or locates a value, it receives a route and a token for each member. It
-//! connects to a node on first use, and uses the relay until then or if the node is unreachable.
+//! connects to a node on first use, and uses the relay if that takes too long or fails.
 //! Each token is presented once per link, before the first request that it authorizes.
 //!
 //! The relay may belong to a leader that has just failed, or to a newer leader that has renumbered
@@ -55,6 +55,8 @@ pub(crate) struct Direct {
     peers: Mutex<HashMap<String, Arc<Peer>>>,
     routes: Mutex<IdMap<(WriteId, Permission), KnownRoutes>>,
     last_ticket: AtomicU64,
+    /// How long requests wait for a new connection before they use the relay.
+    head_start: Duration,
     runtime: Handle,
 }
 
@@ -158,11 +160,12 @@ enum Path {
 
 impl Direct {
     /// Must be called within a tokio runtime.
-    pub(crate) fn new() -> Arc<Self> {
+    pub(crate) fn new(head_start: Duration) -> Arc<Self> {
         Arc::new(Self {
             peers: Mutex::default(),
             routes: Mutex::default(),
             last_ticket: AtomicU64::new(0),
+            head_start,
             runtime: Handle::current(),
         })
     }
@@ -309,7 +312,7 @@ impl Direct {
         if peers.len() >= MAX_PEERS {
             peers.clear();
         }
-        let peer = Peer::new(address.clone());
+        let peer = Peer::new(address.clone(), self.head_start);
         peers.insert(address, peer.clone());
         peer
     }
@@ -359,7 +362,13 @@ impl NodeLink for Routed {
     async fn call(&self, request: Request) -> Reply {
         // All node requests are idempotent. The second attempt presents the token again.
         for _ in 0..2 {
-            let reply = match self.path(&request) {
+            let mut path = self.path(&request);
+            if let Some(Path::Unlinked(peer)) = &path
+                && peer.connects_in_time().boxed().await
+            {
+                path = self.path(&request);
+            }
+            let reply = match path {
                 // Only a unit counts: the request may have gone to the chunk's previous holder.
                 Some(Path::Early(reply)) => {
                     reply.await.filter(|it| matches!(it, Reply::Done { .. }))

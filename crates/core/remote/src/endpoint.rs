@@ -4,9 +4,12 @@
 //! stops replying. It then searches: it asks every proxy that it knows for the pool's status, and
 //! moves to the leader. Each change of leader or address starts a new *generation*. Connections of
 //! earlier generations are not reused, and requests that hang on them are abandoned.
+//!
+//! A replica tracks the leader itself, so its gateway uses that instead of a configured address.
 
 use std::{
-    io,
+    future, io,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -16,7 +19,7 @@ use std::{
 
 use futures_util::{FutureExt, future::select_ok};
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, clock, fail_point, random, watch};
 use infinicache_wire::control::{ControlCommand, PoolStatus};
 use parking_lot::Mutex;
 use tokio::time;
@@ -48,6 +51,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     configured: Arc<Connector>,
+    /// The address of the leader, if this process tracks it.
+    tracked: Option<watch::Receiver<Option<SocketAddr>>>,
     /// How long to wait for the next leader. If zero, only the configured address is used.
     failover_wait: Duration,
     generation: AtomicU64,
@@ -59,11 +64,16 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn new(configured: Connector, failover_wait: Duration) -> Arc<Self> {
+    pub(crate) fn new(
+        configured: Connector,
+        tracked: Option<watch::Receiver<Option<SocketAddr>>>,
+        failover_wait: Duration,
+    ) -> Arc<Self> {
         let configured = Arc::new(configured);
         Arc::new(Self {
             current: Mutex::new(configured.clone()),
             configured,
+            tracked,
             failover_wait,
             generation: AtomicU64::new(0),
             known: Mutex::default(),
@@ -151,12 +161,22 @@ impl Endpoint {
     /// Opens a connection to `proxy`. A follower redirects a client with the pool secret, so this
     /// may instead return the leader and a connection to it.
     async fn enter(&self, proxy: &Connector) -> Result<(Option<Connector>, Connection), Error> {
-        let error = match proxy.open().await {
-            Ok(connection) => return Ok((None, connection)),
-            Err(error) => error,
+        let is_replaced = self.is_configured(proxy) && !proxy.is_local();
+        let leader = if let Some(mut tracked) = self.tracked.clone().filter(|_| is_replaced) {
+            let known = clock::within(self.failover_wait, tracked.wait_for(Option::is_some)).await;
+            let leader = known.and_then(Result::ok).flatten();
+            leader
+                .ok_or_else(|| Error::Unreachable("there is no leader".into()))?
+                .to_string()
+        } else {
+            let error = match proxy.open().await {
+                Ok(connection) => return Ok((None, connection)),
+                Err(error) => error,
+            };
+            let leader = redirection(&error).filter(|_| self.follows_leader());
+            leader.ok_or(error)?.to_string()
         };
-        let leader = redirection(&error).filter(|_| self.follows_leader());
-        let leader = proxy.for_replica(leader.ok_or(error)?.to_string());
+        let leader = proxy.for_replica(leader);
         match leader.open().await {
             Ok(connection) => Ok((Some(leader), connection)),
             Err(error) if redirection(&error).is_some() => {
@@ -191,8 +211,9 @@ impl Endpoint {
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::TimedOut`] if the request hangs and a newer generation has started. A slow
-    /// leader causes no error, and neither does a cache that is waking from hibernation.
+    /// [`io::ErrorKind::TimedOut`] if the request hangs and a newer generation has started, or there
+    /// is known to be no leader for the failover wait. A slow leader causes no error, and neither does
+    /// a cache that is waking from hibernation.
     pub(crate) async fn unless_stuck<T>(
         &self,
         generation: u64,
@@ -212,10 +233,31 @@ impl Endpoint {
     }
 
     async fn until_stuck(&self, generation: u64) {
-        while self.generation() == generation {
-            self.search(SILENCE).await;
-            time::sleep(CHECK_INTERVAL).await;
+        let replaced = async {
+            while self.generation() == generation {
+                self.search(SILENCE).await;
+                time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = replaced => {}
+            () = self.until_leaderless() => {}
         }
+    }
+
+    /// Completes once this process has tracked no leader for the rest of the failover wait.
+    async fn until_leaderless(&self) {
+        let wait = self.failover_wait.saturating_sub(SILENCE);
+        if let Some(mut tracked) = self.tracked.clone() {
+            while tracked.wait_for(Option::is_none).await.is_ok() {
+                let found = time::timeout(wait, tracked.wait_for(Option::is_some)).await;
+                if !matches!(found, Ok(Ok(_))) && !fail_point("leaderless_requests_fail") {
+                    return;
+                }
+            }
+        }
+        future::pending().await
     }
 
     /// Waits for a leader on behalf of an operation that started at `began` and has been retried

@@ -12,6 +12,7 @@ pub(crate) mod located_value;
 pub(crate) mod pool;
 
 use std::{
+    net::SocketAddr,
     num::NonZero,
     sync::{
         Arc,
@@ -22,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
-use infinicache_host::{clock, hash::HashMap, random, task};
+use infinicache_host::{clock, hash::HashMap, random, task, watch};
 use infinicache_socket::{local::LocalPort, tls::TlsClient};
 use infinicache_wire::{
     Attributes, HiddenDatabase, Secret, Version, WriteId,
@@ -51,6 +52,9 @@ use crate::{
 /// proxy eventually cleans up by itself.
 const MAX_NOTIFICATIONS: usize = 256;
 
+/// How long a client with the pool secret waits for a connection to a node before it uses the relay.
+const DIRECT_HEAD_START: Duration = Duration::from_millis(500);
+
 /// Options for a [`LeaderClient`].
 #[derive(Clone, Debug)]
 pub struct ProxyOptions {
@@ -72,6 +76,8 @@ pub struct ProxyOptions {
     pub hot_cache: Option<HotCache>,
     /// A port that is open while this process is the leader, and then replaces all addresses.
     pub local: Option<LocalPort>,
+    /// The leader's address, if this process tracks it. It replaces the configured address.
+    pub leader: Option<watch::Receiver<Option<SocketAddr>>>,
     /// The reads per second from which the client takes key leases, if it takes any.
     pub lease_threshold: Option<NonZero<u32>>,
 }
@@ -88,6 +94,7 @@ impl Default for ProxyOptions {
             secret: None,
             hot_cache: None,
             local: None,
+            leader: None,
             lease_threshold: None,
         }
     }
@@ -187,7 +194,11 @@ impl LeaderClient {
         let connector = connector.with(options.secret.clone(), options.max_backoff);
         let connector = connector.with_setup(at.database(), setup_timeout);
         let connector = connector.with_local(options.local.clone());
-        let endpoint = Endpoint::new(connector, failover_wait.min(options.deadline));
+        let endpoint = Endpoint::new(
+            connector,
+            options.leader.clone(),
+            failover_wait.min(options.deadline),
+        );
         let database = |hidden| DatabaseState {
             control: Control::new(
                 endpoint.clone(),
@@ -204,6 +215,11 @@ impl LeaderClient {
                 clock::boottime(),
             ))
         };
+        // Other clients often cannot reach the nodes, and would wait in vain.
+        let head_start = options
+            .secret
+            .as_ref()
+            .map_or(Duration::ZERO, |_| DIRECT_HEAD_START);
         let inner = Inner {
             address,
             selected: database(None),
@@ -211,7 +227,7 @@ impl LeaderClient {
             holder: options.lease_threshold.and_then(holder).map(Mutex::new),
             relay: Arc::new(Relay::new(endpoint, options.links)),
             // Links to nodes are not encrypted.
-            direct: (options.is_direct && !at.is_tls()).then(Direct::new),
+            direct: (options.is_direct && !at.is_tls()).then(|| Direct::new(head_start)),
             view: StatusCache::default(),
             budget,
             hot_cache: options.hot_cache.clone(),

@@ -31,6 +31,8 @@ const MAX_PRESENTED: usize = 16_384;
 #[derive(Debug)]
 pub(crate) struct Peer {
     address: String,
+    /// How long requests wait for a new connection.
+    head_start: Duration,
     state: Mutex<PeerState>,
     /// Signaled when a connection attempt finishes.
     dialled: watch::Sender<()>,
@@ -40,6 +42,8 @@ pub(crate) struct Peer {
 struct PeerState {
     linked: Option<Linked>,
     dialling: bool,
+    /// The end of the head start of the last connection attempt. A retry has none.
+    awaited_until: Option<Instant>,
     pause: Pause,
 }
 
@@ -52,9 +56,10 @@ struct Linked {
 }
 
 impl Peer {
-    pub(crate) fn new(address: String) -> Arc<Self> {
+    pub(crate) fn new(address: String, head_start: Duration) -> Arc<Self> {
         Arc::new(Self {
             address,
+            head_start,
             state: Mutex::default(),
             dialled: watch::Sender::new(()),
         })
@@ -86,6 +91,8 @@ impl Peer {
         let Some(linked) = &mut state.linked else {
             if !state.dialling && state.pause.remaining(clock::now()).is_none() {
                 state.dialling = true;
+                state.awaited_until =
+                    (!state.pause.has_failed()).then(|| clock::now() + self.head_start);
                 let (peer, first) = (self.clone(), token.to_frame());
                 runtime.spawn(task::scoped(async move { peer.dial(first).await }));
             }
@@ -99,6 +106,17 @@ impl Peer {
         }
         linked.presented.insert((token.write, token.right), until);
         Some(linked.link.clone())
+    }
+
+    /// Waits for the rest of the head start, and returns whether the attempt to connect has ended.
+    pub(crate) async fn connects_in_time(&self) -> bool {
+        let until = self.state.lock().awaited_until;
+        match until.filter(|it| clock::now() < *it) {
+            Some(until) => time::timeout_at(until.into(), self.until_dialled())
+                .await
+                .is_ok(),
+            None => false,
+        }
     }
 
     pub(crate) async fn until_dialled(&self) {

@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOptions, upload};
 use infinicache_host::{backoff::Backoff, clock, fail_point, random};
+use infinicache_origin::KeyOrigins;
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
 use infinicache_wire::{Attributes, Version, listing::ListRequest};
@@ -30,11 +31,16 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// How often a delete of obsolete keys is sent if its connection breaks.
 const DELETE_ATTEMPTS: u32 = 3;
 
+/// The leader fetches an object's first page for a read that starts before this offset.
+const NEAR_START: u64 = 1 << 20;
+
 /// Access to the keys of a cache. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Store {
     readers: Arc<Readers>,
     failover_wait: Duration,
+    /// The origins whose first pages this process fetches instead of the leader.
+    first_pages: Option<Arc<dyn KeyOrigins>>,
     has_connected: Arc<AtomicBool>,
     /// The leader's limit when it was last asked, or 0.
     max_object_bytes: Arc<AtomicU64>,
@@ -56,8 +62,19 @@ impl Store {
                 pages,
             }),
             failover_wait,
+            first_pages: None,
             has_connected: Arc::default(),
             max_object_bytes: Arc::default(),
+        }
+    }
+
+    /// Makes this process fetch the first page of an object of `origins` too. Otherwise the leader does
+    /// with its lookup, which saves a request to the origin.
+    #[must_use]
+    pub fn fetching_first_pages(self, origins: Arc<dyn KeyOrigins>) -> Self {
+        Self {
+            first_pages: Some(origins),
+            ..self
         }
     }
 
@@ -69,6 +86,7 @@ impl Store {
                 origins: None,
                 pages: self.readers.pages.clone(),
             }),
+            first_pages: None,
             ..self.clone()
         }
     }
@@ -138,6 +156,16 @@ impl Store {
     /// Fails if the leader or the key's origin does.
     pub async fn find(&self, key: &Bytes, expected: Range<u64>) -> Result<Option<Object>, Error> {
         self.connect().await?;
+        // Once the leader knows the object, the second lookup downloads nothing either.
+        if let Some(origins) = &self.first_pages
+            && expected.start < NEAR_START.min(expected.end)
+            && origins.origin_of(key).is_some()
+            && Box::pin(Object::find(&self.readers, key, 0..0))
+                .await?
+                .is_none()
+        {
+            return Ok(None);
+        }
         Object::find(&self.readers, key, expected).await
     }
 

@@ -1,5 +1,5 @@
 //! Creates the HTTP gateway of a proxy. While the proxy leads, the gateway reaches it within the
-//! process. Otherwise it finds the leader through the proxy's own Redis port.
+//! process. Otherwise it connects to the leader that the replica follows.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use infinicache_cache::{Cache, Policies};
 use infinicache_engine::{Budget, HotCache, Pool};
-use infinicache_host::task;
+use infinicache_host::{task, watch};
 use infinicache_http::{ServerOptions, Store};
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::local::LocalPort;
@@ -41,6 +41,9 @@ pub(crate) struct ProxyGateway<'a> {
     /// The address of its plaintext Redis port.
     pub(crate) own_address: SocketAddr,
     pub(crate) local: LocalPort,
+    /// The address of the leader, if the proxy has peers.
+    pub(crate) leader: Option<watch::Receiver<Option<SocketAddr>>>,
+    pub(crate) is_front_only: bool,
     pub(crate) secret: Secret,
     pub(crate) hot_cache: Option<HotCache>,
     pub(crate) policies: Arc<Policies>,
@@ -61,6 +64,8 @@ impl<'a> ProxyGateway<'a> {
             config,
             own_address: ports.redis[0].listener.local_addr()?,
             local: ports.local.clone(),
+            leader: None,
+            is_front_only: false,
             secret: secret.clone(),
             hot_cache: cache.hot_cache().cloned(),
             policies,
@@ -81,6 +86,7 @@ impl<'a> ProxyGateway<'a> {
             secret: Some(self.secret.clone()),
             hot_cache: self.hot_cache.clone(),
             local: Some(self.local.clone()),
+            leader: self.leader.clone(),
             lease_threshold: NonZero::new(self.config.hot_cache.lease_threshold)
                 .filter(|_| self.hot_cache.is_some()),
             ..ProxyOptions::default()
@@ -122,6 +128,7 @@ impl<'a> ProxyGateway<'a> {
             policies: Some(self.policies),
             origins: config.tiers.origins.clone(),
             has_secret: true,
+            fetches_first_pages: self.is_front_only,
             server: ServerOptions {
                 max_connections: server.max_connections.min(config.max_connections),
                 stall_timeout: config.stall_timeout,

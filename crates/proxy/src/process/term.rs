@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
-use infinicache_cache::Cache;
+use infinicache_cache::{Cache, Closed};
 use infinicache_connection::Shedder;
 use infinicache_engine::HotCache;
 use infinicache_host::watch;
@@ -52,7 +52,8 @@ pub struct PoolSummary {
 pub struct TermStatus {
     /// The term's epoch. Newer leaders have higher epochs.
     pub epoch: u64,
-    /// True if recovery is complete and the proxy may serve requests.
+    /// True if recovery is complete and the proxy may serve requests, or is about to again after
+    /// members have left.
     pub leads: bool,
     /// The addresses of the voters, which a candidate queries in its pre-vote.
     pub members: Vec<NodeAddress>,
@@ -65,7 +66,12 @@ pub struct TermStatus {
 impl Term {
     /// Publishes the current status to the replica.
     pub(super) fn report(&self, nodes: &Nodes, cache: &Cache) {
-        let status = (cache.epoch(), cache.check_open().is_ok());
+        let leads = match cache.check_open() {
+            Ok(()) => true,
+            Err(Closed::NoLease) => nodes.lease().is_in_transition(),
+            Err(Closed::Loading) => false,
+        };
+        let status = (cache.epoch(), leads);
         // A pre-vote is a wake: it would start a new pod for each node that is about to stop.
         let members = nodes
             .membership()

@@ -5,10 +5,12 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use infinicache_host::{clock, fail_point, isolated::isolated, watch};
+use infinicache_platform::witness::Witness;
 use infinicache_wire::control::ProxyStatus;
 use tracing::warn;
 
@@ -43,6 +45,9 @@ pub(crate) struct LastLeader {
 /// A replica's attempt to become the leader.
 pub(crate) struct Candidacy<'a> {
     pub(crate) replica: &'a Replica,
+    pub(crate) witness: &'a Arc<dyn Witness>,
+    /// True if the witness had neither a leader nor members, so that it decides between candidates.
+    pub(crate) is_released: bool,
 }
 
 impl Candidacy<'_> {
@@ -74,7 +79,7 @@ impl Candidacy<'_> {
         let mut own = replica.own.subscribe();
         let proxies = watch::Sender::default();
         let term = Term {
-            witness: replica.witness.clone(),
+            witness: self.witness.clone(),
             status,
             proxies: proxies.subscribe(),
             peer_format: replica.peers.common_format(),
@@ -105,7 +110,7 @@ impl Candidacy<'_> {
             proxies.send_replace(self.proxies());
             // A draining leader ends its own term, once its clients have their replies.
             if !replica.stop.is_cancelled()
-                && let Some(other) = self.successor(&now)
+                && let Some(other) = self.successor(&now, is_candidate)
             {
                 warn!(
                     epoch = now.epoch,
@@ -199,11 +204,13 @@ impl Candidacy<'_> {
     }
 
     /// Returns the epoch of a replica that takes precedence over this term, if any.
-    fn successor(&self, term: &TermStatus) -> Option<u64> {
+    fn successor(&self, term: &TermStatus, is_candidate: bool) -> Option<u64> {
+        // If it has won at the witness, another candidate would have to wait for its record to expire.
+        let persists = term.leads || is_candidate && self.is_released;
         let peers = self.replica.peers.connected();
         let takes_precedence = |status: &Status| match &status.role {
             Role::Leader(leader) if !term.leads || leader.epoch > term.epoch => Some(leader.epoch),
-            Role::Candidate { epoch } if !term.leads && *epoch > term.epoch => Some(*epoch),
+            Role::Candidate { epoch } if !persists && *epoch > term.epoch => Some(*epoch),
             _ => None,
         };
         // A peer that has been unresponsive for this long may have exited.

@@ -85,13 +85,12 @@ impl Election {
             self.vacant = None;
             self.not_before = now + self.failover_after;
         }
-        let alive = |peer: &&Peer| now < peer.last_seen + self.failover_after;
-        if let Some(leader) = leader(peers.iter().filter(alive)) {
+        if let Some(leader) = self.leader(peers, now) {
             (self.vacant, self.failures) = (None, 0);
             return Next::Follow(leader);
         }
         let vacant = *self.vacant.get_or_insert(now);
-        let peers = || peers.iter().filter(alive).map(|peer| &peer.status);
+        let peers = || self.responsive(peers, now);
         let is_contested = peers().any(|it| matches!(it.role, Role::Candidate { .. }));
         let is_new = !all_tried && now < self.began + self.failover_after;
         if own.is_draining || is_contested || is_new {
@@ -113,6 +112,20 @@ impl Election {
         }
     }
 
+    /// Returns the leader with the highest epoch. An older one may not know yet that it was replaced.
+    pub(crate) fn leader(&self, peers: &[Peer], now: Instant) -> Option<RunId> {
+        let leading = self.responsive(peers, now).filter_map(|it| match &it.role {
+            Role::Leader(leader) => Some((leader.epoch, it.id)),
+            Role::Follower | Role::Candidate { .. } => None,
+        });
+        leading.max_by_key(|(epoch, _)| *epoch).map(|(_, id)| id)
+    }
+
+    fn responsive<'a>(&self, peers: &'a [Peer], now: Instant) -> impl Iterator<Item = &'a Status> {
+        let is_responsive = move |it: &&Peer| now < it.last_seen + self.failover_after;
+        peers.iter().filter(is_responsive).map(|it| &it.status)
+    }
+
     /// Records that members still have a leader. The next pre-vote is delayed by an eighth of the
     /// time without a leader: a frozen leader's lease expires soon, but a partition may last.
     pub(crate) fn denied(&mut self, now: Instant) {
@@ -128,15 +141,6 @@ impl Election {
         // Time spent as a candidate must not be mistaken for a pause of this process.
         self.last_polled = now;
     }
-}
-
-/// Returns the leader with the highest epoch. An older one may not know yet that it was replaced.
-fn leader<'a>(peers: impl Iterator<Item = &'a Peer>) -> Option<RunId> {
-    let leading = peers.filter_map(|peer| match &peer.status.role {
-        Role::Leader(leader) => Some((leader.epoch, peer.status.id)),
-        Role::Follower | Role::Candidate { .. } => None,
-    });
-    leading.max_by_key(|(epoch, _)| *epoch).map(|(_, id)| id)
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum length of a nonce in bytes, including a line ending.
 const MAX_NONCE: usize = 65;
 
-/// The maximum number of concurrent connections. Any process on the network can connect.
-const MAX_CONNECTIONS: usize = 64;
+/// The maximum number of concurrent connections. Every proxy and every front keeps one.
+const MAX_CONNECTIONS: usize = 1024;
 
 /// How long a peer may take to send its nonce, and to receive each line.
 const TIMEOUT: Duration = Duration::from_secs(3);

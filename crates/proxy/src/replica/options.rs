@@ -40,6 +40,11 @@ pub struct ReplicaOptions {
     )]
     pub peers: Vec<String>,
 
+    /// Serve clients for the leader among --peers, and never lead. Requires no nodes, witness or
+    /// backing store, and opens no port for nodes or other proxies
+    #[arg(long, env = "INFINICACHE_FRONT_ONLY")]
+    pub front_only: bool,
+
     /// Address to listen on for other proxies
     #[arg(
         long,
@@ -105,7 +110,8 @@ impl ReplicaOptions {
     /// rebalancing is disabled.
     pub(crate) fn rebalance_idle(&self) -> Option<Duration> {
         let default = self.proxy.discovery.is_on().then_some(REBALANCE_IDLE);
-        self.rebalance_idle.or(default).filter(|it| !it.is_zero())
+        let idle = self.rebalance_idle.or(default);
+        idle.filter(|it| !it.is_zero() && !self.front_only)
     }
 
     /// Opens the witness.
@@ -136,6 +142,10 @@ impl ReplicaOptions {
             !self.failover_after.is_zero(),
             "--failover-after must be greater than 0"
         );
+        if self.front_only {
+            ensure!(!self.peers.is_empty(), "--front-only requires --peers");
+            return self.proxy.check_serving();
+        }
         self.proxy.check()
     }
 }
@@ -143,6 +153,29 @@ impl ReplicaOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(clap::Parser)]
+    struct Flags {
+        #[command(flatten)]
+        options: ReplicaOptions,
+    }
+
+    fn front(flags: &[&str]) -> ReplicaOptions {
+        let words = ["proxy", "--front-only", "--secret=0123456789abcdef"];
+        <Flags as clap::Parser>::parse_from(words.iter().chain(flags)).options
+    }
+
+    #[test]
+    fn front_requires_peers_but_no_nodes() {
+        front(&["--peers=127.0.0.1:1"]).check().unwrap();
+        let error = front(&[]).check().unwrap_err();
+        assert_eq!(error.to_string(), "--front-only requires --peers");
+    }
+
+    #[test]
+    fn front_does_not_rebalance() {
+        assert_eq!(front(&["--rebalance-idle=1s"]).rebalance_idle(), None);
+    }
 
     #[test]
     fn witness_address_is_parsed() {

@@ -28,8 +28,9 @@ use super::{
     status::{MAX_LINE, Status},
 };
 
-/// How often peer names are resolved.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The intervals at which peer names are resolved. The first are short, because replicas that start
+/// together are listed only shortly afterwards.
+const RESOLVE_INTERVALS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// The timeout for resolving a name, and for connecting.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,6 +94,7 @@ impl Peers {
 
     /// Resolves the names periodically and connects to each address. Never returns.
     pub(crate) async fn run(self) {
+        let mut rounds = 0;
         loop {
             let mut found = BTreeSet::new();
             let mut are_all_known = true;
@@ -104,7 +106,8 @@ impl Peers {
                 }
             }
             self.update_addresses(&found, are_all_known);
-            time::sleep(RESOLVE_INTERVAL).await;
+            time::sleep(RESOLVE_INTERVALS.wait(rounds)).await;
+            rounds = rounds.saturating_add(1);
         }
     }
 

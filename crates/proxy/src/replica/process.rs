@@ -1,10 +1,6 @@
 //! A replica's main loop: follows the leader, and tries to take over when there is none.
 
-use std::{
-    future, mem,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{future, mem, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use futures_util::{
@@ -12,10 +8,13 @@ use futures_util::{
     future::{BoxFuture, select},
 };
 use infinicache_connection::Timeouts;
+use infinicache_daemon::memory;
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
 use infinicache_platform::witness::Witness;
+use infinicache_pool::StepDown;
 use infinicache_socket::{Keepalive, Listener};
+use infinicache_wire::RunId;
 use tokio::time;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
@@ -24,21 +23,18 @@ use super::{
     admin,
     admin::AdminPages,
     candidacy::{Candidacy, LastLeader},
-    election::{Election, Next},
+    election::{Election, Next, Peer},
     listener,
     options::ReplicaOptions,
     rebalance,
+    startup::Startup,
     state::{KnownLeader, Replica},
-    status::Role,
+    status::{Leadership, Role},
 };
 use crate::{Certificate, Ports, gateway::Gateway, process::ProxyGateway};
 
 /// How long the clients of a draining replica may take to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How long members may report a leader that this replica cannot reach before it becomes unready.
-/// This exceeds both a failed leader's lease and the wait after a pre-vote without a quorum.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(6);
 
 /// How often a replica updates the counters in its status.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,6 +53,9 @@ pub fn run(
         Ok(restart) => select(shutdown, restart).map(drop).boxed(),
         Err(error) => return future::ready(Err(error)).boxed(),
     };
+    if options.front_only {
+        return serve(options, None, shutdown).boxed();
+    }
     if options.peers.is_empty() {
         return crate::run(options.proxy, shutdown);
     }
@@ -77,26 +76,41 @@ pub async fn run_with_witness(
     witness: Arc<dyn Witness>,
     shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
+    let witness = (!options.front_only).then_some(witness);
+    serve(options, witness, shutdown).await
+}
+
+/// Runs a replica. Without a `witness`, it only follows.
+async fn serve(
+    options: ReplicaOptions,
+    witness: Option<Arc<dyn Witness>>,
+    shutdown: BoxFuture<'static, ()>,
+) -> anyhow::Result<()> {
     options.check()?;
+    memory::enable_decay();
     let secret = options.proxy.secret.load()?;
     let mut ports = Ports::bind(&options.proxy, true).await?;
     let http_ports = mem::take(&mut ports.gateway);
     let own_address = ports.redis[0].listener.local_addr()?;
-    let peer_port = infinicache_socket::listen(options.peer_listen, Keepalive::INTERNAL)
-        .await
-        .with_context(|| format!("cannot listen on {}", options.peer_listen))?;
     let admin_port = ports.admin.clone();
     let listeners = ports.redis.iter().filter(|it| !it.is_for_peers);
     let listeners = listeners.cloned().collect();
     let certificate = ports.certificate.clone();
-    let store = options.proxy.reach_store()?;
-    let replica = Replica::new(options, ports, secret, witness)?;
+    let replica = Replica::new(options, ports, secret)?;
+    let _eligibility = if witness.is_some() {
+        Some(prepare_to_lead(&replica).await?)
+    } else {
+        replica.readiness.record_store_reached();
+        None
+    };
     let (policies, files) = replica.options.proxy.follow_files(&replica.tier_metrics)?;
 
     let gateway = ProxyGateway {
         config: &replica.options.proxy,
         own_address,
         local: replica.local.clone(),
+        leader: Some(replica.leader_address.subscribe()),
+        is_front_only: replica.options.front_only,
         secret: replica.secret.clone(),
         hot_cache: Some(replica.hot_cache.clone()),
         policies: policies.clone(),
@@ -107,11 +121,6 @@ pub async fn run_with_witness(
     let pages = serve_admin(&replica, admin_port, certificate.clone(), &gateway);
     let gateway = in_background(gateway.run(replica.stop.clone()));
 
-    let _status_server = in_background(listener::serve(
-        peer_port,
-        replica.own.subscribe(),
-        replica.secret.clone(),
-    ));
     let _peers = in_background(replica.peers.clone().run());
     let _pages = in_background(pages);
     let _counts = in_background(publish_counts(&replica));
@@ -120,8 +129,6 @@ pub async fn run_with_witness(
     let _secrets = in_background(follow_secret(&replica));
     let _certificates = certificate.map(|it| in_background(it.follow()));
     let _files = in_background(files);
-    let has_reached_store = replica.has_reached_store.clone();
-    let _store = in_background(store.map(move |()| has_reached_store.store(true, Relaxed)));
     let front = task::spawn(infinicache_front::serve(
         listeners,
         LeadingProxy::from(replica.leader.subscribe()),
@@ -141,9 +148,27 @@ pub async fn run_with_witness(
         drained.cancel();
         ended
     };
-    tokio::join!(ending, follow_or_lead(&replica, &drained)).0?;
+    let following = async {
+        match &witness {
+            Some(witness) => follow_or_lead(&replica, witness, &drained).await,
+            None => _ = drained.run_until_cancelled(follow_only(&replica)).await,
+        }
+    };
+    tokio::join!(ending, following).0?;
     info!("stopped");
     Ok(())
+}
+
+/// Starts the tasks that only a possible leader needs: the peer port, and the probe of the store.
+async fn prepare_to_lead(replica: &Replica) -> anyhow::Result<[AbortOnDropHandle<()>; 2]> {
+    let address = replica.options.peer_listen;
+    let port = infinicache_socket::listen(address, Keepalive::INTERNAL).await;
+    let port = port.with_context(|| format!("cannot listen on {address}"))?;
+    let status = listener::serve(port, replica.own.subscribe(), replica.secret.clone());
+    let readiness = replica.readiness.clone();
+    let store = replica.options.proxy.reach_store()?;
+    let store = store.map(move |()| readiness.record_store_reached());
+    Ok([in_background(status), in_background(store)])
 }
 
 /// Spawns a task that is aborted when the returned handle is dropped.
@@ -165,7 +190,7 @@ fn serve_admin(
         tier_metrics: replica.tier_metrics.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
-        readiness: replica.readiness(),
+        readiness: replica.readiness.clone(),
         certificate,
         gateway: gateway.metrics.clone(),
     });
@@ -179,7 +204,7 @@ fn serve_admin(
 /// Returns a task that keeps the counters in the replica's status up to date.
 fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
     let (own, metrics) = (replica.own.clone(), replica.metrics.clone());
-    let (readiness, shedder) = (replica.readiness(), replica.shedder.clone());
+    let (readiness, shedder) = (replica.readiness.clone(), replica.shedder.clone());
     async move {
         loop {
             time::sleep(COUNTS_INTERVAL).await;
@@ -221,36 +246,64 @@ fn front_options(replica: &Replica) -> FrontOptions {
     }
 }
 
+/// Makes the replica forward to the peer `id`, and returns what that leader has announced.
+fn follow<'a>(replica: &Replica, peers: &'a [Peer], id: RunId) -> Option<&'a Leadership> {
+    let Role::Leader(leader) = &peers.iter().find(|it| it.status.id == id)?.status.role else {
+        return None;
+    };
+    replica.metrics.leader_keys.set(leader.keys.unwrap_or(0));
+    replica.set_leader(replica.peers.address(id).map(|at| KnownLeader {
+        epoch: leader.epoch,
+        redis: (at.ip(), leader.redis_port).into(),
+        tls_port: leader.tls_port,
+    }));
+    Some(leader)
+}
+
+/// Follows whichever peer leads. Never returns.
+async fn follow_only(replica: &Replica) {
+    let election = Election::new(replica.options.failover_after, clock::now());
+    let mut changes = replica.peers.changes();
+    loop {
+        changes.mark_unchanged();
+        let peers = replica.peers.connected();
+        match election.leader(&peers, clock::now()) {
+            Some(id) => _ = follow(replica, &peers, id),
+            None => replica.set_leader(None),
+        }
+        let _ = time::timeout(listener::STATUS_INTERVAL, changes.changed()).await;
+    }
+}
+
 /// Follows the leader, and tries to take over when there is none. A draining replica keeps
 /// following until its front is `drained`, because commands in progress there may need the next
 /// leader.
-async fn follow_or_lead(replica: &Replica, drained: &CancellationToken) {
+async fn follow_or_lead(
+    replica: &Replica,
+    witness: &Arc<dyn Witness>,
+    drained: &CancellationToken,
+) {
+    let mut startup = Startup::default();
+    let mut is_released = startup.is_released(&**witness).await;
     let mut election = Election::new(replica.options.failover_after, clock::now());
     let mut changes = replica.peers.changes();
     let mut last = LastLeader::default();
-    // The times since which there has been no leader, and since which pre-votes have failed.
-    let (mut vacant, mut denied) = (None, None);
+    // The time since which there has been no leader.
+    let mut vacant = None;
     while !drained.is_cancelled() {
         changes.mark_unchanged();
         let (own, peers) = (replica.own.borrow(), replica.peers.connected());
         let random = random::u32().unwrap_or(u32::MAX);
-        let are_tried = replica.peers.are_tried();
+        let are_tried = is_released || replica.peers.are_tried();
         let wait_until = match election.next(&own, &peers, are_tried, random, clock::now()) {
             Next::Follow(id) => {
-                (vacant, denied) = (None, None);
-                let leading = peers.iter().find(|it| it.status.id == id);
-                if let Some(Role::Leader(leader)) = leading.map(|it| &it.status.role) {
+                vacant = None;
+                is_released = false;
+                if let Some(leader) = follow(replica, &peers, id) {
                     last = LastLeader {
                         members: leader.members(),
                         pool: leader.pool(),
                     };
-                    replica.metrics.leader_keys.set(leader.keys.unwrap_or(0));
-                    let address = replica.peers.address(id);
-                    replica.set_leader(address.map(|at| KnownLeader {
-                        epoch: leader.epoch,
-                        redis: (at.ip(), leader.redis_port).into(),
-                        tls_port: leader.tls_port,
-                    }));
                 }
                 clock::now() + listener::STATUS_INTERVAL
             }
@@ -261,16 +314,22 @@ async fn follow_or_lead(replica: &Replica, drained: &CancellationToken) {
             Next::Campaign => {
                 replica.set_leader(None);
                 let vacant = *vacant.get_or_insert_with(clock::now);
-                let candidacy = Candidacy { replica };
-                if candidacy.passes_pre_vote(&last.members, vacant).await {
-                    denied = None;
+                let candidacy = Candidacy {
+                    replica,
+                    witness,
+                    is_released: mem::take(&mut is_released),
+                };
+                let is_allowed = if peers.is_empty() && !replica.metrics.has_served() {
+                    candidacy.is_released || !startup.has_leader(&**witness).await
+                } else {
+                    candidacy.passes_pre_vote(&last.members, vacant).await
+                };
+                if is_allowed {
                     campaign(candidacy, &mut last).await;
                     election.failed(random, clock::now());
                 } else {
-                    let now = clock::now();
-                    election.denied(now);
-                    let is_cut_off = now >= *denied.get_or_insert(now) + CUT_OFF_AFTER;
-                    replica.is_cut_off.store(is_cut_off, Relaxed);
+                    election.denied(clock::now());
+                    replica.readiness.record_denial();
                 }
                 continue;
             }
@@ -290,7 +349,12 @@ async fn campaign(candidacy: Candidacy<'_>, last: &mut LastLeader) {
     replica.metrics.elections.inc();
     match candidacy.run(last).await {
         Ok(()) => info!("term ended"),
-        Err(error) => warn!(%error, "term ended"),
+        Err(error) => {
+            warn!(%error, "term ended");
+            if error.downcast_ref() == Some(&StepDown::OtherLeader) {
+                replica.readiness.record_denial();
+            }
+        }
     }
     replica.own.send_modify(|own| own.role = Role::Follower);
     replica.term_pages.send_replace(None);

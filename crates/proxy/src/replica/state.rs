@@ -1,14 +1,6 @@
-//! The state that a replica keeps in any role: its ports, the witness and the current leader.
+//! The state that a replica keeps in any role: its ports, its peers and the current leader.
 
-use std::{
-    net::SocketAddr,
-    num::NonZero,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{net::SocketAddr, num::NonZero, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use infinicache_connection::Shedder;
@@ -16,7 +8,6 @@ use infinicache_engine::{Budget, HotCache};
 use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
 use infinicache_membership::label::NEWEST_FORMAT;
-use infinicache_platform::witness::Witness;
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::local::LocalPort;
 use infinicache_tiers::TierMetrics;
@@ -48,22 +39,20 @@ const MAX_BACKOFF: Duration = Duration::from_millis(200);
 pub(crate) struct Replica {
     pub(crate) options: ReplicaOptions,
     pub(crate) secret: Secret,
-    pub(crate) witness: Arc<dyn Witness>,
     pub(crate) peers: Peers,
     /// The status that it sends to its peers.
     pub(crate) own: Arc<watch::Sender<Status>>,
     /// The leader that its front forwards to.
     pub(crate) leader: watch::Sender<Option<LeaderClient>>,
+    /// The address of that leader, for its gateway.
+    pub(crate) leader_address: watch::Sender<Option<SocketAddr>>,
     /// The TLS port of that leader, if it has announced one.
     pub(crate) leader_tls_port: watch::Sender<Option<u16>>,
     /// True if the front accepts connections. While this replica leads, its proxy does instead.
     pub(crate) accepts: watch::Sender<bool>,
     /// The port from its gateway to its proxy, which is paused unless this replica leads.
     pub(crate) local: LocalPort,
-    /// True if members report a leader that this replica cannot reach.
-    pub(crate) is_cut_off: Arc<AtomicBool>,
-    /// See [`Readiness::has_reached_store`].
-    pub(crate) has_reached_store: Arc<AtomicBool>,
+    pub(crate) readiness: Readiness,
     pub(crate) metrics: Arc<Metrics>,
     /// The counters of its front's sessions.
     pub(crate) sessions: Arc<Counters>,
@@ -97,7 +86,6 @@ impl Replica {
         options: ReplicaOptions,
         ports: Ports,
         secret: Secret,
-        witness: Arc<dyn Witness>,
     ) -> anyhow::Result<Self> {
         let mut id = [0; 16];
         random::fill(&mut id).context("cannot generate random numbers")?;
@@ -114,19 +102,19 @@ impl Replica {
             label_format: Some(NEWEST_FORMAT),
         };
         let sessions = Arc::new(Counters::default());
+        let metrics = Arc::new(Metrics::new(sessions.clone()));
         let budget = Budget::new(usize::try_from(options.proxy.buffer_bytes.0)?);
         Ok(Self {
             peers: Peers::new(id, secret.clone(), options.peers.clone()),
             secret,
-            witness,
             own: Arc::new(watch::Sender::new(status)),
             leader: watch::Sender::new(None),
+            leader_address: watch::Sender::new(None),
             leader_tls_port: watch::Sender::new(None),
             accepts: watch::Sender::new(true),
             local: ports.local.clone(),
-            is_cut_off: Arc::default(),
-            has_reached_store: Arc::default(),
-            metrics: Arc::new(Metrics::new(sessions.clone())),
+            readiness: Readiness::new(metrics.clone()),
+            metrics,
             sessions,
             shedder: Shedder::default(),
             hot_cache: options.proxy.hot_cache.create(),
@@ -138,15 +126,6 @@ impl Replica {
             budget,
             options,
         })
-    }
-
-    pub(crate) fn readiness(&self) -> Readiness {
-        Readiness {
-            metrics: self.metrics.clone(),
-            is_cut_off: self.is_cut_off.clone(),
-            has_reached_store: self.has_reached_store.clone(),
-            failover_wait: self.options.failover_wait,
-        }
     }
 
     /// Returns the ports, or `None` once shutdown has started.
@@ -173,13 +152,14 @@ impl Replica {
         if let Some(leader) = leader {
             self.leader_tls_port.send_replace(leader.tls_port);
         }
+        self.leader_address.send_replace(leader.map(|it| it.redis));
         self.leader
             .send_replace(address.map(|address| self.leader_client(&address)));
         let Some(leader) = leader else {
             return self.metrics.leader_lost();
         };
         info!(epoch = leader.epoch, address = %leader.redis, "leader changed");
-        self.is_cut_off.store(false, Relaxed);
+        self.readiness.clear_denials();
         self.metrics.leader_found(leader.epoch);
     }
 
@@ -195,6 +175,7 @@ impl Replica {
             secret: Some(self.secret.clone()),
             hot_cache: Some(self.hot_cache.clone()),
             local: None,
+            leader: None,
             lease_threshold: self.lease_threshold,
         };
         let address = address

@@ -17,11 +17,15 @@
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
 //! - `replicas`: several proxies run as replicas.
+//! - `hibernation`: replicas scale their nodes to zero, and start again.
+//! - `dead_host`: the leader's host dies under load.
 
 mod changes;
+mod dead_host;
 mod departures;
 mod direct_links;
 mod gateway;
+mod hibernation;
 mod internal_objects;
 mod key_leases;
 mod origins;
@@ -65,6 +69,8 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         Directed::Pieces | Directed::ChangingOrigin | Directed::BusyOrigin => small((5, 2, 1)),
         Directed::Multipart | Directed::SuppliedPages => Swarm::directed((5, 2, 1), Size::Medium),
         Directed::LostExtent => Swarm::directed((7, 2, 1), Size::Medium),
+        Directed::ScaleToZero | Directed::ColdStart => small((3, 1, 2)),
+        Directed::DeadHost | Directed::NoQuorum => Swarm::directed((6, 4, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -142,6 +148,10 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,
         Directed::WithoutWitness => replicas::without_witness(world).await,
+        Directed::ScaleToZero => hibernation::scale_to_zero(world).await,
+        Directed::ColdStart => hibernation::cold_start(world).await,
+        Directed::DeadHost => dead_host::with_quorum(world).await,
+        Directed::NoQuorum => dead_host::without_quorum(world).await,
         Directed::UnloggedChange => store::unlogged_change(world).await,
         Directed::UnloggedBackup => store::unlogged_backup(world).await,
         Directed::ChangedInBackup => store::changed_in_backup(world).await,

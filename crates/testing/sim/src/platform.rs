@@ -38,7 +38,7 @@ pub(crate) const MAX_PROXIES: usize = 3;
 const SECRET: &str = "the secret of the simulation";
 
 /// The DNS name at which replicas discover each other.
-const PROXIES: &str = "proxies:6383";
+pub(crate) const PROXIES: &str = "proxies:6383";
 
 /// The DNS name at which nodes find a proxy once the one that woke them is gone.
 const LEADERS: &str = "proxies:6379";
@@ -282,6 +282,39 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     run
 }
 
+/// Starts a replica that only follows. DNS does not list it, and nothing restarts it.
+pub(crate) fn start_front(world: &Arc<World>) -> Run {
+    let id = u32::from(u16::MAX);
+    let address = run_address(id);
+    let front = Run {
+        id,
+        process: Process::new("front".into(), address, 0),
+        started: now(),
+        term: CancellationToken::new(),
+    };
+    let mut options = ProxyFlags::parse_from([
+        "proxy".to_owned(),
+        "--front-only".into(),
+        format!("--peers={PROXIES}"),
+        format!("--listen={address}:{REDIS}"),
+        format!("--admin-listen={address}:{ADMIN}"),
+        format!("--secret={SECRET}"),
+        format!("--bucket={BUCKET}"),
+        format!("--s3-port={S3}"),
+        "--hot-cache-bytes=0B".into(),
+    ])
+    .options;
+    options.proxy.gateway.s3.min_part_bytes = 1;
+    let term = Box::pin(front.term.clone().cancelled_owned());
+    let world = world.clone();
+    front.process.spawn(async move {
+        if let Err(error) = infinicache_proxy::replica::run(options, term).await {
+            world.violation(format!("the front failed: {error:#}"));
+        }
+    });
+    front
+}
+
 /// Returns a client with the pool secret that reaches the leader through `run`, as a front does.
 pub(crate) fn leader_client(run: &Run) -> LeaderClient {
     let options = ProxyOptions {
@@ -294,7 +327,7 @@ pub(crate) fn leader_client(run: &Run) -> LeaderClient {
 }
 
 /// Updates the proxies' DNS records. Crashed proxies stay listed until they are reaped.
-fn name_proxies(world: &World) {
+pub(crate) fn name_proxies(world: &World) {
     let runs: Vec<u32> = world.state().runs.keys().copied().collect();
     for (known, port) in [(PROXIES, PEERS), (LEADERS, NODES)] {
         let address = |run: &u32| SocketAddr::new(run_address(*run), port);

@@ -223,6 +223,16 @@ pub const RULES: &[Rule] = &[
         "a node that is in contact with a live leader does not follow another proxy",
     ),
     rule(
+        "leader_outlasts_departures",
+        Directed::ScaleToZero,
+        "a leader keeps its role while its lease passes from departed members to the next view",
+    ),
+    rule(
+        "leaderless_requests_fail",
+        Directed::NoQuorum,
+        "a replica's gateway gives up on a silent proxy after the failover wait without a leader",
+    ),
+    rule(
         "lease",
         Directed::Isolated,
         "a leader serves requests only while it holds a lease",
@@ -333,6 +343,11 @@ pub const RULES: &[Rule] = &[
         "a proxy starts an election only if the members report that they have no live leader",
     ),
     rule(
+        "pre_vote_at_witness",
+        Directed::ColdStart,
+        "a replica that has found no peer does not campaign while a leader writes to the witness",
+    ),
+    rule(
         "readmitted_after_removal",
         Directed::BackTooSoon,
         "a removed member is reconciled and readmitted only after its removal is committed",
@@ -361,6 +376,11 @@ pub const RULES: &[Rule] = &[
         "record_out_of_use",
         Directed::UnheardSuccessor,
         "without members, a proxy takes over only after the lease recorded in the witness expires",
+    ),
+    rule(
+        "released_witness_is_taken",
+        Directed::ColdStart,
+        "a replica does not wait for its peers if the witness has neither a leader nor members",
     ),
     rule(
         "removal_committed",

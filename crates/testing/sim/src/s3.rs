@@ -104,6 +104,15 @@ pub(crate) async fn get(gateway: SocketAddr, key: &str) -> Result<Vec<u8>, Failu
     Ok(Request::new("GET", key).send(gateway).await?.body)
 }
 
+/// Writes a key that is outside the checked history.
+pub(crate) async fn put(gateway: SocketAddr, key: &str, body: Vec<u8>) -> Result<(), Failure> {
+    Request::new("PUT", key)
+        .body(body)
+        .send(gateway)
+        .await
+        .map(drop)
+}
+
 /// Copies between keys that are outside the checked history.
 pub(crate) async fn copy(gateway: SocketAddr, from: &str, to: &str) -> Result<(), Failure> {
     let request = Request::new("PUT", to).header("x-amz-copy-source", &format!("{BUCKET}/{from}"));

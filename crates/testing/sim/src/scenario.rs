@@ -222,6 +222,14 @@ pub enum Directed {
     Uncommitted,
     /// The leader is killed while the witness is temporarily unreachable.
     WithoutWitness,
+    /// The empty nodes of two replicas get SIGTERM, together or one by one, 20 times.
+    ScaleToZero,
+    /// Two replicas start after hibernation, before DNS lists them.
+    ColdStart,
+    /// The leader's host dies with a third of the nodes, under S3 load on a follower and a front.
+    DeadHost,
+    /// The leader's host dies under the same load, and no quorum responds for a while.
+    NoQuorum,
     /// A backed-up value changes while log appends are blocked, and then everything is killed.
     UnloggedChange,
     /// Log appends are blocked while a value is due to be parked.
@@ -307,6 +315,10 @@ impl Directed {
         Self::Unanswered,
         Self::Uncommitted,
         Self::WithoutWitness,
+        Self::ScaleToZero,
+        Self::ColdStart,
+        Self::DeadHost,
+        Self::NoQuorum,
         Self::UnloggedChange,
         Self::UnloggedBackup,
         Self::ChangedInBackup,
@@ -334,6 +346,8 @@ impl Directed {
         matches!(
             self,
             Self::ConditionalWrites
+                | Self::DeadHost
+                | Self::NoQuorum
                 | Self::InterruptedDelete
                 | Self::Multipart
                 | Self::EndedUpload
@@ -363,6 +377,10 @@ impl Directed {
             | Self::InterruptedDelete
             | Self::Multipart
             | Self::SuppliedPages
+            | Self::ScaleToZero
+            | Self::ColdStart
+            | Self::DeadHost
+            | Self::NoQuorum
             | Self::Uncommitted => 2,
             _ => 1,
         }
@@ -397,6 +415,10 @@ impl Directed {
             | Self::Multipart
             | Self::EndedUpload
             | Self::SuppliedPages
+            | Self::ScaleToZero
+            | Self::ColdStart
+            | Self::DeadHost
+            | Self::NoQuorum
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken

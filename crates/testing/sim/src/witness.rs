@@ -22,6 +22,8 @@ pub(crate) struct SimulatedWitness {
     record: Mutex<(Record, u64)>,
     /// Addresses that cannot reach the witness.
     cut_off: Mutex<BTreeSet<IpAddr>>,
+    /// The longest transit in milliseconds, if nothing is lost.
+    reliable: Mutex<Option<u64>>,
 }
 
 impl SimulatedWitness {
@@ -37,6 +39,7 @@ impl SimulatedWitness {
         Self {
             record: Mutex::new((record, 0)),
             cut_off: Mutex::default(),
+            reliable: Mutex::default(),
         }
     }
 
@@ -51,6 +54,11 @@ impl SimulatedWitness {
         self.unreached().clear();
     }
 
+    /// Makes every request and response arrive within `longest` milliseconds.
+    pub(crate) fn make_reliable(&self, longest: u64) {
+        *self.reliable.lock() = Some(longest);
+    }
+
     fn unreached(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
         self.cut_off.lock()
     }
@@ -59,11 +67,12 @@ impl SimulatedWitness {
     async fn travel(&self) -> io::Result<()> {
         let from = Process::current().map(|it| it.address());
         let is_cut_off = from.is_some_and(|from| self.unreached().contains(&from));
-        if is_cut_off || chance(4) {
+        let reliable = *self.reliable.lock();
+        if is_cut_off || reliable.is_none() && chance(4) {
             sleep(LOST).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
-        let longest = if chance(5) { 1_500 } else { 20 };
+        let longest = reliable.unwrap_or_else(|| if chance(5) { 1_500 } else { 20 });
         sleep(Duration::from_millis(range(1, longest))).await;
         Ok(())
     }

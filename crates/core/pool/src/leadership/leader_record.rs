@@ -323,10 +323,19 @@ impl LeaderRecord {
     }
 
     /// Writes a record with a zero lease, so that the next leader need not wait. Call this only
-    /// after all other writes have stopped.
+    /// after the lease has ended, so that no other write starts.
     pub(crate) async fn resign(&self) {
         let electorate = self.membership.electorate().electorate;
-        let writing = time::timeout(WITNESS_TIMEOUT, self.write(electorate, Duration::ZERO)).await;
+        let writing = async {
+            match self.write(electorate, Duration::ZERO).await {
+                // The last renewal was still in flight.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    self.write(electorate, Duration::ZERO).await
+                }
+                written => written,
+            }
+        };
+        let writing = time::timeout(WITNESS_TIMEOUT, writing).await;
         if let Err(error) = writing.map_err(io::Error::from).flatten() {
             warn!(%error, "cannot record the resignation at the witness");
         }

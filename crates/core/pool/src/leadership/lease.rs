@@ -17,6 +17,9 @@ const NO_LEASE_NEEDED: u64 = u64::MAX;
 /// The expiry time of a lease that has not been granted.
 const NOT_GRANTED: u64 = 0;
 
+/// How long the remaining members or the witness may take to grant the lease after a member has left.
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The leader's right to serve requests. Every request checks it.
 #[derive(Debug)]
 pub struct ServingLease {
@@ -27,6 +30,8 @@ pub struct ServingLease {
     /// The expiry of the witness's lease, in milliseconds after `created_at`. It applies only while
     /// there are no members.
     witnessed_until: AtomicU64,
+    /// The end of the transition after the last departure, in milliseconds after `created_at`.
+    transition_until: AtomicU64,
     /// True if a node follows a newer leader.
     fenced: AtomicBool,
     /// True if this leader has resigned.
@@ -47,6 +52,7 @@ impl ServingLease {
             } else {
                 NO_LEASE_NEEDED
             }),
+            transition_until: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
             resigned: AtomicBool::new(false),
             length,
@@ -75,6 +81,25 @@ impl ServingLease {
             }
             until => now < until,
         }
+    }
+
+    /// Records that a member is leaving gracefully. Call this while its grant still counts.
+    pub(crate) fn begin_transition(&self) {
+        if self.may_serve() || self.is_in_transition() {
+            let until = self.millis(clock::boottime() + TRANSITION_TIMEOUT);
+            self.transition_until.store(until, Relaxed);
+        }
+    }
+
+    /// Returns whether the lease may be missing only because members have just left.
+    ///
+    /// Their grants cannot count, since a successor would not learn of them. So requests wait for the
+    /// next view, but an election would gain nothing, and would start the nodes again.
+    pub fn is_in_transition(&self) -> bool {
+        self.elapsed_ms() < self.transition_until.load(Relaxed)
+            && !self.is_fenced()
+            && !self.has_resigned()
+            && !fail_point("leader_outlasts_departures")
     }
 
     /// Returns how much is left of the members' lease, which any successor waits for. That is nothing

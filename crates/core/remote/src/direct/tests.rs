@@ -59,7 +59,10 @@ async fn answers(direct: &Arc<Direct>, proxy: &str, index: u8, member: u32) -> B
     let routed = Routed {
         direct: Some(direct.clone()),
         relayed: Relayed {
-            relay: Arc::new(Relay::new(Endpoint::new(connector, Duration::ZERO), 1)),
+            relay: Arc::new(Relay::new(
+                Endpoint::new(connector, None, Duration::ZERO),
+                1,
+            )),
             member: MemberId(member),
         },
     };
@@ -84,7 +87,7 @@ const GONE: &str = "127.0.0.1:1";
 async fn first_direct_read_needs_no_proxy() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for proxy in [GONE, &frozen.local_addr().unwrap().to_string()] {
-        let direct = Direct::new();
+        let direct = Direct::new(Duration::ZERO);
         let _routes = locate(&direct, &[node("first").await], &[1]);
         assert_eq!(answers(&direct, proxy, 0, 1).await, "first");
     }
@@ -92,7 +95,10 @@ async fn first_direct_read_needs_no_proxy() {
 
 #[tokio::test]
 async fn read_survives_member_renumbering() {
-    let (direct, nodes) = (Direct::new(), [node("first").await, node("second").await]);
+    let (direct, nodes) = (
+        Direct::new(Duration::ZERO),
+        [node("first").await, node("second").await],
+    );
     let _routes = locate(&direct, &nodes, &[1, 2]);
     assert_eq!(answers(&direct, GONE, 0, 1).await, "first");
     let _routes = locate(&direct, &nodes, &[2, 1]);

@@ -6,21 +6,20 @@ use infinicache_host::simulation::Barrier;
 use infinicache_socket::simulation as network;
 
 use super::stage::{
-    DELETE, GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_healthy,
-    until_open,
+    DELETE, GET, ask, elections, holders, instances, is_ready, part, pause, reached, rejoin, set,
+    until, until_healthy, until_open,
 };
 use crate::{
     audit,
     clients::{reader, spawn_command},
     history::{Completion, Invocation},
-    pages,
     platform::{self, kill_proxy, start_proxy},
     successor,
     world::{Run, World},
 };
 
 /// Starts two replicas and returns them as `[leader, follower]`.
-async fn begin(world: &Arc<World>) -> [Run; 2] {
+pub(super) async fn begin(world: &Arc<World>) -> [Run; 2] {
     platform::start(world);
     let [one, other] = [(); 2].map(|()| start_proxy(world));
     let is_open = |run: &Run| world.history().is_open(run.id);
@@ -163,19 +162,14 @@ pub(super) async fn unheard_leader(world: &Arc<World>) {
 /// The follower is partitioned from a healthy leader. It must be unready until it reconnects.
 pub(super) async fn cut_off_follower(world: &Arc<World>) {
     let [leader, other] = begin_with_members(world).await;
-    let is_ready = async || {
-        let admin = other.admin();
-        let page = reader().spawn(async move { pages::get(admin, "/readyz").await });
-        matches!(page.await, Ok(Ok((200, _))))
-    };
     cut([&leader, &other].map(|run| run.process.address()));
     pause(14_000, 15_000).await;
-    if is_ready().await {
+    if is_ready(&other).await {
         world.violation("a follower is ready although it cannot reach the leader".into());
     }
     network::heal_partitions();
     pause(5_000, 6_000).await;
-    if !is_ready().await {
+    if !is_ready(&other).await {
         world.violation("a follower is not ready after the partition healed".into());
     }
 }
@@ -191,16 +185,10 @@ pub(super) async fn without_witness(world: &Arc<World>) {
     if ask(world, &other, set(0)).await != Completion::Done {
         return world.violation("a takeover with members waits for the witness".into());
     }
-    let elections = async || {
-        let admin = other.admin();
-        let figures = reader().spawn(async move { pages::metrics(admin).await });
-        let figures = figures.await.ok()?.ok()?;
-        figures.get("infinicache_replica_elections_total").copied()
-    };
-    let before = elections().await;
+    let before = elections(&other).await;
     world.witness.mend();
     pause(12_000, 13_000).await;
-    if before.is_some() && elections().await > before {
+    if before.is_some() && elections(&other).await > before {
         world.violation("a leader with members steps down for its predecessor's record".into());
     }
     ask(world, &other, GET).await;

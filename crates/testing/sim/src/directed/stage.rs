@@ -8,9 +8,10 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use crate::{
-    clients::spawn_command,
+    clients::{reader, spawn_command},
     faults,
     history::{Completion, Invocation, Millis},
+    pages,
     platform::{self, kill_proxy, start_proxy},
     successor,
     world::{Instance, Run, World, instance_address, run_address},
@@ -93,6 +94,22 @@ pub(super) async fn fail_over(world: &Arc<World>, run: &Run) -> Run {
 pub(super) async fn ask(world: &Arc<World>, run: &Run, command: Invocation) -> Completion {
     let asked = spawn_command(world, run, command).await;
     asked.unwrap_or(Completion::Unknown)
+}
+
+/// Returns whether a proxy passes its readiness probe.
+pub(super) async fn is_ready(run: &Run) -> bool {
+    let page = reader().spawn(pages::get(run.admin(), "/readyz"));
+    matches!(page.await, Ok(Ok((200, _))))
+}
+
+/// Returns how often a replica has tried to become the leader.
+pub(super) async fn elections(run: &Run) -> Option<u64> {
+    let metrics = reader()
+        .spawn(pages::metrics(run.admin()))
+        .await
+        .ok()?
+        .ok()?;
+    metrics.get("infinicache_replica_elections_total").copied()
 }
 
 /// Returns the instances that hold chunks of a key.

@@ -1,0 +1,48 @@
+//! Tells a starting replica from the witness whether there is a leader.
+//!
+//! Replicas that start together may not find each other for many seconds, because resolvers cache a
+//! missing name. One of them should lead immediately, and the others must not compete for its nodes.
+//! Safety does not depend on this.
+
+use std::time::{Duration, Instant};
+
+use infinicache_host::{clock, fail_point};
+use infinicache_platform::witness::{Electorate, Record, Witness};
+use tokio::time;
+
+/// How long a replica waits for the witness before it proceeds without it.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What a replica has read from the witness.
+#[derive(Debug, Default)]
+pub(crate) struct Startup {
+    last: Option<Record>,
+    /// The time by which the leader that last changed the record will have changed it again.
+    led_until: Option<Instant>,
+}
+
+impl Startup {
+    /// Returns whether the last leader has resigned without members, as it does for hibernation.
+    /// The first candidate to write the record then leads, so none needs to wait for its peers.
+    pub(crate) async fn is_released(&mut self, witness: &dyn Witness) -> bool {
+        self.read(witness).await;
+        let is_released = |it: Record| it.electorate == Electorate::Nobody && it.lease_ms == 0;
+        self.last.is_some_and(is_released) && !fail_point("released_witness_is_taken")
+    }
+
+    /// Returns whether a leader keeps changing the record.
+    pub(crate) async fn has_leader(&mut self, witness: &dyn Witness) -> bool {
+        self.read(witness).await;
+        self.led_until.is_some_and(|it| clock::now() < it) && !fail_point("pre_vote_at_witness")
+    }
+
+    async fn read(&mut self, witness: &dyn Witness) {
+        if let Ok(Ok(Some((record, _)))) = time::timeout(TIMEOUT, witness.read()).await
+            && self.last.replace(record).is_some_and(|it| it != record)
+        {
+            // A leader writes at least once per lease.
+            let lease = Duration::from_millis(record.lease_ms).min(witness.lease());
+            self.led_until = Some(clock::now() + lease * 3 / 2);
+        }
+    }
+}
