@@ -5,10 +5,12 @@
 //! - [`api`]: the API server;
 //! - [`platform`]: runs the manifests as processes; [`proxies`]: a pair of replicas;
 //! - [`failover`]: failures of hosts and of the API server;
+//! - [`fronts`]: a replica that only follows;
 //! - [`growth`]: writes while the operator adds nodes.
 
 mod api;
 mod failover;
+mod fronts;
 mod growth;
 mod platform;
 mod proxies;

@@ -23,6 +23,13 @@ class Failures(Case):
         self.assert_same(take_files(hf_download(self.sandbox, cache.url, "acme/model")), files)
         hub.until_cached(lambda: self.assert_same(self.snapshot("acme/model"), files))
 
+    def test_a_cache_without_a_store_hibernates_after_a_download(self) -> None:
+        hub = Hub(self.sandbox)
+        hub.add("acme/model", random_model("idle"))
+        cache = self.start(*mirror_of("huggingface", hub), "--idle-window", "1s", "--hibernate-after", "5s")
+        hub.until_cached(lambda: self.snapshot("acme/model"))
+        until(lambda: not cache.proxies(), "the cache hibernates")
+
     def test_a_pull_wakes_a_hibernating_cache(self):
         registry, containerd = Registry(self.sandbox), Containerd(self.sandbox)
         image, alice = registry.push("app", Image("asleep"), readers=["alice"]), registry.credentials("alice")

@@ -160,15 +160,15 @@ async fn values_survive_losing_leader_and_two_of_three_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn losing_most_nodes_fails_readiness_and_is_reported() {
+async fn losing_most_nodes_keeps_readiness_and_is_reported() {
     let platform = Platform::without_proxy(6).await;
     let mut proxies = Proxy::pair(&platform, &[("INFINICACHE_FAILOVER_WAIT", "2s")]).await;
     fill_for(&mut proxies).await;
     let [leader, follower] = &proxies;
     let pods = lose_host(&platform, leader, 5);
-    follower.until_readiness(503).await;
     let refusal = follower.connect().await.ask("GET long-0").await;
     assert!(refusal.starts_with("-LOADING"), "{refusal}");
+    follower.until_readiness(200).await;
 
     pods.iter().for_each(|pod| platform.mark_unreachable(pod));
     follower.until_leading().await;

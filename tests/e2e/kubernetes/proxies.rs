@@ -2,7 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    process::Stdio,
+    process::{ExitStatus, Stdio},
 };
 
 use infinicache::http;
@@ -23,13 +23,17 @@ pub(super) struct Proxy {
     process: Option<Child>,
     redis: SocketAddr,
     admin: SocketAddr,
+    peers: [SocketAddr; 2],
+    /// The ports that it opens if it has buckets, and a certificate.
+    pub(super) s3: SocketAddr,
+    pub(super) tls: SocketAddr,
 }
 
 impl Proxy {
     /// Starts a leader and a follower with these variables, and waits until both are ready.
     pub(super) async fn pair(platform: &Platform, variables: &[(&str, &str)]) -> [Self; 2] {
         let peers = ports::<2>().map(local);
-        let mut pair = peers.map(|own| Self::new(platform, own, peers, variables));
+        let mut pair = peers.map(|own| Self::new(platform, Some(own), peers, variables));
         for proxy in &mut pair {
             proxy.start().await;
         }
@@ -39,19 +43,39 @@ impl Proxy {
         pair
     }
 
+    /// Starts a front for this proxy's pair, and waits until it is ready.
+    pub(super) async fn front(&self, platform: &Platform, variables: &[(&str, &str)]) -> Self {
+        let mut front = Self::new(platform, None, self.peers, variables);
+        front.start().await;
+        front
+    }
+
+    /// Creates a replica with the peer address `own`, or a front.
     fn new(
         platform: &Platform,
-        own: SocketAddr,
+        own: Option<SocketAddr>,
         [one, other]: [SocketAddr; 2],
         variables: &[(&str, &str)],
     ) -> Self {
-        let [redis, admin, nodes] = ports().map(local);
+        let [redis, admin, nodes, s3, tls] = ports().map(local);
         let mut command = Command::new(crate::outside::infinicache());
+        match own {
+            Some(own) => command
+                .args(["proxy", "--discover=kubernetes", "--namespace=infinicache"])
+                .arg("--witness=kubernetes:infinicache")
+                .arg(format!("--peer-listen={own}"))
+                .env("KUBECONFIG", platform.api.kubeconfig()),
+            None => command.args(["proxy", "--front-only"]),
+        };
+        if variables
+            .iter()
+            .any(|it| it.0 == "INFINICACHE_TLS_CERT_FILE")
+        {
+            command.arg(format!("--tls-port={}", tls.port()));
+        }
         command
-            .args(["proxy", "--discover=kubernetes", "--namespace=infinicache"])
-            .arg("--witness=kubernetes:infinicache")
+            .env("INFINICACHE_S3_PORT", s3.port().to_string())
             .arg(format!("--peers={one},{other}"))
-            .arg(format!("--peer-listen={own}"))
             .arg(format!("--listen={redis}"))
             .arg(format!("--admin-listen={admin}"))
             .arg(format!("--node-listen={nodes}"))
@@ -59,7 +83,6 @@ impl Proxy {
             .env("INFINICACHE_NODE_MEMORY", "48MiB")
             .env("INFINICACHE_FAILOVER_WAIT", "100s")
             .env("INFINICACHE_LOG", "info,kube_client=off")
-            .env("KUBECONFIG", platform.api.kubeconfig())
             .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stderr(platform.log("proxy"))
@@ -69,6 +92,9 @@ impl Proxy {
             process: None,
             redis,
             admin,
+            peers: [one, other],
+            s3,
+            tls,
         }
     }
 
@@ -92,6 +118,12 @@ impl Proxy {
             .kill()
             .await
             .unwrap();
+    }
+
+    pub(super) async fn until_exit(&mut self) -> ExitStatus {
+        let process = self.process.as_mut().expect("the proxy is running");
+        let exit = tokio::time::timeout(WAIT_TIMEOUT, process.wait()).await;
+        exit.expect("the proxy exits").unwrap()
     }
 
     pub(super) fn pid(&self) -> u64 {
