@@ -1,7 +1,8 @@
 //! Runs `tests/cluster/run` against a fake cluster in which every request takes effect immediately.
 //!
 //! `cluster/bin` has fakes of the programs that reach a cluster, including a `kubectl` that fails
-//! where the real one does. Its `sleep` rejects long waits, which the script must not need here.
+//! where the real one does. Its `sleep` rejects long waits, which the script must not need here. The
+//! scenarios require a real cluster, and are skipped because `PYTHON_IMAGE` is not set.
 
 use std::{
     env, fs,
@@ -41,6 +42,8 @@ impl Cluster {
             .env("KUBECONFIG", "of-no-cluster")
             .env("SIZES", "10 2000")
             .env("OUTAGE_SECONDS", "0")
+            .env_remove("PYTHON_IMAGE")
+            .env_remove("RUNTIME")
             .env_remove("NAMESPACE");
         script
     }
@@ -81,6 +84,19 @@ fn all_steps_pass_on_a_healthy_cluster() {
             "infinicache-node-0 has a new revision",
         ],
     );
+}
+
+#[test]
+fn only_the_pods_runtime_runs_without_knative() {
+    let cluster = Cluster::new("runtime");
+    let mut script = cluster.script();
+    script
+        .env("REFUSES", "get crd *")
+        .args(["install", "operator", "host"]);
+    let said = checked_output(&outside::run(&mut script), false);
+    assert!(said.contains("set RUNTIME=Pods"), "{said}");
+    let said = checked_output(&outside::run(script.env("RUNTIME", "Pods")), true);
+    assert!(said.contains("skipped: install host\n"), "{said}");
 }
 
 #[test]

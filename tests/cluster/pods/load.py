@@ -1,0 +1,142 @@
+"""Usage: load.py [--probe]
+
+Writes and checks objects in the bucket `data` with boto3's default settings, until /files/stop exists.
+Prints `started`, and at the end a line with a name and a number for each result.
+"""
+
+import itertools
+import signal
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+from content import content
+from s3 import connect, read
+
+BUCKET = "data"
+STOP = Path("/files/stop")
+TIMEOUT_SECONDS = 2400
+SIZES = (1_000, 10_000, 100_000, 1_000_000)
+COUNTERS = ("requests", "failed", "connection_errors", "missing", "wrong")
+
+
+class Worker:
+    """A client that overwrites its own keys, one of each size, and reads each before it does."""
+
+    def __init__(self, name: str, reconnects: bool) -> None:
+        self.client = connect()
+        self.client.meta.events.register("response-received.s3", self.record_attempt)
+        self.reconnects = reconnects
+        self.sizes = {f"load/{name}/{size}": size for size in SIZES}
+        self.versions = itertools.count()
+        self.acknowledged: dict[str, int] = {}
+        # A write that has failed may still take effect.
+        self.in_doubt: dict[str, set[int]] = {key: set() for key in self.sizes}
+        self.counts = dict.fromkeys(COUNTERS, 0)
+        self.longest = 0.0
+        for key in self.sizes:
+            self.write(key)
+
+    def record(self, counter: str, detail: object) -> None:
+        self.counts[counter] += 1
+        print(f"{time.strftime('%T')} {counter}: {detail}", file=sys.stderr)
+
+    def record_attempt(self, exception: Exception | None, **_: object) -> None:
+        if exception:
+            self.record("connection_errors", exception)
+
+    def value(self, key: str, version: int) -> bytes:
+        return content(f"{key}@{version}", self.sizes[key])
+
+    def write(self, key: str) -> None:
+        version = next(self.versions)
+        self.in_doubt[key].add(version)
+        self.client.put_object(Bucket=BUCKET, Key=key, Body=self.value(key, version))
+        self.in_doubt[key].remove(version)
+        self.acknowledged[key] = version
+
+    def check(self, key: str) -> None:
+        found = read(self.client, BUCKET, key)
+        if found is None:
+            self.record("missing", key)
+        elif all(found != self.value(key, it) for it in (self.acknowledged[key], *self.in_doubt[key])):
+            self.record("wrong", key)
+
+    def measure(self, request: Callable[[str], None], key: str) -> None:
+        begin = time.monotonic()
+        try:
+            request(key)
+        except (BotoCoreError, ClientError) as error:
+            self.record("failed", error)
+        self.counts["requests"] += 1
+        self.longest = max(self.longest, time.monotonic() - begin)
+
+    def run(self) -> None:
+        keys = itertools.cycle(self.sizes)
+        while not STOP.exists():
+            key = next(keys)
+            self.measure(self.check, key)
+            self.measure(self.write, key)
+            if self.reconnects:
+                self.client.close()
+            time.sleep(0.25)
+        for key in self.sizes:
+            self.check(key)
+
+
+class Probe:
+    """Measures availability with small writes on new connections, which neither retry nor wait for each other."""
+
+    def __init__(self) -> None:
+        self.client = connect(Config(connect_timeout=3, read_timeout=3, retries={"total_max_attempts": 1}))
+        self.successes: list[float] = []
+        self.failures: list[float] = []
+
+    def attempt(self, number: int) -> None:
+        begin = time.monotonic()
+        try:
+            self.client.put_object(Bucket=BUCKET, Key=f"probe/{number % 16}", Body=b"probe")
+            self.successes.append(time.monotonic())
+        except (BotoCoreError, ClientError):
+            self.failures.append(begin)
+        self.client.close()
+
+    def run(self) -> dict[str, int]:
+        """Returns the longest time without a success, and the time from the first failure to the last."""
+        begin = time.monotonic()
+        numbers = itertools.count()
+        with ThreadPoolExecutor(16) as pool:
+            while not STOP.exists():
+                pool.submit(self.attempt, next(numbers))
+                time.sleep(0.3)
+        assert self.successes, "no probe succeeded"
+        times = sorted([begin, *self.successes, time.monotonic()])
+        unavailable = max(later - earlier for earlier, later in itertools.pairwise(times))
+        disrupted = max(unavailable, max(self.failures, default=0) - min(self.failures, default=0))
+        return {"unavailable_ms": round(1000 * unavailable), "disrupted_ms": round(1000 * disrupted)}
+
+
+def main() -> None:
+    signal.alarm(TIMEOUT_SECONDS)
+    STOP.unlink(missing_ok=True)
+    # Only new connections notice an endpoint that refuses them.
+    workers = [Worker(str(it), reconnects=it == 0) for it in range(4)]
+    probe = Probe() if "--probe" in sys.argv else None
+    with ThreadPoolExecutor(len(workers)) as pool:
+        runs = [pool.submit(it.run) for it in workers]
+        print("started", flush=True)
+        results = probe.run() if probe else {}
+        for run in runs:
+            run.result()
+    results |= {name: sum(it.counts[name] for it in workers) for name in COUNTERS}
+    results["longest_ms"] = round(1000 * max(it.longest for it in workers))
+    for name, value in results.items():
+        print(name, value)
+
+
+if __name__ == "__main__":
+    main()
