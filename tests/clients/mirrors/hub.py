@@ -121,6 +121,10 @@ class Hub(Upstream):
         repository.commit(files)
         return repository
 
+    def bucket(self, name: str, origin: str) -> str:
+        """Returns the flag for a bucket with the origin `hf://ORIGIN` at this hub."""
+        return f"--bucket={name}=hf://{origin},origin-endpoint={self.url},origin-redirect-host={self.downloads.address}"
+
     def token(self, user):
         """Returns a new token of `user`."""
         token = f"hf_{secrets.token_hex(17)}"

@@ -43,6 +43,7 @@ const MAX_PAUSES: u32 = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Web,
+    Hub,
     Store,
     Directory,
 }

@@ -28,7 +28,7 @@ pub struct OriginConfig {
 /// The settings of one origin. They name files with secrets, and contain none themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OriginSettings {
-    /// The URL of the object store, instead of the one in the environment.
+    /// The URL of the object store or the hub, instead of the default one.
     pub endpoint: Option<String>,
     /// The region of an S3 bucket, instead of the one in the environment.
     pub region: Option<String>,

@@ -1,12 +1,12 @@
-//! A client for origins: the object stores, web servers and directories behind a cache.
+//! A client for origins: the object stores, web servers, hubs and directories behind a cache.
 //!
 //! [`Origins::open`] turns an [`OriginConfig`] into an [`Origin`], which reads with
 //! [`read`](Origin::read), [`stat`](Origin::stat) and [`revalidate`](Origin::revalidate). They wait
 //! for a permit, retry and resume by themselves, and time out only on silence. Callers need no
-//! timeouts or retries of their own. Stores and directories also have listings, and S3 buckets and
+//! timeouts or retries of their own. All but web servers also have listings, and S3 buckets and
 //! directories accept writes.
 //!
-//! - `config`, `options`, `template`, `hosts`: what an operator configures;
+//! - `config`, `options`, `template`, `hub_name`, `hosts`: what an operator configures;
 //! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
 //! - `origins`, `origin`, `origin_listing`, `origin_write`: the operations;
 //! - `listing_cache`: answers listings from earlier ones;
@@ -14,6 +14,7 @@
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
 //! - `client`, `health`, `limiter`, `rate_limit`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
+//! - `hub`, [`headers`]: the files and listings of a Hugging Face repository, on top of `web`;
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
 //! - `forward`, `directory_write`: the writes of each kind;
@@ -37,9 +38,12 @@ mod error;
 mod forward;
 mod gzip;
 mod head;
+pub mod headers;
 mod health;
 mod hosts;
 pub mod http;
+mod hub;
+mod hub_name;
 mod limiter;
 mod list_document;
 mod listing;
@@ -78,6 +82,7 @@ pub use crate::{
     forward::ForwardRequest,
     hosts::HostPattern,
     http::Proxy,
+    hub_name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
     listing::{ListQuery, ListedObject, ListedUpload, ObjectPage, UploadPage},
     listing_cache::{ListingCache, ListingTicket},
     metrics::OriginMetrics,
@@ -93,6 +98,6 @@ pub use crate::{
 };
 #[cfg(fuzzing)]
 pub use crate::{
-    credentials_file::check_credentials_file, head::check_response_headers,
+    credentials_file::check_credentials_file, head::check_response_headers, hub::check_hub_input,
     list_document::check_list_document,
 };

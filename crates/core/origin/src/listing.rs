@@ -3,6 +3,9 @@
 /// The maximum number of objects and common prefixes in a page.
 pub(crate) const MAX_PAGE: usize = 1000;
 
+/// The maximum number of objects in a listing that is not read page by page.
+pub(crate) const MAX_OBJECTS: usize = 100_000;
+
 /// A request for one page of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListQuery {

@@ -211,7 +211,8 @@ fn parse(client: &Client, reply: &Reply) -> Result<Head, OriginError> {
     if !is_success(reply.status) {
         return Err(OriginError::from_status(reply.status));
     }
-    Head::parse(reply.status, &reply.headers, client.kind == Kind::Web)
+    let decodes = matches!(client.kind, Kind::Web | Kind::Hub);
+    Head::parse(reply.status, &reply.headers, decodes)
 }
 
 fn with_trusted_access(client: &Client, name: &str, mut info: ObjectInfo) -> ObjectInfo {

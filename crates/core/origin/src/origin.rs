@@ -9,6 +9,7 @@ use crate::{
     directory::Directory,
     error::OriginError,
     http::HttpPool,
+    hub::{HubFiles, HubTree},
     metrics::OriginMetrics,
     negotiate,
     object::{Access, ObjectInfo, ReadRequest, Revalidation},
@@ -35,6 +36,7 @@ pub struct Origin {
 pub(crate) enum Backend {
     Store(Arc<Store>),
     Directory(Directory),
+    Hub(Box<HubTree>),
     Other,
 }
 
@@ -59,6 +61,7 @@ impl Origin {
         let (location, naming) = template::parse(&config.template)?;
         let kind = match location {
             Location::Web(_) => Kind::Web,
+            Location::Hub(_) => Kind::Hub,
             Location::Store(_) => Kind::Store,
             Location::Directory(_) => Kind::Directory,
         };
@@ -73,6 +76,10 @@ impl Origin {
                 Arc::new(WebServer::new(web, &settings, pool())?),
                 Backend::Other,
             ),
+            (None, Location::Hub(name)) => {
+                let (files, tree) = HubFiles::open(name, &settings, pool())?;
+                (Arc::new(files), Backend::Hub(tree.into()))
+            }
             (None, Location::Store(url)) => {
                 let store = Arc::new(Store::new(url, &settings, pool())?);
                 (store.clone(), Backend::Store(store))
@@ -150,7 +157,7 @@ impl Origin {
         match &self.backend {
             Backend::Store(store) => !store.is_express(),
             Backend::Directory(_) => true,
-            Backend::Other => false,
+            Backend::Hub(_) | Backend::Other => false,
         }
     }
 
@@ -200,16 +207,19 @@ impl fmt::Debug for Origin {
 /// Rejects settings that would have no effect.
 fn check_settings(kind: Kind, settings: &OriginSettings) -> Result<(), OriginError> {
     let has_credentials = settings.credentials_file.is_some();
-    let has_address = settings.endpoint.is_some() || settings.region.is_some();
     let has_headers = settings.token_file.is_some() || settings.headers_file.is_some();
     let message = if kind != Kind::Store
-        && (has_credentials || has_address || settings.is_anonymous)
+        && (has_credentials || settings.region.is_some() || settings.is_anonymous)
     {
-        "origin-endpoint, origin-region, origin-credentials-file and origin-anonymous require an \
-         s3://, gs:// or az:// origin"
-    } else if kind != Kind::Web && (has_headers || !settings.redirect_hosts.is_empty()) {
-        "origin-token-file, origin-headers-file and origin-redirect-host require an http:// or \
-         https:// origin"
+        "origin-region, origin-credentials-file and origin-anonymous require an s3://, gs:// or \
+         az:// origin"
+    } else if !matches!(kind, Kind::Store | Kind::Hub) && settings.endpoint.is_some() {
+        "origin-endpoint requires an s3://, gs://, az:// or hf:// origin"
+    } else if !matches!(kind, Kind::Web | Kind::Hub)
+        && (has_headers || !settings.redirect_hosts.is_empty())
+    {
+        "origin-token-file, origin-headers-file and origin-redirect-host require an http://, \
+         https:// or hf:// origin"
     } else if has_credentials && settings.is_anonymous {
         "origin-anonymous cannot be combined with origin-credentials-file"
     } else {

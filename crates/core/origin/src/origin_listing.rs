@@ -9,15 +9,14 @@ use crate::{
     directory::Directory,
     directory_listing::Walk,
     error::OriginError,
-    listing::{ListQuery, ListedObject, MAX_PAGE, ObjectPage, PageBuilder, UploadPage},
+    listing::{
+        ListQuery, ListedObject, MAX_OBJECTS, MAX_PAGE, ObjectPage, PageBuilder, UploadPage,
+    },
     origin::{Backend, Origin},
     source::Listing,
     store::Store,
     store_listing::StoreListing,
 };
-
-/// The maximum number of objects in a listing that is not read page by page.
-const MAX_OBJECTS: usize = 100_000;
 
 /// The time limit of a listing. Clients of the leader wait for 60 s.
 const TIME_LIMIT: Duration = Duration::from_secs(50);
@@ -122,6 +121,7 @@ impl Origin {
                 page.finish()
             }
             Backend::Directory(directory) => self.walk(directory, names).await?,
+            Backend::Hub(tree) => tree.page(&self.client, &self.naming, names).await?,
             Backend::Other => ObjectPage::default(),
         };
         let keys = page.objects.iter_mut().map(|it| &mut it.key);
@@ -132,17 +132,21 @@ impl Origin {
     }
 
     async fn all(&self, prefix: &[u8]) -> Result<Vec<ListedObject>, OriginError> {
+        let query = |prefix| ListQuery {
+            prefix,
+            limit: MAX_OBJECTS + 1,
+            ..ListQuery::default()
+        };
         let mut objects = match (&self.backend, self.naming.prefix(prefix)) {
             (Backend::Store(store), Some(prefix)) => {
                 self.store_listing(store).all(prefix, MAX_OBJECTS).await?
             }
             (Backend::Directory(directory), Some(prefix)) => {
-                let query = ListQuery {
-                    prefix,
-                    limit: MAX_OBJECTS + 1,
-                    ..ListQuery::default()
-                };
-                self.walk(directory, query).await?.objects
+                self.walk(directory, query(prefix)).await?.objects
+            }
+            (Backend::Hub(tree), Some(prefix)) => {
+                let page = tree.page(&self.client, &self.naming, query(prefix));
+                page.await?.objects
             }
             _ => Vec::new(),
         };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
-use crate::error::OriginError;
+use crate::{error::OriginError, hub_name::HubName};
 
 const KEY: &str = "{key}";
 
@@ -27,6 +27,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 /// Where an origin's objects are.
 pub(crate) enum Location {
     Web(WebLocation),
+    Hub(HubName),
     /// A bucket and a prefix.
     Store(Url),
     Directory(PathBuf),
@@ -40,6 +41,14 @@ pub(crate) struct WebLocation {
 }
 
 impl WebLocation {
+    /// Returns the location of the objects in the directory at `url`, which has no final slash.
+    pub(crate) fn below(url: &str) -> Result<Self, OriginError> {
+        Ok(Self {
+            start: parse_url(&format!("{url}/"))?,
+            end: String::new(),
+        })
+    }
+
     pub(crate) fn url(&self, name: &str) -> Result<Url, OriginError> {
         let name = utf8_percent_encode(name, ENCODED);
         let url = Url::parse(&format!("{}{name}{}", self.start, self.end));
@@ -143,15 +152,22 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
             end: query.to_owned(),
         }),
         "s3" | "gs" | "az" => Location::Store(parse_url(&format!("{scheme}://{path}"))?),
+        "hf" => match HubName::parse(path) {
+            Some(name) => Location::Hub(name),
+            None => return invalid("expected hf://[datasets/]OWNER/NAME[@REVISION][/DIRECTORY]"),
+        },
         "file" => Location::Directory(directory(path)),
         _ => {
             return invalid(
-                "unsupported scheme: expected s3://, gs://, az://, file://, http:// or https://",
+                "unsupported scheme: expected s3://, gs://, az://, hf://, file://, http:// or https://",
             );
         }
     };
     let naming = Naming {
-        start: before.to_owned(),
+        start: match &location {
+            Location::Hub(name) if !name.path.is_empty() => format!("{}/{before}", name.path),
+            _ => before.to_owned(),
+        },
         end: after.to_owned(),
         allows_empty_segments: scheme == "s3",
         hides_temporary: scheme == "file",
@@ -266,6 +282,8 @@ mod tests {
             "http://host/",
             "http://host/{key}#hidden",
             "ftp://host/{key}",
+            "hf://owner/{key}",
+            "hf://hidden@owner/name/{key}",
             "s3://bucket/{key}?hidden",
             "http://me:hidden@host/{key}",
             "s3://me:hidden@bucket/{key}",

@@ -165,8 +165,32 @@ impl WebServer {
         self.pool.fetch(outgoing).await
     }
 
+    /// Sends `request` to a `url` of this server, and follows the redirects that lack `final_header`.
+    /// Returns the last response, and the target of the last redirect.
+    pub(crate) async fn fetch(
+        &self,
+        url: Url,
+        request: &Request,
+        final_header: Option<&str>,
+    ) -> Result<(Response, Option<Target>), OriginError> {
+        let mut target = Target {
+            url,
+            gets_credentials: true,
+        };
+        for redirects in 0..=MAX_REDIRECTS {
+            let response = self.send_to(&target, request).await?;
+            let is_followed = matches!(response.status().as_u16(), 301..=303 | 307 | 308)
+                && final_header.is_none_or(|it| !response.headers().contains_key(it));
+            let Some(location) = response.headers().get(LOCATION).filter(|_| is_followed) else {
+                return Ok((response, (redirects > 0).then_some(target)));
+            };
+            target = self.follow(&target, location.as_bytes())?;
+        }
+        Err(too_many_redirects())
+    }
+
     /// Returns the target of a redirect, if it may be followed.
-    fn follow(&self, from: &Target, location: &[u8]) -> Result<Target, OriginError> {
+    pub(crate) fn follow(&self, from: &Target, location: &[u8]) -> Result<Target, OriginError> {
         from.follow(location, &self.location.start, &self.redirect_hosts)
     }
 
@@ -222,24 +246,12 @@ impl Source for WebServer {
                 return Ok(response);
             }
         }
-        let mut target = Target {
-            url: self.location.url(name)?,
-            gets_credentials: true,
-        };
-        for redirects in 0..=MAX_REDIRECTS {
-            let response = self.send_to(&target, request).await?;
-            let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-            if let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) {
-                target = self.follow(&target, location.as_bytes())?;
-                continue;
-            }
-            // A link may be signed for one method.
-            if response.status().is_success() && !request.is_head {
-                self.set_link(name, (redirects > 0).then_some(target));
-            }
-            return Ok(response);
+        let (response, link) = self.fetch(self.location.url(name)?, request, None).await?;
+        // A link may be signed for one method.
+        if response.status().is_success() && !request.is_head {
+            self.set_link(name, link);
         }
-        Err(too_many_redirects())
+        Ok(response)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Parses the `WWW-Authenticate` and `Link` headers.
 
+pub(crate) use infinicache_origin::headers::{links, next_link};
+use infinicache_origin::headers::{parameter, split};
+
 /// A registry's request for credentials.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Challenge {
@@ -9,40 +12,6 @@ pub(crate) enum Challenge {
         realm: String,
         service: Option<String>,
     },
-}
-
-/// Splits `text` at each `separator` that is neither in quotes nor in angle brackets.
-fn split(text: &str, separator: char) -> impl Iterator<Item = &str> {
-    let (mut closing, mut is_escaped) = (None, false);
-    let is_separator = move |it: char| {
-        match (closing, it) {
-            _ if is_escaped => is_escaped = false,
-            (Some('"'), '\\') => is_escaped = true,
-            (Some(end), _) if end == it => closing = None,
-            (None, '"') => closing = Some('"'),
-            (None, '<') => closing = Some('>'),
-            (None, _) => return it == separator,
-            (Some(_), _) => {}
-        }
-        false
-    };
-    text.split(is_separator).map(str::trim)
-}
-
-/// Parses `NAME=VALUE` or `NAME="VALUE"`, and returns the name in lower case.
-fn parameter(text: &str) -> Option<(String, String)> {
-    let (name, value) = text.split_once('=')?;
-    let value = match value.trim().strip_prefix('"') {
-        Some(quoted) => {
-            let (mut value, mut characters) = (String::new(), quoted.strip_suffix('"')?.chars());
-            while let Some(it) = characters.next() {
-                value.push(if it == '\\' { characters.next()? } else { it });
-            }
-            value
-        }
-        None => value.trim().to_owned(),
-    };
-    Some((name.trim().to_ascii_lowercase(), value))
 }
 
 impl Challenge {
@@ -68,35 +37,6 @@ impl Challenge {
         let bearer = realm.map(|realm| Self::Bearer { realm, service });
         bearer.or(has_basic.then_some(Self::Basic))
     }
-}
-
-/// Returns the target of the link with the relation `next` in a `Link` header.
-pub(crate) fn next_link(header: &str) -> Option<&str> {
-    let is_next = |link: &Link<'_>| link.relations.split_whitespace().any(|it| it == "next");
-    links(header).find(is_next).map(|it| it.target)
-}
-
-/// One item of a `Link` header.
-pub(crate) struct Link<'a> {
-    pub(crate) target: &'a str,
-    /// The text after the target.
-    pub(crate) parameters: &'a str,
-    /// The value of `rel`, in lower case.
-    pub(crate) relations: String,
-}
-
-/// Returns the valid items of a `Link` header.
-pub(crate) fn links(header: &str) -> impl Iterator<Item = Link<'_>> {
-    split(header, ',').filter_map(|link| {
-        let (target, parameters) = link.strip_prefix('<')?.split_once('>')?;
-        let mut pairs = split(parameters, ';').filter_map(parameter);
-        let relations = pairs.find(|it| it.0 == "rel")?.1.to_ascii_lowercase();
-        Some(Link {
-            target,
-            parameters,
-            relations,
-        })
-    })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 use infinicache_daemon::{ByteSize, parse_duration, units::format_duration};
 use infinicache_host::text::settings;
-use infinicache_origin::{HostPattern, OriginSettings};
+use infinicache_origin::{HostPattern, OriginSettings, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS};
 use url::{Host, Url};
 
 use crate::{
@@ -12,7 +12,6 @@ use crate::{
     repositories::{Names, Pattern},
 };
 
-const PUBLIC_HUB: &str = "huggingface.co";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 /// The name of Docker Hub in image references.
@@ -24,7 +23,7 @@ const MAX_AUTH_TTL: Duration = Duration::from_secs(3600);
 /// The hosts to which public upstreams send clients for downloads and tokens. S3 has the region in
 /// the middle of its names, so only the whole domain covers it.
 const PUBLIC_HOSTS: [(&str, &[&str]); 6] = [
-    (PUBLIC_HUB, &["*.huggingface.co", "*.hf.co"]),
+    (PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS),
     (
         DOCKER_HUB_HOST,
         &[

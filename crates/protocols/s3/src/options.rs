@@ -22,8 +22,9 @@ pub(crate) const MD5_REQUIREMENT: &str = "etag=md5 requires a cache bucket or a 
 #[derive(Args, Clone, Debug)]
 pub struct S3Options {
     /// Bucket to serve to S3 clients: NAME for a bucket in the cache, or NAME=URL for a cached view
-    /// of an origin, such as models=s3://my-models. Append ,write=through or ,public=true or
-    /// ,etag=md5 or any policy setting, such as ,ttl=1h. Repeat it, or separate buckets with newlines
+    /// of an origin, such as models=s3://my-models or gpt2=hf://openai-community/gpt2. Append
+    /// ,write=through or ,public=true or ,etag=md5 or any policy setting, such as ,ttl=1h.
+    /// Repeat it, or separate buckets with newlines
     #[arg(
         long = "bucket",
         env = "INFINICACHE_BUCKETS",
@@ -321,6 +322,7 @@ mod tests {
         for (spec, policy) in [
             ("scratch,public=TRUE", None),
             ("scratch, TTL=1h", Some("scratch/* ttl=1h")),
+            ("m=HF://o/n@v1", Some("m/* origin=hf://o/n@v1/{key}")),
             ("m=s3://b", Some("m/* origin=s3://b/{key}")),
             (
                 "m=s3://b/a,b/,write=through,ttl=5",

@@ -49,6 +49,10 @@ impl Destination {
             (None, true) => {
                 Err(S3Error::ACCESS_DENIED.because("The key has no origin to write to"))
             }
+            (Some(key), false) if !key.origin.supports_writes() => Err(S3Error::ACCESS_DENIED
+                .because(
+                    "The bucket is a read-only view of an origin that does not support writes",
+                )),
             (Some(_), false) => Err(S3Error::ACCESS_DENIED.because(
                 "The bucket is a read-only view of an origin: add write=through to its --bucket",
             )),

@@ -1,5 +1,5 @@
 //! Fuzzes the backing store's log batches and policy files: both must round-trip. Also fuzzes the
-//! response headers of origins.
+//! responses of origins.
 #![no_main]
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ fn read(bytes: Bytes) -> Option<(u64, Vec<batch::LogRecord>)> {
 fuzz_target!(|bytes: &[u8]| {
     infinicache_origin::check_response_headers(bytes);
     infinicache_origin::check_list_document(bytes);
+    infinicache_origin::check_hub_input(bytes);
     infinicache_origin::check_credentials_file(bytes);
     if let Some((time, records)) = read(Bytes::copy_from_slice(bytes)) {
         let written = batch::encode(0, time, records.clone());

@@ -3,6 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use infinicache_host::text::unquote;
+use infinicache_origin::HubName;
 
 use crate::{
     digest::Digest,
@@ -56,33 +57,13 @@ fn split_scheme(text: &str) -> Option<(String, &str)> {
     Some((scheme.to_ascii_lowercase(), rest.trim_matches('/')))
 }
 
-/// Returns the one of `names` that is the first segment of `text` in any case, and the rest.
-fn split_first<'a>(text: &'a str, names: &[&'static str]) -> Option<(&'static str, &'a str)> {
-    let (first, rest) = text.split_once('/')?;
-    let name = names.iter().find(|it| it.eq_ignore_ascii_case(first))?;
-    Some((name, rest))
-}
-
 fn parse_repository(text: &str) -> Option<Kind> {
-    let text = split_first(text, &["hf.co", "huggingface.co"]).map_or(text, |it| it.1);
-    let kinds = ["models", "datasets", "spaces"];
-    let (kind, text) = split_first(text, &kinds).unwrap_or(("models", text));
-    let parts = Vec::from_iter(text.split('/'));
-    let length = if parts[0].contains('@') {
-        1
-    } else {
-        parts.len().min(2)
-    };
-    let (name, mut rest) = (parts[..length].join("/"), &parts[length..]);
-    let (name, revision) = name.split_once('@').unwrap_or((&name, "main"));
-    let mut revision = revision.to_owned();
-    if let ("refs", [kind @ ("pr" | "convert"), number, after @ ..]) = (&*revision, rest) {
-        (revision, rest) = (format!("refs%2F{kind}%2F{number}"), after);
-    }
-    let name = path::join(&Vec::from_iter(name.split('/')));
+    let name = HubName::split(text);
+    let repository = path::join(&Vec::from_iter(name.repository.split('/')));
+    let info = format!("/api/{}/{repository}/revision/{}", name.kind, name.revision);
     Some(Kind::Repository {
-        info: Route::parse(&format!("/api/{kind}/{name}/revision/{revision}"))?,
-        path: rest.join("/"),
+        info: Route::parse(&info)?,
+        path: name.path,
     })
 }
 

@@ -1,0 +1,194 @@
+//! Reads the files of a repository.
+//!
+//! A file is first resolved to a commit, and then read from that commit, so a branch that moves
+//! cannot mix two versions. Its ETag is the hash that the hub lists. A download host has another
+//! ETag, so conditions are evaluated here.
+
+use std::{collections::VecDeque, fmt, sync::Arc};
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, stream};
+use hyper::{
+    StatusCode,
+    header::{CONTENT_TYPE, ETAG, LAST_MODIFIED},
+};
+use parking_lot::Mutex;
+
+use super::{
+    documents::{LINKED_SIZE, ResolvedFile, check_access},
+    tree::HubTree,
+};
+use crate::{
+    config::OriginSettings,
+    error::OriginError,
+    head::Head,
+    http::HttpPool,
+    hub_name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
+    source::{Request, Response, Source, empty_response},
+    template::{WebLocation, parse_endpoint},
+    web::WebServer,
+};
+
+/// How many resolved files are remembered. Hubs limit these requests more strictly than downloads.
+const MAX_VERSIONS: usize = 1024;
+
+/// The files of one revision.
+pub(crate) struct HubFiles {
+    /// Its objects are called `COMMIT/PATH`.
+    server: Arc<WebServer>,
+    revision: String,
+    at_revision: WebLocation,
+    /// The resolved files by path, oldest first.
+    versions: Mutex<VecDeque<(String, ResolvedFile)>>,
+}
+
+impl HubFiles {
+    /// Returns the files and the listing of `name`, which share their connections.
+    pub(crate) fn open(
+        name: HubName,
+        settings: &OriginSettings,
+        pool: HttpPool,
+    ) -> Result<(Self, HubTree), OriginError> {
+        let mut settings = settings.clone();
+        let mut hub = parse_endpoint(settings.endpoint.as_deref().unwrap_or(PUBLIC_HUB))?;
+        if matches!(hub.strip_prefix("https://"), Some(PUBLIC_HUB | "hf.co")) {
+            hub = format!("https://{PUBLIC_HUB}");
+            let hosts = PUBLIC_HUB_DOWNLOADS.iter().flat_map(|it| it.parse());
+            settings.redirect_hosts.extend(hosts);
+        }
+        let repository = format!("{}/{}", name.kind, name.repository);
+        let short = repository.strip_prefix("models/").unwrap_or(&repository);
+        let resolve = format!("{hub}/{short}/resolve");
+        let server = Arc::new(WebServer::new(
+            WebLocation::below(&resolve)?,
+            &settings,
+            pool,
+        )?);
+        let api = format!("{hub}/api/{repository}");
+        let tree = HubTree::new(server.clone(), &api, &name.revision)?;
+        let files = Self {
+            server,
+            at_revision: WebLocation::below(&format!("{resolve}/{}", name.revision))?,
+            revision: name.revision,
+            versions: Mutex::default(),
+        };
+        Ok((files, tree))
+    }
+
+    /// Returns the version that `request` asks for, if the hub need not be asked for it.
+    fn remembered(&self, request: &Request) -> Option<ResolvedFile> {
+        let versions = self.versions.lock();
+        let is_wanted = |it: &&ResolvedFile| {
+            it.commit == self.revision || request.if_match.as_ref() == Some(&it.etag)
+        };
+        let of_file = versions.iter().filter(|it| it.0 == request.name);
+        of_file.map(|it| &it.1).find(is_wanted).cloned()
+    }
+
+    fn remember(&self, name: &str, version: &ResolvedFile) {
+        let mut versions = self.versions.lock();
+        versions.retain(|it| it.0 != name || it.1.etag != version.etag);
+        versions.push_back((name.to_owned(), version.clone()));
+        if versions.len() > MAX_VERSIONS {
+            versions.pop_front();
+        }
+    }
+
+    /// Answers `request` from one version of its file.
+    async fn read(&self, request: &Request, file: &ResolvedFile) -> Result<Response, OriginError> {
+        if request.if_match.as_ref().is_some_and(|it| *it != file.etag) {
+            return Ok(empty_response(StatusCode::PRECONDITION_FAILED));
+        } else if request.if_none_match.as_ref() == Some(&file.etag) {
+            return Ok(empty_response(StatusCode::NOT_MODIFIED));
+        } else if let Some(size) = file.size.filter(|it| request.is_head || *it == 0) {
+            return Ok(request.respond(&file.etag, size, |_| stream::empty().boxed()));
+        }
+        let download = Request {
+            name: format!("{}/{}", file.commit, request.name),
+            is_head: request.is_head,
+            range: request.range.clone(),
+            is_versioned: true,
+            ..Request::default()
+        };
+        let mut response = self.server.send(&download).await?;
+        if response.status().is_success() {
+            let sent = Head::parse(response.status(), response.headers(), true)?.info;
+            if sent.size.zip(file.size).is_some_and(|(a, b)| a != b) {
+                let text = "the download has another size than the hub states";
+                return Err(OriginError::InvalidResponse(text.into()));
+            }
+            let headers = response.headers_mut();
+            headers.insert(ETAG, file.etag.parse().expect("a hash is a header value"));
+            // Listings and `HEAD` have neither.
+            headers.remove(LAST_MODIFIED);
+            headers.remove(CONTENT_TYPE);
+        }
+        Ok(response)
+    }
+}
+
+#[async_trait]
+impl Source for HubFiles {
+    async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        if let Some(version) = self.remembered(request) {
+            let response = self.read(request, &version).await?;
+            // The commit may have been deleted, or the repository closed.
+            if !matches!(response.status().as_u16(), 401 | 403 | 404 | 410) {
+                return Ok(response);
+            }
+            self.versions.lock().retain(|it| it.1 != version);
+        }
+        let head = Request {
+            is_head: true,
+            ..Request::default()
+        };
+        let url = self.at_revision.url(&request.name)?;
+        let (response, _) = self.server.fetch(url, &head, Some(LINKED_SIZE)).await?;
+        check_access(response.status(), response.headers())?;
+        if !response.status().is_success() && !response.status().is_redirection() {
+            return Ok(response);
+        }
+        let version = ResolvedFile::parse(response.status(), response.headers())?;
+        self.remember(&request.name, &version);
+        self.read(request, &version).await
+    }
+}
+
+impl fmt::Debug for HubFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HubFiles").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::web::Target;
+
+    #[test]
+    fn only_the_public_hub_may_redirect_to_its_download_hosts() {
+        for (endpoint, hub, is_allowed) in [
+            (None, "https://huggingface.co", true),
+            (Some("https://HF.co/"), "https://huggingface.co", true),
+            (
+                Some("https://hub.example/a/"),
+                "https://hub.example/a",
+                false,
+            ),
+        ] {
+            let settings = OriginSettings {
+                endpoint: endpoint.map(Into::into),
+                ..OriginSettings::default()
+            };
+            let name = HubName::parse("o/n").unwrap();
+            let (files, _) = HubFiles::open(name, &settings, HttpPool::new(None)).unwrap();
+            let from = Target {
+                url: files.at_revision.url("f").unwrap(),
+                gets_credentials: true,
+            };
+            assert_eq!(from.url.as_str(), format!("{hub}/o/n/resolve/main/f"));
+            let target = files.server.follow(&from, b"https://a.b.hf.co/f");
+            assert_eq!(target.is_ok_and(|it| !it.gets_credentials), is_allowed);
+        }
+    }
+}
