@@ -10,11 +10,16 @@ use crate::outside::{self, output_text};
 
 /// Runs the tests in a Python module.
 fn run(module: &str) {
+    run_with("python3", module);
+}
+
+fn run_with(python: &str, module: &str) {
     let output = outside::run(
         Command::new("timeout")
-            .args(["290", "python3", "-B", "-m", "unittest"])
+            .args(["290", python, "-B", "-m", "unittest"])
             .args(["--verbose", "--buffer", &format!("mirrors.{module}")])
             .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients"))
+            .env("AWS_EC2_METADATA_DISABLED", "true")
             .env("INFINICACHE_TEST_BINARY", outside::infinicache()),
     );
     assert!(output.status.success(), "{}", output_text(&output));
@@ -88,6 +93,17 @@ fn loaders() {
 #[test]
 fn pins() {
     run("test_pins");
+}
+
+#[test]
+fn preload() {
+    run("test_preload");
+}
+
+#[test]
+fn hub_origin() {
+    let python = concat!(env!("CARGO_TARGET_TMPDIR"), "/../tools/s3/bin/python");
+    run_with(python, "test_hub_origin");
 }
 
 #[test]

@@ -22,7 +22,7 @@ use infinicache_wire::{
     cache_report::{CacheReport, ThroughputSample},
 };
 
-use crate::{certificate::Certificate, gateway::GatewayMetrics};
+use crate::{certificate::Certificate, gateway::GatewayMetrics, pins::Preloads};
 
 /// The number of slow commands in a report.
 const SLOW_COMMANDS: usize = 10;
@@ -41,6 +41,7 @@ pub(crate) struct Admin {
     pub(crate) throughput: watch::Receiver<Vec<ThroughputSample>>,
     pub(crate) certificate: Option<Certificate>,
     pub(crate) gateway: GatewayMetrics,
+    pub(crate) preloads: Preloads,
 }
 
 /// Returns the routes of the admin port.
@@ -88,6 +89,7 @@ impl Admin {
             throughput: self.throughput.borrow(),
             slow_commands: self.slow_log.report(SLOW_COMMANDS),
             idle_seconds: self.redis_metrics.idle_time().as_secs(),
+            preload: self.preloads.report(),
             ..self.cache.report()
         }
     }

@@ -18,6 +18,7 @@
 //! - `process`: startup and shutdown of the leader;
 //! - [`replica`]: elections, and serving clients as a follower;
 //! - [`gateway`]: the S3 and mirror ports, in any role;
+//! - `pins`: fetching pinned and preloaded content;
 //! - `hot_cache`: the size and the metrics of the hot cache;
 //! - `admin`: the HTTP port for probes, metrics and the status page;
 //! - `certificate` and `last_good`: reloading files, and starting while one is invalid;
@@ -45,5 +46,6 @@ pub use crate::{
     certificate::Certificate,
     config::{Config, Predecessor},
     last_good::LastGoodWriter,
+    pins::is_declared_pin,
     process::{PoolSummary, Ports, Term, TermStatus, lead, run},
 };

@@ -3,17 +3,22 @@
 //! In each round it lists every pin at its origin, checks that it fits, protects it from eviction,
 //! and fetches what is missing. A round starts when a client changes the list, when pinned pages
 //! are lost, and after `--pin-interval`. Without pins it sends no request, so the cache stays idle.
+//!
+//! It also adds the sources of `--preload-pinned` to the list, and loads those of `--preload`.
 
 mod content;
+mod preloads;
+mod unpinned;
 
 use std::time::Duration;
 
-use anyhow::Result;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use anyhow::{Result, ensure};
+use futures_util::future::join;
 use infinicache_cache::{Cache, Database, Pinned};
 use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_http::Store;
+use infinicache_origin::redact_url;
 use infinicache_wire::{
     HiddenDatabase,
     pins::{Pin, PinState},
@@ -21,8 +26,12 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::{debug, info, warn};
 
-pub(crate) use self::content::Sources;
-use self::content::{Content, is_mirrored};
+pub use self::preloads::is_declared_pin;
+pub(crate) use self::{content::Sources, preloads::Preloads};
+use self::{
+    content::{Content, NoRoom, is_mirrored},
+    preloads::Progress,
+};
 
 /// How often the list's version and the size of the pinned pages are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,23 +39,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The backoff after rounds that have left a pin incomplete.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// The minimum interval between reports of a pin's progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of objects that are checked or fetched concurrently.
-const CONCURRENCY: usize = 4;
-
 /// The task, and what it needs from its proxy.
 pub(crate) struct PinKeeper {
     pub(crate) cache: Cache,
     pub(crate) store: Store,
     pub(crate) sources: Sources,
+    pub(crate) preloads: Preloads,
     pub(crate) interval: Duration,
 }
 
 impl PinKeeper {
     /// Never returns.
     pub(crate) async fn run(self) {
+        join(self.keep_pins(), self.load_unpinned()).await;
+    }
+
+    async fn keep_pins(&self) {
         let mut pins = self.next_requests(None).await;
         loop {
             tokio::select! {
@@ -57,24 +65,49 @@ impl PinKeeper {
         }
     }
 
-    /// Follows the list, and returns its requests once they differ from `known`.
+    /// Follows the list, and returns its requests once they differ from `known`, or a declared pin has
+    /// been added again.
     async fn next_requests(&self, known: Option<&[(String, u64)]>) -> Vec<(String, u64)> {
         let (mut seen, mut failures) = (None, 0);
         loop {
             let version = Some(self.cache.pins_version());
             if version != seen && self.cache.check_open().is_ok() {
-                let Ok(pins) = self.load().await else {
+                // The clients' pins are kept even while the declared ones cannot be added.
+                let added = self.declare().await;
+                let loaded = self.load().await;
+                if let Ok(pins) = &loaded {
+                    let requests =
+                        Vec::from_iter(pins.iter().map(|it| (it.name.clone(), it.request)));
+                    if known != Some(&requests) || matches!(added, Ok(true)) {
+                        return requests;
+                    }
+                }
+                if let Err(error) = added.and(loaded) {
+                    self.record_list_failure(&error);
                     time::sleep(RETRY.wait(failures)).await;
                     failures += 1;
                     continue;
-                };
-                let requests = Vec::from_iter(pins.into_iter().map(|it| (it.name, it.request)));
-                if known != Some(&requests) {
-                    return requests;
                 }
                 (seen, failures) = (version, 0);
             }
             time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds and removes declared pins, and returns whether any was added.
+    async fn declare(&self) -> Result<bool> {
+        if self.cache.pins_version().is_none() && self.preloads.select(|it| it.pinned).is_empty() {
+            return Ok(false);
+        }
+        let declare = |pins: &mut Vec<Pin>| self.preloads.declare(pins);
+        Ok(Box::pin(self.store.connect().await?.change_pins(declare)).await?)
+    }
+
+    fn record_list_failure(&self, error: &anyhow::Error) {
+        let error = format!("{error:#}");
+        debug!(error, "cannot update the list of pins");
+        for (_, progress) in self.preloads.select(|it| it.pinned && !it.complete) {
+            progress.finish(Some(format!("cannot update the list of pins: {error}")));
         }
     }
 
@@ -101,10 +134,7 @@ impl PinKeeper {
             let began = clock::now();
             let result = self.round().await;
             if let Err(error) = &result {
-                debug!(
-                    error = format!("{error:#}"),
-                    "cannot update the list of pins"
-                );
+                self.record_list_failure(error);
             }
             // Checking many objects must not keep their origin busy.
             let pause = self
@@ -114,7 +144,8 @@ impl PinKeeper {
                 failures = 0;
                 clock::within(pause, self.until_loss()).await;
             } else {
-                time::sleep(RETRY.wait(failures).min(pause)).await;
+                // A pin that keeps failing must not delay the repair of the others.
+                clock::within(RETRY.wait(failures).min(pause), self.until_loss()).await;
                 failures += 1;
             }
         }
@@ -130,7 +161,7 @@ impl PinKeeper {
         }
     }
 
-    /// Returns whether all accepted pins are cached.
+    /// Returns whether all accepted and all configured pins are cached.
     async fn round(&self) -> Result<bool> {
         let acknowledge = |pins: &mut Vec<Pin>| {
             for pin in pins.iter_mut().filter(|it| it.state == PinState::Requested) {
@@ -139,41 +170,52 @@ impl PinKeeper {
             pins.clone()
         };
         let mut pins = Box::pin(self.store.connect().await?.change_pins(acknowledge)).await?;
-        pins.retain(|it| it.is_accepted || it.state == PinState::Listing);
+        let is_retried =
+            |it: &Pin| it.is_accepted || self.preloads.of_pin(&it.name).is_configured();
+        pins.retain(|it| is_retried(it) || it.state == PinState::Listing);
         // A client is waiting for these.
         pins.sort_by_key(|it| it.state != PinState::Listing);
         let mut is_complete = true;
         for mut pin in pins {
             let before = pin.state.clone();
-            pin.state = match Box::pin(self.refresh(&mut pin)).await {
-                Ok(state) => state,
-                Err(error) => content::classify(&error),
-            };
+            let progress = self.preloads.of_pin(&pin.name);
+            let error = Box::pin(self.refresh(&mut pin, &progress)).await.err();
+            pin.state = error.as_ref().map_or(PinState::Cached, content::classify);
             match pin.state.error() {
                 _ if pin.state == before => {}
                 Some(reason) => {
-                    warn!(event = "pin_incomplete", pin = ?pin.name, reason, "cannot check or complete a pin");
+                    warn!(event = "pin_incomplete", pin = ?redact_url(&pin.name), reason, "cannot check or complete a pin");
                 }
                 None => {
                     info!(event = "pin_cached", pin = ?pin.name, bytes = pin.bytes, "pinned content is cached");
                 }
             }
-            is_complete &= pin.state == PinState::Cached || !pin.is_accepted;
-            self.save(&pin).await?;
+            is_complete &= pin.state == PinState::Cached || !is_retried(&pin);
+            // An entry that is too large for the list must not hold up the next pins.
+            let saved = self.save(&pin).await;
+            is_complete &= saved.is_ok();
+            progress.finish(error.or(saved.err()).as_ref().map(content::without_key));
         }
         Ok(is_complete)
     }
 
-    async fn refresh(&self, pin: &mut Pin) -> Result<PinState> {
-        let content = Content::list(&self.sources, &self.cache, &self.store, pin).await?;
-        let bytes = content.bytes(|_| true);
-        if let Some(reason) = self.lack_of_room(pin, &content, bytes).await? {
-            return Ok(PinState::NoRoom(reason));
-        }
+    async fn refresh(&self, pin: &mut Pin, progress: &Progress<'_>) -> Result<()> {
+        let content = Content::list(
+            &self.sources,
+            &self.cache,
+            &self.store,
+            &pin.name,
+            &pin.platform,
+        )
+        .await?;
+        let bytes = content.bytes();
+        let cached = content.cached_bytes();
+        progress.update(cached, bytes);
+        self.check_room(pin, &content).await?;
         pin.is_accepted = true;
         pin.objects = content.objects.len() as u64;
         pin.bytes = bytes;
-        pin.cached_bytes = content.bytes(|it| it.is_cached);
+        pin.cached_bytes = cached;
         pin.files = content.files();
         if pin.state.error().is_none() && pin.cached_bytes < bytes {
             pin.state = PinState::Fetching;
@@ -181,27 +223,25 @@ impl PinKeeper {
         self.save(pin).await?;
         self.load().await?;
 
-        let missing = content.objects.iter().filter(|it| !it.is_cached);
-        let fetches = Vec::from_iter(missing.map(|it| content.fetch(it)));
-        let mut fetched = stream::iter(fetches).buffer_unordered(CONCURRENCY);
-        let mut reported = clock::now();
-        while let Some(size) = fetched.try_next().await? {
-            pin.cached_bytes += size;
-            if clock::now() - reported >= PROGRESS_INTERVAL {
-                self.save(pin).await?;
-                reported = clock::now();
+        let reporting = async {
+            loop {
+                pin.cached_bytes = content.next_progress().await;
+                progress.update(pin.cached_bytes, bytes);
+                // The result is saved in any case.
+                let _ = self.save(pin).await;
             }
+        };
+        tokio::select! {
+            biased;
+            fetched = content.fetch_missing() => fetched?,
+            () = reporting => {}
         }
-        Ok(PinState::Cached)
+        pin.cached_bytes = bytes;
+        Ok(())
     }
 
-    /// Returns why `bytes` of `pin` do not fit beside the other pins, if they do not.
-    async fn lack_of_room(
-        &self,
-        pin: &Pin,
-        content: &Content<'_>,
-        bytes: u64,
-    ) -> Result<Option<String>> {
+    /// Fails with [`NoRoom`] if the `content` of `pin` does not fit beside the other pins.
+    async fn check_room(&self, pin: &Pin, content: &Content<'_>) -> Result<()> {
         let mut others = self.load().await?;
         others.retain(|it| it.is_accepted && it.name != pin.name);
         let is_within = |inner: &Pin, outer: &Pin| {
@@ -210,7 +250,7 @@ impl PinKeeper {
                 && inner.name.starts_with(&outer.name)
         };
         if others.iter().any(|it| is_within(pin, it)) {
-            return Ok(None);
+            return Ok(());
         }
         let is_counted = |inner: &&Pin| !others.iter().chain([pin]).any(|it| is_within(inner, it));
         let pinned: u64 = others.iter().filter(is_counted).map(|it| it.bytes).sum();
@@ -218,20 +258,17 @@ impl PinKeeper {
         let free = kept
             .room_bytes
             .saturating_sub(kept.reserved_bytes.saturating_add(pinned));
-        let size = format_size(bytes);
-        Ok(match content.quota().filter(|it| bytes > *it) {
-            Some(quota) => Some(format!(
-                "it has {size}, but its quota is {}",
-                format_size(quota)
-            )),
-            None => (bytes > free).then(|| {
-                let free = format_size(free);
-                format!(
-                    "it has {size}, but only {free} would fit after the loss of nodes, \
-                     beside other pins and quotas with evict=never"
-                )
-            }),
-        })
+        content.check_quota()?;
+        ensure!(
+            content.bytes() <= free,
+            NoRoom(format!(
+                "it has {}, but only {} would fit after the loss of nodes, \
+                 beside other pins and quotas with evict=never",
+                format_size(content.bytes()),
+                format_size(free)
+            ))
+        );
+        Ok(())
     }
 
     /// Updates the entry of `pin`, unless a client has removed it or asked for it again.

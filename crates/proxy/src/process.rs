@@ -34,7 +34,7 @@ pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},
 };
-use crate::{admin, config::Config, connection_limit, gateway::GatewayMetrics};
+use crate::{admin, config::Config, connection_limit, gateway::GatewayMetrics, pins::Preloads};
 
 /// The maximum interval between reports of a term's status to its replica.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
@@ -119,7 +119,8 @@ async fn serve(
     let mut shutdown = shutdown;
     let local = ports.local.listen();
     let own = ProxyGateway::of_single(&config, &ports, &cache, &secret, cache.policies())?;
-    tasks.spawn(own.pin_keeper(&cache)?.run().boxed());
+    let pin_keeper = own.pin_keeper(&cache, state.preloads.clone())?;
+    tasks.spawn(pin_keeper.run().boxed());
     // A replica runs the gateway itself, in any role.
     if term.is_none() && config.gateway.is_enabled() {
         let (policies, files) = config.follow_files(&tier_metrics)?;
@@ -321,6 +322,7 @@ fn admin_state(
         throughput,
         certificate: None,
         gateway: GatewayMetrics::default(),
+        preloads: Preloads::new(&config.tiers),
     }
 }
 

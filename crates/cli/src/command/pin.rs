@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use infinicache_engine::Error;
 use infinicache_host::{clock, random};
+use infinicache_proxy::is_declared_pin;
 use infinicache_remote::{LeaderClient, ProxySet};
 use infinicache_wire::pins::{Pin, PinState};
 use tokio::time;
@@ -72,33 +73,45 @@ impl PinCommand {
                 exit::print(&table(columns, &Vec::from_iter(pins.iter().map(row))))
             }),
             Action::Rm { names, servers } => servers.inspect(async |proxies| {
-                let remove = |pins: &mut Vec<Pin>| {
-                    let unknown = names
-                        .iter()
-                        .find(|name| pins.iter().all(|it| it.name != **name));
-                    pins.retain(|it| unknown.is_some() || !names.contains(&it.name));
-                    unknown
-                };
-                match leader(&servers, proxies)?.change_pins(remove).await? {
-                    Some(name) => Err(not_found(format!(
-                        "no pin is called {name:?}: see infinicache pin ls"
-                    ))),
-                    None => exit::print(&format!("removed {}\n", human::count(names.len(), "pin"))),
-                }
+                let leader = leader(&servers, proxies)?;
+                leader.change_pins(|pins| remove(pins, &names)).await??;
+                exit::print(&format!("removed {}\n", human::count(names.len(), "pin")))
             }),
         }
     }
 }
 
+/// Removes all of `names`, or none.
+fn remove(pins: &mut Vec<Pin>, names: &[String]) -> Result<()> {
+    for name in names {
+        let unknown = || not_found(format!("no pin is called {name:?}: see infinicache pin ls"));
+        let pin = pins
+            .iter()
+            .find(|it| it.name == *name)
+            .ok_or_else(unknown)?;
+        ensure!(
+            !is_declared_pin(pin),
+            "{name:?} is declared: remove it from --preload-pinned, or from the Cache's spec.preload"
+        );
+    }
+    pins.retain(|it| !names.contains(&it.name));
+    Ok(())
+}
+
 fn row(pin: &Pin) -> [String; 5] {
-    let state = match (&pin.state, pin.state.error()) {
-        (_, Some(reason)) if pin.is_accepted => format!("retrying: {}", reason.escape_debug()),
+    let mut state = match (&pin.state, pin.state.error()) {
+        (_, Some(reason)) if pin.is_accepted || is_declared_pin(pin) => {
+            format!("retrying: {}", reason.escape_debug())
+        }
         (_, Some(reason)) => format!("refused: {}", reason.escape_debug()),
         (PinState::Cached, _) => "cached".into(),
         (PinState::Requested, _) => "requested".into(),
         (PinState::Listing, _) => "listing".into(),
         _ => "fetching".into(),
     };
+    if is_declared_pin(pin) {
+        state += " (declared)";
+    }
     [
         pin.name.escape_debug().to_string(),
         pin.objects.to_string(),

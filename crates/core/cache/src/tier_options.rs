@@ -46,6 +46,23 @@ pub struct TierOptions {
     #[arg(long, env = "INFINICACHE_PIN_INTERVAL", default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
     pub pin_interval: Duration,
 
+    /// Content that each leader loads once: a prefix with an origin, hf://OWNER/NAME@REVISION or oci://IMAGE. Repeat it, or separate sources with newlines
+    #[arg(long, env = "INFINICACHE_PRELOAD", value_name = "SOURCE")]
+    pub preload: Vec<String>,
+
+    /// Like --preload, but the content is pinned for as long as it is listed here
+    #[arg(long, env = "INFINICACHE_PRELOAD_PINNED", value_name = "SOURCE")]
+    pub preload_pinned: Vec<String>,
+
+    /// Platform to preload of an image that has several, such as linux/arm64, or "all"
+    #[arg(
+        long,
+        env = "INFINICACHE_PRELOAD_PLATFORM",
+        default_value = "linux/amd64",
+        value_name = "PLATFORM"
+    )]
+    pub preload_platform: String,
+
     /// Bytes of a value per data chunk, from 16KiB to 256KiB; a larger size uses less CPU and more memory
     #[arg(long, env = "INFINICACHE_UNIT_MIN", default_value = "32KiB", value_name = "SIZE", value_parser = parse_unit_min)]
     pub unit_min: NonZero<u64>,
@@ -137,6 +154,7 @@ pub(crate) type LastPolicies = LastGood<Vec<KeyPolicy>>;
 impl TierOptions {
     /// Returns the environment variables that pass these options to another process.
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let lines = |sources: &[String]| (!sources.is_empty()).then(|| sources.join("\n"));
         let variables = [
             ("INFINICACHE_STORE", self.store.clone()),
             (
@@ -170,6 +188,12 @@ impl TierOptions {
             (
                 "INFINICACHE_PIN_INTERVAL",
                 Some(format_delay(self.pin_interval)),
+            ),
+            ("INFINICACHE_PRELOAD", lines(&self.preload)),
+            ("INFINICACHE_PRELOAD_PINNED", lines(&self.preload_pinned)),
+            (
+                "INFINICACHE_PRELOAD_PLATFORM",
+                Some(self.preload_platform.clone()),
             ),
             ("INFINICACHE_UNIT_MIN", Some(self.unit_min.to_string())),
             (

@@ -10,6 +10,11 @@ const USABLE_PERCENT: u64 = 90;
 pub fn room(mut capacities: Vec<u64>, code: Code) -> u64 {
     capacities.sort_unstable();
     capacities.truncate(capacities.len().saturating_sub(code.parity()).max(1));
+    room_without_losses(&capacities, code)
+}
+
+/// Returns how many bytes of large values fit on nodes with these `capacities`.
+pub fn room_without_losses(capacities: &[u64], code: Code) -> u64 {
     let raw = capacities.iter().sum::<u64>() / 100 * USABLE_PERCENT;
     code.for_nodes(capacities.len())
         .map_or(0, |it| without_parity(raw, it))

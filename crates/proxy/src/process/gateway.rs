@@ -23,7 +23,7 @@ use super::ports::Ports;
 use crate::{
     config::Config,
     gateway::{Gateway, GatewayContext, GatewayPorts},
-    pins::{PinKeeper, Sources},
+    pins::{PinKeeper, Preloads, Sources},
 };
 
 /// The maximum backoff between attempts to reach the leader.
@@ -103,7 +103,11 @@ impl<'a> ProxyGateway<'a> {
 
     /// Returns the task that keeps the pinned content of `cache`. It has buffers of its own, which
     /// it uses only while it fetches.
-    pub(super) fn pin_keeper(mut self, cache: &Cache) -> anyhow::Result<PinKeeper> {
+    pub(super) fn pin_keeper(
+        mut self,
+        cache: &Cache,
+        preloads: Preloads,
+    ) -> anyhow::Result<PinKeeper> {
         let config = self.config;
         self.hot_cache = None;
         let leader = self.leader(PIN_BUFFER_BYTES.min(config.buffer_bytes.0 / 2))?;
@@ -114,6 +118,7 @@ impl<'a> ProxyGateway<'a> {
                 mirrors: config.gateway.mirror.clone(),
                 origins: config.tiers.origins.clone(),
             },
+            preloads,
             interval: config.tiers.pin_interval,
         })
     }

@@ -36,6 +36,39 @@ impl Cache {
         usable.into_iter().map(capacity).collect()
     }
 
+    /// Returns the capacities of the nodes of `class`, and of those that the operator may still create.
+    fn max_capacities(&self, class: NodeClass) -> Vec<u64> {
+        let presumed = self.settings().presumed_capacity;
+        let mut nodes = self.node_capacities(class, presumed);
+        if class.is_memory() {
+            let uncreated = self
+                .nodes()
+                .platform()
+                .max_nodes()
+                .saturating_sub(nodes.len());
+            let each = nodes.first().copied().unwrap_or(presumed);
+            nodes.extend(iter::repeat_n(each, uncreated));
+        }
+        nodes
+    }
+
+    /// Returns how many bytes of large values fit once the pool has grown to its maximum.
+    pub fn max_room(&self) -> u64 {
+        let mut room = 0;
+        for class in self.writes().placement.classes() {
+            room += kept::room_without_losses(&self.max_capacities(class), self.settings().code);
+        }
+        room
+    }
+
+    /// Returns whether the pages of `key` in `database` are pinned.
+    pub fn is_pinned(&self, database: Database, key: &[u8]) -> bool {
+        self.metadata()
+            .catalog
+            .retention()
+            .is_pinned(&database.encode(key))
+    }
+
     /// Returns how much must stay on the nodes, and how much may. Also updates the limit on writes.
     pub fn kept(&self) -> KeptReport {
         let (metadata, settings) = (self.metadata(), self.settings());
@@ -43,15 +76,8 @@ impl Cache {
         // The code of the memory class determines how much parity the chunks have.
         let mut code = settings.code;
         for class in self.writes().placement.classes() {
-            let mut nodes = self.node_capacities(class, settings.presumed_capacity);
+            let nodes = self.max_capacities(class);
             if class.is_memory() {
-                let uncreated = self
-                    .nodes()
-                    .platform()
-                    .max_nodes()
-                    .saturating_sub(nodes.len());
-                let each = nodes.first().copied().unwrap_or(settings.presumed_capacity);
-                nodes.extend(iter::repeat_n(each, uncreated));
                 code = code.for_nodes(nodes.len()).unwrap_or(code);
             }
             room += kept::room(nodes, settings.code);

@@ -1,0 +1,84 @@
+//! Loads the sources of `--preload`, once in each term.
+
+use anyhow::{Result, ensure};
+use futures_util::future::join_all;
+use infinicache_daemon::units::format_size;
+use infinicache_origin::redact_url;
+use tokio::{sync::Semaphore, time};
+use tracing::{info, warn};
+
+use super::{
+    POLL_INTERVAL, PinKeeper, RETRY,
+    content::{self, Content},
+    preloads::Progress,
+};
+
+/// The number of sources that are loaded concurrently.
+const CONCURRENCY: usize = 2;
+
+impl PinKeeper {
+    /// Returns when all are loaded. No request follows, so the cache can hibernate.
+    pub(super) async fn load_unpinned(&self) {
+        let permits = Semaphore::new(CONCURRENCY);
+        let sources = self.preloads.select(|it| !it.pinned);
+        let loads = sources
+            .iter()
+            .map(|it| self.until_loaded(&it.0, &it.1, &permits));
+        join_all(Vec::from_iter(loads)).await;
+    }
+
+    async fn until_loaded(&self, name: &str, progress: &Progress<'_>, permits: &Semaphore) {
+        let source = redact_url(name);
+        let mut logged = String::new();
+        for failures in 0.. {
+            while self.cache.check_open().is_err() {
+                time::sleep(POLL_INTERVAL).await;
+            }
+            let permit = permits.acquire().await;
+            let result = Box::pin(self.load_once(name, progress)).await;
+            drop(permit);
+            progress.finish(result.as_ref().err().map(content::without_key));
+            let Err(error) = result else { break };
+            let reason = format!("{error:#}");
+            if reason != logged {
+                warn!(
+                    event = "preload_failed",
+                    source, reason, "cannot preload a source; retrying"
+                );
+                logged = reason;
+            }
+            time::sleep(RETRY.wait(failures)).await;
+        }
+        info!(event = "preloaded", source, "preloaded a source");
+    }
+
+    async fn load_once(&self, name: &str, progress: &Progress<'_>) -> Result<()> {
+        let platform = &self.preloads.platform;
+        let content =
+            Content::list(&self.sources, &self.cache, &self.store, name, platform).await?;
+        let bytes = content.bytes();
+        progress.update(content.cached_bytes(), bytes);
+        content.check_quota()?;
+        let evictable = self
+            .cache
+            .max_room()
+            .saturating_sub(self.cache.kept().used_bytes);
+        let room = evictable + content.pinned_bytes();
+        ensure!(
+            bytes <= room,
+            "it has {}, but only {} would fit on the nodes, beside pins and values with evict=never",
+            format_size(bytes),
+            format_size(room)
+        );
+        let reporting = async {
+            loop {
+                progress.update(content.next_progress().await, bytes);
+            }
+        };
+        tokio::select! {
+            biased;
+            fetched = content.fetch_missing() => fetched,
+            never = reporting => never,
+        }
+    }
+}
