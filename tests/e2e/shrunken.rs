@@ -105,6 +105,8 @@ async fn missing_parity_is_added_when_a_node_appears() {
         ("INFINICACHE_NODES", urls.as_str()),
         ("INFINICACHE_DATA", "1"),
         ("INFINICACHE_PARITY", "2"),
+        // Otherwise the write would wait for the third node to start.
+        ("INFINICACHE_SCALE_UP_WAIT", "0s"),
         ("INFINICACHE_PREDECESSOR", "none"),
         LEASE,
     ];

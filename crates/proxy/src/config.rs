@@ -96,6 +96,11 @@ pub struct Config {
     )]
     pub parity: usize,
 
+    /// Narrow the code until no host has more chunks of a value than there is parity, such as 4+2
+    /// on three hosts
+    #[arg(long, env = "INFINICACHE_SURVIVE_HOST")]
+    pub survive_host: bool,
+
     /// Store values on as few as this many nodes (at least parity + 1) while they fit, and widen
     /// the code as the data grows. By default, large values always use data + parity nodes
     #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
@@ -339,6 +344,10 @@ impl Config {
     /// Validates the settings that apply in any role, which excludes the nodes and the store.
     pub(crate) fn check_serving(&self) -> anyhow::Result<()> {
         let code = Code::new(self.data, self.parity)?;
+        anyhow::ensure!(
+            !self.survive_host || code.parity() > 0,
+            "--survive-host requires --parity of at least 1, got 0"
+        );
         self.secret.load()?;
         self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
@@ -450,5 +459,11 @@ mod tests {
         ] {
             assert!(code(line).is_err(), "{line}");
         }
+    }
+
+    #[test]
+    fn surviving_a_host_needs_parity() {
+        assert!(code("--survive-host --parity 1").is_ok());
+        assert!(code("--survive-host --parity 0").is_err());
     }
 }

@@ -349,6 +349,7 @@ mod tests {
         let entry =
             ("[a-z0-9-]{1,9}", any::<u64>()).prop_map(|(node, instance)| view::ViewMember {
                 learner: instance % 2 == 0,
+                host: (instance % 3 == 0).then(|| node.clone()),
                 node,
                 instance: InstanceId(instance),
             });

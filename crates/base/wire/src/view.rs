@@ -37,6 +37,10 @@ pub struct ViewMember {
     /// lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub learner: bool,
+    /// The instance's host, if the leader knows it and stores values so that they survive a host.
+    /// Nodes of 0.2.0 drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
 
 /// Returns the members that count toward quorums.
@@ -142,6 +146,7 @@ mod tests {
             parity: 2,
             members: vec![ViewMember {
                 learner: false,
+                host: Some("host-1".into()),
                 node: "node-1".into(),
                 instance: InstanceId(7),
             }],

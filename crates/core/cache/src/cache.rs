@@ -138,6 +138,8 @@ pub struct Settings {
     pub presumed_capacity: u64,
     /// The minimum number of nodes that hold values. `None` means the full width of the code.
     pub min_nodes: Option<usize>,
+    /// True if codes are narrowed until values survive the loss of any one host.
+    pub survive_host: bool,
     /// How long a write may wait for the pool to grow before it evicts.
     pub scale_up_wait: Duration,
     /// The time limit for placing a write, including waking nodes.
@@ -221,12 +223,14 @@ impl Cache {
         };
         let policy = PlacementPolicy {
             code: settings.code,
+            survive_host: settings.survive_host,
             presumed_capacity: settings.presumed_capacity,
             deadline: settings.place_deadline,
             seed: settings.epoch.get(),
         };
         let growth = GrowthPolicy {
             widths: Widths::new(settings.code, settings.min_nodes),
+            parity: settings.code.parity(),
             wait_limit: settings.scale_up_wait,
             presumed_capacity: settings.presumed_capacity,
         };
@@ -250,6 +254,7 @@ impl Cache {
             max_object_bytes: settings.max_object_bytes,
         };
         let holders = ChunkHolders {
+            tolerance: Arc::default(),
             metadata: metadata.clone(),
             members: members.clone(),
             membership: membership.clone(),

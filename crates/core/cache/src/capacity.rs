@@ -13,6 +13,7 @@ pub(crate) mod growth;
 pub(crate) mod open_writes;
 pub(crate) mod pressure;
 pub(crate) mod sizing;
+pub(crate) mod startup;
 
 use std::sync::Arc;
 

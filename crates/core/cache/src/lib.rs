@@ -12,6 +12,7 @@
 //! - `metadata`: the catalog, key locks, tombstones, read leases and quotas;
 //! - `cache`: placing, committing, reading and deleting values;
 //! - `capacity`: space accounting, backpressure and the size of the pool;
+//! - `hosts`: which codes survive the loss of a host, and whether the content does;
 //! - `recovery`: rebuilding the metadata when a leader takes over;
 //! - `gc_queue`, `repair_queue` and `maintenance`: freeing, repairing and moving chunks;
 //! - `policies`, `tier_options`, `origin_source` and `tiers`: node classes, the backing store and
@@ -24,6 +25,7 @@ mod cache;
 mod capacity;
 mod collection;
 mod gc_queue;
+mod hosts;
 mod keys;
 mod keyspace;
 mod maintenance;

@@ -7,6 +7,7 @@
 //! - [`scale_up`]: wakes nodes ahead of demand;
 //! - [`rebalance`]: moves chunks to emptier nodes;
 //! - [`reencode`]: rewrites values when the code width changes;
+//! - [`spread`]: moves or rewrites values that would not survive a host;
 //! - `scan`: finds objects to rebalance or re-encode;
 //! - [`scale_down`]: empties surplus nodes, as decided by [`consolidation`];
 //! - [`pool_deletion`]: empties a pool whose nodes were all deleted;
@@ -26,3 +27,4 @@ pub(crate) mod scale_down;
 pub(crate) mod scale_up;
 mod scan;
 pub(crate) mod scrub;
+pub(crate) mod spread;

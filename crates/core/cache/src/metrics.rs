@@ -45,6 +45,8 @@ pub(crate) struct Gauges {
     pub(crate) objects: Gauge,
     pub(crate) object_bytes: Gauge<u64, AtomicU64>,
     pub(crate) degraded: Gauge,
+    pub(crate) hosts: Gauge,
+    pub(crate) host_losses: Gauge,
     pub(crate) tombstones: Gauge,
     pub(crate) open_writes: Gauge,
     pub(crate) buffer_used: Gauge,
@@ -104,6 +106,8 @@ impl Metrics {
             objects: "objects", "Objects in the cache";
             object_bytes: "objects" in Bytes, "Size of the values on nodes";
             degraded: "objects_degraded", "Objects with missing chunks or reduced parity";
+            hosts: "hosts", "Hosts that have an awake node, or 0 if some are unknown";
+            host_losses: "host_losses_survivable", "Hosts that can fail simultaneously without data loss";
             tombstones: "tombstones", "Removed objects that too few members have deleted yet";
             open_writes: "open_writes", "Writes in progress";
             buffer_used: "buffer_used" in Bytes, "Buffer memory in use";

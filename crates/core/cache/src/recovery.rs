@@ -102,6 +102,9 @@ pub(crate) async fn run(
         losses.count(&cache);
         None
     };
+    if recovered.objects > 0 {
+        cache.writes().growth.complete_startup();
+    }
     open(&cache);
     let elapsed = clock::now() - started;
     cache.metrics().recovery().recovered(recovered, elapsed);

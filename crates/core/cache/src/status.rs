@@ -3,16 +3,19 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use infinicache_engine::{HotCacheStats, Pool};
+use infinicache_membership::read_quorum;
+use infinicache_pool::Member;
 use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     NodeClass,
-    cache_report::{CacheReport, ClosedReason, OriginReport, StoreReport},
+    cache_report::{CacheReport, ClosedReason, HostReport, OriginReport, StoreReport},
     control::{ClassUsage, NodeState},
 };
 use prometheus_client::registry::Registry;
 
 use crate::{
     cache::{Cache, Closed},
+    hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance},
     keys::{database::Database, tenant::Prefix},
     metadata::{TenantUsage, catalog::KeyCount},
     policies::Policies,
@@ -92,6 +95,7 @@ impl Cache {
             epoch: self.settings().epoch.get(),
             restarted_empty: self.metrics().recovery().has_restarted_empty(),
             losses_survivable: margin as u32,
+            hosts: hosts(self),
             hits,
             misses,
             capacity_bytes: awake().map(|node| node.capacity).sum(),
@@ -218,6 +222,9 @@ impl Cache {
         gauges.objects.set(all.keys_with_hidden() as i64);
         gauges.object_bytes.set(all.bytes);
         gauges.degraded.set(queue.len() as i64);
+        let hosts = hosts(self).unwrap_or_default();
+        gauges.hosts.set(hosts.count.into());
+        gauges.host_losses.set(hosts.losses_survivable.into());
         gauges.tombstones.set(metadata.tombstones.len() as i64);
         gauges.open_writes.set(self.writes().open().len() as i64);
         gauges.buffer_used.set(self.budget().used() as i64);
@@ -235,6 +242,46 @@ impl Cache {
             .maintenance()
             .set_repair_backlog(queue.bytes(), repair_bytes_per_second);
     }
+}
+
+/// Returns the tolerance of host failures, if there are members and all their hosts are known.
+fn hosts(cache: &Cache) -> Option<HostReport> {
+    let nodes = cache.nodes();
+    let members = nodes.members().all();
+    if members.is_empty() || members.iter().any(|it| it.host().is_none()) {
+        return None;
+    }
+    let full = cache.settings().code;
+    let code = cache
+        .writes()
+        .placement
+        .current_code(full, NodeClass::Memory)
+        .ok()?;
+    let content = match cache.holders().tolerance.get() {
+        Tolerance::Unknown => return None,
+        Tolerance::Empty => AwakeHosts::of(nodes, NodeClass::Memory)
+            .all
+            .losses_with(code),
+        Tolerance::AtLeast(losses) => losses,
+    };
+    let works = |it: &&Arc<Member>| {
+        nodes.availability().responds(it.id) && nodes.membership().is_in_view(it)
+    };
+    let host = |it: &Arc<Member>| it.host();
+    // The catalog still counts the chunks of unresponsive members.
+    let failing = members
+        .iter()
+        .filter(|it| !works(it) && it.memory.used() > 0);
+    let content = content.saturating_sub(HostCounts::from_iter(failing.map(host)).hosts());
+    // The leader may die with a host, and its successor starts empty without a read quorum.
+    let voters = nodes.membership().voters();
+    let quorum = HostCounts::from_iter(voters.iter().filter(works).map(host))
+        .losses_leaving(read_quorum(voters.len(), full.parity()));
+    Some(HostReport {
+        count: HostCounts::from_iter(members.iter().filter(works).map(host)).hosts() as u32,
+        losses_survivable: content.min(quorum) as u32,
+        code: code.to_string(),
+    })
 }
 
 /// Returns the names of the nodes that have left the pool and no longer have a member.

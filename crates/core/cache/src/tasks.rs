@@ -123,13 +123,14 @@ impl Cache {
         }
         let (scale_down, rate) = (settings.scale_down, settings.rebalance_bytes_per_second);
         let limiter = (rate > 0).then(|| RateLimiter::new(self.metrics().clone(), rate, 1));
-        if self.writes().growth.widths().are_elastic() {
+        if self.writes().growth.widths().are_elastic() || self.settings().survive_host {
             tasks.spawn(maintenance::reencode::run(
                 cache(),
                 scale_down,
                 limiter.clone(),
             ));
         }
+        tasks.spawn(maintenance::spread::run(cache(), limiter.clone()));
         tasks.spawn(maintenance::rebalance::run(cache(), queue(), limiter));
         tasks.spawn(maintenance::scale_up::run(cache()));
         tasks.spawn(maintenance::scale_down::run(cache(), scale_down));

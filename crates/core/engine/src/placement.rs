@@ -3,7 +3,7 @@
 //! Nodes are drawn at random, weighted by free memory, to balance load and usage. An object
 //! survives the loss of a host or zone that holds at most p of its chunks, so none gets more than
 //! that if there are enough hosts or zones. Otherwise chunks are spread in proportion to free
-//! memory only.
+//! memory only. Hosts with similar free memory get equally many chunks, even if that is below p.
 
 use std::cmp::Ordering;
 
@@ -50,9 +50,11 @@ pub fn place(
     };
     let [host, zone] = [HOST, ZONE].map(|domain| placement.bound(domain, parity.max(1)));
     let bounds = [[host, zone], [host, None], [None, None]];
-    bounds
+    let ([host, zone], placed) = bounds
         .into_iter()
-        .find_map(|bounds| placement.within(bounds))
+        .find_map(|bounds| Some((bounds, placement.within(bounds)?)))?;
+    let tighter = host.and_then(|most| placement.below(most, zone, placement.rank(&placed)));
+    Some(tighter.unwrap_or(placed))
 }
 
 /// A kind of failure domain, as a function that returns a node's domain name.
@@ -113,9 +115,9 @@ impl Placement<'_> {
             return Some(placed);
         }
         // Do not use a higher rank just to balance the domains.
-        let ranks = placed.iter().map(|&index| self.candidates[index].rank);
-        let rank = ranks.max().unwrap_or(0);
-        let quotas = [HOST, ZONE].map(|domain| self.quotas(domain, rank));
+        let rank = self.rank(&placed);
+        let chunks = self.width + self.existing.len();
+        let quotas = [HOST, ZONE].map(|domain| self.quotas(domain, rank, chunks));
         let evenly = |more: usize| {
             let limit = |at: usize| match bounds[at] {
                 Some(most) => Limit::Bound(most),
@@ -128,6 +130,23 @@ impl Placement<'_> {
             self.fill([limit(0), limit(1)])
         };
         (0..self.width).find_map(evenly).or(Some(placed))
+    }
+
+    /// Returns the highest rank of the `placed` candidates.
+    fn rank(&self, placed: &[usize]) -> u8 {
+        let ranks = placed.iter().map(|&index| self.candidates[index].rank);
+        ranks.max().unwrap_or(0)
+    }
+
+    /// Selects candidates of at most `rank` with fewer than `most` chunks on each host. Returns
+    /// `None` if that would give a host clearly less than its share of the free memory.
+    fn below(&self, most: usize, zone: Option<usize>, rank: u8) -> Option<Vec<usize>> {
+        let chunks = self.width + self.existing.len();
+        // Shares in halves of a chunk, so that one of up to 1.5 counts as 1.
+        let largest = self.quotas(HOST, rank, 2 * chunks).into_values().max()? / 2;
+        (largest.max(1)..most)
+            .filter_map(|most| self.within([Some(most), zone]))
+            .find(|placed| self.rank(placed) <= rank)
     }
 
     /// Selects candidates in draw order. Returns `None` if too few are within the limits on hosts
@@ -162,17 +181,16 @@ impl Placement<'_> {
         (placed.len() == self.width).then_some(placed)
     }
 
-    /// Returns each domain's share of the chunks, in proportion to its free memory and rounded up.
+    /// Returns each domain's share of `chunks`, in proportion to its free memory and rounded up.
     /// Nodes above `rank` are ignored.
-    fn quotas(&self, domain: Domain, rank: u8) -> IdMap<&str, usize> {
+    fn quotas(&self, domain: Domain, rank: u8, chunks: usize) -> IdMap<&str, usize> {
         let taking = self.candidates.iter().filter(|it| it.rank <= rank);
         let mut free: IdMap<&str, u128> = IdMap::default();
         for candidate in taking.chain(self.existing) {
             *free.entry(domain(candidate)).or_default() += u128::from(candidate.free);
         }
         let total = free.values().sum::<u128>().max(1);
-        let chunks = (self.width + self.existing.len()) as u128;
-        let quota = |free: u128| (free * chunks).div_ceil(total) as usize;
+        let quota = |free: u128| (free * chunks as u128).div_ceil(total) as usize;
         let quotas = free.into_iter();
         quotas.map(|(name, free)| (name, quota(free))).collect()
     }

@@ -74,6 +74,8 @@ pub struct JointView<M> {
     voters: [Members<M>; 2],
     /// The classes of the desired members.
     classes: BTreeMap<M, NodeClass>,
+    /// The known hosts of the desired members, if the pool must survive a host.
+    hosts: BTreeMap<M, String>,
     /// True if a view must be proposed even though its members equal the committed ones.
     republish: bool,
     unsafe_changes: u64,
@@ -96,6 +98,7 @@ impl<M: Copy + Ord> JointView<M> {
             old_members: Members::new(),
             voters: Default::default(),
             classes: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             republish: false,
             unsafe_changes: 0,
             confirmed: None,
@@ -132,6 +135,22 @@ impl<M: Copy + Ord> JointView<M> {
     /// Records the class of a member that has just joined.
     pub fn classify(&mut self, member: M, class: NodeClass) {
         self.classes.insert(member, class);
+    }
+
+    /// Records the host of a desired member, so that quorums survive its loss. Returns whether that
+    /// requires a new view.
+    pub fn set_host(&mut self, member: M, host: &str) -> bool {
+        let is_new = self.desires(member) && !host.is_empty() && self.host(member) != Some(host);
+        if is_new {
+            self.hosts.insert(member, host.to_owned());
+            self.republish = true;
+        }
+        is_new
+    }
+
+    /// Returns the host that was recorded for `member`.
+    pub fn host(&self, member: M) -> Option<&str> {
+        self.hosts.get(&member).map(String::as_str)
     }
 
     /// Returns the committed voters, which grant the leader's lease.
@@ -224,11 +243,16 @@ impl<M: Copy + Ord> JointView<M> {
             self.number += 1;
             self.classes
                 .retain(|member, _| self.desired.contains(member));
+            self.hosts.retain(|member, _| self.desired.contains(member));
             let classified = |it: &M| (self.classes.get(it).copied().unwrap_or_default(), *it);
             self.proposal = Some(Proposal {
                 number: self.number,
                 members: self.desired.clone(),
-                voters: voters::choose(self.desired.iter().map(classified), self.parity),
+                voters: voters::choose(
+                    self.desired.iter().map(classified),
+                    &self.hosts,
+                    self.parity,
+                ),
                 stored: Members::new(),
             });
             changed = true;

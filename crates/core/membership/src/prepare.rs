@@ -8,9 +8,10 @@
 //!    lease, and the leases that they report have expired;
 //! 3. the members that have not replied are known to be replaced, or the wait has timed out.
 //!
-//! The wait times out after a deadline if the missing members are within the parity, and otherwise
-//! only when they are presumed dead. If conditions 1 and 2 still do not hold, the leader trusts no
-//! member: the pool's contents are lost, and the loss is counted.
+//! The wait times out after a deadline if the missing members are within the parity, or share a host
+//! that the values were stored to survive. Otherwise it ends only when they are presumed dead. If
+//! conditions 1 and 2 still do not hold, the leader trusts no member: the pool's contents are lost,
+//! and the loss is counted.
 //!
 //! A node that is in contact with another leader reports that instead of following this one. If
 //! such reports continue after any dead leader's lease would have expired, this leader aborts.
@@ -200,6 +201,13 @@ impl Prepare {
         members.iter().filter(|it| self.is_missing(it, now)).count()
     }
 
+    /// Returns whether `view` names the same host for all members that have not replied.
+    fn misses_one_host(&self, view: &MembershipView, now: Instant) -> bool {
+        let missing = view.members.iter().filter(|it| self.is_missing(it, now));
+        let hosts: Option<BTreeSet<_>> = missing.map(|it| it.host.as_ref()).collect();
+        hosts.is_some_and(|it| it.len() == 1) && !fail_point("host_is_not_awaited")
+    }
+
     fn is_missing(&self, member: &ViewMember, now: Instant) -> bool {
         !self.responders.contains(member.instance) && !self.is_replaced(member, now)
     }
@@ -293,7 +301,7 @@ impl Prepare {
         let is_complete = missing == 0;
         // Members known to have exited will never reply, so do not wait for `dead_after`.
         let give_up_at = if is_complete { end } else { dead };
-        let end = if missing <= view.parity {
+        let end = if missing <= view.parity || self.misses_one_host(&view, now) {
             end
         } else if self.missing(&voters, now) <= view.parity {
             // Do not keep nearby nodes waiting until a remote class is presumed dead.

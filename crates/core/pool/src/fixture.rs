@@ -78,6 +78,7 @@ impl NodeScript {
     pub(crate) fn promise(&self) -> PromiseInfo {
         let member = ViewMember {
             learner: false,
+            host: None,
             node: "n".into(),
             instance: self.instance(),
         };
@@ -148,6 +149,7 @@ impl Pool {
             lifetimes: Lifetimes::default(),
             clock: PoolClock::default(),
             witness: None,
+            survive_host: false,
         };
         let url: Uri = format!("http://{}", platform.local_addr().unwrap())
             .parse()

@@ -53,7 +53,7 @@ pub use crate::{
         step_down::StepDown,
     },
     listener::open as accept_nodes,
-    member::{Member, memory::planned_bytes},
+    member::{HostId, Member, memory::planned_bytes},
     members::Members,
     membership::Membership,
     node::{availability::Usable, lifecycle::LifecycleTimings, ticks::PAUSE_THRESHOLD},

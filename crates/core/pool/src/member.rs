@@ -4,12 +4,13 @@ pub(crate) mod link;
 pub(crate) mod memory;
 
 use std::{
+    hash::BuildHasher,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use infinicache_engine::MuxLink;
-use infinicache_host::clock;
+use infinicache_host::{clock, hash::IdState};
 use infinicache_platform::Site;
 use infinicache_wire::{
     InstanceId, MemberId, NodeClass, Request, Version, frame::NO_REPLY_ID, handshake::Hello,
@@ -18,6 +19,17 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{link::MemberLink, memory::MemberMemory};
+
+/// A hash of a host's name, which is cheap to copy and compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostId(u64);
+
+impl HostId {
+    /// Returns the ID of the host `name`, or `None` if that is empty.
+    pub fn of(name: &str) -> Option<Self> {
+        (!name.is_empty()).then(|| Self(IdState::default().hash_one(name)))
+    }
+}
 
 /// An instance that joined the pool.
 #[derive(Debug)]
@@ -105,6 +117,11 @@ impl Member {
     /// Returns its host and zone.
     pub fn site(&self) -> Site {
         lock(&self.site).clone()
+    }
+
+    /// Returns its host, if that is known.
+    pub fn host(&self) -> Option<HostId> {
+        HostId::of(&lock(&self.site).host)
     }
 
     /// Updates its host and zone from Kubernetes. Empty fields keep their current values.

@@ -63,7 +63,8 @@ impl Membership {
         metrics: &Arc<Metrics>,
     ) -> Self {
         let (epoch, has_witness) = (settings.epoch.clone(), settings.witness.is_some());
-        let state = ViewState::new(settings.parity, settings.lease, epoch, has_witness);
+        let mut state = ViewState::new(settings.parity, settings.lease, epoch, has_witness);
+        state.survives_host = settings.survive_host;
         Self {
             state: Mutex::new(state),
             changed: watch::channel(()).0,
@@ -396,6 +397,15 @@ impl Membership {
             }
         }
         self.lease.renew(state.lease());
+    }
+
+    /// Proposes a new view if a member's host has become known since it joined.
+    pub(crate) fn update_hosts(self: &Arc<Self>) {
+        for member in self.members.all() {
+            if self.state().update_host(&member) {
+                self.advance();
+            }
+        }
     }
 
     /// Returns the members that grant the lease.

@@ -55,6 +55,8 @@ pub struct Settings {
     pub run: RunId,
     /// The number of simultaneous member failures to tolerate.
     pub parity: usize,
+    /// True if the quorums must survive the loss of any one host.
+    pub survive_host: bool,
     /// How long a member's reply extends the leader lease.
     pub lease: Duration,
     /// The lifetimes of the sessions that wakes start.

@@ -224,6 +224,7 @@ fn pool_settings(advertise: String, term: u16) -> infinicache_pool::Settings {
         lifetimes: Lifetimes::default(),
         clock: PoolClock::default(),
         witness: None,
+        survive_host: false,
     }
 }
 
@@ -234,6 +235,7 @@ fn cache_settings(sizes: Sizes, epoch: Epoch) -> Settings {
         epoch,
         presumed_capacity: sizes.node,
         min_nodes: None,
+        survive_host: false,
         scale_up_wait: Duration::ZERO,
         place_deadline: Duration::from_secs(60),
         small_value_bytes: sizes.small_value,

@@ -9,6 +9,7 @@
 //! - `departures`: chunks move because nodes leave or are lost.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `gateway`: S3 requests, and the page requests of mirrors.
+//! - `hosts`: nodes share hosts, which start late and die.
 //! - `uploads`: multipart uploads and copies.
 //! - `internal_objects`: values written in pieces, and flush markers.
 //! - `key_leases`: a front reads without asking the leader.
@@ -26,6 +27,7 @@ mod departures;
 mod direct_links;
 mod gateway;
 mod hibernation;
+mod hosts;
 mod internal_objects;
 mod key_leases;
 mod origins;
@@ -93,6 +95,17 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             has_hot_cache: true,
             ..small((3, 1, 1))
         },
+        Directed::LostHost
+        | Directed::LargerHost
+        | Directed::HostsRequired
+        | Directed::AddedHosts
+        | Directed::GrowthOnHosts
+        | Directed::SlowStart => hosts::swarm(directed),
+        Directed::NarrowUpload => Swarm {
+            is_elastic: true,
+            node_memory: 1 << 20,
+            ..small((14, 10, 2))
+        },
         Directed::LateOpening => store::swarm("never"),
         Directed::UnloggedChange
         | Directed::UnloggedBackup
@@ -126,6 +139,12 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BackTooSoon => silence::back_too_soon(world).await,
         Directed::ManySilent => silence::many_silent(world).await,
         Directed::SilentClass => silence::silent_class(world).await,
+        Directed::LostHost => hosts::play(world, hosts::lost_host(world.clone())).await,
+        Directed::LargerHost => hosts::play(world, hosts::larger_host(world.clone())).await,
+        Directed::HostsRequired => hosts::play(world, hosts::required_later(world.clone())).await,
+        Directed::AddedHosts => hosts::play(world, hosts::added_hosts(world.clone())).await,
+        Directed::GrowthOnHosts => hosts::play(world, hosts::growth(world.clone())).await,
+        Directed::SlowStart => hosts::play(world, hosts::slow_start(world.clone())).await,
         Directed::FrozenProxy => silence::frozen_proxy(world).await,
         Directed::WithoutMembers => takeovers::without_members(world).await,
         Directed::Isolated => takeovers::isolated(world).await,
@@ -169,6 +188,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::InterruptedDelete => gateway::interrupted_delete(world).await,
         Directed::Multipart => uploads::multipart(world).await,
         Directed::EndedUpload => uploads::ended_upload(world).await,
+        Directed::NarrowUpload => uploads::narrow_upload(world).await,
         Directed::LostExtent => uploads::lost_extent(world).await,
         Directed::SuppliedPages => gateway::supplied_pages(world).await,
         Directed::RefetchedPages => gateway::refetched_pages(world).await,

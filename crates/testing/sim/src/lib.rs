@@ -133,6 +133,11 @@ fn play(scenario: &Scenario) -> Outcome {
             } else {
                 swarm
             };
+            let swarm = if scenario.survives_host {
+                swarm.with_hosts()
+            } else {
+                swarm
+            };
             let log = Log::new(scenario, swarm.parity, swarm.skew);
             // With only one dispatcher, tracing caches a call site's interest from the first thread
             // to reach it, which may not be this one. A second dispatcher prevents that.

@@ -73,6 +73,11 @@ async fn forward(world: Arc<World>, name: usize, mut stream: SimulatedStream) {
     if chance(5) {
         return;
     }
+    let host = world.swarm.host(name);
+    if host.is_some_and(|it| world.state().dead_hosts.contains(&it)) {
+        // Longer than any wake waits.
+        return sleep(Duration::from_secs(10)).await;
+    }
     let current = world.state().current[name].clone();
     let instance = match current {
         Some(instance) => instance,
@@ -126,6 +131,7 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
         format!("--drain={}", world.swarm.drain),
     ];
     let mut config = infinicache_node::Config::parse_from(flags);
+    config.host.extend(world.swarm.host(name));
     if world.swarm.has_disk(name) {
         // This uses a real file, whose I/O takes no virtual time.
         config.directory = Some(std::env::temp_dir());
@@ -245,6 +251,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     }
     // Simulated clients time out sooner than real ones.
     options.proxy.scale_up_wait = Duration::from_secs(3);
+    options.proxy.survive_host = world.state().survives_host;
     if world.swarm.is_elastic {
         options.proxy.min_nodes = Some(0);
         options.proxy.consolidate_after = Duration::from_secs(2);

@@ -198,6 +198,11 @@ pub const RULES: &[Rule] = &[
         "a value becomes visible only when it is complete on members of the committed view",
     ),
     rule(
+        "host_is_not_awaited",
+        Directed::LostHost,
+        "a new leader does not wait for the death of one host that the values were stored to survive",
+    ),
+    rule(
         "hot_cache_by_write",
         Directed::HotReads,
         "the hot cache serves only bytes of the write that the leader has just named",
@@ -413,6 +418,11 @@ pub const RULES: &[Rule] = &[
         "an unresponsive member is not declared lost while values cannot be recovered without it",
     ),
     rule(
+        "start_with_parity",
+        Directed::SlowStart,
+        "a write does not get less parity because nodes are still starting",
+    ),
+    rule(
         "superseded_go_first",
         Directed::Covered,
         "a new link first resends the unacknowledged deletes of chunks that were overwritten in place",
@@ -431,6 +441,11 @@ pub const RULES: &[Rule] = &[
         "view_quorum",
         Directed::UnstoredView,
         "a view is committed only when a quorum has stored it",
+    ),
+    rule(
+        "voters_span_hosts",
+        Directed::LargerHost,
+        "a pool that must survive a host keeps a quorum of its voters on the other hosts",
     ),
     rule(
         "withdrawal_durable",

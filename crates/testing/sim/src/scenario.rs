@@ -15,6 +15,8 @@ pub struct Scenario {
     pub has_classes: bool,
     /// True if the pool starts on few nodes, and resizes its code as the data grows and shrinks.
     pub is_elastic: bool,
+    /// True if the nodes are on several hosts, and the proxies have `--survive-host`.
+    pub survives_host: bool,
     /// True if some clients write values with attributes.
     pub has_attributes: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
@@ -37,6 +39,7 @@ impl Scenario {
             has_store: false,
             has_classes: false,
             is_elastic: false,
+            survives_host: false,
             has_attributes: false,
             has_gateway: false,
             directed: None,
@@ -74,6 +77,15 @@ impl Scenario {
     pub fn elastic(self) -> Self {
         Self {
             is_elastic: true,
+            ..self
+        }
+    }
+
+    /// Puts the nodes on several hosts, and makes the cache survive one.
+    #[must_use]
+    pub fn with_hosts(self) -> Self {
+        Self {
+            survives_host: true,
             ..self
         }
     }
@@ -185,6 +197,18 @@ pub enum Directed {
     ManySilent,
     /// A whole far class, which has most of the members, is unresponsive.
     SilentClass,
+    /// With `--survive-host`, one of at least three hosts dies, with or without the leader.
+    LostHost,
+    /// The larger of two hosts dies with the leader.
+    LargerHost,
+    /// A cache with values is restarted with `--survive-host`.
+    HostsRequired,
+    /// A cache on one host gets two more.
+    AddedHosts,
+    /// With `--survive-host`, a small pool grows on hosts of different sizes, and shrinks again.
+    GrowthOnHosts,
+    /// Clients write while only some nodes of a new cache have started.
+    SlowStart,
     /// The proxy freezes for longer than the timeout for unresponsive nodes.
     FrozenProxy,
     /// A proxy that has no members freezes, and another takes its place.
@@ -265,6 +289,8 @@ pub enum Directed {
     Multipart,
     /// The leader is killed during a completion, before it has deleted the upload.
     EndedUpload,
+    /// A large upload is completed in a pool with a narrow code.
+    NarrowUpload,
     /// An extent is lost, and the leader is killed before it has dropped the object.
     LostExtent,
     /// A mirror's pages outlive the leader and a node, and are then discarded.
@@ -297,6 +323,12 @@ impl Directed {
         Self::BackTooSoon,
         Self::ManySilent,
         Self::SilentClass,
+        Self::LostHost,
+        Self::LargerHost,
+        Self::HostsRequired,
+        Self::AddedHosts,
+        Self::GrowthOnHosts,
+        Self::SlowStart,
         Self::FrozenProxy,
         Self::WithoutMembers,
         Self::Isolated,
@@ -336,6 +368,7 @@ impl Directed {
         Self::InterruptedDelete,
         Self::Multipart,
         Self::EndedUpload,
+        Self::NarrowUpload,
         Self::LostExtent,
         Self::SuppliedPages,
         Self::RefetchedPages,
@@ -352,6 +385,7 @@ impl Directed {
                 | Self::Multipart
                 | Self::EndedUpload
                 | Self::LostExtent
+                | Self::NarrowUpload
                 | Self::SuppliedPages
                 | Self::RefetchedPages
         )
@@ -363,6 +397,9 @@ impl Directed {
             Self::UnheardSuccessor
             | Self::UnwitnessedMembers
             | Self::NeededMember
+            | Self::LostHost
+            | Self::GrowthOnHosts
+            | Self::SlowStart
             | Self::Handover
             | Self::UnheardLeader
             | Self::CutOffFollower
@@ -392,6 +429,12 @@ impl Directed {
             Self::ManySilent
             | Self::SilentClass
             | Self::BackTooSoon
+            | Self::LostHost
+            | Self::HostsRequired
+            | Self::AddedHosts
+            | Self::GrowthOnHosts
+            | Self::SlowStart
+            | Self::NarrowUpload
             | Self::LateUnit
             | Self::FrozenProxy
             | Self::UnstoredView
@@ -425,6 +468,7 @@ impl Directed {
             | Self::RefetchedPages
             | Self::LostExtent
             | Self::LeasedKey
+            | Self::LargerHost
             | Self::LeasedInHandover
             | Self::LeasedInIsolation => Faults::Beyond,
             _ => Faults::Often,

@@ -32,6 +32,8 @@ pub(crate) struct Swarm {
     pub(crate) names: usize,
     /// Number of nodes of the class `disk`. They have the highest indexes.
     pub(crate) disks: usize,
+    /// One letter for the host of each node, repeated as needed, or empty if the hosts are unknown.
+    pub(crate) hosts: &'static str,
     /// Data and parity chunks of large values.
     pub(crate) data: usize,
     pub(crate) parity: usize,
@@ -164,6 +166,7 @@ impl Swarm {
         Self {
             names,
             disks: 0,
+            hosts: "",
             data,
             parity,
             node_memory: 64 << 20,
@@ -192,6 +195,17 @@ impl Swarm {
             stalls: Stalls::default(),
             store: None,
         }
+    }
+
+    /// Returns the host of a node, if it is known.
+    pub(crate) fn host(&self, name: usize) -> Option<char> {
+        self.hosts.chars().cycle().nth(name)
+    }
+
+    /// Puts the nodes on two or three hosts of random sizes.
+    pub(crate) fn with_hosts(self) -> Self {
+        let hosts = one_of(&["abc", "ab", "aab", "aabc", "abaaca"]);
+        Self { hosts, ..self }
     }
 
     /// Adds a backing store with random settings.
@@ -298,6 +312,7 @@ impl Swarm {
         Self {
             names,
             disks: 0,
+            hosts: "",
             data,
             parity,
             node_memory: if is_tight { 1 << 20 } else { 64 << 20 },

@@ -84,6 +84,10 @@ pub(crate) struct WorldState {
     pub(crate) runs: BTreeMap<u32, Run>,
     pub(crate) made_instances: u32,
     pub(crate) made_runs: u32,
+    /// The hosts on which no node can start.
+    pub(crate) dead_hosts: BTreeSet<char>,
+    /// True if new proxies get `--survive-host`.
+    pub(crate) survives_host: bool,
     /// Current partitions, as (proxy ID, node index).
     pub(crate) cuts: Vec<(u32, usize)>,
     /// Temporary keys that were the source of a rename or copy.
@@ -128,6 +132,7 @@ impl World {
         infinicache_socket::simulation::begin(faults == Faults::Often && chance(33));
         let state = WorldState {
             current: vec![None; swarm.names],
+            survives_host: scenario.survives_host,
             ..WorldState::default()
         };
         Arc::new(Self {

@@ -180,6 +180,14 @@ fn consistent_while_the_pool_grows_and_shrinks() {
 }
 
 #[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn consistent_while_surviving_a_host() {
+    let is_busy = |sum: &Outcome, count| sum.acknowledged > count;
+    check_all_severities(|it| it.with_hosts().with_replicas(2), is_busy);
+    check_all_severities(|it| it.with_hosts().with_classes(), is_busy);
+}
+
+#[test]
 fn consistent_with_classes_store_and_replicas() {
     check_all_severities(
         |it| it.with_classes().with_store().with_replicas(2),

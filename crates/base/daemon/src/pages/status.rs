@@ -184,7 +184,22 @@ fn redundancy(report: &CacheReport) -> String {
         ("chunks rebuilt", report.repaired_chunks.to_string()),
         ("objects lost", report.lost_objects.to_string()),
     ]);
-    format!("<p class=\"{class}\">{tolerance}</p>{repairs}")
+    let hosts = hosts(report);
+    format!("<p class=\"{class}\">{tolerance}</p>{hosts}{repairs}")
+}
+
+fn hosts(report: &CacheReport) -> String {
+    let Some(hosts) = &report.hosts else {
+        return String::new();
+    };
+    let (class, tolerance) = match hosts.losses_survivable {
+        0 => ("warn", "A host failure may lose data.".into()),
+        1 => ("good", "Tolerates 1 host failure.".into()),
+        count => ("good", format!("Tolerates {count} host failures.")),
+    };
+    let count = hosts.count;
+    let code = escape(&hosts.code);
+    format!("<p class=\"{class}\">{tolerance} Hosts: {count}. Code of large values: {code}.</p>")
 }
 
 fn backing_store(report: &CacheReport) -> String {

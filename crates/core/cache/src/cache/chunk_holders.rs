@@ -13,6 +13,7 @@ use tracing::warn;
 use super::{copies::is_expendable, delete::Deletes};
 use crate::{
     gc_queue::{GcQueue, GcTask},
+    hosts::{counts::HostCounts, tolerance::HostTolerance},
     metadata::{
         Metadata,
         catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
@@ -31,6 +32,7 @@ pub(crate) struct ChunkHolders {
     pub(super) membership: Arc<Membership>,
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) deletes: Deletes,
+    pub(crate) tolerance: Arc<HostTolerance>,
 }
 
 impl ChunkHolders {
@@ -78,6 +80,7 @@ impl ChunkHolders {
                 .add_tombstone(object.key(), write, data, holder);
         }
         self.evacuate_if_draining(object, member);
+        self.record_hosts(object);
         true
     }
 
@@ -139,6 +142,27 @@ impl ChunkHolders {
     /// Returns whether `object` has less parity than the pool's code, and should get more.
     pub(crate) fn has_reduced_parity(&self, object: &Object) -> bool {
         object.code().parity() < self.deletes.parity && !is_expendable(&self.metadata, object)
+    }
+
+    /// Returns how many host failures `object` survives, or `None` if its loss would not matter.
+    /// Chunks on unknown hosts count as lost.
+    pub(crate) fn host_losses(&self, object: &Object) -> Option<usize> {
+        if object.is_dead() || object.residence.is_parked() || is_expendable(&self.metadata, object)
+        {
+            return None;
+        }
+        let holders = object.members().into_iter();
+        let hosts: HostCounts = holders.map(|it| self.members.get(it?)?.host()).collect();
+        Some(hosts.losses_leaving(object.code().data()))
+    }
+
+    /// Updates the tolerance of host failures after the holders of `object` have changed.
+    pub(crate) fn record_hosts(&self, object: &Object) {
+        if !self.tolerance.is_exhausted()
+            && let Some(losses) = self.host_losses(object)
+        {
+            self.tolerance.record(losses);
+        }
     }
 
     /// Removes `object` if too few of its chunks are left, or parks it if it has a backup.

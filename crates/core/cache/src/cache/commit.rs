@@ -350,6 +350,7 @@ impl Commits {
                 self.holders.lose_holder(object.clone(), member.id);
             }
         }
+        self.holders.record_hosts(&object);
         Ok(replaced)
     }
 

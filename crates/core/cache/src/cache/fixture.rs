@@ -22,6 +22,11 @@ pub(crate) struct OneNode {
 impl OneNode {
     /// Creates the cache, with the code 1+1, and wakes its node.
     pub(crate) async fn new() -> Self {
+        Self::with_scale_up_wait(Duration::ZERO).await
+    }
+
+    /// Like [`Self::new`], but writes wait for the pool to grow.
+    pub(crate) async fn with_scale_up_wait(scale_up_wait: Duration) -> Self {
         let pool = Pool::new(TIMING).await;
         let member = pool.awake().await.id;
         let settings = Settings {
@@ -30,7 +35,8 @@ impl OneNode {
             epoch: Epoch::new(1, 0),
             presumed_capacity: 1 << 30,
             min_nodes: None,
-            scale_up_wait: Duration::ZERO,
+            survive_host: false,
+            scale_up_wait,
             place_deadline: Duration::from_secs(8),
             small_value_bytes: 16 << 10,
             hot_cache: infinicache_engine::HotCache::new(1 << 20),

@@ -107,7 +107,7 @@ async fn adopt(
         missing if missing > code.parity() => return None,
         missing => writes
             .placement
-            .place(class, missing, code.parity(), &taken)
+            .place(class, missing, code.parity(), &taken, &[])
             .await
             .ok()?,
     };

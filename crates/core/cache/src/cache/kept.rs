@@ -73,14 +73,15 @@ impl Cache {
     pub fn kept(&self) -> KeptReport {
         let (metadata, settings) = (self.metadata(), self.settings());
         let mut room = 0;
+        let grown = |class| self.writes().placement.grown_code(settings.code, class);
         // The code of the memory class determines how much parity the chunks have.
-        let mut code = settings.code;
+        let mut code = grown(NodeClass::Memory);
         for class in self.writes().placement.classes() {
             let nodes = self.max_capacities(class);
             if class.is_memory() {
                 code = code.for_nodes(nodes.len()).unwrap_or(code);
             }
-            room += kept::room(nodes, settings.code);
+            room += kept::room(nodes, grown(class));
         }
         let limit = room / code.data() as u64 * code.width() as u64;
         metadata.max_kept_footprint.store(limit, Relaxed);

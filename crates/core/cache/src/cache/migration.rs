@@ -30,7 +30,7 @@ pub(crate) async fn migrate(
     run(cache, object, Migration { class, is_optional }).await
 }
 
-/// Like [`migrate`] to memory, but evicts nothing and keeps the full parity.
+/// Like [`migrate`], but evicts nothing and does not reduce the value's parity.
 ///
 /// # Errors
 ///
@@ -38,8 +38,9 @@ pub(crate) async fn migrate(
 pub(crate) async fn reencode_in_free_space(
     cache: &Cache,
     object: &Arc<Object>,
+    class: NodeClass,
 ) -> Result<bool, Error> {
-    let (class, is_optional) = (NodeClass::Memory, true);
+    let is_optional = true;
     run(cache, object, Migration { class, is_optional }).await
 }
 

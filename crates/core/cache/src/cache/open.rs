@@ -161,14 +161,16 @@ impl Writes {
         Migration { class, is_optional }: Migration,
     ) -> Result<Opened, Error> {
         let (code, members) = self.place(&key, size, class, &[]).await?;
-        if is_optional && code.parity() < self.placement.full_code(&key, size).parity() {
+        let current = self.deletes.metadata.catalog.peek(&key);
+        let full = self.placement.full_code(&key, size).parity();
+        let margin = |it: &Arc<Object>| it.chunks_left().saturating_sub(it.code().data());
+        if is_optional && code.parity() < current.as_ref().map_or(full, margin).min(full) {
             return Err(Error::Unreachable("too few nodes for full parity".into()));
         }
         let mut write =
             OpenWrite::new(self.open.next_id_for(&key), key, code, size, false, members);
         write.migrates = true;
         write.is_optional = is_optional;
-        let current = self.deletes.metadata.catalog.peek(&write.key);
         let attributes = current.as_ref().and_then(|it| it.attributes().cloned());
         write.set_attributes(&mut write.state(), attributes);
         let head = current.as_ref().filter(|it| it.extents().is_some());
@@ -193,20 +195,8 @@ impl Writes {
         class: NodeClass,
         proposal: &[MemberId],
     ) -> Result<(Code, Vec<Arc<Member>>), Error> {
-        let place = |code: Code| {
-            self.placement
-                .place(class, code.width(), code.parity(), &[])
-        };
-        let code = self.placement.code_for(key, class, size)?;
-        if let Some(members) = self.placement.accept(class, proposal, code) {
-            return Ok((code, members));
-        }
-        if let Ok(members) = place(code).await {
-            return Ok((code, members));
-        }
-        // Now it is known which nodes do not wake. The others may suffice for a narrower code.
-        let code = self.placement.code_for(key, class, size)?;
-        Ok((code, place(code).await?))
+        let full = self.placement.full_code(key, size);
+        self.placement.place_value(full, class, proposal).await
     }
 
     /// Registers a write whose members are chosen, and makes its initial reservation.
@@ -450,17 +440,16 @@ impl Writes {
             (state.nodes_except(index), failed)
         };
         let parity = write.code.parity();
-        let excluded = [&others[..], &failed].concat();
         let placed = match self
             .placement
-            .place(write.class, 1, parity, &excluded)
+            .place(write.class, 1, parity, &others, &failed)
             .await
         {
             Ok(placed) => placed,
             // The failed node may have a new instance, which is as good as any other.
             Err(_) => {
                 self.placement
-                    .place(write.class, 1, parity, &others)
+                    .place(write.class, 1, parity, &others, &[])
                     .await?
             }
         };
@@ -529,7 +518,8 @@ impl Writes {
         let upload = write.upload(state);
         let capacity = |_: &_| {
             let raw = self.placement.planned_bytes(write.class);
-            let code = self.placement.full_code(&write.key, None);
+            let full = self.placement.full_code(&write.key, None);
+            let code = self.placement.grown_code(full, write.class);
             raw / code.width() as u64 * code.data() as u64
         };
         let by = Evictor {

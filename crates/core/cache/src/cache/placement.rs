@@ -23,6 +23,7 @@ use infinicache_wire::{
     MemberId, NodeClass,
     footprint::{MAX_KEY_LEN_ON_DISK, footprint},
 };
+use tokio::time;
 use tracing::debug;
 
 use super::{copies, placement_group::PlacementGroups};
@@ -30,7 +31,9 @@ use crate::{
     capacity::{
         growth::Growth,
         sizing::{WAKE_PERCENT, within},
+        startup,
     },
+    hosts::{awake::AwakeHosts, counts::HostCounts},
     metadata::Metadata,
     metadata::catalog::Object,
 };
@@ -47,6 +50,8 @@ const FRESH_PLACEMENT_EVERY: u64 = 61;
 pub(super) struct PlacementPolicy {
     /// The widest code.
     pub(super) code: Code,
+    /// True if codes are narrowed until values survive a host.
+    pub(super) survive_host: bool,
     /// Node capacity in bytes to assume until a node reports its own.
     pub(super) presumed_capacity: u64,
     /// The time limit for placing a write, including waking nodes.
@@ -115,18 +120,54 @@ impl Placement {
         classes
     }
 
-    /// Returns the code for a value of `key`, narrowed to the available nodes of `class`.
+    /// Returns the code for a value of `key`, narrowed to the available nodes and hosts of `class`.
     pub(crate) fn code_for(
         &self,
         key: &[u8],
         class: NodeClass,
         size: Option<u64>,
     ) -> Result<Code, Error> {
-        let mut code = self.full_code(key, size);
+        self.current_code(self.full_code(key, size), class)
+    }
+
+    /// Narrows the code `full` to the pool's width, and to the available nodes and hosts of `class`.
+    pub(crate) fn current_code(&self, full: Code, class: NodeClass) -> Result<Code, Error> {
+        let code = self.narrowed(self.within_width(full, class), class)?;
+        let surviving = self.required_hosts(class).and_then(|it| it.code(code));
+        Ok(surviving.unwrap_or(code))
+    }
+
+    fn within_width(&self, full: Code, class: NodeClass) -> Code {
         if class.is_memory() {
-            code = within(code, self.growth.width());
+            within(full, self.growth.width())
+        } else {
+            full
         }
-        self.narrowed(code, class)
+    }
+
+    /// Returns the hosts of `class`, if values must survive one of them.
+    pub(crate) fn required_hosts(&self, class: NodeClass) -> Option<AwakeHosts> {
+        self.policy
+            .survive_host
+            .then(|| AwakeHosts::of(&self.nodes, class))
+    }
+
+    /// Returns the code that replaces `full` once `class` has grown on its current hosts.
+    pub(crate) fn grown_code(&self, full: Code, class: NodeClass) -> Code {
+        match self.required_hosts(class).map(|it| it.all.hosts()) {
+            Some(hosts @ 2..) => within(full, hosts * full.parity()),
+            _ => full,
+        }
+    }
+
+    /// Returns whether a value must survive a host and could, but would not on `members`.
+    fn is_avoidable_risk(&self, members: &[Arc<Member>], code: Code) -> bool {
+        let hosts = || HostCounts::from_iter(members.iter().map(|it| it.host()));
+        self.policy.survive_host
+            && hosts().losses_leaving(code.data()) == 0
+            && AwakeHosts::of(&self.nodes, members[0].class)
+                .code(code)
+                .is_some()
     }
 
     /// Returns the code for a value of `key` in a pool of full width.
@@ -185,7 +226,7 @@ impl Placement {
             }
             members.push(member);
         }
-        Some((code, members))
+        (!self.is_avoidable_risk(&members, code)).then_some((code, members))
     }
 
     /// Narrows `widest` to the available nodes of `class`. Only memory waits for doubtful nodes or
@@ -231,7 +272,8 @@ impl Placement {
                 member.class == class && !member.must_evacuate() && member.link().is_some();
             (is_usable && self.nodes.membership().is_in_view(&member)).then_some(member)
         };
-        proposal.iter().map(usable).collect()
+        let members: Vec<_> = proposal.iter().map(usable).collect::<Option<_>>()?;
+        (!self.is_avoidable_risk(&members, code)).then_some(members)
     }
 
     /// Returns the total capacity for chunks on the members of `class`, in bytes.
@@ -244,30 +286,118 @@ impl Placement {
             .sum()
     }
 
-    /// Finds `width` members on nodes other than `excluded`, waking nodes if necessary. The
-    /// excluded nodes count toward the spread over hosts and zones.
+    /// Chooses the code and the members for a value whose code at full width is `full`. Prefers the
+    /// members in `proposal`.
+    pub(super) async fn place_value(
+        &self,
+        full: Code,
+        class: NodeClass,
+        proposal: &[MemberId],
+    ) -> Result<(Code, Vec<Arc<Member>>), Error> {
+        let deadline = clock::now() + self.policy.deadline;
+        let mut is_retry = false;
+        loop {
+            let error = match self.try_place_value(full, class, proposal).await {
+                Ok(placed) => return Ok(placed),
+                Err(error) => error,
+            };
+            let is_early = |code| self.is_too_early(full, class, code);
+            if self.narrowed(full, class).is_ok_and(is_early) && clock::now() < deadline {
+                time::sleep(startup::POLL).await;
+            } else if is_retry {
+                return Err(error);
+            } else {
+                // Now it is known which nodes do not wake. The others may suffice for a narrower code.
+                is_retry = true;
+            }
+        }
+    }
+
+    /// Returns whether `code` lacks parity because the pool's nodes are still starting.
+    fn is_too_early(&self, full: Code, class: NodeClass, code: Code) -> bool {
+        let parity = full.parity().min(self.policy.code.parity());
+        class.is_memory() && code.parity() < parity && self.growth.is_starting()
+    }
+
+    async fn try_place_value(
+        &self,
+        full: Code,
+        class: NodeClass,
+        proposal: &[MemberId],
+    ) -> Result<(Code, Vec<Arc<Member>>), Error> {
+        let code = self.narrowed(self.within_width(full, class), class)?;
+        if self.is_too_early(full, class, code) {
+            // Without a member, nothing else would wake the nodes or start the timeout.
+            for usable in self.nodes.availability().usable_in(class) {
+                self.nodes
+                    .availability()
+                    .ensure(usable.node, clock::now())
+                    .await;
+            }
+            return Err(Error::Unreachable(
+                "too few nodes have started for the parity".into(),
+            ));
+        }
+        if self.policy.survive_host
+            && let Some(placed) = self.place_across_hosts(code, class).await
+        {
+            return Ok(placed);
+        }
+        let members = match self.accept(class, proposal, code) {
+            Some(members) => members,
+            None => {
+                self.place(class, code.width(), code.parity(), &[], &[])
+                    .await?
+            }
+        };
+        Ok((code, members))
+    }
+
+    /// Narrows `widest` until it survives a host, and chooses its members. Returns `None` if no code
+    /// survives.
+    async fn place_across_hosts(
+        &self,
+        widest: Code,
+        class: NodeClass,
+    ) -> Option<(Code, Vec<Arc<Member>>)> {
+        let deadline = clock::now() + self.policy.deadline;
+        let hosts = AwakeHosts::wake(&self.nodes, class, widest, deadline).await;
+        let code = hosts.code(widest)?;
+        let nodes = hosts.nodes_for(code);
+        let candidates: Vec<_> = nodes.iter().map(|it| self.candidate(it)).collect();
+        let seed = self.draws.fetch_add(1, Relaxed) ^ self.policy.seed;
+        let drawn = place(&candidates, &[], code.width(), code.parity(), seed)?;
+        let members = drawn.into_iter().map(|at| nodes[at].member.clone());
+        let members: Vec<_> = members.collect::<Option<_>>()?;
+        members.iter().for_each(|member| member.set_surplus(false));
+        Some((code, members))
+    }
+
+    /// Finds `width` members on nodes other than `holders` and `avoided`, waking nodes if necessary.
+    /// The holders count toward the spread over hosts and zones.
     pub(crate) async fn place(
         &self,
         class: NodeClass,
         width: usize,
         parity: usize,
-        excluded: &[usize],
+        holders: &[usize],
+        avoided: &[usize],
     ) -> Result<Vec<Arc<Member>>, Error> {
         let nodes = &self.nodes;
-        let is_excluded = |it: &Usable| it.member.is_some() && excluded.contains(&it.node);
-        let mut placed = if excluded.is_empty() {
+        let is_holder = |it: &Usable| it.member.is_some() && holders.contains(&it.node);
+        let mut placed = if holders.is_empty() {
             Vec::new()
         } else {
             nodes.availability().usable()
         };
-        placed.retain(is_excluded);
+        placed.retain(is_holder);
         let placed: Vec<_> = placed.iter().map(|it| self.candidate(it)).collect();
         let search = Search {
             width,
             timeout: self.policy.deadline,
             usable: || {
                 let mut usable = nodes.availability().usable_in(class);
-                usable.retain(|it| !excluded.contains(&it.node));
+                usable.retain(|it| !holders.contains(&it.node) && !avoided.contains(&it.node));
                 usable
             },
             draw: |usable: &[Usable]| {
@@ -362,9 +492,8 @@ impl Placement {
         if let Some(current) = self.groups.current(clock::now(), is_usable, has_space) {
             return Ok(current);
         }
-        let code = self.narrowed(copies, NodeClass::Memory)?;
-        let placing = self.place(NodeClass::Memory, code.width(), code.parity(), &[]);
-        let members = Box::pin(placing).await?;
+        let placing = self.try_place_value(copies, NodeClass::Memory, &[]);
+        let (code, members) = Box::pin(placing).await?;
         let now = clock::now();
         self.groups.begin(code, members.clone(), has_space, now);
         Ok((code, members))

@@ -13,14 +13,17 @@ use std::{
 };
 
 use infinicache_erasure::Code;
-use infinicache_host::clock;
+use infinicache_host::{clock, fail_point};
 use infinicache_pool::{Member, Nodes, planned_bytes};
-use infinicache_wire::control::NodeState;
+use infinicache_wire::{NodeClass, control::NodeState};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 use tracing::info;
 
-use super::sizing::{Sizing, Supply, Widths, chunk_fits, within};
+use super::{
+    sizing::{Sizing, Supply, Widths, chunk_fits, within},
+    startup::Startup,
+};
 use crate::metrics::Metrics;
 
 /// How often a waiting write checks again.
@@ -40,6 +43,8 @@ const SETTLING: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GrowthPolicy {
     pub(crate) widths: Widths,
+    /// The parity of the pool's code.
+    pub(crate) parity: usize,
     /// The total time that one write may wait for space.
     pub(crate) wait_limit: Duration,
     /// Capacity to assume until a node reports its own.
@@ -66,6 +71,7 @@ pub(crate) struct Growth {
 #[derive(Debug)]
 struct State {
     sizing: Sizing,
+    startup: Startup,
     blocked: Option<Blocked>,
     is_reencoding: bool,
     last_progress: Option<Instant>,
@@ -103,6 +109,7 @@ impl Growth {
             wake_reencoder: Notify::new(),
             state: Mutex::new(State {
                 sizing,
+                startup: Startup::default(),
                 blocked: None,
                 is_reencoding: false,
                 last_progress: None,
@@ -139,7 +146,7 @@ impl Growth {
                     supply.awake += 1;
                     capacity += node.capacity;
                 }
-                _ if node.wake_failure.is_some() => supply.failed += 1,
+                _ if node.wake_failure.is_some() => {}
                 NodeState::Asleep | NodeState::Waking => supply.coming += 1,
                 _ => {}
             }
@@ -198,6 +205,41 @@ impl Growth {
             time::sleep(POLL).await;
         }
         (admission, since)
+    }
+
+    /// Records how many memory members are in the view, and returns that number.
+    pub(crate) fn observe_startup(&self) -> usize {
+        let mut members = self.nodes.members().all();
+        members.retain(|it| it.class.is_memory() && self.nodes.membership().is_in_view(it));
+        self.state()
+            .startup
+            .observe(members.len(), self.policy.parity, clock::now());
+        members.len()
+    }
+
+    /// Records that the pool has values of an earlier leader, so missing nodes have failed.
+    pub(crate) fn complete_startup(&self) {
+        self.state().startup = Startup::Complete;
+    }
+
+    /// Returns whether a write that cannot get the pool's parity should wait for nodes to start.
+    pub(crate) fn is_starting(&self) -> bool {
+        let listed = self.nodes.list().classes()[&NodeClass::Memory];
+        let members = self.observe_startup();
+        !self.policy.wait_limit.is_zero()
+            && listed.max(self.nodes.platform().max_nodes()) > self.policy.parity
+            && self.state().startup.expects_nodes(members, clock::now())
+            && !fail_point("start_with_parity")
+    }
+
+    /// Requests a node for a repair that has found no free space. Returns whether one is expected, so
+    /// that the repair should be retried instead of evicting.
+    pub(crate) fn grows_for_repair(&self) -> bool {
+        let grows = self.may_wait(None) && self.update(|sizing| sizing.expects_node(clock::now()));
+        if grows {
+            self.cannot_rebalance();
+        }
+        grows
     }
 
     /// Sets `since` to now and counts the wait, unless the write is already waiting.

@@ -25,7 +25,7 @@ pub(crate) const WAKE_PERCENT: u64 = 80;
 const SPARE_NODES: usize = 2;
 
 /// Writes stop waiting for nodes when none has arrived for this long. They may be unschedulable.
-const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The widths that a pool may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +78,6 @@ pub(crate) struct Supply {
     pub(crate) awake: usize,
     /// Nodes that are asleep or starting, or that the operator may still create.
     pub(crate) coming: usize,
-    /// Nodes whose wakes fail.
-    pub(crate) failed: usize,
     /// Bytes that one node can hold.
     pub(crate) node_bytes: u64,
     /// Bytes on all nodes, parity included.
@@ -140,11 +138,11 @@ impl Sizing {
         self.exhausted.is_some()
     }
 
-    /// Returns how many nodes should exist, awake or not.
+    /// Returns how many working nodes should exist, awake or not. The operator replaces failed ones.
     pub(crate) fn wanted_nodes(&self) -> usize {
         let spare = SPARE_NODES * usize::from(self.target == self.widths.full);
         let for_content = self.supply.nodes_for(self.supply.used, REQUEST_PERCENT);
-        (self.target + spare).max(for_content).max(self.requested) + self.supply.failed
+        (self.target + spare).max(for_content).max(self.requested)
     }
 
     /// Returns how many nodes should be woken now.

@@ -57,7 +57,10 @@ pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
             freeing.push(free_chunk(&cache, request, chunk, member).map(move |()| (chunk, member)));
         };
         match task {
-            GcTask::Repair(object) => repair_queue.add(&object, QueueKind::Degraded),
+            GcTask::Repair(object) => {
+                cache.holders().record_hosts(&object);
+                repair_queue.add(&object, QueueKind::Degraded);
+            }
             GcTask::Evacuate(object) => repair_queue.add(&object, QueueKind::Draining),
             GcTask::Free(chunk, member) => send(Request::Free { chunk, removed }, chunk, member),
             GcTask::Delete(chunk, member) => {
@@ -139,6 +142,10 @@ pub(crate) async fn handle_pool_events(cache: Cache) {
         let cache = cache.clone();
         match event {
             PoolEvent::Lost => {
+                // Its chunks stay in the catalog until the view without it is committed.
+                if member.memory.used() > 0 {
+                    cache.holders().tolerance.record(0);
+                }
                 task::spawn(handle_lost_member(cache, member.id));
             }
             PoolEvent::Suspected => {

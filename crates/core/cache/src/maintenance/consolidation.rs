@@ -8,9 +8,15 @@
 //! Nodes are released one at a time, with no pause in between, and never below the number that the
 //! widest object needs. Nothing happens between the two watermarks, so the pool does not oscillate.
 
-use std::time::{Duration, Instant};
+use std::{
+    cmp::Reverse,
+    time::{Duration, Instant},
+};
 
+use infinicache_pool::HostId;
 use infinicache_wire::MemberId;
+
+use crate::hosts::counts::HostCounts;
 
 /// The conditions under which the pool scales down.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +33,7 @@ pub struct ScaleDownPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeUsage {
     pub(crate) member: MemberId,
+    pub(crate) host: Option<HostId>,
     /// Bytes placed on the node.
     pub(crate) used: u64,
     /// Bytes that can be placed on the node in total.
@@ -79,7 +86,10 @@ impl Consolidation {
         let staying = awake.iter().filter(|it| !it.surplus && it.used > 0);
         let staying: Vec<&NodeUsage> = staying.collect();
         let has_grown = staying.len() > std::mem::replace(&mut self.in_use, staying.len());
-        let Some(least) = staying.iter().min_by_key(|it| (it.used, it.member)) else {
+        // Only the host with the most nodes can give one up without crowding chunks on the others.
+        let hosts: HostCounts = staying.iter().map(|it| it.host).collect();
+        let order = |it: &&&NodeUsage| (Reverse(hosts.on(it.host)), it.used, it.member);
+        let Some(least) = staying.iter().min_by_key(order) else {
             self.low_since = None;
             return Decision::Nothing;
         };
@@ -130,6 +140,7 @@ mod tests {
     fn nodes(used: &[u64]) -> Vec<NodeUsage> {
         let node = |(number, &used)| NodeUsage {
             member: MemberId(number),
+            host: None,
             used,
             capacity: 1000,
             surplus: false,
@@ -265,5 +276,15 @@ mod tests {
         };
         assert!(Consolidation::can_skip(&never, &nodes(&[1, 1])));
         assert!(!Consolidation::can_skip(&POLICY, &nodes(&[1, 1])));
+    }
+
+    #[test]
+    fn node_is_released_from_the_host_with_the_most() {
+        let mut nodes = nodes(&[10, 20, 40, 30]);
+        for (node, host) in nodes.iter_mut().zip(["a", "b", "c", "c"]) {
+            node.host = HostId::of(host);
+        }
+        let (_, _, decision) = observe_after_delay(&nodes, 3);
+        assert_eq!(decision, Decision::Release(MemberId(3)));
     }
 }

@@ -4,7 +4,7 @@
 //! proxy. The chunk is then registered like a rebuilt one, and the member frees its copy. If the
 //! direct copy fails, the proxy rebuilds the chunk on the target. The target is never draining
 //! itself. The draining member's successor is preferred, so that nodes hand over pairwise when all
-//! are replaced at the same time.
+//! are replaced at the same time, unless it has started on a host that has enough of the chunks.
 //!
 //! A draining member exits within seconds, so evacuation runs at nearly full speed. Recently used
 //! objects may evict others to get space, while the rest use only free space. An object whose chunk
@@ -23,6 +23,7 @@ use super::repair::{holders, rebuild_chunks, reencode, register_or_free, taken_n
 use crate::{
     cache::Cache,
     capacity::Share,
+    hosts::counts::HostCounts,
     metadata::catalog::{Object, ObjectRef},
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
@@ -138,20 +139,23 @@ async fn target(
     source: &Member,
 ) -> Result<Arc<Member>, Error> {
     // Look up the holders again: other chunks of the object may have just moved.
-    let mut taken = taken_nodes(&holders(cache, object));
+    let holders = holders(cache, object);
+    let taken = taken_nodes(&holders);
+    let staying = holders.iter().flatten().filter(|it| !it.must_evacuate());
+    let hosts: HostCounts = staying.map(|it| it.host()).collect();
+    let parity = object.code().parity();
     if let Some(successor) = cache.nodes().availability().successor(source)
         && !taken.contains(&source.node)
+        && (successor.host() == source.host() || hosts.on(successor.host()) < parity)
     {
         return Ok(successor);
     }
-    if !source.is_draining() {
-        // The process keeps running, so placing on its node would choose `source` again.
-        taken.push(source.node);
-    }
+    // If the process keeps running, placing on its node would choose `source` again.
+    let avoided = (!source.is_draining()).then_some(source.node);
     let placed = cache
         .writes()
         .placement
-        .place(source.class, 1, object.code().parity(), &taken)
+        .place(source.class, 1, parity, &taken, avoided.as_slice())
         .await?;
     let target = placed.into_iter().next();
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))

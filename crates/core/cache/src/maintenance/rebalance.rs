@@ -106,22 +106,26 @@ impl Balance {
         target.memory.free() >= memory.free() + 2 * bytes + memory.planned() / tolerance
     }
 
-    /// Returns the index and the holder of the chunk of `object` that should move, if any.
-    fn source(&self, object: &Object) -> Option<(usize, &Arc<Member>)> {
+    /// Returns the index and the holder of each chunk of `object` that should move, fullest first.
+    fn sources(&self, object: &Object) -> Vec<(usize, &Arc<Member>)> {
         let holders = object.held_by();
         let index_on = |member: &Member| {
             let chunk = holders.iter().find(|(_, holder)| *holder == member.id);
             chunk.map(|(index, _)| usize::from(*index))
         };
         let others = self.members.iter().filter(|it| index_on(it).is_none());
-        let emptiest = others.max_by_key(|it| it.memory.free())?;
+        let Some(emptiest) = others.max_by_key(|it| it.memory.free()) else {
+            return Vec::new();
+        };
         let chunks = self
             .members
             .iter()
             .filter_map(|it| Some((index_on(it)?, it)));
-        chunks
+        let mut sources: Vec<_> = chunks
             .filter(|(index, holder)| self.improves(holder, emptiest, object.footprint(*index)))
-            .min_by_key(|(_, holder)| holder.memory.free())
+            .collect();
+        sources.sort_by_cached_key(|(_, holder)| holder.memory.free());
+        sources
     }
 
     /// Moves a batch of chunks and returns their total size in bytes.
@@ -143,7 +147,18 @@ impl Balance {
 
     /// Chooses a chunk of `object` and a target that preserves the spread over hosts and zones.
     fn plan(&self, cache: &Cache, object: &Object) -> Option<Move<'_>> {
-        let (index, source) = self.source(object)?;
+        // The fullest holder's chunk may have to stay on a host that has no emptier node.
+        let mut sources = self.sources(object).into_iter();
+        sources.find_map(|(index, source)| self.plan_from(cache, object, index, source))
+    }
+
+    fn plan_from<'a>(
+        &'a self,
+        cache: &Cache,
+        object: &Object,
+        index: usize,
+        source: &'a Arc<Member>,
+    ) -> Option<Move<'a>> {
         let bytes = object.footprint(index);
         let others = holders(cache, object).into_iter().flatten();
         let others: Vec<_> = others.filter(|it| it.id != source.id).collect();

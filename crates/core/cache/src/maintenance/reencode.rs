@@ -15,6 +15,7 @@ use super::{consolidation::ScaleDownPolicy, rate_limiter::RateLimiter, scan::Sca
 use crate::{
     cache::{Cache, migration::reencode_in_free_space},
     capacity::sizing::{chunk_fits, within},
+    hosts::awake::AwakeHosts,
     metadata::catalog::Object,
 };
 
@@ -78,7 +79,7 @@ pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy, limiter: Option<R
 /// Rewrites one value, and returns its size.
 async fn rewrite(cache: &Cache, object: Weak<Object>) -> Option<u64> {
     let object = object.upgrade()?;
-    let rewritten = reencode_in_free_space(cache, &object).await;
+    let rewritten = reencode_in_free_space(cache, &object, NodeClass::Memory).await;
     let rewritten =
         rewritten.inspect_err(|error| debug!(?object, %error, "cannot re-encode a value"));
     rewritten.ok()?.then(|| {
@@ -93,6 +94,8 @@ struct Codes<'a> {
     width: usize,
     /// The number of nodes that are awake or can be woken.
     nodes: usize,
+    /// The hosts, if values must survive one of them.
+    hosts: Option<AwakeHosts>,
 }
 
 impl<'a> Codes<'a> {
@@ -102,6 +105,7 @@ impl<'a> Codes<'a> {
             cache,
             width: cache.writes().growth.width(),
             nodes: usable.iter().filter(|node| !node.doubtful).count(),
+            hosts: cache.writes().placement.required_hosts(NodeClass::Memory),
         }
     }
 
@@ -109,7 +113,10 @@ impl<'a> Codes<'a> {
     fn full(&self, object: &Object) -> Option<Code> {
         let is_in_memory = !object.residence.is_parked() && object.residence.level() == 0;
         let placement = &self.cache.writes().placement;
-        is_in_memory.then(|| placement.full_code(object.key(), Some(object.stored_size())))
+        let full =
+            is_in_memory.then(|| placement.full_code(object.key(), Some(object.stored_size())))?;
+        let surviving = self.hosts.as_ref().and_then(|it| it.code(full));
+        Some(surviving.unwrap_or(full))
     }
 
     fn is_outdated(&self, object: &Object) -> bool {

@@ -7,6 +7,9 @@
 //!
 //! An object is re-encoded instead if the pool has stayed too small for its code, or if it was
 //! written with reduced parity and there are now enough nodes for more.
+//!
+//! While the pool can grow, a repair that finds no free space fails and is retried. It does not wait
+//! like a write, because the next attempt can choose the new nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +21,10 @@ use tracing::{Instrument, info, info_span};
 
 use super::rate_limiter::RateLimiter;
 use crate::{
-    cache::{Cache, migration::migrate},
+    cache::{
+        Cache,
+        migration::{migrate, reencode_in_free_space},
+    },
     capacity::Share,
     metadata::catalog::retention::Worth,
     metadata::catalog::{ChunkReclaimer, Object, ObjectRef},
@@ -121,7 +127,14 @@ pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usiz
             return Ok(0);
         }
     }
-    if migrate(cache, object, class).await? {
+    // A class that is being removed cannot wait.
+    let may_wait = cache.holders().class_of(object).is_memory();
+    let is_rewritten = if may_wait {
+        rewrite_in_memory(cache, object).await?
+    } else {
+        migrate(cache, object, class).await?
+    };
+    if is_rewritten {
         cache.metrics().maintenance().reencoded();
         info!(%code, size, "object re-encoded for the available nodes");
     } else if !object.is_dead() {
@@ -130,6 +143,23 @@ pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usiz
         ));
     }
     Ok(0)
+}
+
+/// Rewrites an object, and evicts others only if the pool cannot grow. Returns whether it did.
+async fn rewrite_in_memory(cache: &Cache, object: &Arc<Object>) -> Result<bool, Error> {
+    match reencode_in_free_space(cache, object, NodeClass::Memory).await {
+        Err(Error::OutOfMemory(_)) => check_may_evict(cache, NodeClass::Memory)?,
+        outcome => return outcome,
+    }
+    migrate(cache, object, NodeClass::Memory).await
+}
+
+/// Requests more nodes and fails if `class` can still grow.
+fn check_may_evict(cache: &Cache, class: NodeClass) -> Result<(), Error> {
+    if class.is_memory() && cache.writes().growth.grows_for_repair() {
+        return Err(Error::OutOfMemory("waiting for the pool to grow".into()));
+    }
+    Ok(())
 }
 
 /// Returns the holder of each chunk by index, or `None` if the chunk or its member is lost.
@@ -166,7 +196,7 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     let mut targets = cache
         .writes()
         .placement
-        .place(class, missing.len(), object.code().parity(), &excluded)
+        .place(class, missing.len(), object.code().parity(), &excluded, &[])
         .await;
     let mut count = missing.len();
     while targets.is_err() && count > 1 {
@@ -174,7 +204,7 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
         targets = cache
             .writes()
             .placement
-            .place(class, count, object.code().parity(), &excluded)
+            .place(class, count, object.code().parity(), &excluded, &[])
             .await;
     }
     let targets: Vec<(usize, Arc<Member>)> = missing.iter().copied().zip(targets?).collect();
@@ -183,6 +213,9 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
         Share::whole(target.clone(), object.footprint(*index))
     };
     let shares: Vec<Share> = targets.iter().map(share).collect();
+    if !shares.iter().all(Share::is_free) {
+        check_may_evict(cache, class)?;
+    }
     cache
         .writes()
         .reservations
@@ -252,4 +285,60 @@ pub(crate) async fn register_or_free(
         cache.reclaimer().abandon(chunk, target.id, bytes);
     }
     registered
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_platform::{Observation, ObservedService};
+
+    use super::*;
+    use crate::cache::fixture::OneNode;
+
+    /// Returns a full cache with the value `bystander`, which may grow to `max_nodes`.
+    async fn full_cache(max_nodes: usize) -> OneNode {
+        let node = OneNode::with_scale_up_wait(Duration::from_secs(20)).await;
+        let address = node.pool.nodes.list().address(0);
+        let service = ObservedService {
+            url: address.url,
+            class: address.class,
+            ready: true,
+            max_nodes: Some(max_nodes),
+        };
+        node.pool.nodes.observer().observe(Observation {
+            services: [(address.name, service)].into(),
+            ..Observation::default()
+        });
+        node.cache.writes().growth.complete_startup();
+        let member = node.pool.awake().await;
+        member.memory.allocate(member.memory.free());
+        node.cache
+            .metadata()
+            .catalog
+            .insert(node.object_of(b"bystander", 2, 1 << 20));
+        node
+    }
+
+    #[tokio::test]
+    async fn rebuild_evicts_only_if_the_pool_cannot_grow() {
+        for (max_nodes, evicts) in [(14, false), (1, true)] {
+            let node = full_cache(max_nodes).await;
+            let object = node.object(100);
+            object.lose(node.member);
+            repair(&node.cache, &object).await.unwrap_err();
+            assert_eq!(node.cache.metadata().peek(b"bystander").is_none(), evicts);
+        }
+    }
+
+    #[tokio::test]
+    async fn rewrite_does_not_evict_while_the_pool_can_grow() {
+        let node = full_cache(14).await;
+        let object = node.object(100);
+        let lost = infinicache_wire::MemberId(99);
+        object.move_to(1, lost);
+        object.lose(lost);
+        node.cache.metadata().catalog.insert(object.clone());
+        let outcome = reencode(&node.cache, &object).await;
+        assert!(node.cache.metadata().peek(b"bystander").is_some());
+        assert!(matches!(outcome, Err(Error::OutOfMemory(_))), "{outcome:?}");
+    }
 }

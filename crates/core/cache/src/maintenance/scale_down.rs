@@ -112,6 +112,7 @@ fn awake(cache: &Cache, class: NodeClass) -> Vec<NodeUsage> {
     members
         .map(|member| NodeUsage {
             member: member.id,
+            host: member.host(),
             used: member.memory.used(),
             capacity: member.memory.planned(),
             surplus: member.is_surplus(),

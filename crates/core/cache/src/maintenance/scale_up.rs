@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use infinicache_host::clock;
+use infinicache_pool::{HostId, Usable};
 use infinicache_wire::NodeClass;
 use tokio::time;
 
-use crate::cache::Cache;
+use crate::{cache::Cache, hosts::awake::AwakeHosts};
 
 const TICK: Duration = Duration::from_millis(200);
 
@@ -15,6 +16,7 @@ pub(crate) async fn run(cache: Cache) {
     let (growth, availability) = (&cache.writes().growth, cache.nodes().availability());
     loop {
         time::sleep(TICK).await;
+        growth.observe_startup();
         if cache.check_open().is_err() {
             continue;
         }
@@ -28,7 +30,9 @@ pub(crate) async fn run(cache: Cache) {
         }
         let mut sleeping = availability.usable_in(NodeClass::Memory);
         sleeping.retain(|node| node.member.is_none());
-        sleeping.sort_by_key(|node| (node.doubtful, !node.waking));
+        let hosts = AwakeHosts::of(cache.nodes(), NodeClass::Memory).all;
+        let neighbors = |node: &Usable| hosts.on(HostId::of(&node.site.host));
+        sleeping.sort_by_key(|node| (node.doubtful, !node.waking, neighbors(node)));
         for node in sleeping.iter().take(to_wake) {
             // This starts the wake without waiting for it.
             availability.ensure(node.node, clock::now()).await;

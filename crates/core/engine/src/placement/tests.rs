@@ -59,6 +59,15 @@ fn chunks_are_spread_evenly_over_zones() {
 }
 
 #[test]
+fn copies_go_to_different_hosts_of_similar_size() {
+    let nodes = pool(&[(5, "a", ""), (5, "b", ""), (4, "c", "")], 100);
+    for seed in 0..50 {
+        let placed = place(&nodes, &[], 3, 2, seed).unwrap();
+        assert_eq!(most_of_one(&placed, |it| nodes[it].host.clone()), 1);
+    }
+}
+
+#[test]
 fn replacement_chunk_avoids_full_domains() {
     let existing = [node("a", "x", 1), node("a", "x", 1), node("b", "y", 1)];
     let nodes = [node("a", "y", 1_000_000), node("b", "y", 1)];

@@ -19,6 +19,7 @@ const STRAGGLING: Duration = Duration::from_secs(1);
 fn entry(instance: u64) -> ViewMember {
     ViewMember {
         learner: false,
+        host: None,
         node: format!("node-{}", instance % 100),
         instance: InstanceId(instance),
     }
@@ -124,6 +125,21 @@ fn missing_members_are_awaited_until_deadline() {
         prepare.status(now + TIMEOUTS.deadline),
         PrepareStatus::Ready
     );
+}
+
+#[test]
+fn only_members_of_one_named_host_may_exceed_the_parity() {
+    let is_ready = |view: &MembershipView, heard| {
+        let (prepare, now) = prepare(view, 0..heard);
+        prepare.status(now + TIMEOUTS.deadline) == PrepareStatus::Ready
+    };
+    let mut view = view(1, 0..12);
+    assert!(!is_ready(&view, 8));
+    for member in &mut view.members {
+        member.host = Some(format!("host-{}", member.instance.0 / 4));
+    }
+    assert!(is_ready(&view, 8));
+    assert!(!is_ready(&view, 7));
 }
 
 #[test]

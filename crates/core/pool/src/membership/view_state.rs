@@ -35,6 +35,8 @@ pub(super) struct ViewState {
     unsafe_changes: u64,
     epoch: Epoch,
     parity: usize,
+    /// True if the view records hosts, and its quorums survive the loss of one.
+    pub(super) survives_host: bool,
     /// The electorate that the witness has recorded, if there is a witness.
     pub(super) witness: Option<Electorate>,
 }
@@ -66,6 +68,7 @@ impl ViewState {
             unsafe_changes: 0,
             epoch,
             parity,
+            survives_host: false,
             witness: witness.then_some(Electorate::Nobody),
         }
     }
@@ -164,6 +167,12 @@ impl ViewState {
         self.lease.record_ping(member.instance, member.since);
         self.view.join(member.instance);
         self.view.classify(member.instance, member.class);
+        self.update_host(member);
+    }
+
+    /// Records a member's current host. Returns whether that requires a new view.
+    pub(super) fn update_host(&mut self, member: &Member) -> bool {
+        self.survives_host && self.view.set_host(member.instance, &member.site().host)
     }
 
     /// Requests that a member be added, and forgets any earlier member ID of its instance. The
@@ -264,8 +273,8 @@ impl ViewState {
         let number = proposal.number;
         let document = self.document(
             number,
-            entries(&self.names, &proposal.members, &proposal.voters),
-            entries(&self.names, self.view.members(), self.view.voters()),
+            entries(self, &proposal.members, &proposal.voters),
+            entries(self, self.view.members(), self.view.voters()),
         );
         Some((number, document, to))
     }
@@ -310,7 +319,7 @@ impl ViewState {
         is_settled.then(|| {
             self.document(
                 self.view.number(),
-                entries(&self.names, self.view.members(), self.view.voters()),
+                entries(self, self.view.members(), self.view.voters()),
                 Vec::new(),
             )
         })
@@ -335,14 +344,15 @@ impl ViewState {
 }
 
 fn entries(
-    names: &BTreeMap<InstanceId, String>,
+    state: &ViewState,
     members: &BTreeSet<InstanceId>,
     voters: &BTreeSet<InstanceId>,
 ) -> Vec<ViewMember> {
     let entry = |instance: &InstanceId| ViewMember {
-        node: names.get(instance).cloned().unwrap_or_default(),
+        node: state.names.get(instance).cloned().unwrap_or_default(),
         instance: *instance,
         learner: !voters.contains(instance),
+        host: state.view.host(*instance).map(str::to_owned),
     };
     members.iter().map(entry).collect()
 }

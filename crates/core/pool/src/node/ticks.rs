@@ -98,6 +98,7 @@ impl Ticker {
             self.predecessors.check(last.resumed);
         }
         self.membership.renew_lease();
+        self.membership.update_hosts();
         self.membership.propagate();
         for (index, node) in self.nodes.all().iter().enumerate() {
             self.tick_node(index, node);

@@ -14,6 +14,7 @@ use crate::{
     clients::reader,
     draw::one_of,
     history::BUCKET,
+    pages,
     platform::kill_node,
     s3::{self, Failure, Upload},
     swarm::Size,
@@ -177,4 +178,40 @@ pub(super) async fn lost_extent(world: &Arc<World>) {
     if found.is_ok_and(|it| it != upload.bytes) {
         world.violation("an object that has lost an extent was read".into());
     }
+}
+
+/// A completion must not widen the code, which would rewrite the parts. One write of the whole
+/// object would need a wider code.
+pub(super) async fn narrow_upload(world: &Arc<World>) {
+    let run = begin(world).await;
+    let script = async {
+        let part = Bytes::from(vec![7; 100 << 10]);
+        let upload = retry(world, |run| Upload::create(run.s3(), KEY)).await?;
+        let mut etags = Vec::new();
+        for number in 1..=4 {
+            let put = |run: Run| {
+                let (upload, part) = (upload.clone(), part.clone());
+                async move { upload.put_part(run.s3(), number, part).await }
+            };
+            etags.push(retry(world, put).await?);
+        }
+        let bytes = part.repeat(etags.len()).into();
+        let parts = Unfinished {
+            upload,
+            etags,
+            bytes,
+        };
+        retry(world, |run| parts.clone().complete(run)).await?;
+        pause(1_000, 1_500).await;
+        let metrics = reader().spawn(pages::metrics(run.admin())).await;
+        let metrics = metrics.ok().and_then(Result::ok).ok_or("no metrics")?;
+        let width = metrics["infinicache_proxy_code_width"];
+        let rewrites = metrics["infinicache_proxy_reencoded_objects_total"];
+        if width > 3 || rewrites > 0 {
+            return Err(format!("{rewrites} rewrites for a width of {width}"));
+        }
+        parts.check(world, KEY).await?;
+        retry(world, |run| s3::delete_key(run.s3(), KEY)).await
+    };
+    report(world, script.await);
 }

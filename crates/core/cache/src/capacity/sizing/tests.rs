@@ -11,7 +11,6 @@ fn supply(awake: usize, used: u64) -> Supply {
     Supply {
         awake,
         coming: 14 - awake,
-        failed: 0,
         node_bytes: 1000,
         used,
     }
@@ -58,14 +57,14 @@ fn code_widens_once_new_nodes_are_awake() {
 }
 
 #[test]
-fn wide_pool_wants_spares_and_replacements() {
+fn wide_pool_wants_spares_but_no_replacements() {
     let mut sizing = sizing(12, 6000);
     assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (14, 0));
     sizing.observe(Supply {
-        failed: 2,
+        coming: 0,
         ..supply(12, 11_900)
     });
-    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (19, 3));
+    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (17, 3));
 }
 
 #[test]

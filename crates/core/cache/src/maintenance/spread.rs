@@ -1,0 +1,181 @@
+//! Surveys how many host failures the values survive, and improves those that survive none.
+//!
+//! A chunk moves off a host that has too many, if another host can take it. With `--survive-host`,
+//! a value whose code is too wide for the hosts is rewritten. Neither evicts anything.
+
+use std::{collections::BTreeMap, slice, sync::Arc, time::Duration};
+
+use infinicache_engine::Error;
+use infinicache_host::{backoff::Backoff, clock, task};
+use infinicache_pool::{HostId, Member};
+use infinicache_wire::{MemberId, NodeClass};
+use tokio::time;
+use tracing::debug;
+
+use super::{evacuation::move_chunk, rate_limiter::RateLimiter, repair::holders, scan::Scan};
+use crate::{
+    cache::{Cache, migration::reencode_in_free_space},
+    hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance},
+    metadata::catalog::Object,
+};
+
+/// The interval between checks for changes of the members and their hosts.
+const TICK: Duration = Duration::from_millis(500);
+
+/// The interval between surveys while the members stay the same.
+const SURVEY_EVERY: Duration = Duration::from_secs(10);
+
+/// The pause after rounds in which no value was improved.
+const IDLE: Backoff = Backoff::new(TICK, SURVEY_EVERY);
+
+/// Surveys the values, and improves them unless `limiter` is `None`. Never returns.
+pub(crate) async fn run(cache: Cache, limiter: Option<RateLimiter>) {
+    let improving = async {
+        if let Some(limiter) = &limiter {
+            improve(&cache, limiter).await;
+        }
+    };
+    tokio::join!(survey(&cache), improving);
+}
+
+async fn survey(cache: &Cache) {
+    let mut surveyed = BTreeMap::<MemberId, HostId>::new();
+    let mut due = clock::now();
+    loop {
+        time::sleep(TICK).await;
+        let members = cache.nodes().members().all().into_iter();
+        let hosts: BTreeMap<_, _> = members.filter_map(|it| Some((it.id, it.host()?))).collect();
+        let is_due = hosts != surveyed || clock::now() >= due;
+        if !is_due || hosts.is_empty() || cache.check_open().is_err() {
+            continue;
+        }
+        let all = cache.clone();
+        // This visits every object, so it must not run on a thread that serves clients.
+        let _ =
+            task::spawn_blocking(move || all.holders().tolerance.survey(|| weakest(&all))).await;
+        surveyed = hosts;
+        due = clock::now() + SURVEY_EVERY;
+    }
+}
+
+/// Returns how many host failures the weakest value survives, if there is one.
+fn weakest(cache: &Cache) -> Option<usize> {
+    let mut weakest = None;
+    cache.metadata().catalog.for_each(|object| {
+        if weakest != Some(0) {
+            weakest = cache
+                .holders()
+                .host_losses(&object)
+                .into_iter()
+                .chain(weakest)
+                .min();
+        }
+    });
+    weakest
+}
+
+async fn improve(cache: &Cache, limiter: &RateLimiter) {
+    let mut scans = BTreeMap::<NodeClass, Scan>::new();
+    let mut idle_rounds = Some(0);
+    loop {
+        time::sleep(idle_rounds.map_or(Duration::ZERO, |rounds| IDLE.wait(rounds))).await;
+        if cache.holders().tolerance.get() != Tolerance::AtLeast(0) || cache.check_open().is_err() {
+            idle_rounds = Some(0);
+            continue;
+        }
+        let throttle = limiter.begin();
+        let mut bytes = 0;
+        for class in cache.writes().placement.classes() {
+            bytes += improve_batch(cache, class, scans.entry(class).or_default()).await;
+        }
+        throttle.throttle(bytes).await;
+        idle_rounds = (bytes == 0).then(|| idle_rounds.map_or(0, |it| it.saturating_add(1)));
+    }
+}
+
+/// Improves some values of `class`, and returns how many bytes that moved.
+async fn improve_batch(cache: &Cache, class: NodeClass, scan: &mut Scan) -> u64 {
+    let settings = cache.settings();
+    let hosts = AwakeHosts::of(cache.nodes(), class);
+    if hosts.code(settings.code).is_none() {
+        if settings.survive_host && hosts.members().any(|it| it.memory.used() > 0) {
+            AwakeHosts::wake(cache.nodes(), class, settings.code, clock::now()).await;
+        }
+        return 0;
+    }
+    let cost = |object: &Object| {
+        let code = object.code();
+        let is_possible = hosts.all.width(code.parity()) >= code.width()
+            || settings.survive_host && hosts.code(code).is_some();
+        // Repair comes first for a value that misses chunks.
+        let is_due = is_possible
+            && object.residence.level() == class.level()
+            && !object.is_degraded()
+            && cache.holders().host_losses(object) == Some(0);
+        is_due.then(|| object.stored_size())
+    };
+    let mut bytes = 0;
+    for object in scan.batch(&cache.metadata().catalog, cost).await {
+        let Some(object) = object.upgrade() else {
+            continue;
+        };
+        match improve_one(cache, class, &object).await {
+            Ok(moved) => bytes += moved,
+            Err(error) => debug!(?object, %error, "cannot spread a value over hosts"),
+        }
+    }
+    bytes
+}
+
+/// Moves one chunk of `object` or rewrites it, and returns how many bytes that moved.
+async fn improve_one(cache: &Cache, class: NodeClass, object: &Arc<Object>) -> Result<u64, Error> {
+    let Some(_claim) = cache.repair_queue().claim(object) else {
+        return Ok(0);
+    };
+    // A holder's host may be reported late, and turn out to be a good one.
+    let located = |it: Option<Arc<Member>>| it.filter(|it| it.host().is_some());
+    let holders: Option<Vec<_>> = holders(cache, object).into_iter().map(located).collect();
+    let Some(holders) = holders else { return Ok(0) };
+    let code = object.code();
+    let chunks: HostCounts = holders.iter().map(|it| it.host()).collect();
+    let Some(index) = holders
+        .iter()
+        .rposition(|it| chunks.on(it.host()) > code.parity())
+    else {
+        return Ok(0);
+    };
+    let hosts = AwakeHosts::of(cache.nodes(), class);
+    let is_suitable = |target: &&Arc<Member>| {
+        target.host().is_some()
+            && !target.must_evacuate()
+            && chunks.on(target.host()) < code.parity()
+            && holders.iter().all(|it| it.node != target.node)
+    };
+    let bytes = object.footprint(index);
+    if hosts.all.width(code.parity()) >= code.width()
+        && let Some(target) = hosts
+            .members()
+            .filter(is_suitable)
+            .max_by_key(|it| it.memory.free())
+        && cache
+            .writes()
+            .reservations
+            .reserve_unused(slice::from_ref(target), bytes)
+    {
+        let moved = move_chunk(cache, object, index, &holders[index], target.clone()).await?;
+        if moved.is_some() {
+            cache.metrics().maintenance().rebalanced(bytes);
+        }
+        return Ok(bytes);
+    }
+    let full = cache
+        .writes()
+        .placement
+        .full_code(object.key(), Some(object.stored_size()));
+    let would_survive = cache.settings().survive_host && hosts.code(full).is_some();
+    if would_survive && reencode_in_free_space(cache, object, class).await? {
+        cache.metrics().maintenance().reencoded();
+        return Ok(bytes * code.data() as u64);
+    }
+    Ok(0)
+}
