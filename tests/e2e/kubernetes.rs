@@ -6,13 +6,15 @@
 //! - [`platform`]: runs the manifests as processes; [`proxies`]: a pair of replicas;
 //! - [`failover`]: failures of hosts and of the API server;
 //! - [`fronts`]: a replica that only follows;
-//! - [`growth`]: writes while the operator adds nodes.
+//! - [`growth`]: writes while the operator adds nodes;
+//! - [`preload`]: declared content.
 
 mod api;
 mod failover;
 mod fronts;
 mod growth;
 mod platform;
+mod preload;
 mod proxies;
 mod store;
 
