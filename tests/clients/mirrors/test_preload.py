@@ -125,6 +125,18 @@ class Preload(Case):
 
         self.assertEqual(self.hub.downloads_during(fail_over), [])
 
+    def test_content_that_is_parked_during_the_load_counts_as_loaded(self) -> None:
+        def wait_for_parking(request: Request) -> Reply:
+            until(lambda: self.report()["parked_bytes"] >= 1000, "the first file is parked")
+            return self.hub.downloads.download(request)
+
+        self.repository.commit({"first.txt": bytes(1000), "second.bin": b"2"})
+        self.hub.downloads.answer = wait_for_parking
+        store = f"--store={self.sandbox.directory()}"
+        self.start(self.bucket, store, "--park-after=2s", "--preload=model/", "--origin-timeout=2m")
+        self.until_source("model/")
+        self.assertNotIn("evicted or lost", self.cache.logged())
+
     def test_a_loaded_cache_hibernates(self) -> None:
         self.start(self.bucket, "--preload=model/", "--idle-window=1s", "--hibernate-after=5s")
         until(lambda: not self.cache.proxies(), "the cache hibernates")

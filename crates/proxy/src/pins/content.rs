@@ -218,7 +218,7 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Fetches what is not on the nodes. Fails unless all of the content is there in the end.
+    /// Fetches what is not on the nodes. Fails unless the cache has all of the content in the end.
     pub(super) async fn fetch_missing(&self) -> Result<()> {
         let missing = self
             .objects
@@ -229,8 +229,13 @@ impl<'a> Content<'a> {
             .buffer_unordered(FETCHES)
             .try_collect::<()>()
             .await?;
+        // Parked pages count, or a load that takes longer than `--park-after` would never end.
+        let is_present = |object: &PinnedObject| {
+            let (database, keys) = object.name.keys();
+            object.size == 0 || keys.iter().any(|it| self.cache.has_all_pages(database, it))
+        };
         ensure!(
-            self.cached_bytes() == self.bytes(),
+            self.objects.iter().all(is_present),
             "a part of it was evicted or lost while the rest was fetched"
         );
         Ok(())

@@ -19,11 +19,27 @@ const UNKNOWN_SIZE_DIVISOR: u64 = 4;
 pub(super) fn fits(cache: &Cache, origin: &OriginRecord) -> bool {
     let record = &origin.record;
     let largest = || match arena(cache, origin) {
-        pool if pool.prefix.is_empty() => pool.capacity / 100 * FITS_PERCENT,
+        pool if pool.prefix.is_empty() => {
+            (pool.capacity / 100 * FITS_PERCENT).max(room_after_growth(cache, origin))
+        }
         quota => quota.capacity,
     };
     record.size <= cache.settings().max_object_bytes
         && (record.pages() == 1 || record.size <= largest())
+}
+
+/// Returns the room for the object once the operator has created all nodes, or 0 if it has. It only
+/// creates them for pages that are stored.
+fn room_after_growth(cache: &Cache, origin: &OriginRecord) -> u64 {
+    let nodes = cache.nodes().availability().status();
+    let created = nodes.iter().filter(|it| it.class.is_memory()).count();
+    if created >= cache.nodes().platform().max_nodes() {
+        return 0;
+    }
+    let quotas = cache.metadata().quotas.of(&origin.key);
+    quotas
+        .filter_map(|it| it.max_bytes)
+        .fold(cache.max_room(), u64::min)
 }
 
 /// Returns whether a page of the object should be stored.

@@ -14,8 +14,8 @@ use tracing::warn;
 
 use super::{backup::Backups, heads, round::round, unread::UnreadSweep};
 use crate::{
-    cache::Cache, capacity::backup_requests::awaits_backup, metadata::catalog::Object,
-    tier_options::TierOptions,
+    cache::Cache, capacity::backup_requests::awaits_backup, keys::database::Database,
+    metadata::catalog::Object, tier_options::TierOptions,
 };
 
 /// Runs a parking round at regular intervals. Never returns.
@@ -121,4 +121,15 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     metrics.backup_lag.set(longest.as_secs());
     due.sort_by_key(|(lag, _)| Reverse(*lag));
     due.into_iter().map(|(_, object)| object).collect()
+}
+
+impl Cache {
+    /// Returns whether each page of the current version of a paged object is on the nodes or parked.
+    pub fn has_all_pages(&self, database: Database, key: &[u8]) -> bool {
+        let metadata = self.metadata();
+        let origin = metadata.origin_records.current(&database.encode(key));
+        origin.is_some_and(|it| {
+            (0..it.record.pages()).all(|index| metadata.catalog.peek(&it.page_key(index)).is_some())
+        })
+    }
 }
