@@ -56,6 +56,10 @@ impl AwakeHosts {
         let mut tried = Vec::new();
         loop {
             let hosts = Self::of(nodes, class);
+            // Nodes that report no host would all be woken in vain, again and again.
+            if hosts.all.hosts() == 0 && hosts.members().next().is_some() {
+                return hosts;
+            }
             let may_help = |it: &&Usable| {
                 it.member.is_none()
                     && !it.doubtful

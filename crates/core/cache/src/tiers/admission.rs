@@ -80,7 +80,8 @@ fn arena(cache: &Cache, origin: &OriginRecord) -> Arena {
     let placement = &cache.writes().placement;
     let mut pool = 0;
     for class in placement.classes_for(key) {
-        if let Ok(code) = placement.narrowed(placement.full_code(key, Some(page_bytes)), class) {
+        let widest = placement.grown_code(placement.full_code(key, Some(page_bytes)), class);
+        if let Ok(code) = placement.narrowed(widest, class) {
             let raw = cache.class_capacity(class, cache.settings().presumed_capacity);
             pool += raw / code.width() as u64 * code.data() as u64;
         }

@@ -138,8 +138,12 @@ pub(super) async fn required_later(world: Arc<World>) -> Outcome {
         return Err("the report promises that 7+2 survives one of three hosts".into());
     }
     world.state().survives_host = true;
-    fail_over(&world, &run).await;
+    let run = fail_over(&world, &run).await;
     until_reported(&world, true, "4+2").await?;
+    let page = pages::get(run.admin(), "/").await;
+    if !page.is_ok_and(|(_, it)| it.contains("Tolerates 1 host failure. Hosts: 3.")) {
+        return Err("the status page does not show the hosts".into());
+    }
     pause(11_000, 12_000).await;
     let rewrites = metric(&world, "reencoded_objects_total").await?;
     if rewrites != 2 || metric(&world, "host_losses_survivable").await? != 1 {
