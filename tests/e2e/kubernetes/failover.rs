@@ -92,7 +92,8 @@ async fn until_losses_are_counted(leader: &Proxy) -> CacheReport {
 async fn cache_opens_with_the_schedulable_nodes() {
     let platform = Platform::without_proxy(2).await;
     (2..6).for_each(|number| platform.serve_unschedulable(&node(number)));
-    let [leader, follower] = Proxy::pair(&platform, &[]).await;
+    // Otherwise writes would wait a minute for a third node, which their parity needs.
+    let [leader, follower] = Proxy::pair(&platform, &[("INFINICACHE_SCALE_UP_WAIT", "0s")]).await;
     fill(&follower).await;
     assert_filled(&leader).await;
     assert!(!leader.report().await.restarted_empty);
