@@ -8,7 +8,7 @@ use infinicache_daemon::parse_duration;
 /// Options for discovering nodes in addition to those listed explicitly.
 #[derive(Args, Clone, Debug)]
 pub struct Discovery {
-    /// Discover nodes in addition to --nodes: kubernetes watches the Knative Services in a namespace
+    /// Discover nodes in addition to --nodes: kubernetes watches the nodes in a namespace
     #[arg(
         long,
         env = "INFINICACHE_DISCOVER",
@@ -16,6 +16,16 @@ pub struct Discovery {
         value_name = "PLATFORM"
     )]
     pub discover: Platform,
+
+    /// Kind of the discovered nodes
+    #[arg(
+        long,
+        env = "INFINICACHE_NODE_RUNTIME",
+        default_value = "knative",
+        ignore_case = true,
+        value_name = "RUNTIME"
+    )]
+    pub node_runtime: NodeRuntime,
 
     /// Namespace of the nodes' Services; defaults to the proxy's namespace
     #[arg(long, env = "POD_NAMESPACE", value_name = "NAME")]
@@ -41,8 +51,18 @@ pub struct Discovery {
 pub enum Platform {
     /// Disable discovery.
     Off,
-    /// Watch Knative Services and pods through the Kubernetes API.
+    /// Watch nodes and their pods through the Kubernetes API.
     Kubernetes,
+}
+
+/// The kind of object that runs a node on Kubernetes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum NodeRuntime {
+    /// Each node is a Knative Service.
+    #[default]
+    Knative,
+    /// Each node is a Deployment with at most one replica, which the operator creates.
+    Pods,
 }
 
 impl Discovery {

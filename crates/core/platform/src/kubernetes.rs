@@ -1,6 +1,8 @@
-//! Watches Knative Services and pods through the Kubernetes API.
+//! Watches nodes and their pods through the Kubernetes API.
 
+mod activator;
 mod cluster;
+mod deployment;
 mod lease;
 mod pod;
 mod service;
@@ -12,20 +14,27 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use futures_util::{StreamExt, stream};
+use infinicache_wire::cache_report::NODE_LABEL;
 use k8s_openapi::jiff::Timestamp;
 use kube::{
     Api, Client,
     api::{ApiResource, DynamicObject},
     core::GroupVersionKind,
 };
-use tokio::time;
+use tokio::{sync::watch::Sender, time};
 
+pub use self::activator::Activator;
 use self::{
+    activator::Routes,
     cluster::{Cluster, ResourceKind},
     lease::LeaseWitness,
     pod::Deadlines,
 };
-use crate::{config::Discovery, observation::Observation, witness::Witness};
+use crate::{
+    config::{Discovery, NodeRuntime},
+    observation::Observation,
+    witness::Witness,
+};
 
 /// The timeout for connecting to the API server.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
@@ -43,6 +52,8 @@ pub struct ClusterWatcher {
     namespace: String,
     selector: String,
     host_dead_after: Duration,
+    runtime: NodeRuntime,
+    routes: Sender<Option<Routes>>,
 }
 
 impl ClusterWatcher {
@@ -69,12 +80,20 @@ impl ClusterWatcher {
             namespace,
             selector: discovery.selector.clone(),
             host_dead_after: discovery.host_dead_after,
+            runtime: discovery.node_runtime,
+            routes: Sender::default(),
         })
     }
 
     /// Returns a witness backed by the `Lease` called `name` in the nodes' namespace.
     pub fn witness(&self, name: String) -> impl Witness + use<> {
         LeaseWitness::new(Api::namespaced(self.client.clone(), &self.namespace), name)
+    }
+
+    /// Returns the activator that wakes need, unless Knative runs the nodes.
+    pub fn activator(&self) -> Option<Activator> {
+        (self.runtime == NodeRuntime::Pods)
+            .then(|| Activator::new(self.api("apps", "Deployment"), self.routes.subscribe()))
     }
 
     /// Watches forever, and calls `on_change` whenever the observation changes.
@@ -86,15 +105,26 @@ impl ClusterWatcher {
         failed: impl Fn(&'static str) + Clone + Send,
         mut on_change: impl FnMut(Observation),
     ) {
-        let services = self.api("serving.knative.dev", "Service");
+        let (kind, nodes, pod_label) = match self.runtime {
+            NodeRuntime::Knative => (
+                ResourceKind::Service,
+                self.api("serving.knative.dev", "Service"),
+                service::SERVICE_LABEL,
+            ),
+            NodeRuntime::Pods => (
+                ResourceKind::Deployment,
+                self.api("apps", "Deployment"),
+                NODE_LABEL,
+            ),
+        };
         let pods = self.api("", "Pod");
         let watch = |sort, api, selector: &str| {
             let events = watch::events(api, selector, sort, failed.clone());
             events.map(move |event| (sort, event)).boxed()
         };
         let mut events = stream::select(
-            watch(ResourceKind::Service, services, &self.selector),
-            watch(ResourceKind::Pod, pods, service::SERVICE_LABEL),
+            watch(kind, nodes, &self.selector),
+            watch(ResourceKind::Pod, pods, pod_label),
         );
         let mut cluster = Cluster::default();
         let mut reported = None;
@@ -113,6 +143,7 @@ impl ClusterWatcher {
             let Some(seen) = cluster.observation(at) else {
                 continue;
             };
+            self.routes.send_replace(Some(cluster.routes()));
             if reported.as_ref() != Some(&seen) {
                 on_change(seen.clone());
                 reported = Some(seen);

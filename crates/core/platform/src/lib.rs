@@ -2,9 +2,9 @@
 //!
 //! # Node discovery
 //!
-//! Each node is a Knative Service with the pool's label. Its pods show where it runs, and announce
-//! termination about 30 s before SIGTERM. [`ClusterWatcher`] watches both, and reports an
-//! [`Observation`] whenever they change.
+//! Each node is a Knative Service or a Deployment with the pool's label. Its pods show where it
+//! runs, and when it terminates. [`ClusterWatcher`] watches both, and reports an [`Observation`]
+//! whenever they change. Without Knative, an [`Activator`] starts a node for its wake.
 //!
 //! Serving requests does not require the Kubernetes API. While it is unreachable, the last
 //! observation remains in effect and the watcher retries. A list takes effect only when it is
@@ -32,10 +32,10 @@ mod unavailable;
 pub mod witness;
 
 #[cfg(feature = "kubernetes")]
-pub use self::kubernetes::ClusterWatcher;
+pub use self::kubernetes::{Activator, ClusterWatcher};
 #[cfg(not(feature = "kubernetes"))]
-pub use self::unavailable::ClusterWatcher;
+pub use self::unavailable::{Activator, ClusterWatcher};
 pub use self::{
-    config::{Discovery, Platform},
+    config::{Discovery, NodeRuntime, Platform},
     observation::{Observation, ObservedPod, ObservedService, Site},
 };

@@ -16,7 +16,7 @@ pub struct Observation {
     pub all_pods: bool,
 }
 
-/// A node's Service, for which Knative starts instances on demand.
+/// A node's Knative Service or Deployment, whose instances start on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedService {
     /// The URL to POST wakes to.

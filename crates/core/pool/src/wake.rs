@@ -44,6 +44,8 @@ const MAX_TEXT: usize = 200;
 pub(crate) enum WakeError {
     #[error("cannot connect: {0}")]
     Unreachable(#[from] io::Error),
+    #[error("cannot start the node's pod")]
+    NotStarted(#[source] io::Error),
     #[error("HTTP request failed: {0}")]
     Broken(#[from] hyper::Error),
     #[error("node is no longer in the pool")]
@@ -73,7 +75,9 @@ impl WakeError {
     /// Returns the category of the error, for metrics and status reports.
     pub(crate) fn failure(&self) -> WakeFailure {
         match self {
-            Self::Unreachable(_) | Self::Broken(_) | Self::Unlisted => WakeFailure::Unreachable,
+            Self::Unreachable(_) | Self::NotStarted(_) | Self::Broken(_) | Self::Unlisted => {
+                WakeFailure::Unreachable
+            }
             Self::TimedOut => WakeFailure::TimedOut,
             Self::Refused { .. } => WakeFailure::Refused,
             Self::Fenced(_) => WakeFailure::Fenced,

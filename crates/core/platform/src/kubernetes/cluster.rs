@@ -6,10 +6,13 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use http::Uri;
 use kube::{ResourceExt, api::DynamicObject, runtime::watcher::Event};
 use tracing::{debug, warn};
 
 use super::{
+    activator::Routes,
+    deployment::Deployment,
     pod::{Deadlines, Pod},
     service::{ServiceError, is_terminating, read_service},
 };
@@ -20,6 +23,8 @@ use crate::observation::{Observation, ObservedService};
 pub(super) enum ResourceKind {
     /// Knative Services, one for each node of the pool.
     Service,
+    /// Deployments, one for each node of a pool that runs without Knative.
+    Deployment,
     /// Pods, which run the nodes' instances.
     Pod,
 }
@@ -28,15 +33,17 @@ impl fmt::Display for ResourceKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Service => "services.serving.knative.dev",
+            Self::Deployment => "deployments.apps",
             Self::Pod => "pods",
         })
     }
 }
 
-/// The last known Services and pods.
+/// The last known nodes and pods.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
     services: Listing<ObservedService>,
+    deployments: Listing<Deployment>,
     pods: Listing<Pod>,
 }
 
@@ -49,18 +56,22 @@ impl Cluster {
                     .then(|| service(object, known))
                     .flatten()
             }),
+            ResourceKind::Deployment => self.deployments.apply(event, Deployment::read),
             ResourceKind::Pod => self.pods.apply(event, |object, _| Pod::read(object)),
         }
     }
 
-    /// Returns the current observation, or `None` until all Services have been listed.
+    /// Returns the current observation, or `None` until all nodes have been listed.
     ///
     /// Pods of other Services, and pods without a node process, are omitted.
     pub(super) fn observation(&self, at: Deadlines) -> Option<Observation> {
-        if !self.services.is_complete {
+        // The URL of a Deployment is that of its pod.
+        let has_deployments = self.deployments.is_complete && self.pods.is_complete;
+        if !self.services.is_complete && !has_deployments {
             return None;
         }
         let mut services = self.services.seen.clone();
+        services.extend(self.of_deployments(Deployment::node));
         let pods = self.pods.seen.iter().filter(|(_, pod)| pod.may_run(at));
         let pods: BTreeMap<_, _> = pods
             .filter(|(_, pod)| services.contains_key(&pod.seen.node) || pod.seen.leaving)
@@ -79,6 +90,26 @@ impl Cluster {
             pods,
             all_pods: self.pods.is_complete,
         })
+    }
+
+    /// Returns the destination of wakes for each node that is a Deployment.
+    pub(super) fn routes(&self) -> Routes {
+        self.of_deployments(Deployment::route)
+    }
+
+    /// Calls `read` with each Deployment and the URL of its newest running pod.
+    fn of_deployments<T>(&self, read: fn(&Deployment, Option<&Uri>) -> T) -> BTreeMap<String, T> {
+        let mut pods: Vec<_> = self.pods.seen.values().collect();
+        pods.sort_by_key(|pod| pod.preference());
+        let mut urls = BTreeMap::new();
+        urls.extend(
+            pods.iter()
+                .filter_map(|pod| Some((&pod.seen.node, pod.wake_url()?))),
+        );
+        let deployments = self.deployments.seen.iter();
+        deployments
+            .map(|(name, it)| (name.clone(), read(it, urls.get(name).copied())))
+            .collect()
     }
 
     /// Returns whether the observation can change without an event.

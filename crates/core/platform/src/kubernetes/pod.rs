@@ -3,13 +3,14 @@
 //! A new leader waits for every pod that may hold chunks, so pods that cannot are omitted from the
 //! observation: those whose node container is not running, and those on a dead host.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
+use http::Uri;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::DynamicObject;
 use serde_json::Value;
 
-use super::service::read_pod;
+use super::service::{read_pod, true_condition};
 use crate::observation::ObservedPod;
 
 /// How long a scheduled pod is assumed to be starting. Its status may lag behind its process.
@@ -23,6 +24,9 @@ const SIDECAR: &str = "queue-proxy";
 pub(super) struct Pod {
     pub(super) seen: ObservedPod,
     state: PodState,
+    url: Option<Uri>,
+    is_ready: bool,
+    created: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +62,24 @@ impl Pod {
     pub(super) fn read(object: &DynamicObject) -> Option<Self> {
         let seen = read_pod(object)?;
         let state = state(object, !seen.site.host.is_empty());
-        Some(Self { seen, state })
+        Some(Self {
+            seen,
+            state,
+            url: url(object),
+            is_ready: true_condition(object, "Ready").is_some(),
+            created: object.metadata.creation_timestamp.as_ref().map(|it| it.0),
+        })
+    }
+
+    /// Returns the pod's own URL, if it can accept a wake.
+    pub(super) fn wake_url(&self) -> Option<&Uri> {
+        let is_up = matches!(self.state, PodState::Running | PodState::Unreachable(_));
+        self.url.as_ref().filter(|_| is_up && !self.seen.leaving)
+    }
+
+    /// Returns a key by which the pod that should get a node's wakes sorts last.
+    pub(super) fn preference(&self) -> impl Ord + use<> {
+        (self.is_ready, self.created)
     }
 
     /// Returns whether its node process may be running.
@@ -87,6 +108,16 @@ impl Pod {
             PodState::NotRunning(_) | PodState::Unreachable(_)
         )
     }
+}
+
+fn url(object: &DynamicObject) -> Option<Uri> {
+    let address = object.data["status"]["podIP"].as_str()?.parse().ok()?;
+    // A service mesh may have put its own container first.
+    let containers = object.data["spec"]["containers"].as_array()?.iter();
+    let mut ports = containers.filter_map(|it| it["ports"].as_array()).flatten();
+    let port = ports.find(|it| it["name"] == "wake")?["containerPort"].as_u64()?;
+    let address = SocketAddr::new(address, port.try_into().ok()?);
+    format!("http://{address}").parse().ok()
 }
 
 fn state(object: &DynamicObject, is_scheduled: bool) -> PodState {

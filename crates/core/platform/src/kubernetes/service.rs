@@ -2,7 +2,7 @@
 
 use http::Uri;
 use infinicache_wire::{
-    cache_report::MAX_NODES_ANNOTATION,
+    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL},
     class::{CLASS_LABEL, ParseClassError},
 };
 use kube::{ResourceExt, api::DynamicObject};
@@ -13,7 +13,7 @@ use crate::observation::{ObservedPod, ObservedService, Site};
 /// The pod label that names its Knative Service.
 pub(super) const SERVICE_LABEL: &str = "serving.knative.dev/service";
 
-/// The pod label for the zone, on clusters that copy it from the host.
+/// The pod label for the zone, which the operator or Kubernetes copies from the host.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The reason that a Service cannot be used as a node.
@@ -38,24 +38,31 @@ pub(super) fn read_service(object: &DynamicObject) -> Result<ObservedService, Se
         is_plain && url.host().is_some()
     });
     let url = url.ok_or_else(|| ServiceError::Url(text.chars().take(200).collect()))?;
+    read_node(object, url, true_condition(object, "Ready").is_some())
+}
+
+/// Parses the labels and annotations that a node has with either runtime.
+pub(super) fn read_node(
+    object: &DynamicObject,
+    url: Uri,
+    ready: bool,
+) -> Result<ObservedService, ServiceError> {
     let class = object.labels().get(CLASS_LABEL).map(|it| it.parse());
     let max_nodes = object.annotations().get(MAX_NODES_ANNOTATION);
     Ok(ObservedService {
         url,
         class: class.transpose()?.unwrap_or_default(),
-        ready: is_ready(object),
+        ready,
         max_nodes: max_nodes
             .and_then(|it| it.parse::<u16>().ok())
             .map(usize::from),
     })
 }
 
-fn is_ready(object: &DynamicObject) -> bool {
-    let conditions = object.data.pointer("/status/conditions");
-    let conditions = conditions.and_then(Value::as_array);
-    let is_ready_true =
-        |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    conditions.is_some_and(|conditions| conditions.iter().any(is_ready_true))
+/// Returns the condition of type `name`, if its status is `True`.
+pub(super) fn true_condition<'a>(object: &'a DynamicObject, name: &str) -> Option<&'a Value> {
+    let mut conditions = object.data["status"]["conditions"].as_array()?.iter();
+    conditions.find(|it| it["type"] == name && it["status"] == "True")
 }
 
 /// Returns whether an object is being deleted.
@@ -63,7 +70,7 @@ pub(super) fn is_terminating(object: &DynamicObject) -> bool {
     object.metadata.deletion_timestamp.is_some()
 }
 
-/// Parses a pod. Returns `None` if it belongs to no Service or has finished.
+/// Parses a pod. Returns `None` if it belongs to no node or has finished.
 pub(super) fn read_pod(object: &DynamicObject) -> Option<ObservedPod> {
     let phase = object.data.pointer("/status/phase");
     if let Some("Failed" | "Succeeded") = phase.and_then(Value::as_str) {
@@ -72,7 +79,7 @@ pub(super) fn read_pod(object: &DynamicObject) -> Option<ObservedPod> {
     let label = |name| object.labels().get(name).cloned();
     let host = object.data.pointer("/spec/nodeName");
     Some(ObservedPod {
-        node: label(SERVICE_LABEL)?,
+        node: label(SERVICE_LABEL).or_else(|| label(NODE_LABEL))?,
         site: Site {
             host: host.and_then(Value::as_str).unwrap_or_default().to_owned(),
             zone: label(ZONE).unwrap_or_default(),

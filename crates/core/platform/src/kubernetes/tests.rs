@@ -1,5 +1,7 @@
 //! Tests of the watcher against a mock API server.
 
+mod plain_pods;
+
 use std::{
     collections::VecDeque,
     io,
@@ -36,6 +38,7 @@ struct Server {
     observations: mpsc::UnboundedReceiver<Observation>,
     failures: Arc<Mutex<Vec<&'static str>>>,
     watching: JoinHandle<()>,
+    activator: Option<Arc<Activator>>,
 }
 
 impl Drop for Server {
@@ -56,13 +59,20 @@ struct Watch(mpsc::UnboundedSender<io::Result<Frame<Bytes>>>);
 
 impl Server {
     fn start() -> Self {
+        Self::with(NodeRuntime::Knative)
+    }
+
+    fn with(runtime: NodeRuntime) -> Self {
         let (service, handle) = mock::pair::<Request<Body>, Answer>();
         let watched = ClusterWatcher {
             client: Client::new(service, "default"),
             namespace: "infinicache".into(),
             selector: "infinicache.io/pool=default".into(),
             host_dead_after: Duration::from_secs(30),
+            runtime,
+            routes: Sender::default(),
         };
+        let activator = watched.activator().map(Arc::new);
         let (sender, observations) = mpsc::unbounded_channel();
         let failures = Arc::new(Mutex::new(Vec::new()));
         let counted = failures.clone();
@@ -75,6 +85,7 @@ impl Server {
             waiting: VecDeque::new(),
             observations,
             failures,
+            activator,
             watching: tokio::spawn(watching),
         }
     }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use hyper::Uri;
-use infinicache_host::{random, watch};
+use infinicache_host::{clock, random, watch};
 use infinicache_membership::Epoch;
 use infinicache_platform::Site;
 use infinicache_wire::{NodeClass, control::NodeState};
@@ -43,10 +43,12 @@ pub(crate) struct NodeEntryState {
     pub(crate) class: NodeClass,
     /// True if it is in the pool.
     pub(crate) listed: bool,
-    /// True if Knative reports its service as ready. A connected member is usable regardless.
+    /// True if the platform can start its pod. A connected member is usable regardless.
     pub(crate) ready: bool,
     /// The sessions with which its instances may connect.
     pub(crate) wake_sessions: WakeSessions,
+    /// The time of its last wake, or else the time at which it was added.
+    pub(crate) last_wake: Instant,
     /// The capacity of the last instance, as an estimate for the next.
     pub(crate) capacity: u64,
     /// The host and zone of the last instance, as an estimate for the next.
@@ -148,6 +150,18 @@ impl NodeList {
         self.all().iter().filter_map(state).collect()
     }
 
+    /// Returns the seconds since each node of the pool was last woken, or else added.
+    pub fn seconds_since_wake(&self) -> BTreeMap<String, u64> {
+        let entry = |node: &Arc<NodeEntry>| {
+            let state = node.state();
+            let idle = clock::now().saturating_duration_since(state.last_wake);
+            state
+                .is_reported()
+                .then(|| (node.name.to_string(), idle.as_secs()))
+        };
+        self.all().iter().filter_map(entry).collect()
+    }
+
     /// Returns the indices of the nodes that are no longer in the pool.
     pub fn unlisted(&self) -> Vec<usize> {
         let all = self.all();
@@ -213,6 +227,7 @@ impl NodeList {
                 listed: true,
                 ready: true,
                 wake_sessions: WakeSessions::default(),
+                last_wake: clock::now(),
                 capacity: 0,
                 site: Site::default(),
             }),

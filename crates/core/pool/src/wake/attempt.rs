@@ -5,13 +5,14 @@
 //! with its own deadline.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use infinicache_daemon::chain;
 use infinicache_host::{clock, random, task};
 use infinicache_membership::Epoch;
+use infinicache_platform::Activator;
 use infinicache_wire::{
     InstanceId, Protocols, RunId, UnknownFields,
     control::{NodeState, WakeFailure},
@@ -65,6 +66,7 @@ impl WakePurpose {
 #[derive(Debug)]
 pub struct Wakes {
     client: WakeClient,
+    activator: OnceLock<Activator>,
     slots: Semaphore,
     /// The `host:port` that nodes connect to.
     advertise: String,
@@ -90,6 +92,7 @@ impl Wakes {
         let deadline = settings.timing.wake_deadline;
         Self {
             client: WakeClient::new(deadline, settings.secret.clone()),
+            activator: OnceLock::new(),
             slots: Semaphore::new(PARALLEL_WAKES),
             advertise: settings.advertise.clone(),
             epoch: settings.epoch.clone(),
@@ -101,6 +104,11 @@ impl Wakes {
             lease: lease.clone(),
             metrics: metrics.clone(),
         }
+    }
+
+    /// Makes all later wakes start their nodes with `activator`. Only the first call has an effect.
+    pub fn start_nodes_with(&self, activator: Activator) {
+        let _ = self.activator.set(activator);
     }
 
     /// Wakes every node that may hold data, which is all but those known to have no pod.
@@ -237,7 +245,15 @@ impl WakeAttempt {
             if self.purpose == WakePurpose::NewSession {
                 state.wake_sessions.begin(random_session);
             }
+            state.last_wake = started;
             (state.wake_sessions.last().to_owned(), state.url.clone())
+        };
+        let url = match wakes.activator.get() {
+            Some(activator) => time::timeout_at(until.into(), activator.activate(&node.name, url))
+                .await
+                .map_err(|_| WakeError::TimedOut)?
+                .map_err(WakeError::NotStarted)?,
+            None => url,
         };
         let wake = Wake {
             protocols: Protocols::OURS,
