@@ -2,6 +2,8 @@
 affinity: {}
 image: dev.local/infinicache-operator:0.2.0
 imagePullSecrets: []
+knativeNamespace: knative-serving
+monitoringNamespace: monitoring
 nodeImage: dev.local/infinicache-node:0.2.0
 nodeSelector: {}
 proxyImage: dev.local/infinicache-proxy:0.2.0

@@ -50,8 +50,8 @@ spec:
       tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
-      # In-flight replies get 20 s to finish.
-      terminationGracePeriodSeconds: 45
+      # After the preStop delay, in-flight replies get 20 s to finish.
+      terminationGracePeriodSeconds: 50
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -95,6 +95,11 @@ spec:
               containerPort: 6381
             - name: peers
               containerPort: 6383
+          # Connections keep arriving until every host has removed the pod from the Service.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: 5
           startupProbe:
             httpGet:
               path: /healthz

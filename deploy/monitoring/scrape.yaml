@@ -1,4 +1,4 @@
-# Proxies in all namespaces. They also export their nodes' metrics: scraping a node would wake it.
+# Proxies and fronts in all namespaces. Proxies also export their nodes' metrics: scraping a node would wake it.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -10,7 +10,8 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/part-of: infinicache
-      app.kubernetes.io/component: proxy
+    matchExpressions:
+      - {key: app.kubernetes.io/component, operator: In, values: [proxy, front]}
   # Distinguishes the operator-managed caches of one namespace.
   podTargetLabels: [infinicache.io/cache]
   podMetricsEndpoints:

@@ -42,6 +42,9 @@ spec:
     - jsonPath: .status.lossesSurvivable
       name: Survives
       type: integer
+    - jsonPath: .status.hostLossesSurvivable
+      name: Survives-Hosts
+      type: integer
     - jsonPath: .status.conditions[?(@.type=="DataLost")].reason
       name: Lost
       type: string
@@ -479,10 +482,10 @@ spec:
                       type: string
                     origin:
                       description: |-
-                        Location whose objects the bucket caches, such as s3://BUCKET/PREFIX or https://HOST/PATH.
-                        Without one, the bucket has only what clients write to it
+                        Location whose objects the bucket caches, such as s3://BUCKET/PREFIX, https://HOST/PATH or
+                        hf://ORG/NAME@REVISION. Without one, the bucket has only what clients write to it
                       maxLength: 1024
-                      pattern: ^(s3|gs|az|https?)://[^\s/@{?#,]+([/?][^\s#,]*)?$
+                      pattern: ^(s3|gs|az|hf|https?)://[^\s/@{?#,]+([/?][^\s#,]*)?$
                       type: string
                     originAnonymous:
                       description: Sends unsigned requests, for a public bucket
@@ -637,7 +640,7 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: writeThrough requires an s3://, gs:// or az:// origin
-                    rule: "!has(self.writeThrough) || !self.writeThrough || has(self.origin) && !self.origin.startsWith('http')"
+                    rule: "!has(self.writeThrough) || !self.writeThrough || has(self.origin) && !self.origin.startsWith('http') && !self.origin.startsWith('hf:')"
                   - message: >-
                       originProxy, originConcurrency, originTimeout, staleIfError and revalidateAfter
                       require origin
@@ -740,10 +743,85 @@ spec:
                     maximum: 255.0
                     minimum: 0.0
                     type: integer
+                  survive:
+                    description: |-
+                      Host uses fewer data chunks where that is necessary to survive the failure of one host, such
+                      as 4+2 on three hosts. Defaults to Nodes, which survives as many nodes as there is parity
+                    enum:
+                    - Nodes
+                    - Host
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: "code: data + parity must be at most 255"
                   rule: self.data + self.parity <= 255
+                - message: "code.survive: Host requires a parity of at least 1"
+                  rule: "!has(self.survive) || self.survive != 'Host' || self.parity > 0"
+              fronts:
+                description: >-
+                  Fronts, which serve the clients on their own hosts. {} runs one on every host
+                  without a taint
+                properties:
+                  cpu:
+                    default: 100m
+                    description: CPU request per front
+                    maxLength: 20
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: "fronts.cpu: must be a quantity of at least 1m"
+                      rule: >-
+                        isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1m')) >=
+                        0
+                  memory:
+                    default: 1Gi
+                    description: Memory per front, of which half buffers values in transit
+                    maxLength: 20
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: "fronts.memory: a size such as 512MiB, 1.5Gi or 1G, at least 128Mi"
+                      rule: "isQuantity(string(self)) && !string(self).endsWith('m') ? quantity(string(self)).compareTo(quantity('128Mi')) >= 0 : string(self).matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+) *([kmgtp]i?b?|e[+]?[0-9]+))$')"
+                  nodeSelector:
+                    additionalProperties:
+                      type: string
+                    description: Labels that a host must have
+                    maxProperties: 32
+                    type: object
+                  podTemplate:
+                    description: >-
+                      JSON merge patch (RFC 7386) for the pod template of the DaemonSet. null removes
+                      a field
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  tolerations:
+                    description: Taints that a host may have, such as that of GPU hosts
+                    items:
+                      description: A toleration, as in a pod.
+                      properties:
+                        effect:
+                          description: NoSchedule, PreferNoSchedule or NoExecute. Defaults to all of them
+                          pattern: ^(NoSchedule|PreferNoSchedule|NoExecute)?$
+                          type: string
+                        key:
+                          description: Key of the taint. Without one, the operator Exists matches all taints
+                          maxLength: 316
+                          type: string
+                        operator:
+                          description: Equal or Exists. Defaults to Equal
+                          pattern: ^(Equal|Exists)$
+                          type: string
+                        tolerationSeconds:
+                          description: Seconds for which a NoExecute taint is tolerated. Defaults to forever
+                          format: int64
+                          type: integer
+                        value:
+                          description: Value of the taint, for the operator Equal
+                          maxLength: 63
+                          type: string
+                      type: object
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: atomic
+                type: object
               idle:
                 default: {}
                 description: Hibernation settings
@@ -996,12 +1074,26 @@ spec:
                     maximum: 500.0
                     minimum: 0.0
                     type: integer
+                  nodeSelector:
+                    additionalProperties:
+                      type: string
+                    description: Labels that a host must have
+                    maxProperties: 32
+                    type: object
                   podTemplate:
-                    description: |-
-                      JSON merge patch (RFC 7386) for the template of the nodes' Knative Services. null removes a
+                    description: >-
+                      JSON merge patch (RFC 7386) for the pod template of each node. null removes a
                       field
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  runtime:
+                    description: >-
+                      Pods runs the nodes without Knative. Defaults to Knative. It cannot be changed
+                      once nodes exist
+                    enum:
+                    - Knative
+                    - Pods
+                    type: string
                   surviveOutage:
                     default: 10m
                     description: |-
@@ -1012,6 +1104,35 @@ spec:
                     x-kubernetes-validations:
                     - message: "nodes.surviveOutage: a duration such as 90s, 1h30m or 7d, at most 1h"
                       rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
+                  tolerations:
+                    description: Taints that a host may have, such as that of GPU hosts
+                    items:
+                      description: A toleration, as in a pod.
+                      properties:
+                        effect:
+                          description: NoSchedule, PreferNoSchedule or NoExecute. Defaults to all of them
+                          pattern: ^(NoSchedule|PreferNoSchedule|NoExecute)?$
+                          type: string
+                        key:
+                          description: Key of the taint. Without one, the operator Exists matches all taints
+                          maxLength: 316
+                          type: string
+                        operator:
+                          description: Equal or Exists. Defaults to Equal
+                          pattern: ^(Equal|Exists)$
+                          type: string
+                        tolerationSeconds:
+                          description: Seconds for which a NoExecute taint is tolerated. Defaults to forever
+                          format: int64
+                          type: integer
+                        value:
+                          description: Value of the taint, for the operator Equal
+                          maxLength: 63
+                          type: string
+                      type: object
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
                 - message: "nodes.min: must be at most nodes.max"
@@ -1061,7 +1182,7 @@ spec:
                         without the prefix
                       maxLength: 1024
                       pattern: >-
-                        ^((s3|gs|az)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*|https?://[^\s/@{?]+[/?][^\s#]*\{key\}[^\s#]*)$
+                        ^((s3|gs|az|hf)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*|https?://[^\s/@{?]+[/?][^\s#]*\{key\}[^\s#]*)$
                       type: string
                     originAnonymous:
                       description: Sends unsigned requests, for a public bucket
@@ -1267,6 +1388,34 @@ spec:
                 x-kubernetes-list-map-keys:
                 - prefix
                 x-kubernetes-list-type: map
+              preload:
+                description: >-
+                  Content that is loaded before clients ask for it. The condition Preloaded shows
+                  when it is
+                items:
+                  description: Content that is loaded before clients ask for it.
+                  properties:
+                    pin:
+                      default: false
+                      description: >-
+                        Protects the content from eviction and follows its origin. The cache then never
+                        hibernates
+                      type: boolean
+                    source:
+                      description: |-
+                        BUCKET/PREFIX of a bucket with an origin, or hf://ORG/NAME@REVISION or oci://REGISTRY/NAME:TAG
+                        of a mirror
+                      maxLength: 1024
+                      pattern: ^\S([^\r\n]*\S)?$
+                      type: string
+                  required:
+                  - source
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-map-keys:
+                - source
+                x-kubernetes-list-type: map
               proxies:
                 default:
                   cpu: 200m
@@ -1312,6 +1461,14 @@ spec:
                     maximum: 16.0
                     minimum: 1.0
                     type: integer
+                  serviceAccountAnnotations:
+                    additionalProperties:
+                      type: string
+                    description: >-
+                      Annotations of the ServiceAccount of the proxies and fronts, such as a workload
+                      identity
+                    maxProperties: 32
+                    type: object
                 type: object
               service:
                 default:
@@ -1408,11 +1565,16 @@ spec:
                 maxLength: 64
                 pattern: ^[0-9A-Za-z._-]+$
                 type: string
+              zone:
+                description: Zone in which all nodes, proxies and fronts run. By default they use every zone
+                maxLength: 63
+                pattern: ^[A-Za-z0-9]([-._A-Za-z0-9]*[A-Za-z0-9])?$
+                type: string
             type: object
             x-kubernetes-validations:
             - message: "nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
               rule: self.nodes.max >= self.code.data + self.code.parity
-            - message: "idle.hibernateAfter: requires access.authentication Password, because all pods of the cluster can connect to the doorman"
+            - message: "idle.hibernateAfter: requires access.authentication Password, because the doorman is shared by all caches"
               rule: "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'"
             - message: "policies: backupAfter and parkAfter require spec.store"
               rule: >-
@@ -1422,9 +1584,9 @@ spec:
               rule: >-
                 has(self.store) || !has(self.buckets) || self.buckets.all(it,
                 !has(it.backupAfter) && !has(it.parkAfter))
-            - message: "idle.hibernateAfter: cannot be combined with a public bucket, because all pods of the cluster can connect to the doorman"
+            - message: "idle.hibernateAfter: cannot be combined with a public bucket, because the doorman is shared by all caches"
               rule: "!has(self.idle.hibernateAfter) || !has(self.buckets) || self.buckets.all(it, !has(it.public) || !it.public)"
-            - message: "idle.hibernateAfter: cannot be combined with a mirror's publish, because all pods of the cluster can connect to the doorman"
+            - message: "idle.hibernateAfter: cannot be combined with a mirror's publish, because the doorman is shared by all caches"
               rule: "!has(self.idle.hibernateAfter) || !has(self.mirrors) || self.mirrors.all(it, !has(it.publish))"
             - message: "classes: max must be greater than code.parity"
               rule: "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)"
@@ -1502,10 +1664,13 @@ spec:
                 required:
                 - name
                 type: object
+              code:
+                description: Erasure code that a large value gets now, such as 4+2
+                type: string
               conditions:
                 description: |-
-                  Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable and
-                  UpdateAvailable
+                  Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable,
+                  SurvivesHostFailure, LocalReads, Preloaded and UpdateAvailable
                 items:
                   properties:
                     lastTransitionTime:
@@ -1553,9 +1718,31 @@ spec:
                 description: Time the leader reported these statistics
                 format: date-time
                 type: string
+              fronts:
+                description: Front counts
+                properties:
+                  desired:
+                    default: 0
+                    description: Number of hosts that should have a front
+                    format: int64
+                    type: integer
+                  ready:
+                    default: 0
+                    description: Number of hosts that have a ready front
+                    format: int64
+                    type: integer
+                type: object
               hitRatio:
                 description: Fraction of reads that found a value
                 type: string
+              hostLossesSurvivable:
+                description: Number of simultaneous host failures that the cache tolerates without data loss
+                format: int64
+                type: integer
+              hosts:
+                description: Number of hosts that have an awake node
+                format: int64
+                type: integer
               losses:
                 description: Data loss since the cache was created
                 properties:
@@ -1653,6 +1840,39 @@ spec:
                 description: Number of values that are only in the backing store
                 format: int64
                 type: integer
+              preload:
+                description: Progress of each entry of spec.preload
+                items:
+                  description: The progress of one entry of spec.preload.
+                  properties:
+                    loaded:
+                      description: Size of the part that has been loaded
+                      type: string
+                    message:
+                      description: Error of the last attempt, which is retried
+                      type: string
+                    pin:
+                      default: false
+                      description: True if the entry is pinned
+                      type: boolean
+                    size:
+                      description: Size of the content
+                      type: string
+                    source:
+                      default: ""
+                      description: The entry's source
+                      type: string
+                    state:
+                      default: Pending
+                      description: Pending until the leader has the entry, then Loading, Loaded or Failed
+                      enum:
+                      - Pending
+                      - Loading
+                      - Loaded
+                      - Failed
+                      type: string
+                  type: object
+                type: array
               proxies:
                 description: Proxy counts and the current leader
                 properties:
@@ -1691,6 +1911,8 @@ spec:
             self.metadata.name.size() <= 40
         - message: "metadata.name: must not end in a reserved suffix (-node-N, -peers, -proxy, -pool)"
           rule: "!self.metadata.name.matches('-(node-[0-9]+|peers|proxy|pool)$')"
+        - message: "nodes.runtime: cannot be changed once nodes exist, because their data would be lost: create another cache"
+          rule: "!has(oldSelf.status) || !has(oldSelf.status.nodes) || oldSelf.status.nodes.defined == 0 || (has(self.spec.nodes.runtime) && self.spec.nodes.runtime == 'Pods') == (has(oldSelf.spec.nodes.runtime) && oldSelf.spec.nodes.runtime == 'Pods')"
     served: true
     storage: true
     subresources:

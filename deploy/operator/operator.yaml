@@ -60,6 +60,37 @@ rules:
   - watch
   - create
   - patch
+  - delete
+- apiGroups:
+  - apps
+  resources:
+  - daemonsets
+  verbs:
+  - list
+  - watch
+  - create
+  - patch
+  - delete
+- apiGroups:
+  - apps
+  resources:
+  - replicasets
+  verbs:
+  - list
+- apiGroups:
+  - ""
+  resources:
+  - nodes
+  verbs:
+  - get
+- apiGroups:
+  - ""
+  resourceNames:
+  - config-features
+  resources:
+  - configmaps
+  verbs:
+  - get
 - apiGroups:
   - apps
   resources:
@@ -134,6 +165,12 @@ rules:
   - serving.knative.dev
   resources:
   - services
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - deployments
   verbs:
   - get
 - apiGroups:
@@ -272,6 +309,10 @@ spec:
           value: dev.local/infinicache-proxy:0.2.0
         - name: INFINICACHE_NODE_IMAGE
           value: dev.local/infinicache-node:0.2.0
+        - name: INFINICACHE_KNATIVE_NAMESPACE
+          value: knative-serving
+        - name: INFINICACHE_MONITORING_NAMESPACE
+          value: monitoring
         - name: INFINICACHE_LOG
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
@@ -559,6 +600,10 @@ spec:
           value: dev.local/infinicache-proxy:0.2.0
         - name: INFINICACHE_NODE_IMAGE
           value: dev.local/infinicache-node:0.2.0
+        - name: INFINICACHE_KNATIVE_NAMESPACE
+          value: knative-serving
+        - name: INFINICACHE_MONITORING_NAMESPACE
+          value: monitoring
         - name: INFINICACHE_LOG
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
@@ -631,3 +676,23 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-doorman
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman
+  namespace: infinicache-system
+spec:
+  ingress:
+  - ports:
+    - port: 6380
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: infinicache-doorman
+  policyTypes:
+  - Ingress

@@ -16,6 +16,7 @@
 //!
 //! - `nodes`: the checked-in nodes match the output of `infinicache manifests`;
 //! - `operator`: the operator's installation manifests and the objects it generates are valid;
+//! - `isolation`: all of those network policies together admit only the clients of a cache;
 //! - `proxy`: the checked-in proxy matches the operator's, except for names;
 //! - `refusals`: invalid manifests are rejected for the right reason;
 //! - `agreement`: the manifests agree with each other;
@@ -47,6 +48,7 @@ mod footprint;
 mod helm;
 mod http_ports;
 mod images;
+mod isolation;
 mod monitoring;
 mod nodes;
 mod operator;

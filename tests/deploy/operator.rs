@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     knative,
-    policy::{Endpoint, Labels, Port, allows},
+    policy::{Endpoint, Port, allows, pod},
     refusals::{VERSIONS, validated},
 };
 
@@ -39,36 +39,50 @@ fn caches() -> [Cache; 3] {
             "service": { "type": "LoadBalancer", "annotations": { "a": "b" } },
             "proxies": { "podTemplate": { "spec": { "tolerations": [{ "key": "cache" }] } } },
         }),
-        json!({ "access": { "usersSecretRef": { "name": "acl" } } }),
+        json!({
+            "access": { "usersSecretRef": { "name": "acl" } },
+            "code": { "survive": "Host" },
+            "nodes": { "runtime": "Pods", "tolerations": [{ "key": "gpu" }] },
+            "fronts": {},
+            "zone": "a",
+            "buckets": [{ "name": "model", "origin": "hf://org/name@main" }],
+            "preload": [{ "source": "model/a" }, { "source": "model/b", "pin": true }],
+        }),
     ];
-    specs.map(|spec| {
-        let document = json!({
-            "apiVersion": "infinicache.io/v1alpha1",
-            "kind": "Cache",
-            "metadata": { "name": "media", "namespace": "acme", "uid": "1" },
-            "spec": spec,
-        });
-        serde_json::from_value(document).unwrap()
-    })
+    specs.map(cache)
 }
 
-fn settings() -> OperatorSettings {
+pub(crate) fn cache(spec: Value) -> Cache {
+    let document = json!({
+        "apiVersion": "infinicache.io/v1alpha1",
+        "kind": "Cache",
+        "metadata": { "name": "media", "namespace": "acme", "uid": "1" },
+        "spec": spec,
+    });
+    serde_json::from_value(document).unwrap()
+}
+
+pub(crate) fn settings() -> OperatorSettings {
     OperatorSettings {
         version: "1".into(),
         proxy_image: "proxy:1".into(),
         node_image: "node:1".into(),
+        knative_namespace: "knative-serving".into(),
+        monitoring_namespace: "monitoring".into(),
         namespace: "infinicache-system".into(),
     }
 }
 
-/// Returns the objects that the operator generates for `cache`, except for its nodes.
-fn objects_except_nodes(cache: &Cache) -> Vec<Value> {
+/// Returns the objects that the operator generates for `cache`, except for Knative's.
+fn objects(cache: &Cache) -> Vec<Value> {
     let settings = settings();
     let desired = Desired::new(cache, &settings).unwrap();
     let fresh = NewSecrets::generate().unwrap();
     let secrets = [desired.pool_secret(&fresh), desired.binding(Some("a"))];
     let parts = desired.base_parts().into_iter().chain(secrets);
     let parts = parts.chain(desired.client_environment(None, &fresh));
+    let node = Some(desired.node(NodeClass::Memory, 0)).filter(|it| it.kind != Kind::NODE);
+    let parts = parts.chain(desired.fronts(None, None, true)).chain(node);
     parts.map(|part| json!(part.object)).collect()
 }
 
@@ -77,7 +91,7 @@ fn kubernetes_accepts_all_operator_objects() {
     let mut all = install::documents(&Installation::default());
     all.push(install::definition());
     for cache in caches() {
-        all.extend(objects_except_nodes(&cache));
+        all.extend(objects(&cache));
     }
     for version in VERSIONS {
         let (is_valid, said) = validated(&all, version, "operator");
@@ -88,8 +102,8 @@ fn kubernetes_accepts_all_operator_objects() {
 #[test]
 fn knative_accepts_all_operator_nodes() {
     let settings = settings();
-    for cache in caches() {
-        let desired = Desired::new(&cache, &settings).unwrap();
+    for cache in &caches()[..2] {
+        let desired = Desired::new(cache, &settings).unwrap();
         for number in [0, 499] {
             let mut node = json!(desired.node(NodeClass::Memory, number).object);
             // These fields record ownership by the cache, and mean nothing to Knative.
@@ -100,6 +114,27 @@ fn knative_accepts_all_operator_nodes() {
     }
 }
 
+/// Returns the containers of all proxies and fronts.
+fn server_containers() -> Vec<Value> {
+    let all = caches().map(|it| objects(&it)).concat();
+    let containers = all
+        .iter()
+        .map(|it| &it["spec"]["template"]["spec"]["containers"][0]);
+    let servers: Vec<Value> = containers
+        .filter(|it| it["image"] == "proxy:1")
+        .cloned()
+        .collect();
+    assert_eq!(servers.len(), 4);
+    servers
+}
+
+#[test]
+fn servers_keep_accepting_while_they_leave_the_service() {
+    for container in server_containers() {
+        assert!(container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64() >= Some(5));
+    }
+}
+
 #[test]
 fn proxy_accepts_the_operators_configuration() {
     let command = infinicache_proxy::replica::ReplicaOptions::augment_args(Command::new("program"));
@@ -107,13 +142,7 @@ fn proxy_accepts_the_operators_configuration() {
     let known: Vec<String> = arguments
         .filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned()))
         .collect();
-    for cache in caches() {
-        let all = objects_except_nodes(&cache);
-        let proxy = all
-            .iter()
-            .find(|it| it["kind"] == Kind::DEPLOYMENT.kind)
-            .unwrap();
-        let container = &proxy["spec"]["template"]["spec"]["containers"][0];
+    for container in server_containers() {
         for variable in container["env"].as_array().unwrap() {
             let name = variable["name"].as_str().unwrap().to_owned();
             let is_logging = name.starts_with("INFINICACHE_LOG");
@@ -141,18 +170,11 @@ fn operator_meets_the_restricted_profile() {
 #[test]
 fn policies_admit_external_clients_and_activator() {
     let [_, cache, _] = caches();
-    let all = objects_except_nodes(&cache);
+    let all = objects(&cache);
     let policies: Vec<&Value> = all
         .iter()
         .filter(|it| it["kind"] == Kind::POLICY.kind)
         .collect();
-    let pod = |namespace: &str, labels: Value| {
-        let namespace = Labels::from([("kubernetes.io/metadata.name".into(), namespace.into())]);
-        Endpoint {
-            pod: Some((namespace, serde_json::from_value(labels).unwrap())),
-            address: None,
-        }
-    };
     let [proxy, node] = ["proxy", "node"].map(|it| {
         pod(
             "acme",

@@ -20,6 +20,15 @@ pub(crate) struct Endpoint {
     pub(crate) address: Option<&'static str>,
 }
 
+/// Returns a pod with these labels.
+pub(crate) fn pod(namespace: &str, labels: Value) -> Endpoint {
+    let namespace = Labels::from([("kubernetes.io/metadata.name".into(), namespace.into())]);
+    Endpoint {
+        pod: Some((namespace, serde_json::from_value(labels).unwrap())),
+        address: None,
+    }
+}
+
 /// A destination port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Port {
@@ -129,11 +138,19 @@ fn contains(range: &str, address: &str) -> bool {
 }
 
 fn selects(selector: &Value, labels: &Labels) -> bool {
-    let fields = selector.as_object().expect("a selector is an object");
-    assert!(
-        fields.keys().all(|field| field == "matchLabels"),
-        "only matchLabels is supported"
-    );
+    for expression in selector["matchExpressions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
+        assert_eq!(
+            expression["operator"], "DoesNotExist",
+            "no other is supported"
+        );
+        if labels.contains_key(expression["key"].as_str().unwrap()) {
+            return false;
+        }
+    }
     let wanted = selector["matchLabels"].as_object();
     wanted
         .into_iter()

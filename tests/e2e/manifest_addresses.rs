@@ -145,6 +145,8 @@ async fn redis_cli_connects_with_binding_uri() {
         version: "1".into(),
         proxy_image: "proxy:1".into(),
         node_image: "node:1".into(),
+        knative_namespace: "knative-serving".into(),
+        monitoring_namespace: "monitoring".into(),
         namespace: "infinicache-system".into(),
     };
     let secret = Desired::new(&cache, &settings)

@@ -60,6 +60,37 @@ rules:
   - watch
   - create
   - patch
+  - delete
+- apiGroups:
+  - apps
+  resources:
+  - daemonsets
+  verbs:
+  - list
+  - watch
+  - create
+  - patch
+  - delete
+- apiGroups:
+  - apps
+  resources:
+  - replicasets
+  verbs:
+  - list
+- apiGroups:
+  - ""
+  resources:
+  - nodes
+  verbs:
+  - get
+- apiGroups:
+  - ""
+  resourceNames:
+  - config-features
+  resources:
+  - configmaps
+  verbs:
+  - get
 - apiGroups:
   - apps
   resources:
@@ -134,6 +165,12 @@ rules:
   - serving.knative.dev
   resources:
   - services
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - deployments
   verbs:
   - get
 - apiGroups:
@@ -273,6 +310,10 @@ spec:
           value: "{{ .Values.proxyImage }}"
         - name: INFINICACHE_NODE_IMAGE
           value: "{{ .Values.nodeImage }}"
+        - name: INFINICACHE_KNATIVE_NAMESPACE
+          value: "{{ .Values.knativeNamespace | default `knative-serving` }}"
+        - name: INFINICACHE_MONITORING_NAMESPACE
+          value: "{{ .Values.monitoringNamespace | default `monitoring` }}"
         - name: INFINICACHE_LOG
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
@@ -568,6 +609,10 @@ spec:
           value: "{{ .Values.proxyImage }}"
         - name: INFINICACHE_NODE_IMAGE
           value: "{{ .Values.nodeImage }}"
+        - name: INFINICACHE_KNATIVE_NAMESPACE
+          value: "{{ .Values.knativeNamespace | default `knative-serving` }}"
+        - name: INFINICACHE_MONITORING_NAMESPACE
+          value: "{{ .Values.monitoringNamespace | default `monitoring` }}"
         - name: INFINICACHE_LOG
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
@@ -631,3 +676,25 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-doorman
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman
+  namespace: "{{ .Release.Namespace }}"
+spec:
+  ingress:
+  - ports:
+    - port: 6380
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: infinicache-doorman
+  policyTypes:
+  - Ingress

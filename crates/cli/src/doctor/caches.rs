@@ -6,7 +6,9 @@ use infinicache_operator::{
     status::{
         freshness::staleness,
         health::STORE_REACHABLE,
+        hosts::SURVIVES_HOST,
         losses::{DATA_LOST, LOSSES_SEEN},
+        preloaded::PRELOADED,
     },
 };
 use kube::{
@@ -190,6 +192,14 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     {
         let advice = "check spec.store, its Secret and the network policies";
         findings.push(Finding::bad(&subject, why, advice));
+    }
+    for aspect in [SURVIVES_HOST, PRELOADED] {
+        if let Some((_, why)) =
+            condition_status(cache, aspect).filter(|(status, _)| status == "False")
+        {
+            let advice = "see docs/guide/operator.md for the meaning of each reason";
+            findings.push(Finding::doubtful(&subject, why, advice));
+        }
     }
     for (aspect, advice) in [
         (

@@ -23,15 +23,23 @@ pub fn tolerations() -> Value {
     })))
 }
 
+/// The label with the zone of a host.
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
 /// Returns the constraints that spread the selected pods of a Deployment over different hosts,
 /// where capacity allows.
 pub fn spread(selector: &Map) -> Value {
+    spread_by(selector, "pod-template-hash")
+}
+
+/// Like [`spread`], for pods whose template is identified by `template_label`.
+pub fn spread_by(selector: &Map, template_label: &str) -> Value {
     json!([{
         "maxSkew": 1,
         "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": { "matchLabels": selector },
         // Counting the old pods of a rolling update could put all new ones on one host.
-        "matchLabelKeys": ["pod-template-hash"],
+        "matchLabelKeys": [template_label],
     }])
 }

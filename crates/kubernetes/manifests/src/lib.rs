@@ -4,6 +4,7 @@
 //!
 //! - [`pool`]: the parameters of a node pool, and their validation;
 //! - [`node`]: the Knative Service of one node, with the reasons for its settings;
+//! - [`node_deployment`]: the same node without Knative;
 //! - [`pod_lifetime`]: how long a pod runs without a request;
 //! - [`service`]: the subset of the Knative Service schema that nodes need;
 //! - [`proxy`]: the proxy Deployment, its Services and its configuration;
@@ -21,6 +22,7 @@
 pub mod budget;
 pub mod hosts;
 pub mod node;
+pub mod node_deployment;
 pub mod pod_lifetime;
 pub mod pool;
 pub mod proxy;

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The port on which a node receives wakes. Knative passes it in `PORT`.
-const WAKE_PORT: u16 = 8080;
+pub const WAKE_PORT: u16 = 8080;
 
 /// The port for other nodes and smart clients. It is fixed so that a NetworkPolicy can name it.
 const DIRECT_PORT: u16 = 6382;
@@ -134,7 +134,7 @@ fn template(pool: &PoolManifest, number: usize) -> Template {
     }
 }
 
-fn labels(pool: &PoolManifest) -> Map {
+pub(crate) fn labels(pool: &PoolManifest) -> Map {
     let mut labels = map([
         ("app.kubernetes.io/name", "infinicache-node"),
         ("app.kubernetes.io/part-of", "infinicache"),

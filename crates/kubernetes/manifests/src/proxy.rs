@@ -1,4 +1,4 @@
-//! Renders the proxy Deployment, its Services and its configuration.
+//! Renders the proxy Deployment, its Services and its configuration, and the DaemonSet of fronts.
 
 use std::time::Duration;
 
@@ -149,6 +149,32 @@ impl ProxyManifest {
         })
     }
 
+    /// Returns a DaemonSet of fronts: proxies that only follow, and need no Kubernetes API.
+    pub fn daemon_set(&self) -> Value {
+        let mut set = self.deployment();
+        set["kind"] = json!("DaemonSet");
+        let spec = set["spec"].as_object_mut().expect("spec is an object");
+        spec.retain(|field, _| !["replicas", "strategy"].contains(&&**field));
+        // Start the new front first, so that its host's readers stay local.
+        set["spec"]["updateStrategy"] = json!({
+            "type": "RollingUpdate",
+            "rollingUpdate": { "maxUnavailable": 0, "maxSurge": "25%" },
+        });
+        let pod = &mut set["spec"]["template"]["spec"];
+        let fields = pod.as_object_mut().expect("spec is an object");
+        fields.retain(|field, _| !["topologySpreadConstraints", "tolerations"].contains(&&**field));
+        pod["automountServiceAccountToken"] = json!(false);
+        let container = &mut pod["containers"][0];
+        container["name"] = json!("front");
+        let peers = format!("--peers={}.$(POD_NAMESPACE).svc:{PEER_PORT}", self.peers);
+        container["args"] = json!(["--front-only", peers]);
+        let ports = container["ports"]
+            .as_array_mut()
+            .expect("ports is an array");
+        ports.retain(|it| it["name"] == "redis" || it["name"] == "admin");
+        set
+    }
+
     /// Returns the client Service with `ports`, which routes only to ready proxies.
     pub fn client_service(&self, name: &str, ports: &[(&str, u16)]) -> Value {
         json!({
@@ -190,8 +216,8 @@ impl ProxyManifest {
             "automountServiceAccountToken": true,
             // Otherwise a Service named infinicache would set INFINICACHE_PORT and the like.
             "enableServiceLinks": false,
-            // Replies in progress get 20 s to finish.
-            "terminationGracePeriodSeconds": 45,
+            // After the `preStop` delay, replies in progress get 20 s to finish.
+            "terminationGracePeriodSeconds": 50,
             "securityContext": {
                 "runAsNonRoot": true,
                 "runAsUser": NON_ROOT,
@@ -241,6 +267,8 @@ impl ProxyManifest {
                 { "name": "nodes", "containerPort": NODE_PORT },
                 { "name": "peers", "containerPort": PEER_PORT },
             ],
+            // Connections keep arriving until every host has removed the pod from the Service.
+            "lifecycle": { "preStop": { "sleep": { "seconds": 5 } } },
             "startupProbe": probe("/healthz", &[("periodSeconds", 1), ("failureThreshold", 60)]),
             // Readiness is for clients. Nodes connect earlier, because recovery needs them.
             "readinessProbe": probe(

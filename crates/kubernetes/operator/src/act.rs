@@ -13,7 +13,7 @@ use infinicache_manifests::node::POOL_LABEL;
 use crate::{
     desired::secrets::{POOL_SECRET, PREVIOUS},
     kinds::Kind,
-    names::MANAGER,
+    names::{MANAGER, RESPONSIVE_LABEL},
     plan::{
         rotation::ROTATED,
         step::{ObservedRef, PlanStep, PoolKeys},
@@ -40,13 +40,19 @@ pub enum StepOutcome {
     Stalled(Problem),
 }
 
-/// Executes `step` in `namespace`.
+/// Executes `step` in the namespace of its object, which defaults to `namespace`.
 ///
 /// # Errors
 ///
 /// Fails on an unexpected API error, in which case the step may or may not have taken effect.
 pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<StepOutcome, Error> {
     let (kind, name) = subject(step);
+    let own_namespace = match step {
+        PlanStep::Create(part) | PlanStep::Apply(part, _) => &part.object.metadata.namespace,
+        PlanStep::Own(target, _) | PlanStep::Delete(target) => &target.namespace,
+        _ => &None,
+    };
+    let namespace = own_namespace.as_deref().unwrap_or(namespace);
     match execute(client, namespace, step).await {
         Ok(()) => Ok(StepOutcome::Done),
         Err(Error::Api(status))
@@ -91,6 +97,7 @@ fn subject(step: &PlanStep) -> (Kind, String) {
     match step {
         PlanStep::Create(part) | PlanStep::Apply(part, _) => (part.kind, part.name()),
         PlanStep::Scale { name, .. } => (Kind::DEPLOYMENT, name.clone()),
+        PlanStep::MarkResponsive { pod, .. } => (Kind::POD, pod.clone()),
         PlanStep::Own(target, _)
         | PlanStep::Rekey(target, _)
         | PlanStep::Unlist(target)
@@ -137,6 +144,12 @@ async fn execute(client: &Client, namespace: &str, step: &PlanStep) -> Result<()
         PlanStep::Unlist(target) => {
             let change = json!({ "labels": { POOL_LABEL: null } });
             relabel(client, namespace, target, change).await?;
+        }
+        PlanStep::MarkResponsive { pod, is_responsive } => {
+            let labels = json!({ RESPONSIVE_LABEL: is_responsive.to_string() });
+            let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
+            let api = Kind::POD.api(client, namespace);
+            api.patch(pod, &PatchParams::default(), &patch).await?;
         }
         PlanStep::Rekey(target, keys) => rekey(client, namespace, target, keys).await?,
         PlanStep::Delete(target) => delete(client, namespace, target).await?,
@@ -245,5 +258,5 @@ fn is_uid_mismatch(status: &Status) -> bool {
 }
 
 /// The message for a cluster without Knative Serving.
-pub const KNATIVE_MISSING: &str =
-    "the Knative Service API is not available: install Knative Serving 1.20 or later";
+pub const KNATIVE_MISSING: &str = "the Knative Service API is not available: set spec.nodes.runtime to Pods, \
+    or install Knative Serving 1.20 or later";

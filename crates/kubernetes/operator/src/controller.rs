@@ -7,7 +7,7 @@ use infinicache_daemon::chain;
 use infinicache_host::backoff::Backoff;
 use kube::{
     Api, Client, Error, ResourceExt,
-    api::DynamicObject,
+    api::{DynamicObject, ListParams},
     runtime::{
         Controller,
         controller::{Action, Config},
@@ -19,13 +19,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tracing::{debug, warn};
 
 use crate::{
-    client::WATCH_SECONDS,
+    client::{WATCH_SECONDS, with_deadline},
     kinds::Kind,
     names::CACHE_LABEL,
     proxies::Proxies,
     reconcile::{Context, reconcile},
     resource::Cache,
-    tolerations,
+    running_pods,
 };
 
 /// The number of caches that are reconciled concurrently.
@@ -61,10 +61,21 @@ pub async fn run<P: Proxies + Clone>(
         Scope::Cluster => vec![None],
         Scope::Namespaces(names) => names.into_iter().map(Some).collect(),
     };
+    let mut kinds = vec![Kind::DEPLOYMENT, Kind::DAEMON_SET];
+    // A watch that fails delays all others by its backoff. If Knative is installed later, the
+    // periodic reconciles notice the changes of its Services.
+    let any_namespace = namespaces.first().and_then(Option::as_deref);
+    let services = objects(&reconciler.context.client, Kind::NODE, any_namespace);
+    if with_deadline(services.list(&ListParams::default().limit(1)))
+        .await
+        .is_ok()
+    {
+        kinds.push(Kind::NODE);
+    }
     let running = namespaces.iter().map(|namespace| {
         let namespace = namespace.as_deref();
         let ends = shutdown.clone();
-        controller(&reconciler.context.client, namespace)
+        controller(&reconciler.context.client, namespace, &kinds)
             .graceful_shutdown_on(ends)
             .run(
                 Reconciler::reconcile_cache,
@@ -80,7 +91,7 @@ pub async fn run<P: Proxies + Clone>(
     let client = &reconciler.context.client;
     let pods = namespaces
         .iter()
-        .map(|namespace| tolerations::run(client, namespace.as_deref()));
+        .map(|namespace| running_pods::run(client, namespace.as_deref()));
     tokio::select! {
         _ = join_all(running) => {}
         _ = join_all(pods) => {}
@@ -107,7 +118,7 @@ async fn follow_demand(context: &Context<impl Proxies>) {
 }
 
 /// Creates a controller that watches one namespace, or all if `namespace` is `None`.
-fn controller(client: &Client, namespace: Option<&str>) -> Controller<Cache> {
+fn controller(client: &Client, namespace: Option<&str>, kinds: &[Kind]) -> Controller<Cache> {
     let caches = match namespace {
         Some(namespace) => Api::namespaced(client.clone(), namespace),
         None => Api::all(client.clone()),
@@ -117,15 +128,18 @@ fn controller(client: &Client, namespace: Option<&str>) -> Controller<Cache> {
         .concurrency(CONCURRENCY)
         .debounce(DEBOUNCE);
     let mut controller = Controller::new(caches, all()).with_config(config);
-    for kind in [Kind::DEPLOYMENT, Kind::NODE] {
-        let resource = kind.resource();
-        let parts: Api<DynamicObject> = match namespace {
-            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
-            None => Api::all_with(client.clone(), &resource),
-        };
-        controller = controller.owns_with(parts, resource, all().labels(CACHE_LABEL));
+    for kind in kinds {
+        let parts = objects(client, *kind, namespace);
+        controller = controller.owns_with(parts, kind.resource(), all().labels(CACHE_LABEL));
     }
     controller
+}
+
+fn objects(client: &Client, kind: Kind, namespace: Option<&str>) -> Api<DynamicObject> {
+    match namespace {
+        Some(namespace) => kind.api(client, namespace),
+        None => Api::all_with(client.clone(), &kind.resource()),
+    }
 }
 
 /// The reconcile context, and the number of consecutive failures of each cache.

@@ -1,12 +1,14 @@
 //! Renders the desired Kubernetes objects of a cache from its spec, without I/O.
 //!
 //! - [`proxy`]: the proxy Deployment and its Services;
+//! - `fronts`: the DaemonSet of the fronts;
+//! - `scheduling`: the hosts on which pods run;
 //! - [`doorman`]: the EndpointSlices that route clients to the doormen;
 //! - `rights`: the RBAC objects of the proxies;
-//! - `nodes`: the Knative Service of each node;
+//! - `nodes`: the Knative Service or Deployment of each node;
 //! - `access`: the Secrets that proxies mount, and the matching configuration;
 //! - `tiers`: the configuration of the backing store and the policies;
-//! - `gateway`: the configuration of the buckets and mirrors;
+//! - `gateway`: the configuration of the buckets, the mirrors and the preloaded content;
 //! - [`http`]: their addresses, and the Secret for their clients;
 //! - [`secrets`]: the generated Secrets;
 //! - `network`: the NetworkPolicies;
@@ -14,6 +16,7 @@
 
 pub(crate) mod access;
 pub mod doorman;
+mod fronts;
 mod gateway;
 pub mod http;
 mod network;
@@ -21,6 +24,7 @@ mod nodes;
 pub mod part;
 pub mod proxy;
 mod rights;
+mod scheduling;
 pub mod secrets;
 mod tiers;
 
@@ -34,6 +38,7 @@ pub use self::part::CachePart;
 pub(crate) use self::tiers::POLICIES;
 use self::tiers::TierSettings;
 use crate::{
+    features::ClusterFeatures,
     kinds::Kind,
     names::{Names, ROTATE},
     quantity::MIN_MEMORY,
@@ -59,7 +64,9 @@ pub const PROXY_ROLE: &str = "infinicache-proxy";
 /// The desired state of a cache.
 #[derive(Clone, Debug)]
 pub struct Desired<'a> {
-    cache: &'a Cache,
+    pub(crate) cache: &'a Cache,
+    /// The optional features of the cluster. None are assumed until they are set.
+    pub features: ClusterFeatures,
     /// The operator's settings.
     pub settings: &'a OperatorSettings,
     /// The names of the cache's objects.
@@ -73,6 +80,7 @@ pub struct Desired<'a> {
     pub rotation: Option<&'a str>,
     node_memory: u64,
     proxy_memory: u64,
+    front_memory: Option<u64>,
     tiers: TierSettings,
     /// The environment variables for the buckets and mirrors.
     http_variables: Map,
@@ -127,8 +135,13 @@ impl<'a> Desired<'a> {
         }
         let idle = spec.idle.hibernate_after.as_deref();
         let owner = cache.controller_owner_ref(&());
+        let fronts = spec.fronts.as_ref();
+        let front_memory =
+            fronts.map(|it| size_at_least("fronts.memory", &it.memory, MIN_PROXY_MEMORY));
         let desired = Self {
             cache,
+            features: ClusterFeatures::default(),
+            front_memory: front_memory.transpose()?,
             settings,
             names: Names::of(cache),
             owner: owner.ok_or_else(|| InvalidSpec("metadata.uid is missing".into()))?,
@@ -149,28 +162,38 @@ impl<'a> Desired<'a> {
         Ok(desired)
     }
 
-    /// Returns all objects except the nodes and the Secrets, in dependency order.
+    /// Returns all objects except the nodes, the fronts and the Secrets, in dependency order.
     pub fn base_parts(&self) -> Vec<CachePart> {
         self.base_parts_for(None, None)
     }
 
-    /// Like [`Self::base_parts`], given the live Deployment of the `proxies` and the digest of the
-    /// store's Secret.
+    /// Like [`Self::base_parts`], with the arguments of [`Self::proxies`].
     pub fn base_parts_for(
         &self,
         proxies: Option<&DynamicObject>,
         store_keys: Option<&str>,
     ) -> Vec<CachePart> {
+        let mut parts = self.supporting_parts(&self.names.selector("proxy"));
+        parts.push(self.proxies(proxies, store_keys));
+        parts
+    }
+
+    /// Returns the Deployment of the proxies, given the `live` one and the digest of the store's Secret.
+    pub fn proxies(&self, live: Option<&DynamicObject>, store_keys: Option<&str>) -> CachePart {
         // New pods cannot start while the Secret is missing, so avoid a rollout.
-        let store_keys = store_keys.or_else(|| tiers::running_store_keys(proxies?));
-        let proxy = self.proxy();
+        let store_keys = store_keys.or_else(|| tiers::running_store_keys(live?));
+        self.deployment(&self.proxy(), store_keys)
+    }
+
+    /// Returns the objects that must exist before any pod, except the Secrets. The client Service
+    /// routes to the pods of `selector`.
+    pub fn supporting_parts(&self, selector: &Map) -> Vec<CachePart> {
         let mut parts = self.rights();
-        parts.extend(self.services(&proxy));
+        parts.extend(self.services(&self.proxy(), selector));
         if self.cache.spec.network.policies == Policies::Managed {
             parts.extend(self.policies());
         }
         parts.extend(["proxy", "node"].map(|component| self.budget(component)));
-        parts.push(self.deployment(&proxy, store_keys));
         parts
     }
 

@@ -11,8 +11,11 @@ use crate::{
     names::MANAGER,
     resource::{Cache, status::CacheStatus},
     status::{
+        fronts::{KUBERNETES_TOO_OLD, LOCAL_READS},
         health::STORE_REACHABLE,
+        hosts::SURVIVES_HOST,
         losses::{DATA_LOST, OBJECTS_LOST, RESTARTED_EMPTY},
+        preloaded::{PRELOAD_FAILED, PRELOADED},
         ready::WAKING,
     },
 };
@@ -73,7 +76,7 @@ impl CacheEvent {
         let is_news = |it: &&Condition| {
             let before = before.iter().find(|before| before.type_ == it.type_);
             let was_so = before.is_some_and(|it| it.type_ == "Ready" || it.status == "True");
-            it.status == "True" || was_so || it.type_ == STORE_REACHABLE && is_warning(it)
+            it.status == "True" || was_so || it.type_ != "Ready" && is_warning(it)
         };
         let others = after.iter().filter(|it| it.type_ != DATA_LOST);
         let happened = others.filter(is_new).filter(is_news);
@@ -91,7 +94,9 @@ fn is_warning(condition: &Condition) -> bool {
     match &*condition.type_ {
         "Ready" => condition.status != "True" && condition.reason != WAKING,
         "Stalled" | "Degraded" | "Full" => condition.status == "True",
-        STORE_REACHABLE => condition.status == "False",
+        STORE_REACHABLE | SURVIVES_HOST => condition.status == "False",
+        LOCAL_READS => condition.reason == KUBERNETES_TOO_OLD,
+        PRELOADED => condition.reason == PRELOAD_FAILED,
         _ => false,
     }
 }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     desired::{PROXY_ROLE, doorman::DOORMAN},
     resource::crd,
+    settings::{KNATIVE_NAMESPACE, MONITORING_NAMESPACE},
 };
 
 /// The default namespace of the operator.
@@ -35,6 +36,8 @@ pub struct Installation {
     pub image: Value,
     /// The images of proxies and of nodes.
     pub cache_images: [Value; 2],
+    /// The namespaces of Knative Serving and of Prometheus.
+    pub peer_namespaces: [Value; 2],
     /// The resource requests and limits of the container.
     pub resources: Value,
     /// Additional fields of the pod spec.
@@ -48,6 +51,7 @@ impl Default for Installation {
             namespace: NAMESPACE.into(),
             image: image("infinicache-operator"),
             cache_images: ["infinicache-proxy", "infinicache-node"].map(image),
+            peer_namespaces: [KNATIVE_NAMESPACE, MONITORING_NAMESPACE].map(Value::from),
             resources: json!({
                 "requests": { "cpu": "50m", "memory": "64Mi" },
                 "limits": { "memory": "256Mi" },
@@ -79,6 +83,17 @@ fn needed_by_caches(installation: &Installation) -> Vec<Value> {
     let mut documents = vec![proxy];
     documents.extend(rights::door_policy(doorman.name, &doorman.labels()));
     documents.extend(doorman.documents(installation, &rights::doorman(), &rights::roster()));
+    // This closes the ports of all caches. The operator opens each one to its cache's clients.
+    documents.push(json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": doorman.metadata(installation),
+        "spec": {
+            "podSelector": { "matchLabels": doorman.selector() },
+            "policyTypes": ["Ingress"],
+            "ingress": [{ "ports": [{ "protocol": "TCP", "port": ADMIN_PORT }] }],
+        },
+    }));
     documents
 }
 
@@ -244,6 +259,7 @@ impl Program {
 
     fn container(&self, installation: &Installation) -> Value {
         let [proxy, node] = &installation.cache_images;
+        let [knative, monitoring] = &installation.peer_namespaces;
         let mut container = json!({
             "name": self.component,
             "image": installation.image,
@@ -259,6 +275,8 @@ impl Program {
                 },
                 { "name": "INFINICACHE_PROXY_IMAGE", "value": proxy },
                 { "name": "INFINICACHE_NODE_IMAGE", "value": node },
+                { "name": "INFINICACHE_KNATIVE_NAMESPACE", "value": knative },
+                { "name": "INFINICACHE_MONITORING_NAMESPACE", "value": monitoring },
                 { "name": "INFINICACHE_LOG", "value": "info,kube_client=off" },
                 { "name": "INFINICACHE_LOG_FORMAT", "value": "json" },
             ],

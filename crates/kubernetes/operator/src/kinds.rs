@@ -5,6 +5,8 @@ use kube::{
     api::{ApiResource, DynamicObject},
 };
 
+use crate::resource::nodes::Runtime;
+
 /// A Kubernetes resource type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind {
@@ -30,11 +32,15 @@ const fn kind(group: &'static str, kind: &'static str, plural: &'static str) -> 
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 impl Kind {
     pub const BUDGET: Self = kind("policy", "PodDisruptionBudget", "poddisruptionbudgets");
+    pub const CONFIG_MAP: Self = kind("", "ConfigMap", "configmaps");
+    pub const DAEMON_SET: Self = kind("apps", "DaemonSet", "daemonsets");
     pub const DEPLOYMENT: Self = kind("apps", "Deployment", "deployments");
+    pub const HOST: Self = kind("", "Node", "nodes");
     pub const LEASE: Self = kind("coordination.k8s.io", "Lease", "leases");
     pub const NODE: Self = kind("serving.knative.dev", "Service", "services");
     pub const POD: Self = kind("", "Pod", "pods");
     pub const POLICY: Self = kind("networking.k8s.io", "NetworkPolicy", "networkpolicies");
+    pub const REPLICA_SET: Self = kind("apps", "ReplicaSet", "replicasets");
     pub const REVISION: Self = kind("serving.knative.dev", "Revision", "revisions");
     pub const ROLE: Self = kind("rbac.authorization.k8s.io", "Role", "roles");
     pub const ROLE_BINDING: Self = kind("rbac.authorization.k8s.io", "RoleBinding", "rolebindings");
@@ -44,7 +50,7 @@ impl Kind {
     pub const SERVICE_ACCOUNT: Self = kind("", "ServiceAccount", "serviceaccounts");
 
     /// The kinds that are listed to observe a cache. Secrets are only ever fetched by name.
-    pub const LISTED: [Self; 10] = [
+    pub const LISTED: [Self; 11] = [
         Self::SERVICE_ACCOUNT,
         Self::ROLE,
         Self::ROLE_BINDING,
@@ -54,11 +60,20 @@ impl Kind {
         Self::POLICY,
         Self::BUDGET,
         Self::DEPLOYMENT,
+        Self::DAEMON_SET,
         Self::NODE,
     ];
 }
 
 impl Kind {
+    /// Returns the kind of a node with this `runtime`.
+    pub fn of_node(runtime: Runtime) -> Self {
+        match runtime {
+            Runtime::Knative => Self::NODE,
+            Runtime::Pods => Self::DEPLOYMENT,
+        }
+    }
+
     /// Returns the `apiVersion`, such as `apps/v1`.
     pub fn api_version(self) -> String {
         match self.group {

@@ -8,14 +8,16 @@
 //!
 //! - [`resource`]: the spec and status of a `Cache`;
 //! - [`names`], [`kinds`]: the names and types of its objects;
-//! - [`desired`]: the desired state; [`version`]: the version to run;
+//! - [`desired`]: the desired state; [`version`]: the version to run; [`features`]: the optional
+//!   features of the cluster;
 //! - [`observed`]: the observed state, which [`observe`] reads from the API and from [`proxies`];
+//! - `preload`: the progress of declared content;
 //! - [`plan`]: computes the next steps; [`act`]: executes them;
 //! - [`status`], [`events`], [`metrics`]: reporting;
 //! - [`mod@reconcile`]: one pass of all the above, triggered by [`controller`] on changes and by
 //!   [`demand`] when a leader requests more nodes;
 //! - [`client`], [`election`]: the API client, and leader election among replicas;
-//! - `tolerations`: fast eviction of pods from a dead host;
+//! - `running_pods`: gives pods their zone, and fast eviction from a dead host;
 //! - [`install`]: the installation manifests;
 //! - [`caches`]: the cache operations of the command line;
 //! - [`doorman`]: the subcommand that serves hibernated caches; [`roster`]: tracks its live
@@ -31,6 +33,7 @@ pub mod desired;
 pub mod doorman;
 pub mod election;
 pub mod events;
+pub mod features;
 pub mod install;
 pub mod kinds;
 pub mod metrics;
@@ -38,14 +41,15 @@ pub mod names;
 pub mod observe;
 pub mod observed;
 pub mod plan;
+mod preload;
 pub mod proxies;
 pub mod quantity;
 pub mod reconcile;
 pub mod resource;
 pub mod roster;
+mod running_pods;
 pub mod settings;
 pub mod status;
-mod tolerations;
 pub mod version;
 
 pub use reconcile::{Context, reconcile};

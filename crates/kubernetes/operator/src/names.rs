@@ -10,7 +10,9 @@
 //! | `NAME-client-env` | the Secret with the environment variables for S3 and mirror clients |
 //! | `NAME-pool` | the Secret that proxies and nodes share |
 //! | `NAME-node` | the nodes' PodDisruptionBudget and NetworkPolicy |
-//! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service of a node |
+//! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service or Deployment of a node |
+//! | `NAME-front` | the fronts' DaemonSet and NetworkPolicy |
+//! | `door.NAMESPACE.NAME` | the NetworkPolicy for the cache's ports on the doormen, in their namespace |
 
 use infinicache_manifests::{Map, map, node::POOL_LABEL};
 use infinicache_wire::NodeClass;
@@ -26,7 +28,14 @@ pub const ROTATE: &str = "infinicache.io/rotate";
 /// The operator's field manager.
 pub const MANAGER: &str = "infinicache-operator";
 
-const COMPONENT: &str = "app.kubernetes.io/component";
+/// The pod label that identifies a node's template. It is the same for all nodes of a class.
+pub const TEMPLATE_LABEL: &str = "infinicache.io/template";
+
+/// The label of proxies and fronts that is `false` while they do not respond to the operator.
+pub const RESPONSIVE_LABEL: &str = "infinicache.io/responsive";
+
+/// The label with the role of a pod.
+pub const COMPONENT: &str = "app.kubernetes.io/component";
 
 /// The names of one cache's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +69,16 @@ impl Names {
     /// Returns the name of the first doorman EndpointSlice.
     pub fn door(&self) -> String {
         format!("{}-door", self.cache)
+    }
+
+    /// Returns the name of the NetworkPolicy for the cache's ports on the doormen.
+    pub fn door_policy(&self) -> String {
+        format!("door.{}.{}", self.namespace, self.cache)
+    }
+
+    /// Returns the name of the fronts' DaemonSet.
+    pub fn front(&self) -> String {
+        format!("{}-front", self.cache)
     }
 
     /// Returns the name of the Service that nodes connect to.
@@ -130,7 +149,7 @@ impl Names {
     }
 }
 
-/// Returns whether a node's Service has the pool label. Proxies discover nodes by this label, so
+/// Returns whether a node has the pool label. Proxies discover nodes by this label, so
 /// removing it takes the node out of the pool.
 pub fn is_in_pool(labels: &std::collections::BTreeMap<String, String>) -> bool {
     labels.contains_key(POOL_LABEL)

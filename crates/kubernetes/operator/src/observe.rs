@@ -3,7 +3,10 @@
 //! Nothing is cached between reconciles. Lists are quorum reads, so they include the writes of the
 //! previous reconcile.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use futures_util::future::join_all;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
@@ -18,7 +21,7 @@ use crate::{
     kinds::Kind,
     observed::{Observed, ObservedPod, condition, has_ended},
     proxies::Proxies,
-    resource::Cache,
+    resource::{Cache, nodes::Runtime},
     roster,
 };
 
@@ -40,6 +43,8 @@ pub async fn observe(
         at: Timestamp::now(),
         parts: BTreeMap::new(),
         pods: Vec::new(),
+        responsive: BTreeSet::new(),
+        runtime: desired.runtime(),
         revisions: Vec::new(),
         leftover_pods: Vec::new(),
         has_leftover_parts: false,
@@ -66,9 +71,11 @@ pub async fn observe(
             Err(error) => return Err(error),
         }
     }
-    if observed.has_knative {
-        observed.revisions = list(client, Kind::REVISION, names).await?;
-    }
+    observed.revisions = match observed.runtime {
+        Runtime::Knative if observed.lacks_knative() => Vec::new(),
+        Runtime::Knative => list(client, Kind::REVISION, names).await?,
+        Runtime::Pods => list(client, Kind::REPLICA_SET, names).await?,
+    };
     let pods = list(client, Kind::POD, names).await?.into_iter();
     let pods = pods.filter(|pod| !has_ended(pod, observed.at));
     let since = cache.creation_timestamp();
@@ -79,7 +86,9 @@ pub async fn observe(
     if desired.hibernate_after.is_some() {
         observed.doormen = roster::find(client, &desired.settings.namespace).await?;
     }
-    (observed.report, observed.reporting) = best_report(proxies, &observed).await.unzip();
+    let reports = reports(proxies, &observed.pods).await;
+    observed.responsive = reports.iter().map(|(_, pod)| pod.name.clone()).collect();
+    (observed.report, observed.reporting) = best_report(reports).unzip();
     observed.leading = observed.leader().and(observed.reporting.clone());
     Ok(observed)
 }
@@ -98,7 +107,7 @@ impl Observed {
     /// Records listed objects. Only those that the cache with `uid` controls count as its parts.
     fn record(&mut self, kind: Kind, objects: Vec<DynamicObject>, uid: &str) {
         for object in objects {
-            // Set on the proxy Deployment, or on one that Knative created for a node.
+            // Set on the proxy Deployment, or on that of a node.
             let failure = condition(&object, "ReplicaFailure").filter(|it| it.is_true());
             self.refused_pods
                 .extend(failure.map(|it| it.message.to_owned()));
@@ -153,13 +162,28 @@ async fn secrets(
     Ok(())
 }
 
-/// Queries all proxies concurrently, and returns the most authoritative report with its pod name.
-async fn best_report(proxies: &impl Proxies, observed: &Observed) -> Option<(CacheReport, String)> {
-    let requests = observed.proxies().map(|pod| async move {
-        let report = proxies.report(pod.address.as_ref()?).await?;
-        Some((report, pod))
+/// Queries all proxies and fronts concurrently, and returns the reports of those that respond.
+async fn reports<'a>(
+    proxies: &impl Proxies,
+    pods: &'a [ObservedPod],
+) -> Vec<(CacheReport, &'a ObservedPod)> {
+    let servers = pods.iter().filter(|pod| pod.node.is_none());
+    let requests = servers.map(|pod| async move {
+        let address = pod.address.as_ref()?;
+        let has_clients = pod.ready && !pod.terminating && pod.marked_responsive == Some(true);
+        let report = match proxies.report(address).await {
+            // One failure must not take it out of the Service.
+            None if has_clients => proxies.report(address).await,
+            report => report,
+        };
+        Some((report?, pod))
     });
-    let reports = join_all(requests).await.into_iter().flatten();
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+/// Returns the most authoritative report of a proxy, with its pod name.
+fn best_report(reports: Vec<(CacheReport, &ObservedPod)>) -> Option<(CacheReport, String)> {
+    let reports = reports.into_iter().filter(|(_, pod)| !pod.is_front);
     // Prefer a proxy that is becoming the leader to a follower.
     let (report, pod) = reports.min_by_key(|(report, pod)| {
         let follows = report.closed == Some(ClosedReason::Following);

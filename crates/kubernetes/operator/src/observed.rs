@@ -2,16 +2,21 @@
 
 pub mod doormen;
 pub mod nodes;
+mod rollout;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use infinicache_wire::cache_report::CacheReport;
+use infinicache_wire::cache_report::{CacheReport, NODE_LABEL};
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
 use self::doormen::Doormen;
-use crate::kinds::Kind;
+use crate::{
+    kinds::Kind,
+    names::{COMPONENT, RESPONSIVE_LABEL, TEMPLATE_LABEL},
+    resource::nodes::Runtime,
+};
 
 /// The observed state of a cache. Does not implement `Debug`, because it contains secrets.
 #[derive(Clone)]
@@ -22,7 +27,11 @@ pub struct Observed {
     pub parts: BTreeMap<(Kind, String), DynamicObject>,
     /// The cache's pods, excluding those that have [ended](has_ended).
     pub pods: Vec<ObservedPod>,
-    /// The Knative revisions of the nodes.
+    /// The names of the proxies and fronts that responded to the operator.
+    pub responsive: BTreeSet<String>,
+    /// The runtime of the nodes.
+    pub runtime: Runtime,
+    /// The Knative revisions or the ReplicaSets of the nodes.
     pub revisions: Vec<DynamicObject>,
     /// Pods of a deleted cache with the same name, which may still hold its data.
     pub leftover_pods: Vec<DynamicObject>,
@@ -59,9 +68,13 @@ pub struct ObservedPod {
     pub name: String,
     /// The pod IP, once assigned.
     pub address: Option<String>,
-    /// The node that the pod runs, or `None` for a proxy.
+    /// The node that the pod runs, or `None` for a proxy or front.
     pub node: Option<String>,
-    /// The Knative revision of the pod.
+    /// True if the pod is a front.
+    pub is_front: bool,
+    /// The value of [`RESPONSIVE_LABEL`], which the pods of older versions lack.
+    pub marked_responsive: Option<bool>,
+    /// The revision of a node's template that the pod runs.
     pub revision: String,
     /// True if the pod is ready.
     pub ready: bool,
@@ -83,8 +96,12 @@ impl ObservedPod {
         Self {
             name: pod.name_any(),
             address: text("/status/podIP").filter(|address| !address.is_empty()),
-            node: label("serving.knative.dev/service"),
-            revision: label("serving.knative.dev/revision").unwrap_or_default(),
+            node: label("serving.knative.dev/service").or_else(|| label(NODE_LABEL)),
+            is_front: label(COMPONENT).is_some_and(|it| it == "front"),
+            marked_responsive: label(RESPONSIVE_LABEL).map(|it| it == "true"),
+            revision: label("serving.knative.dev/revision")
+                .or_else(|| label(TEMPLATE_LABEL))
+                .unwrap_or_default(),
             ready: condition(pod, "Ready").is_some_and(|it| it.is_true()),
             running: pod.data["status"]["phase"] == "Running",
             since: condition(pod, "Ready")
@@ -195,7 +212,19 @@ impl Observed {
 
     /// Returns the proxy pods.
     pub fn proxies(&self) -> impl Iterator<Item = &ObservedPod> {
-        self.pods.iter().filter(|pod| pod.node.is_none())
+        self.pods
+            .iter()
+            .filter(|pod| pod.node.is_none() && !pod.is_front)
+    }
+
+    /// Returns the pods of the fronts.
+    pub fn fronts(&self) -> impl Iterator<Item = &ObservedPod> {
+        self.pods.iter().filter(|pod| pod.is_front)
+    }
+
+    /// Returns whether the nodes need Knative, but it is not installed.
+    pub fn lacks_knative(&self) -> bool {
+        self.runtime == Runtime::Knative && !self.has_knative
     }
 
     /// Returns the report of a serving leader. Other proxies have no reliable view of the nodes.

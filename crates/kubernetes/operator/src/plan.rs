@@ -4,7 +4,10 @@
 //! received the response to its last request.
 
 mod content;
+mod door_access;
+pub mod endpoints;
 pub mod hibernation;
+mod node_pods;
 pub mod nodes;
 mod replacement;
 pub mod revisions;
@@ -18,7 +21,7 @@ use serde_json::Value;
 use self::{
     hibernation::Sleep,
     nodes::{NodePlan, Work},
-    step::{ObservedRef, PlanStep, step_toward},
+    step::{ObservedRef, PlanStep, delete, scale_to, step_toward},
 };
 use crate::{
     desired::{
@@ -27,6 +30,7 @@ use crate::{
     },
     kinds::Kind,
     observed::{Observed, is_observed},
+    resource::nodes::Runtime,
     version::Version,
 };
 
@@ -55,15 +59,14 @@ impl ReconcilePlan {
         let mut steps = secrets(desired, observed, fresh);
         steps.extend(rotation::rotate(desired, observed, fresh));
         let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
-        let parts = desired.base_parts_for(proxies, observed.store_keys.as_deref());
-        steps.extend(delete_unwanted_policies(&parts, observed));
-        let is_ours = |part: &CachePart| version.is_rendered() || part.kind != Kind::DEPLOYMENT;
-        let parts = parts.into_iter().filter(is_ours);
-        steps.extend(parts.filter_map(|part| step_toward(part, observed)));
-        let is_proxy =
-            |step: &PlanStep| matches!(step, PlanStep::Apply(it, _) if it.kind == Kind::DEPLOYMENT);
-        let are_proxies_changing = steps.iter().any(is_proxy) || !are_rolled_out(desired, observed);
-        let NodePlan { steps: more, work } = if !observed.has_knative {
+        let store_keys = observed.store_keys.as_deref();
+        let deployment = version
+            .is_rendered()
+            .then(|| desired.proxies(proxies, store_keys));
+        let deployment = deployment.and_then(|part| step_toward(part, observed));
+        let are_proxies_changing =
+            matches!(deployment, Some(PlanStep::Apply(..))) || !are_rolled_out(desired, observed);
+        let NodePlan { steps: more, work } = if observed.lacks_knative() {
             NodePlan::default()
         } else if version.is_rendered() {
             nodes::plan(desired, observed, are_proxies_changing)
@@ -71,10 +74,25 @@ impl ReconcilePlan {
             nodes::grow_only(desired, observed)
         };
         let sleep = hibernation::sleep(desired, observed, work);
+        let parts = desired.supporting_parts(&endpoints::selector(desired, observed, sleep));
+        steps.extend(delete_unwanted_policies(desired, &parts, observed));
+        steps.extend(
+            parts
+                .into_iter()
+                .filter_map(|part| step_toward(part, observed)),
+        );
+        steps.extend(deployment);
+        steps.extend(endpoints::mark(observed));
+        steps.extend(endpoints::fronts(desired, version, observed, sleep));
         steps.extend(hibernation::door(desired, observed, sleep));
-        steps.extend(scale(desired, observed, sleep));
+        let replicas = hibernation::replicas(desired, observed, sleep);
+        steps.extend(proxies.and_then(|it| scale_to(it, replicas)));
         steps.extend(more);
-        steps.extend(revisions::delete(&desired.names, observed));
+        steps.extend(match observed.runtime {
+            Runtime::Knative => revisions::delete(&desired.names, observed),
+            Runtime::Pods => node_pods::scale(desired, observed, sleep),
+        });
+        steps.extend(delete_other_runtime(desired, observed));
         Self { steps, work, sleep }
     }
 }
@@ -137,27 +155,34 @@ fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &NewSecrets) -> Ve
 }
 
 /// Returns the steps that delete NetworkPolicies which are no longer desired.
-fn delete_unwanted_policies(parts: &[CachePart], observed: &Observed) -> Vec<PlanStep> {
+fn delete_unwanted_policies(
+    desired: &Desired<'_>,
+    parts: &[CachePart],
+    observed: &Observed,
+) -> Vec<PlanStep> {
     let is_wanted = |name: &str| {
         let mut policies = parts.iter().filter(|part| part.kind == Kind::POLICY);
-        policies.any(|part| part.name() == name)
+        // Fronts that are still stopping would be open to everyone without theirs.
+        let is_in_use = name == desired.names.front()
+            && desired.cache.spec.fronts.is_none()
+            && observed.fronts().next().is_some();
+        is_in_use || policies.any(|part| part.name() == name)
     };
     let policies = observed.of_kind(Kind::POLICY);
-    let policies = policies.filter(|policy| policy.metadata.deletion_timestamp.is_none());
     let unwanted = policies.filter(|policy| !is_wanted(&policy.name_any()));
     unwanted
-        .map(|policy| PlanStep::Delete(ObservedRef::of(Kind::POLICY, policy)))
+        .filter_map(|policy| delete(Kind::POLICY, policy))
         .collect()
 }
 
-fn scale(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> Option<PlanStep> {
-    let name = desired.names.proxy();
-    let live = observed.part(Kind::DEPLOYMENT, &name)?;
-    let before = live.data.pointer("/spec/replicas")?.as_u64()?;
-    let replicas = hibernation::replicas(desired, observed, sleep);
-    (before != u64::from(replicas)).then(|| PlanStep::Scale {
-        name,
-        replicas,
-        resource_version: live.resource_version().unwrap_or_default(),
-    })
+/// Returns the steps that delete the nodes of another runtime. The API server accepts a change of the
+/// runtime until the status counts the first nodes, so a few may exist by then.
+fn delete_other_runtime(desired: &Desired<'_>, observed: &Observed) -> Vec<PlanStep> {
+    let kind = Kind::of_node(match observed.runtime {
+        Runtime::Knative => Runtime::Pods,
+        Runtime::Pods => Runtime::Knative,
+    });
+    let is_node = |it: &&DynamicObject| desired.names.node_number(&it.name_any()).is_some();
+    let nodes = observed.of_kind(kind).filter(is_node);
+    nodes.filter_map(|it| delete(kind, it)).collect()
 }

@@ -87,6 +87,20 @@ pub fn is_equivalent(one: &Value, other: &Value) -> bool {
     one == other || read(one).is_some_and(|quantity| read(other) == Some(quantity))
 }
 
+/// Formats a size with one decimal below 10 and none above, such as `8.2Gi` or `120Mi`.
+pub(crate) fn rounded_size(bytes: u64) -> String {
+    const UNITS: [(&str, u32); 4] = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
+    let unit = UNITS.into_iter().find(|(_, shift)| bytes >> shift > 0);
+    let Some((unit, shift)) = unit else {
+        return bytes.to_string();
+    };
+    let tenths = (u128::from(bytes) * 10) >> shift;
+    match tenths {
+        ..100 if tenths % 10 > 0 => format!("{}.{}{unit}", tenths / 10, tenths % 10),
+        _ => format!("{}{unit}", tenths / 10),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

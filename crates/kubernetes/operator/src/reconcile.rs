@@ -17,6 +17,7 @@ use crate::{
     demand::Leaders,
     desired::{Desired, secrets::NewSecrets},
     events::{self, CacheEvent},
+    features::ClusterFeatures,
     metrics::OperatorMetrics,
     observe::observe,
     plan::ReconcilePlan,
@@ -123,7 +124,7 @@ async fn attempt(
         let again = None;
         return Ok(Reconciled { steps: 0, again });
     };
-    let desired = match Desired::new(&cache, &context.settings) {
+    let mut desired = match Desired::new(&cache, &context.settings) {
         Ok(desired) => desired,
         Err(error) => {
             let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
@@ -132,6 +133,8 @@ async fn attempt(
             return Ok(Reconciled { steps: 0, again });
         }
     };
+    let knative = &context.settings.knative_namespace;
+    desired.features = ClusterFeatures::detect(&context.client, &cache.spec, knative).await?;
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
     context.leaders.record(namespace, name, Some(&observed));
     let version = Version::of(&cache, &observed, &context.settings.version);

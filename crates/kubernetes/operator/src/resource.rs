@@ -1,7 +1,7 @@
 //! The `Cache` custom resource: the spec that users write and the status that the operator reports.
 //!
-//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`], [`buckets`], [`mirrors`]: sections
-//!   of the spec;
+//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`], [`buckets`], [`mirrors`], [`fronts`],
+//!   [`preload`], [`scheduling`]: sections of the spec;
 //! - [`status`]: the status;
 //! - [`schema`]: validation rules that the API server enforces;
 //! - [`units`]: sizes, durations and dates;
@@ -18,11 +18,14 @@
 pub mod access;
 pub mod buckets;
 pub mod crd;
+pub mod fronts;
 pub mod idle;
 pub mod mirrors;
 pub mod nodes;
 pub mod origin;
+pub mod preload;
 pub mod proxies;
+pub mod scheduling;
 pub mod schema;
 pub mod status;
 pub mod tiers;
@@ -35,9 +38,11 @@ use serde::{Deserialize, Serialize};
 use self::{
     access::{CacheAccess, ClientService, Network},
     buckets::Bucket,
+    fronts::Fronts,
     idle::Idle,
     mirrors::Mirror,
     nodes::{ClassNodes, Code, Nodes},
+    preload::Preload,
     proxies::{Images, Proxies},
     schema::rules,
     status::CacheStatus,
@@ -79,6 +84,11 @@ use self::{
         name = "Survives",
         type_ = "integer",
         json_path = ".status.lossesSurvivable"
+    ),
+    printcolumn(
+        name = "Survives-Hosts",
+        type_ = "integer",
+        json_path = ".status.hostLossesSurvivable"
     ),
     printcolumn(
         name = "Lost",
@@ -130,7 +140,7 @@ use self::{
     ),
     (
         "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'",
-        "idle.hibernateAfter: requires access.authentication Password, because all pods of the cluster can connect to the doorman",
+        "idle.hibernateAfter: requires access.authentication Password, because the doorman is shared by all caches",
     ),
     (
         "has(self.store) || !has(self.policies) || self.policies.all(it, !has(it.backupAfter) && !has(it.parkAfter))",
@@ -142,11 +152,11 @@ use self::{
     ),
     (
         "!has(self.idle.hibernateAfter) || !has(self.buckets) || self.buckets.all(it, !has(it.public) || !it.public)",
-        "idle.hibernateAfter: cannot be combined with a public bucket, because all pods of the cluster can connect to the doorman",
+        "idle.hibernateAfter: cannot be combined with a public bucket, because the doorman is shared by all caches",
     ),
     (
         "!has(self.idle.hibernateAfter) || !has(self.mirrors) || self.mirrors.all(it, !has(it.publish))",
-        "idle.hibernateAfter: cannot be combined with a mirror's publish, because all pods of the cluster can connect to the doorman",
+        "idle.hibernateAfter: cannot be combined with a mirror's publish, because the doorman is shared by all caches",
     ),
     (
         "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)",
@@ -172,6 +182,18 @@ pub struct CacheSpec {
 
     /// Proxies, which serve clients
     pub proxies: Proxies,
+
+    /// Fronts, which serve the clients on their own hosts. {} runs one on every host without a taint
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fronts: Option<Fronts>,
+
+    /// Zone in which all nodes, proxies and fronts run. By default they use every zone
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 63),
+        regex(pattern = r"^[A-Za-z0-9]([-._A-Za-z0-9]*[A-Za-z0-9])?$")
+    )]
+    pub zone: Option<String>,
 
     /// Container image overrides. Defaults to the images of the cache's version
     pub images: Images,
@@ -206,6 +228,11 @@ pub struct CacheSpec {
         )]),
     ))]
     pub mirrors: Option<Vec<Mirror>>,
+
+    /// Content that is loaded before clients ask for it. The condition Preloaded shows when it is
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["source"]))]
+    pub preload: Option<Vec<Preload>>,
 
     /// Hibernation settings
     pub idle: Idle,

@@ -24,11 +24,9 @@ use crate::{
     client::{unless_changed, with_deadline},
     desired::doorman::{DOOR_LABEL, DOORMAN, endpoints},
     kinds::Kind,
-    names::CACHE_LABEL,
+    names::{CACHE_LABEL, COMPONENT},
     observed::{ObservedPod, doormen::Doormen},
 };
-
-const COMPONENT: &str = "app.kubernetes.io/component";
 
 /// The field manager of what a doorman writes.
 const MANAGER: &str = "infinicache-doorman";
@@ -46,9 +44,15 @@ const DEAD_AFTER: Duration = Duration::from_secs(6);
 ///
 /// Fails if an API request fails.
 pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, Error> {
-    let doors = match doors(client).await {
+    let lists = async {
+        // In this order, because a policy that is newer than the slices would look abandoned.
+        let params = ListParams::default().labels(DOOR_LABEL);
+        let policies = with_deadline(Kind::POLICY.api(client, namespace).list(&params)).await?;
+        Ok((policies.items, doors(client).await?))
+    };
+    let (policies, doors) = match lists.await {
         Err(Error::Api(status)) if status.code == 403 => return Ok(None),
-        doors => doors?,
+        lists => lists?,
     };
     let mut ports = BTreeMap::new();
     // A dual-stack cache has two slices with the same ports. In reverse, so that the first decides.
@@ -64,6 +68,7 @@ pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, E
     let leases = list_doorman_objects(client, Kind::LEASE, namespace).await?;
     Ok(Some(Doormen {
         ports,
+        policies,
         ..alive(&pods, &leases)
     }))
 }

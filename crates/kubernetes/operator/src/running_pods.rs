@@ -1,4 +1,6 @@
-//! Shortens pod tolerations, so that cache pods are evicted from a dead host within seconds.
+//! Patches running pods with the settings that their templates cannot have.
+//!
+//! A node's pod gets the zone label of its host, which proxies have no permission to read.
 //!
 //! Kubernetes gives each pod tolerations that keep it on a dead host for 300 s. Knative refuses
 //! custom ones in a Service unless a feature flag is set, but `tolerationSeconds` of a running pod
@@ -9,7 +11,7 @@ use std::{pin::pin, time::Duration};
 
 use futures_util::TryStreamExt;
 use infinicache_host::backoff::Backoff;
-use infinicache_manifests::hosts::{DEAD_HOST_SECONDS, DEAD_HOST_TAINTS};
+use infinicache_manifests::hosts::{DEAD_HOST_SECONDS, DEAD_HOST_TAINTS, ZONE_LABEL};
 use kube::{
     Api, Client, ResourceExt,
     api::{DynamicObject, Patch, PatchParams},
@@ -20,9 +22,9 @@ use tokio::time::{self, Instant};
 use tracing::warn;
 
 use crate::{
-    client::{WATCH_SECONDS, unless_changed},
+    client::{WATCH_SECONDS, unless_changed, with_deadline},
     kinds::Kind,
-    names::CACHE_LABEL,
+    names::{CACHE_LABEL, COMPONENT},
 };
 
 /// The Kubernetes default. Any other value was set on purpose and is left unchanged.
@@ -31,7 +33,7 @@ const DEFAULT_SECONDS: i64 = 300;
 const LONGEST_WAIT: Duration = Duration::from_mins(2);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), LONGEST_WAIT);
 
-/// Shortens the tolerations of all pods of caches in `namespace`, or in the cluster. Never returns.
+/// Patches all pods of caches in `namespace`, or in the cluster. Never returns.
 pub(crate) async fn run(client: &Client, namespace: Option<&str>) {
     let mut failures = 0_u32;
     loop {
@@ -39,7 +41,7 @@ pub(crate) async fn run(client: &Client, namespace: Option<&str>) {
         // A new watch lists all pods, including one whose patch has just failed.
         if let Err(error) = follow(client, namespace).await {
             let error = format!("{error:#}");
-            warn!(error, "cannot shorten the tolerations of pods");
+            warn!(error, "cannot patch running pods");
         }
         if began.elapsed() > LONGEST_WAIT {
             failures = 0;
@@ -57,7 +59,11 @@ async fn follow(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> 
     let config = watcher::Config::default().timeout(WATCH_SECONDS);
     let mut pods = pin!(watcher(api, config.labels(CACHE_LABEL)).applied_objects());
     while let Some(pod) = pods.try_next().await? {
-        let Some(patch) = shortened(&pod) else {
+        let mut patch = shortened(&pod);
+        if let Some(zone) = missing_zone(client, &pod).await? {
+            patch.get_or_insert_default()["metadata"]["labels"][ZONE_LABEL] = json!(zone);
+        }
+        let Some(patch) = patch else {
             continue;
         };
         let api = Kind::POD.api(client, &pod.namespace().unwrap_or_default());
@@ -68,12 +74,28 @@ async fn follow(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> 
             // An admission rule for one namespace must not stop the others.
             Err(kube::Error::Api(status)) if [400, 403, 422].contains(&status.code) => {
                 let error = status.message;
-                warn!(pod = name, error, "toleration patch was rejected");
+                warn!(pod = name, error, "pod patch was rejected");
             }
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
+}
+
+/// Returns the zone of the host, if `pod` runs a node and has no zone label yet.
+async fn missing_zone(client: &Client, pod: &DynamicObject) -> Result<Option<String>, kube::Error> {
+    let labels = pod.labels();
+    let is_node = labels.get(COMPONENT).is_some_and(|it| it == "node");
+    let host = pod.data["spec"]["nodeName"].as_str();
+    let Some(host) = host.filter(|_| is_node && !labels.contains_key(ZONE_LABEL)) else {
+        return Ok(None);
+    };
+    let hosts = Api::<DynamicObject>::all_with(client.clone(), &Kind::HOST.resource());
+    match with_deadline(hosts.get(host)).await {
+        // An operator that is restricted to namespaces cannot read hosts.
+        Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => Ok(None),
+        host => Ok(host?.labels().get(ZONE_LABEL).cloned()),
+    }
 }
 
 /// Returns the patch that shortens the default tolerations of `pod`, if it has any.

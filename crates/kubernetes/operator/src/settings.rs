@@ -3,6 +3,12 @@
 use clap::{Args, Parser, Subcommand};
 use infinicache_manifests::proxy::ADMIN_PORT;
 
+/// The default namespace of Knative Serving.
+pub const KNATIVE_NAMESPACE: &str = "knative-serving";
+
+/// The default namespace of Prometheus.
+pub const MONITORING_NAMESPACE: &str = "monitoring";
+
 /// Kubernetes operator that reconciles Cache resources and reports their status.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
@@ -81,4 +87,12 @@ pub struct OperatorSettings {
     /// Namespace of the operator, which NetworkPolicies allow to query the proxies
     #[arg(long, env = "POD_NAMESPACE", default_value = "infinicache-system")]
     pub namespace: String,
+
+    /// Namespace of Knative Serving, which NetworkPolicies allow to wake the nodes
+    #[arg(long, env = "INFINICACHE_KNATIVE_NAMESPACE", value_name = "NAME", default_value = KNATIVE_NAMESPACE)]
+    pub knative_namespace: String,
+
+    /// Namespace of Prometheus, which NetworkPolicies allow to scrape the caches
+    #[arg(long, env = "INFINICACHE_MONITORING_NAMESPACE", value_name = "NAME", default_value = MONITORING_NAMESPACE)]
+    pub monitoring_namespace: String,
 }

@@ -3,6 +3,7 @@
 //! - [`ready`]: the `Ready` condition;
 //! - [`stalled`]: the `Stalled` condition, for problems that need user action;
 //! - [`health`]: the `Degraded`, `Full` and `StoreReachable` conditions;
+//! - [`hosts`], [`fronts`], [`preloaded`]: `SurvivesHostFailure`, `LocalReads` and `Preloaded`;
 //! - [`losses`]: loss totals and the `DataLost` condition;
 //! - [`freshness`]: the timestamp of the status;
 //! - [`figures`]: frequently changing statistics;
@@ -12,8 +13,11 @@
 pub mod conditions;
 pub mod figures;
 pub mod freshness;
+pub mod fronts;
 pub mod health;
+pub mod hosts;
 pub mod losses;
+pub mod preloaded;
 pub mod ready;
 pub mod stalled;
 pub mod view;
@@ -43,6 +47,11 @@ impl View<'_> {
             .into_iter()
             .chain(health::health(self))
             .chain([lost, health::store(self), self.update()])
+            .chain([
+                Some(hosts::survives_host(self)),
+                fronts::local_reads(self),
+                preloaded::preloaded(self),
+            ])
             .flatten()
             .collect();
         let before = self.cache.status.clone().unwrap_or_default();
@@ -71,6 +80,7 @@ impl View<'_> {
             nodes: Some(figures::nodes(self, NodeClass::Memory)),
             losses,
             proxies: Some(self.proxies()),
+            fronts: fronts::counts(self),
             figures: figures::figures(self),
         };
         let status = match self.sleep {

@@ -57,6 +57,7 @@ fn rendered(template: &str) -> Vec<Value> {
             None if expression == ".Release.Namespace" => install::NAMESPACE.into(),
             None => {
                 let name = expression.strip_prefix(".Values.").unwrap();
+                let name = name.split(" | default").next().unwrap();
                 values[name].as_str().unwrap().to_owned()
             }
         };

@@ -8,7 +8,10 @@ use infinicache_operator::{
         self, CacheName, organisation,
         quota::{self, Quota},
     },
-    resource::CacheSpec,
+    resource::{
+        CacheSpec,
+        nodes::{Runtime, Survive},
+    },
 };
 use kube::Client;
 
@@ -37,6 +40,14 @@ pub(super) struct Create {
     #[arg(long, default_value_t = 2, value_name = "N")]
     parity: i32,
 
+    /// Failures that the code is chosen for; by default nodes
+    #[arg(long, ignore_case = true, value_name = "FAILURE")]
+    survive: Option<Survive>,
+
+    /// Kind of object that runs a node; by default knative
+    #[arg(long, ignore_case = true)]
+    runtime: Option<Runtime>,
+
     /// Memory quota for a newly created namespace; by default what this cache needs
     #[arg(long, value_name = "SIZE")]
     quota: Option<ByteSize>,
@@ -53,6 +64,8 @@ impl Create {
         spec.nodes.memory.clone_from(&self.memory);
         spec.code.data = self.data;
         spec.code.parity = self.parity;
+        spec.code.survive = self.survive;
+        spec.nodes.runtime = self.runtime;
         spec
     }
 

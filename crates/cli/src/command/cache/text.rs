@@ -85,15 +85,17 @@ pub(super) fn status(cache: &Cache) -> String {
             "STALE: the operator last confirmed this {age} ago; run `infinicache doctor --caches`"
         );
     }
+    let types = status.conditions.iter().map(|it| it.type_.len());
+    let width = types.fold(15, usize::max);
     for it in &status.conditions {
         let _ = writeln!(
             text,
-            "{:15}  {:7}  {}: {}",
+            "{:width$}  {:7}  {}: {}",
             it.type_, it.status, it.reason, it.message
         );
     }
     for (heading, value) in details(cache, status) {
-        let _ = writeln!(text, "{heading:15}  {value}");
+        let _ = writeln!(text, "{heading:width$}  {value}");
     }
     text
 }
@@ -111,6 +113,19 @@ fn details(cache: &Cache, status: CacheStatus) -> Vec<(String, String)> {
         ),
         ("used".into(), fill(figures.used, figures.capacity)),
     ];
+    if let (Some(hosts), Some(losses)) = (figures.hosts, figures.host_losses_survivable) {
+        lines.push((
+            "hosts".into(),
+            format!("{hosts}, of which {losses} can fail"),
+        ));
+    }
+    for entry in figures.preload {
+        let loaded = fill(entry.loaded, entry.size);
+        lines.push((
+            "preload".into(),
+            format!("{}: {:?}, {loaded}", entry.source, entry.state),
+        ));
+    }
     for class in figures.classes {
         let (nodes, used) = (counts(class.nodes), fill(class.used, class.capacity));
         lines.push((

@@ -8,7 +8,7 @@ use kube::{
 use serde_json::{Value, json};
 
 use super::quota::Quota;
-use crate::kinds::Kind;
+use crate::{kinds::Kind, names::CACHE_LABEL};
 
 /// Creates an isolated namespace, and returns whether it was created.
 ///
@@ -73,14 +73,18 @@ fn namespace(name: &str) -> Value {
     })
 }
 
-/// Returns a NetworkPolicy that allows ingress only from the namespace. Caches may allow more.
-fn own_pods_only() -> Value {
+/// Returns a NetworkPolicy that allows ingress only from the namespace.
+///
+/// It leaves out the pods of caches: policies add up, so it would cancel their `access.clients`.
+pub fn own_pods_only() -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
         "metadata": { "name": "own-pods-only" },
         "spec": {
-            "podSelector": {},
+            "podSelector": {
+                "matchExpressions": [{ "key": CACHE_LABEL, "operator": "DoesNotExist" }],
+            },
             "policyTypes": ["Ingress"],
             "ingress": [{ "from": [{ "podSelector": {} }] }],
         },

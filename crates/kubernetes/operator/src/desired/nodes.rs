@@ -1,13 +1,21 @@
-//! Renders the Knative Service of a node.
+//! Renders a node, as a Knative Service or a Deployment.
 
 use infinicache_daemon::ByteSize;
-use infinicache_manifests::{PoolManifest, node::service};
-use infinicache_wire::{NodeClass, cache_report::MAX_NODES_ANNOTATION};
+use infinicache_manifests::{PoolManifest, hosts, node::service, node_deployment::deployment};
+use infinicache_wire::{
+    NodeClass,
+    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL},
+};
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use super::{CachePart, Desired};
-use crate::{kinds::Kind, quantity, resource::nodes::ClassNodes};
+use super::{CachePart, Desired, part::fingerprint};
+use crate::{
+    kinds::Kind,
+    names::TEMPLATE_LABEL,
+    quantity,
+    resource::nodes::{ClassNodes, Runtime},
+};
 
 /// The CPU and memory requests of Knative's sidecar in a node's pod.
 const SIDECAR: (&str, ByteSize) = ("25m", ByteSize(32 << 20));
@@ -15,34 +23,65 @@ const SIDECAR: (&str, ByteSize) = ("25m", ByteSize(32 << 20));
 /// The template annotation that keeps a node awake.
 const MIN_SCALE: &str = "autoscaling.knative.dev/min-scale";
 
+/// The entries of a template's metadata that differ between the nodes of a class.
+const PER_NODE: [(&str, &str); 2] = [("annotations", MIN_SCALE), ("labels", NODE_LABEL)];
+
 impl Desired<'_> {
-    /// Returns the Knative Service of node `number` in `class`.
+    /// Returns the runtime of the nodes.
+    pub fn runtime(&self) -> Runtime {
+        self.cache.spec.nodes.runtime.unwrap_or_default()
+    }
+
+    /// Returns whether the runtime lets nodes be spread over hosts.
+    pub fn spreads_nodes(&self) -> bool {
+        self.runtime() == Runtime::Pods || self.features.knative_spreads
+    }
+
+    /// Returns node `number` in `class`.
     pub fn node(&self, class: NodeClass, number: usize) -> CachePart {
-        self.part(Kind::NODE, self.node_document(class, number))
+        self.part(
+            Kind::of_node(self.runtime()),
+            self.node_document(class, number),
+        )
     }
 
     /// Returns a node with the template of `model`, for a version that this operator cannot render.
     pub fn node_like(&self, class: NodeClass, number: usize, model: &DynamicObject) -> CachePart {
         let mut document = self.node_document(class, number);
         let template = &mut document["spec"]["template"];
-        let min_scale = template["metadata"]["annotations"][MIN_SCALE].take();
-        *template = model.data["spec"]["template"].clone();
-        let patch = json!({ "metadata": { "annotations": { MIN_SCALE: min_scale } } });
-        json_patch::merge(template, &patch);
-        self.part(Kind::NODE, document)
+        let own = std::mem::replace(template, model.data["spec"]["template"].clone());
+        for (map, key) in PER_NODE {
+            let patch = json!({ "metadata": { map: { key: own["metadata"][map][key] } } });
+            json_patch::merge(template, &patch);
+        }
+        self.part(Kind::of_node(self.runtime()), document)
     }
 
     fn node_document(&self, class: NodeClass, number: usize) -> Value {
         let pool = self.pool(class);
-        let mut document = json!(service(&pool, number));
+        let mut document = match self.runtime() {
+            Runtime::Knative => json!(service(&pool, number)),
+            Runtime::Pods => deployment(&pool, number),
+        };
         if class.is_memory() {
             // Not in the template: a change there would restart the pod.
             let max = pool.nodes.to_string();
             document["metadata"]["annotations"][MAX_NODES_ANNOTATION] = json!(max);
         }
+        let template = &mut document["spec"]["template"];
+        self.schedule(&mut template["spec"], &self.cache.spec.nodes.scheduling);
+        if self.spreads_nodes() {
+            let spread = hosts::spread_by(&self.names.selector("node"), TEMPLATE_LABEL);
+            template["spec"]["topologySpreadConstraints"] = spread;
+        }
         let own = self.class(class).and_then(|it| it.pod_template.as_ref());
         for patch in self.cache.spec.nodes.pod_template.iter().chain(own) {
-            json_patch::merge(&mut document["spec"]["template"], &json!(patch));
+            json_patch::merge(template, &json!(patch));
+        }
+        if self.spreads_nodes() {
+            // A merge cannot panic, whatever the user's patch has made of the metadata.
+            let label = json!({ "metadata": { "labels": { TEMPLATE_LABEL: digest(template) } } });
+            json_patch::merge(template, &label);
         }
         document
     }
@@ -126,4 +165,13 @@ impl Desired<'_> {
         let secrets = self.cache.spec.images.pull_secrets.iter();
         secrets.map(|secret| secret.name.clone()).collect()
     }
+}
+
+/// Returns a digest of a node's `template` that is the same for all nodes of its class.
+fn digest(template: &Value) -> String {
+    let mut shared = template.clone();
+    for (map, key) in PER_NODE {
+        json_patch::merge(&mut shared, &json!({ "metadata": { map: { key: null } } }));
+    }
+    format!("{:016x}", fingerprint(&shared))
 }

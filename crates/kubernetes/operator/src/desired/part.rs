@@ -36,9 +36,14 @@ pub enum Difference {
 impl CachePart {
     /// Creates a part from `document`, adding the `owner` reference and the fingerprints.
     pub fn new(kind: Kind, mut document: Value, owner: &OwnerReference) -> Self {
+        document["metadata"]["ownerReferences"] = json!([owner]);
+        Self::without_owner(kind, document)
+    }
+
+    /// Creates a part in another namespace, where the cache cannot be its owner.
+    pub(super) fn without_owner(kind: Kind, mut document: Value) -> Self {
         document["apiVersion"] = json!(kind.api_version());
         document["kind"] = json!(kind.kind);
-        document["metadata"]["ownerReferences"] = json!([owner]);
         let mut object: DynamicObject =
             serde_json::from_value(document).expect("the manifest is a valid object");
         let metadata = fingerprint(&json!(object.metadata));
@@ -87,7 +92,7 @@ fn fingerprints(object: &DynamicObject) -> Option<(String, String)> {
     Some((metadata.to_owned(), content.to_owned()))
 }
 
-fn fingerprint(value: &Value) -> u64 {
+pub(super) fn fingerprint(value: &Value) -> u64 {
     XxHash3_64::oneshot(value.to_string().as_bytes())
 }
 

@@ -2,17 +2,30 @@
 
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::{
-    ProxyManifest,
+    Map, ProxyManifest,
     proxy::{Configuration, ProxySettings, REDIS_PORT},
 };
 use infinicache_node::config::capacity_within;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{CachePart, Desired, IDLE_WINDOW, tiers};
-use crate::{kinds::Kind, quantity, resource::access::ServiceKind};
+use super::{CachePart, Desired, IDLE_WINDOW, gateway, part::fingerprint, tiers};
+use crate::{
+    kinds::Kind,
+    names::RESPONSIVE_LABEL,
+    quantity,
+    resource::{
+        access::ServiceKind,
+        nodes::{Runtime, Survive},
+        scheduling::Scheduling,
+    },
+};
 
 /// The label with the version that the proxy Deployment was rendered for.
 pub const VERSION: &str = "app.kubernetes.io/version";
+
+/// The pod annotation with a digest of the ServiceAccount's annotations. A workload identity is added
+/// when a pod is created, so a change needs a rolling update.
+const IDENTITY: &str = "infinicache.io/identity";
 
 impl Desired<'_> {
     /// Returns the desired number of proxies.
@@ -20,7 +33,8 @@ impl Desired<'_> {
         u32::try_from(self.cache.spec.proxies.replicas).unwrap_or(1)
     }
 
-    pub(super) fn proxy(&self) -> ProxyManifest {
+    /// Returns the environment variables of a proxy or front with `memory` bytes.
+    pub(super) fn server_variables(&self, memory: u64) -> Map {
         let (spec, access) = (&self.cache.spec, self.access());
         let settings = ProxySettings {
             data: u8::try_from(spec.code.data).unwrap_or(u8::MAX),
@@ -29,20 +43,33 @@ impl Desired<'_> {
             node_capacity: ByteSize(capacity_within(self.node_memory)),
             // The other half is for metadata, the hot cache and sockets. The HTTP ports have
             // buffers of their own, half as large as these.
-            buffers: ByteSize(self.proxy_memory / if self.http_ports().is_empty() { 2 } else { 3 }),
+            buffers: ByteSize(memory / if self.http_ports().is_empty() { 2 } else { 3 }),
         };
         let mut variables = settings.variables();
+        variables.extend(access.variables);
+        variables.extend(self.tiers.variables.clone());
+        variables.extend(self.http_variables.clone());
+        let collector = spec.proxies.otlp_endpoint.clone();
+        variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
+        variables
+    }
+
+    pub(super) fn proxy(&self) -> ProxyManifest {
+        let spec = &self.cache.spec;
+        let mut variables = self.server_variables(self.proxy_memory);
         // Set this even if it is 0. Without it, a proxy writes at full width from the start.
         variables.insert("INFINICACHE_MIN_NODES".into(), spec.nodes.min.to_string());
         if let Some(idle) = self.hibernate_after {
             let idle = format!("{}s", idle.as_secs());
             variables.insert("INFINICACHE_DROP_PAGES_WHEN_IDLE".into(), idle);
         }
-        variables.extend(access.variables);
-        variables.extend(self.tiers.variables.clone());
-        variables.extend(self.http_variables.clone());
-        let collector = spec.proxies.otlp_endpoint.clone();
-        variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
+        if self.runtime() == Runtime::Pods {
+            variables.insert("INFINICACHE_NODE_RUNTIME".into(), "pods".into());
+        }
+        if spec.code.survive == Some(Survive::Host) {
+            variables.insert("INFINICACHE_SURVIVE_HOST".into(), "true".into());
+        }
+        variables.extend(gateway::preload_variables(spec));
         let image = spec.images.proxy.clone();
         ProxyManifest {
             name: self.names.proxy(),
@@ -58,7 +85,7 @@ impl Desired<'_> {
             cpu: spec.proxies.cpu.clone(),
             memory: quantity::for_pod(&spec.proxies.memory),
             configuration: Configuration::Variables(variables),
-            secrets: access.volume,
+            secrets: self.access().volume,
         }
     }
 
@@ -69,28 +96,45 @@ impl Desired<'_> {
         // Replicas are set through the scale subresource. Applying them would undo other scaling.
         let fields = spec.as_object_mut().expect("spec is an object");
         fields.remove("replicas");
-        let ports = spec["template"]["spec"]["containers"][0]["ports"].as_array_mut();
-        let ports = ports.expect("ports is an array");
-        ports[0]["containerPort"] = json!(self.client_port());
-        let http = self.http_ports().into_iter();
-        ports.extend(http.map(|(name, port)| json!({ "name": name, "containerPort": port })));
-        tiers::add_to_template(
-            &self.cache.spec,
-            &self.tiers,
-            store_keys,
-            &mut spec["template"],
-        );
+        self.complete_server(&mut spec["template"], store_keys, &Scheduling::default());
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
             json_patch::merge(&mut spec["template"], &json!(patch));
         }
         self.part(Kind::DEPLOYMENT, document)
     }
 
-    pub(super) fn services(&self, proxy: &ProxyManifest) -> [CachePart; 2] {
+    /// Adds the settings that proxies and fronts share to the pod `template` of either.
+    pub(super) fn complete_server(
+        &self,
+        template: &mut Value,
+        store_keys: Option<&str>,
+        scheduling: &Scheduling,
+    ) {
+        let ports = template["spec"]["containers"][0]["ports"].as_array_mut();
+        let ports = ports.expect("ports is an array");
+        ports[0]["containerPort"] = json!(self.client_port());
+        let http = self.http_ports().into_iter();
+        ports.extend(http.map(|(name, port)| json!({ "name": name, "containerPort": port })));
+        tiers::add_to_template(&self.cache.spec, &self.tiers, store_keys, template);
+        self.schedule(&mut template["spec"], scheduling);
+        template["metadata"]["labels"][RESPONSIVE_LABEL] = json!("true");
+        let identity = &self.cache.spec.proxies.service_account_annotations;
+        if !identity.is_empty() {
+            let digest = format!("{:016x}", fingerprint(&json!(identity)));
+            template["metadata"]["annotations"][IDENTITY] = json!(digest);
+        }
+    }
+
+    /// Returns the client Service, which routes to the pods of `selector`, and that of the peers.
+    pub(super) fn services(&self, proxy: &ProxyManifest, selector: &Map) -> [CachePart; 2] {
         let service = &self.cache.spec.service;
         let mut ports = vec![("redis", REDIS_PORT)];
         ports.extend(self.http_ports());
         let mut clients = proxy.client_service(&self.names.cache, &ports);
+        clients["spec"]["selector"] = json!(selector);
+        if self.features.prefers_same_host {
+            clients["spec"]["trafficDistribution"] = json!("PreferSameNode");
+        }
         if let Some(address) = &service.cluster_ip {
             clients["spec"]["clusterIP"] = json!(address);
         }

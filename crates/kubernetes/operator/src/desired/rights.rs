@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::{CachePart, Desired};
-use crate::kinds::Kind;
+use crate::{kinds::Kind, resource::nodes::Runtime};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -15,11 +15,15 @@ impl Desired<'_> {
     /// cache: a leftover one would mislead a new cache with the same name.
     pub(super) fn rights(&self) -> Vec<CachePart> {
         let (name, role) = (self.names.proxy(), self.names.leader());
-        let account = json!({
+        let mut account = json!({
             "metadata": metadata(self, &name),
             // Proxy pods request the token explicitly. No other pod gets one.
             "automountServiceAccountToken": false,
         });
+        let annotations = &self.cache.spec.proxies.service_account_annotations;
+        if !annotations.is_empty() {
+            account["metadata"]["annotations"] = json!(annotations);
+        }
         let watch = |kind: Kind| {
             json!({
                 "apiGroups": [kind.group],
@@ -33,7 +37,14 @@ impl Desired<'_> {
             "resourceNames": [name],
             "verbs": ["get", "update"],
         });
-        let rules = json!([lease, watch(Kind::NODE), watch(Kind::POD)]);
+        let mut rules = vec![
+            lease,
+            watch(Kind::of_node(self.runtime())),
+            watch(Kind::POD),
+        ];
+        if self.runtime() == Runtime::Pods {
+            rules.push(start_nodes(self));
+        }
         vec![
             self.part(Kind::SERVICE_ACCOUNT, account),
             self.part(Kind::LEASE, json!({ "metadata": metadata(self, &name) })),
@@ -44,6 +55,19 @@ impl Desired<'_> {
             binding(self, &role),
         ]
     }
+}
+
+/// Returns the rule that lets proxies start the cache's nodes, and no other Deployment.
+fn start_nodes(it: &Desired<'_>) -> Value {
+    let pools = it.classes().map(|class| it.pool(class));
+    // An empty list would mean all names.
+    let names = pools.flat_map(|pool| (0..pool.nodes.max(1)).map(move |number| pool.name(number)));
+    json!({
+        "apiGroups": [Kind::DEPLOYMENT.group],
+        "resources": ["deployments/scale"],
+        "resourceNames": names.collect::<Value>(),
+        "verbs": ["patch"],
+    })
 }
 
 /// Returns the RoleBinding that grants `role` to the proxies of a cache.

@@ -8,10 +8,16 @@ use infinicache_manifests::hosts;
 use serde_json::{Value, json};
 
 use super::{Installation, definition, documents, needed_by_caches};
+use crate::settings::{KNATIVE_NAMESPACE, MONITORING_NAMESPACE};
 
 /// Returns the expression that inserts a chart value as a string.
 fn text(name: &str) -> Value {
     json!(format!("{{{{ .Values.{name} }}}}"))
+}
+
+/// Like [`text`], for a value that older releases lack, as `helm upgrade --reuse-values` then does.
+fn text_or(name: &str, default: &str) -> Value {
+    text(&format!("{name} | default `{default}`"))
 }
 
 /// Returns the expression that inserts a chart value of any type as JSON.
@@ -50,6 +56,10 @@ pub fn operator() -> anyhow::Result<String> {
         namespace: "{{ .Release.Namespace }}".into(),
         image: text("image"),
         cache_images: ["proxyImage", "nodeImage"].map(text),
+        peer_namespaces: [
+            text_or("knativeNamespace", KNATIVE_NAMESPACE),
+            text_or("monitoringNamespace", MONITORING_NAMESPACE),
+        ],
         resources: json_value("resources"),
         pod: json!({
             "imagePullSecrets": json_value("imagePullSecrets"),
@@ -74,6 +84,7 @@ pub fn values() -> Value {
     let Installation {
         image,
         cache_images: [proxy, node],
+        peer_namespaces: [knative, monitoring],
         resources,
         ..
     } = Installation::default();
@@ -81,6 +92,8 @@ pub fn values() -> Value {
         "image": image,
         "proxyImage": proxy,
         "nodeImage": node,
+        "knativeNamespace": knative,
+        "monitoringNamespace": monitoring,
         "resources": resources,
         "imagePullSecrets": [],
         "nodeSelector": {},

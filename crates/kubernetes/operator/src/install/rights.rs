@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{desired::doorman::DOOR_LABEL, kinds::Kind};
+use crate::{desired::doorman::DOOR_LABEL, features::KNATIVE_FEATURES, kinds::Kind};
 
 /// An RBAC rule for one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub struct Rule {
     pub resource: String,
     /// The allowed verbs.
     pub verbs: &'static [&'static str],
+    /// The only object that the rule applies to, or `None` for all.
+    pub name: Option<&'static str>,
 }
 
 fn rule(kind: Kind, verbs: &'static [&'static str]) -> Rule {
@@ -25,6 +27,7 @@ fn of_group(group: &'static str, resource: &str, verbs: &'static [&'static str])
         group,
         resource: resource.into(),
         verbs,
+        name: None,
     }
 }
 
@@ -39,7 +42,20 @@ pub fn operator() -> Vec<Rule> {
         of_group("infinicache.io", "caches/status", &["patch"]),
         rule(Kind::NODE, &["list", "watch", "create", "patch", "delete"]),
         rule(Kind::REVISION, &["list", "delete"]),
-        rule(Kind::DEPLOYMENT, &["list", "watch", "create", "patch"]),
+        rule(
+            Kind::DEPLOYMENT,
+            &["list", "watch", "create", "patch", "delete"],
+        ),
+        rule(
+            Kind::DAEMON_SET,
+            &["list", "watch", "create", "patch", "delete"],
+        ),
+        rule(Kind::REPLICA_SET, &["list"]),
+        rule(Kind::HOST, &["get"]),
+        Rule {
+            name: Some(KNATIVE_FEATURES),
+            ..rule(Kind::CONFIG_MAP, &["get"])
+        },
         of_group("apps", "deployments/scale", &["patch"]),
         rule(Kind::SERVICE, MANAGE),
         rule(Kind::SERVICE_ACCOUNT, MANAGE),
@@ -51,6 +67,7 @@ pub fn operator() -> Vec<Rule> {
         // An account can only grant permissions that it has, and proxies need these.
         rule(Kind::LEASE, &["get", "update"]),
         rule(Kind::NODE, &["get"]),
+        rule(Kind::DEPLOYMENT, &["get"]),
         rule(Kind::POD, &["get"]),
         rule(Kind::SLICE, &["list", "create", "patch", "delete"]),
         rule(Kind::BUDGET, MANAGE),
@@ -133,11 +150,15 @@ pub fn door_policy(name: &str, labels: &Value) -> [Value; 2] {
 /// Returns a ClusterRole with `rules`.
 pub fn role(name: &str, rules: &[Rule], labels: &Value) -> Value {
     let rule = |rule: &Rule| {
-        json!({
+        let mut document = json!({
             "apiGroups": [rule.group],
             "resources": [rule.resource],
             "verbs": rule.verbs,
-        })
+        });
+        if let Some(name) = rule.name {
+            document["resourceNames"] = json!([name]);
+        }
+        document
     };
     json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",

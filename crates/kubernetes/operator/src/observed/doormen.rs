@@ -13,7 +13,7 @@ pub const REDIS: &str = "redis";
 const FIRST_PORT: u16 = 20_000;
 
 /// The live doormen of a cluster, and their allocated ports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Doormen {
     /// The addresses of the live doormen, in all address families.
     pub addresses: Vec<String>,
@@ -21,6 +21,8 @@ pub struct Doormen {
     pub hosts: BTreeMap<String, String>,
     /// The allocated ports, by namespace, cache and port name.
     pub ports: BTreeMap<(String, String, String), u16>,
+    /// The NetworkPolicies that open these ports, one for each cache.
+    pub policies: Vec<DynamicObject>,
 }
 
 impl Doormen {

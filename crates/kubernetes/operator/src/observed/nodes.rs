@@ -1,12 +1,13 @@
-//! The state of each node, derived from its Knative Service, its revisions and its pods.
+//! The state of each node, derived from its Knative Service or Deployment, its revisions and its pods.
 
-use infinicache_wire::NodeClass;
+use infinicache_wire::{NodeClass, cache_report::NODE_LABEL};
 use kube::{ResourceExt, api::DynamicObject};
 
-use super::{Observed, ObservedPod, condition, is_observed};
+use super::{Observed, ObservedPod, condition, rollout::Rollout};
 use crate::{
     kinds::Kind,
-    names::{Names, is_in_pool},
+    names::{Names, TEMPLATE_LABEL, is_in_pool},
+    resource::nodes::Runtime,
 };
 
 /// Seconds that a node may take to start before it counts as stuck.
@@ -15,7 +16,7 @@ pub const START_SECONDS: i64 = 120;
 /// Seconds that a running pod may be unready before its node counts as unreachable.
 const UNREADY_SECONDS: i64 = 30;
 
-/// A node whose Service exists and is not being deleted.
+/// A node that exists and is not being deleted.
 #[derive(Clone)]
 pub struct ObservedNode<'a> {
     /// The node class.
@@ -24,10 +25,13 @@ pub struct ObservedNode<'a> {
     pub number: usize,
     /// The node name.
     pub name: String,
-    /// The node's Knative Service.
+    /// The kind of `live`.
+    pub kind: Kind,
+    /// The node's Knative Service or Deployment.
     pub live: &'a DynamicObject,
     /// The node's pods, including terminating ones.
     pub pods: Vec<&'a ObservedPod>,
+    rollout: Rollout<'a>,
     observed: &'a Observed,
 }
 
@@ -43,17 +47,24 @@ pub enum Outage {
 impl Observed {
     /// Returns the nodes of all classes, in the order of their numbers.
     pub fn nodes(&self, names: &Names) -> Vec<ObservedNode<'_>> {
-        let services = self.of_kind(Kind::NODE);
-        let mut nodes: Vec<_> = services
+        let kind = Kind::of_node(self.runtime);
+        let mut nodes: Vec<_> = self
+            .of_kind(kind)
             .filter(|live| live.metadata.deletion_timestamp.is_none())
             .filter_map(|live| {
                 let name = live.name_any();
                 let (class, number) = names.node_number(&name)?;
                 let is_own = |pod: &&ObservedPod| pod.node.as_ref() == Some(&name);
+                let pods: Vec<_> = self.pods.iter().filter(is_own).collect();
                 Some(ObservedNode {
                     class,
                     number,
-                    pods: self.pods.iter().filter(is_own).collect(),
+                    kind,
+                    rollout: match self.runtime {
+                        Runtime::Knative => Rollout::of_service(live),
+                        Runtime::Pods => Rollout::of_deployment(live, &pods),
+                    },
+                    pods,
                     name,
                     live,
                     observed: self,
@@ -66,7 +77,7 @@ impl Observed {
 }
 
 impl<'a> ObservedNode<'a> {
-    /// Returns the age of the node's Service in seconds.
+    /// Returns the age of the node in seconds.
     pub fn age(&self) -> i64 {
         self.observed.age(self.live)
     }
@@ -93,7 +104,7 @@ impl<'a> ObservedNode<'a> {
 
     /// Returns whether the current template has not become ready yet.
     pub fn has_pending_revision(&self) -> bool {
-        !is_observed(self.live) || !self.was_ready() || self.latest_name() != self.ready_name()
+        !self.rollout.is_current || !self.was_ready() || self.latest_name() != self.ready_name()
     }
 
     /// Returns whether a pod of an earlier revision is being replaced.
@@ -103,12 +114,13 @@ impl<'a> ObservedNode<'a> {
 
     /// Returns whether the current template is ready and no pod of an earlier one remains.
     pub fn is_settled(&self) -> bool {
-        self.has_condition("Ready", "True") && is_observed(self.live) && !self.has_old_pod()
+        self.rollout.is_ready && self.rollout.is_current && !self.has_old_pod()
     }
 
     /// Returns whether Knative has marked the latest revision as failed.
     pub fn has_failed(&self) -> bool {
-        is_observed(self.live) && self.has_condition("ConfigurationsReady", "False")
+        let configuration = condition(self.live, "ConfigurationsReady");
+        self.rollout.is_current && configuration.is_some_and(|it| it.status == "False")
     }
 
     /// Returns the revision of its current template.
@@ -116,7 +128,7 @@ impl<'a> ObservedNode<'a> {
         self.revision(self.latest_name()?)
     }
 
-    /// Returns the revision that Knative routes to.
+    /// Returns the revision that gets its wakes.
     pub fn ready_revision(&self) -> Option<&'a DynamicObject> {
         self.revision(self.ready_name()?)
     }
@@ -136,8 +148,7 @@ impl<'a> ObservedNode<'a> {
             return (self.age() >= START_SECONDS).then_some(Outage::CannotStart);
         }
         if !self.is_pending() {
-            let has_failed = self.has_condition("Ready", "False");
-            return has_failed.then_some(Outage::CannotStart);
+            return self.rollout.cannot_start.then_some(Outage::CannotStart);
         }
         let unready_for = |seconds| {
             let mut pods = self.staying_pods();
@@ -161,22 +172,24 @@ impl<'a> ObservedNode<'a> {
         self.pods.iter().copied().filter(|pod| !pod.terminating)
     }
 
-    fn has_condition(&self, name: &str, status: &str) -> bool {
-        condition(self.live, name).is_some_and(|it| it.status == status)
-    }
-
     fn revision(&self, name: &str) -> Option<&'a DynamicObject> {
         let mut revisions = self.observed.revisions.iter();
-        revisions.find(|it| it.metadata.name.as_deref() == Some(name))
+        revisions.find(|it| match self.observed.runtime {
+            Runtime::Knative => it.metadata.name.as_deref() == Some(name),
+            Runtime::Pods => {
+                let label = |key: &str| it.labels().get(key).map(String::as_str);
+                label(TEMPLATE_LABEL) == Some(name) && label(NODE_LABEL) == Some(&self.name)
+            }
+        })
     }
 
     /// Returns the name of the revision of its current template.
     pub fn latest_name(&self) -> Option<&'a str> {
-        self.live.data["status"]["latestCreatedRevisionName"].as_str()
+        self.rollout.latest
     }
 
-    /// Returns the name of the revision that Knative routes to.
+    /// Returns the name of the revision that gets its wakes.
     pub fn ready_name(&self) -> Option<&'a str> {
-        self.live.data["status"]["latestReadyRevisionName"].as_str()
+        self.rollout.ready
     }
 }

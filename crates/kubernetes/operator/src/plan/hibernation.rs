@@ -16,8 +16,9 @@ use serde_json::Value;
 
 use super::{
     content::holds_nothing,
+    door_access,
     nodes::Work,
-    step::{ObservedRef, PlanStep, step_toward},
+    step::{PlanStep, delete, step_toward},
 };
 use crate::{
     desired::{
@@ -26,7 +27,8 @@ use crate::{
         secrets::entry,
     },
     kinds::Kind,
-    observed::{Observed, doormen::REDIS},
+    observed::Observed,
+    preload,
 };
 
 /// The hibernation state of a cache.
@@ -50,7 +52,7 @@ pub fn sleep(desired: &Desired<'_>, observed: &Observed, work: Option<Work>) -> 
         return Sleep::Awake;
     };
     let is_busy = matches!(work, Some(Work::Upgrading { .. } | Work::Shrinking { .. }));
-    if doormen.addresses.is_empty() || is_busy {
+    if doormen.addresses.is_empty() || is_busy || preload::is_unfinished(desired.cache, observed) {
         return Sleep::Awake;
     }
     if spec["replicas"] == 0 {
@@ -82,7 +84,12 @@ fn is_door_open(desired: &Desired<'_>, observed: &Observed) -> bool {
         let mut doormen = doormen.into_iter().flatten();
         doormen.any(|it| address == it.as_str())
     };
-    endpoints.any(|it| it["conditions"]["ready"] == true && is_there(&it["addresses"][0]))
+    let admits_clients = observed
+        .doormen
+        .iter()
+        .all(|it| door_access::admit(desired, it).is_none());
+    admits_clients
+        && endpoints.any(|it| it["conditions"]["ready"] == true && is_there(&it["addresses"][0]))
 }
 
 /// Returns the steps for the doorman EndpointSlices, one per address family of the Service.
@@ -97,15 +104,17 @@ pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> 
         return Vec::new();
     };
     let mut steps = Vec::new();
+    if let Some(doormen) = &observed.doormen {
+        steps.extend(door_access::admit(desired, doormen));
+        steps.extend(door_access::revoke(doormen));
+    }
     for live in observed.of_kind(Kind::SLICE) {
         let is_named = |door: &CachePart| door.name() == live.name_any();
         let wanted = doors.iter().find(|it| is_named(it));
         // The family of a slice is immutable.
         if wanted.is_none_or(|it| it.object.data["addressType"] != live.data["addressType"]) {
             doors.retain(|it| !is_named(it));
-            if live.metadata.deletion_timestamp.is_none() {
-                steps.push(PlanStep::Delete(ObservedRef::of(Kind::SLICE, live)));
-            }
+            steps.extend(delete(Kind::SLICE, live));
         }
     }
     steps.extend(doors.into_iter().filter_map(|it| step_toward(it, observed)));
@@ -115,8 +124,7 @@ pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> 
 /// Returns the desired doorman EndpointSlices, or `None` if they cannot be determined yet.
 fn doors(desired: &Desired<'_>, observed: &Observed, is_open: bool) -> Option<Vec<CachePart>> {
     let (names, doormen) = (&desired.names, observed.doormen.as_ref()?);
-    let http = desired.http_ports().into_iter().map(|(name, _)| name);
-    let ports = doormen.ports_of(names, [REDIS].into_iter().chain(http))?;
+    let ports = door_access::ports(desired, doormen)?;
     let secret = observed.part(Kind::SECRET, &names.cache);
     let password = secret.and_then(|secret| entry(secret, "password"));
     let service = observed.part(Kind::SERVICE, &names.cache)?;

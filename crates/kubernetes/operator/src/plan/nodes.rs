@@ -17,7 +17,6 @@ use super::{
 };
 use crate::{
     desired::Desired,
-    kinds::Kind,
     observed::{
         Observed,
         nodes::{ObservedNode, START_SECONDS},
@@ -156,7 +155,7 @@ fn remove(
     observed: &Observed,
     nodes: &[&ObservedNode<'_>],
 ) -> Vec<PlanStep> {
-    let seen = |node: &ObservedNode<'_>| ObservedRef::of(Kind::NODE, node.live);
+    let seen = |node: &ObservedNode<'_>| ObservedRef::of(node.kind, node.live);
     let is_unused = is_unused(desired, observed);
     let (unused, used): (Vec<&ObservedNode<'_>>, Vec<_>) =
         nodes.iter().partition(|it| is_unused || !it.was_ready());

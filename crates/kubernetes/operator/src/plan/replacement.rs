@@ -50,7 +50,7 @@ pub(super) fn replace(
         let uid = node.live.uid().unwrap_or_default();
         PlanStep::Apply(desired.node(node.class, node.number), uid)
     };
-    let delete = |node: &ObservedNode<'_>| PlanStep::Delete(ObservedRef::of(Kind::NODE, node.live));
+    let delete = |node: &ObservedNode<'_>| PlanStep::Delete(ObservedRef::of(node.kind, node.live));
     // The old pods occupy resources that the new ones need, and hold no data.
     let starts_over = is_unused(desired, observed) && observed.has_blocked_pods();
     let (mut steps, mut waiting) = (Vec::new(), Vec::new());
@@ -63,7 +63,7 @@ pub(super) fn replace(
         // A node that never started holds no data, so the others need not wait for it forever.
         let is_abandoned = !node.was_ready() && node.outage().is_some();
         let mut occupies_slot = !node.is_settled() && !is_abandoned;
-        if let Some(owned) = adopt_fields(Kind::NODE, node.live) {
+        if let Some(owned) = adopt_fields(node.kind, node.live) {
             steps.push(owned);
         } else if !is_outdated && blocks_own_successor(observed, node) {
             steps.push(delete(node));
@@ -153,7 +153,12 @@ fn blocks_own_successor(observed: &Observed, node: &ObservedNode<'_>) -> bool {
 
 /// Returns whether a pod of revision `new` can run wherever a pod of `old` does.
 fn fits_in_place(old: &DynamicObject, new: &DynamicObject) -> bool {
-    let (old, new) = (&old.data["spec"], &new.data["spec"]);
+    // A ReplicaSet has a template, while a Knative revision is one.
+    let [old, new] = [old, new].map(|it| {
+        it.data
+            .pointer("/spec/template/spec")
+            .unwrap_or(&it.data["spec"])
+    });
     let requests = |spec: &Value| spec["containers"][0]["resources"]["requests"].clone();
     let amount = |value: &Value| value.as_str().and_then(quantity::thousandths);
     let (had, needs) = (requests(old), requests(new));

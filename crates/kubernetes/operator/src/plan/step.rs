@@ -35,6 +35,13 @@ pub enum PlanStep {
     /// Removes the pool label from a node, so that the leader drains it and stops waking it. This
     /// restarts nothing.
     Unlist(ObservedRef),
+    /// Adds a proxy or front to the client Service, or removes it, by a label.
+    MarkResponsive {
+        /// The name of the pod.
+        pod: String,
+        /// The new value of the label.
+        is_responsive: bool,
+    },
     /// Changes the secret that proxies and nodes share.
     Rekey(ObservedRef, PoolKeys),
     /// Deletes an object.
@@ -72,6 +79,8 @@ impl fmt::Debug for PoolKeys {
 pub struct ObservedRef {
     /// The kind of the object.
     pub kind: Kind,
+    /// The namespace of the object.
+    pub namespace: Option<String>,
     /// The name of the object.
     pub name: String,
     /// The observed UID.
@@ -85,6 +94,7 @@ impl ObservedRef {
     pub(super) fn of(kind: Kind, object: &DynamicObject) -> Self {
         Self {
             kind,
+            namespace: object.namespace(),
             name: object.name_any(),
             uid: object.uid().unwrap_or_default(),
             resource_version: object.resource_version().unwrap_or_default(),
@@ -94,7 +104,29 @@ impl ObservedRef {
 
 /// Returns the next step that brings one object to its desired state, if any.
 pub(super) fn step_toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
-    let Some(live) = observed.part(part.kind, &part.name()) else {
+    let live = observed.part(part.kind, &part.name());
+    step_from(live, part)
+}
+
+/// Returns the step that sets the replicas of the Deployment `live`, unless it has that many.
+pub(super) fn scale_to(live: &DynamicObject, replicas: u32) -> Option<PlanStep> {
+    let before = live.data.pointer("/spec/replicas")?.as_u64()?;
+    (before != u64::from(replicas)).then(|| PlanStep::Scale {
+        name: live.name_any(),
+        replicas,
+        resource_version: live.resource_version().unwrap_or_default(),
+    })
+}
+
+/// Returns the step that deletes `live`, unless it is already being deleted.
+pub(super) fn delete(kind: Kind, live: &DynamicObject) -> Option<PlanStep> {
+    let stays = live.metadata.deletion_timestamp.is_none();
+    stays.then(|| PlanStep::Delete(ObservedRef::of(kind, live)))
+}
+
+/// Like [`step_toward`], given the `live` object.
+pub(super) fn step_from(live: Option<&DynamicObject>, part: CachePart) -> Option<PlanStep> {
+    let Some(live) = live else {
         return Some(PlanStep::Create(part));
     };
     if live.metadata.deletion_timestamp.is_some() {

@@ -1,6 +1,6 @@
 //! Decides which nodes are created, and which failed ones are deleted, without I/O.
 //!
-//! A new Knative Service starts a pod once, which runs for the window plus the retention. A class
+//! A new node starts a pod once, which runs for the window plus the retention. A class
 //! therefore starts with the minimum needed for fault tolerance, and grows on demand:
 //!
 //! - for the `memory` class, as many as the leader reports in `wanted_nodes`;
@@ -50,7 +50,10 @@ pub(super) fn missing(
     let existing: BTreeSet<usize> = nodes.iter().map(|node| node.number).collect();
     // A node that is being deleted cannot be recreated until the deletion completes.
     let is_free = |number: &usize| {
-        !existing.contains(number) && observed.part(Kind::NODE, &pool.name(*number)).is_none()
+        !existing.contains(number)
+            && observed
+                .part(Kind::of_node(observed.runtime), &pool.name(*number))
+                .is_none()
     };
     let needed = match observed.leader() {
         Some(report) if is_filled_ahead(desired, report, class) => {
@@ -88,7 +91,7 @@ pub(super) fn abandon(
         .filter(|it| it.class.is_memory() && it.number >= warm);
     optional
         .filter(|node| !node.was_ready() && node.outage().is_some())
-        .map(|node| PlanStep::Delete(ObservedRef::of(Kind::NODE, node.live)))
+        .map(|node| PlanStep::Delete(ObservedRef::of(node.kind, node.live)))
         .collect()
 }
 

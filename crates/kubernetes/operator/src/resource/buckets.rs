@@ -25,12 +25,12 @@ pub struct Bucket {
     )]
     pub name: String,
 
-    /// Location whose objects the bucket caches, such as s3://BUCKET/PREFIX or https://HOST/PATH.
-    /// Without one, the bucket has only what clients write to it
+    /// Location whose objects the bucket caches, such as s3://BUCKET/PREFIX, https://HOST/PATH or
+    /// hf://ORG/NAME@REVISION. Without one, the bucket has only what clients write to it
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 1024),
-        regex(pattern = r"^(s3|gs|az|https?)://[^\s/@{?#,]+([/?][^\s#,]*)?$")
+        regex(pattern = r"^(s3|gs|az|hf|https?)://[^\s/@{?#,]+([/?][^\s#,]*)?$")
     )]
     pub origin: Option<String>,
 
@@ -98,7 +98,7 @@ pub struct Bucket {
 fn bucket_rules() -> Value {
     let own = rules(&[(
         "!has(self.writeThrough) || !self.writeThrough \
-         || has(self.origin) && !self.origin.startsWith('http')",
+         || has(self.origin) && !self.origin.startsWith('http') && !self.origin.startsWith('hf:')",
         "writeThrough requires an s3://, gs:// or az:// origin",
     )]);
     let both = [own, origin_rules()];

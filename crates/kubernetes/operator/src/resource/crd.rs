@@ -27,6 +27,12 @@ pub fn definition() -> Value {
             "!self.metadata.name.matches('-(node-[0-9]+|peers|proxy|pool)$')",
             "metadata.name: must not end in a reserved suffix (-node-N, -peers, -proxy, -pool)",
         ),
+        (
+            "!has(oldSelf.status) || !has(oldSelf.status.nodes) || oldSelf.status.nodes.defined == 0 \
+             || (has(self.spec.nodes.runtime) && self.spec.nodes.runtime == 'Pods') \
+             == (has(oldSelf.spec.nodes.runtime) && oldSelf.spec.nodes.runtime == 'Pods')",
+            "nodes.runtime: cannot be changed once nodes exist, because their data would be lost: create another cache",
+        ),
     ]);
     definition
 }

@@ -1,16 +1,24 @@
 //! The `code`, `nodes` and `classes` sections of the spec.
 
+use clap::ValueEnum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::schema::{at_least, duration, memory, quantity, rules, size};
+use super::{
+    scheduling::Scheduling,
+    schema::{at_least, duration, memory, quantity, rules, size},
+};
 
 /// The erasure code for large values.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     ("self.data + self.parity <= 255", "code: data + parity must be at most 255"),
+    (
+        "!has(self.survive) || self.survive != 'Host' || self.parity > 0",
+        "code.survive: Host requires a parity of at least 1",
+    ),
 ])))]
 pub struct Code {
     /// Number of data chunks, which is the number of chunks needed to read a value
@@ -20,6 +28,33 @@ pub struct Code {
     /// Number of parity chunks, which is the number of simultaneous node failures tolerated
     #[schemars(range(min = 0, max = 255))]
     pub parity: i32,
+
+    /// Host uses fewer data chunks where that is necessary to survive the failure of one host, such
+    /// as 4+2 on three hosts. Defaults to Nodes, which survives as many nodes as there is parity
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Survive")]
+    pub survive: Option<Survive>,
+}
+
+/// The failures that a cache's code is chosen for.
+#[derive(JsonSchema, Serialize, Deserialize, ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Survive {
+    /// As many nodes as there is parity
+    Nodes,
+    /// Also all nodes of one host
+    Host,
+}
+
+/// The kind of object that runs a node.
+#[derive(
+    JsonSchema, Serialize, Deserialize, ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq,
+)]
+pub enum Runtime {
+    /// A Knative Service
+    #[default]
+    Knative,
+    /// A Deployment with at most one pod, which works on any cluster
+    Pods,
 }
 
 impl Default for Code {
@@ -27,6 +62,7 @@ impl Default for Code {
         Self {
             data: 10,
             parity: 2,
+            survive: None,
         }
     }
 }
@@ -50,6 +86,18 @@ impl Code {
     ("self.min <= self.max", "nodes.min: must be at most nodes.max"),
 ])))]
 pub struct Nodes {
+    /// Pods runs the nodes without Knative. Defaults to Knative. It cannot be changed once nodes exist
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Runtime")]
+    pub runtime: Option<Runtime>,
+
+    #[serde(flatten)]
+    #[allow(
+        missing_docs,
+        reason = "the text would replace the section's description in the CRD"
+    )]
+    pub scheduling: Scheduling,
+
     /// Number of nodes that always have a pod. Values are spread over at least this many nodes, up
     /// to code.data + code.parity
     #[schemars(range(min = 0, max = 500))]
@@ -83,8 +131,7 @@ pub struct Nodes {
     ))]
     pub survive_outage: String,
 
-    /// JSON merge patch (RFC 7386) for the template of the nodes' Knative Services. null removes a
-    /// field
+    /// JSON merge patch (RFC 7386) for the pod template of each node. null removes a field
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub pod_template: Option<Map<String, Value>>,
@@ -93,6 +140,8 @@ pub struct Nodes {
 impl Default for Nodes {
     fn default() -> Self {
         Self {
+            runtime: None,
+            scheduling: Scheduling::default(),
             min: 0,
             max: 14,
             memory: "1Gi".into(),

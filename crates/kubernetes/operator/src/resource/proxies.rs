@@ -1,5 +1,7 @@
 //! The `proxies` and `images` sections of the spec.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -39,6 +41,11 @@ pub struct Proxies {
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub pod_template: Option<Map<String, Value>>,
 
+    /// Annotations of the ServiceAccount of the proxies and fronts, such as a workload identity
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub service_account_annotations: BTreeMap<String, String>,
+
     /// URL of an OpenTelemetry collector that accepts OTLP traces over plain HTTP. If unset, no
     /// traces are sent
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,6 +60,7 @@ impl Default for Proxies {
             cpu: "200m".into(),
             memory: "1Gi".into(),
             pod_template: None,
+            service_account_annotations: BTreeMap::new(),
             otlp_endpoint: None,
         }
     }

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use super::access::SecretName;
+use super::{access::SecretName, preload::PreloadStatus};
 
 /// Returns the schema of a standard list of conditions, keyed by type.
 fn conditions(_: &mut SchemaGenerator) -> Schema {
@@ -40,8 +40,8 @@ pub struct CacheStatus {
     #[schemars(extend("format" = "date-time"))]
     pub observed_at: Option<String>,
 
-    /// Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable and
-    /// UpdateAvailable
+    /// Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable,
+    /// SurvivesHostFailure, LocalReads, Preloaded and UpdateAvailable
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
@@ -81,6 +81,10 @@ pub struct CacheStatus {
     /// Proxy counts and the current leader
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxies: Option<ProxyCounts>,
+
+    /// Front counts
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fronts: Option<FrontCounts>,
 
     /// Data loss since the cache was created
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -175,6 +179,16 @@ pub struct ProxyCounts {
     pub leader: Option<String>,
 }
 
+/// Front counts.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[serde(default)]
+pub struct FrontCounts {
+    /// Number of hosts that should have a front
+    pub desired: i64,
+    /// Number of hosts that have a ready front
+    pub ready: i64,
+}
+
 /// Frequently changing statistics, rounded and normally updated at most every 30 seconds.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
@@ -210,6 +224,22 @@ pub struct CacheFigures {
     /// Number of simultaneous node failures that the cache tolerates without data loss
     #[serde(skip_serializing_if = "Option::is_none")]
     pub losses_survivable: Option<i32>,
+
+    /// Number of simultaneous host failures that the cache tolerates without data loss
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_losses_survivable: Option<i64>,
+
+    /// Number of hosts that have an awake node
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<i64>,
+
+    /// Erasure code that a large value gets now, such as 4+2
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
+
+    /// Progress of each entry of spec.preload
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preload: Vec<PreloadStatus>,
 
     /// Fraction of reads that found a value
     #[serde(skip_serializing_if = "Option::is_none")]

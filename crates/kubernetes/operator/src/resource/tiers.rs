@@ -105,7 +105,7 @@ pub struct PrefixPolicy {
     #[schemars(
         length(max = 1024),
         regex(
-            pattern = r"^((s3|gs|az)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*|https?://[^\s/@{?]+[/?][^\s#]*\{key\}[^\s#]*)$"
+            pattern = r"^((s3|gs|az|hf)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*|https?://[^\s/@{?]+[/?][^\s#]*\{key\}[^\s#]*)$"
         )
     )]
     pub origin: Option<String>,

@@ -10,6 +10,8 @@ use k8s_openapi::jiff::Timestamp;
 use super::{conditions::seconds, view::View};
 use crate::{
     plan::hibernation::Sleep,
+    preload,
+    quantity::rounded_size as size,
     resource::status::{CacheFigures, CacheStatus, ClassStatus, NodeCounts},
 };
 
@@ -20,6 +22,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     let now = Some(seconds(view.observed.at).to_string());
     let unknown = CacheFigures {
         classes: classes(view),
+        preload: preload::progress(view.cache, view.observed),
         ..CacheFigures::default()
     };
     let has_store = view.cache.spec.store.is_some();
@@ -38,6 +41,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     let Some(report) = view.observed.leader() else {
         return unknown;
     };
+    let hosts = report.hosts.as_ref();
     // Proxies of 0.1.0 report parked values without their bytes.
     let has_parked_bytes = report.parked_bytes > 0 || report.parked_objects == 0;
     CacheFigures {
@@ -48,6 +52,9 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
         parked: (has_store && has_parked_bytes).then(|| size(report.parked_bytes)),
         degraded_objects: Some(rounded(damaged_objects(report))),
         losses_survivable: i32::try_from(report.losses_survivable).ok(),
+        host_losses_survivable: hosts.map(|it| it.losses_survivable.into()),
+        hosts: hosts.map(|it| it.count.into()),
+        code: hosts.map(|it| it.code.clone()),
         hit_ratio: hit_ratio(report),
         figures_at: now,
         ..unknown
@@ -136,20 +143,6 @@ pub(super) fn throttled(
         status.figures = figures;
     }
     status
-}
-
-/// Formats a size with one decimal below 10 and none above, such as `8.2Gi` or `120Mi`.
-fn size(bytes: u64) -> String {
-    const UNITS: [(&str, u32); 4] = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
-    let unit = UNITS.into_iter().find(|(_, shift)| bytes >> shift > 0);
-    let Some((unit, shift)) = unit else {
-        return bytes.to_string();
-    };
-    let tenths = (u128::from(bytes) * 10) >> shift;
-    match tenths {
-        ..100 if tenths % 10 > 0 => format!("{}.{}{unit}", tenths / 10, tenths % 10),
-        _ => format!("{}{unit}", tenths / 10),
-    }
 }
 
 /// Rounds `count` down to two significant digits.

@@ -53,7 +53,7 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
             format!("version {wanted} is not supported; this operator deploys {available}");
         add("VersionUnknown", message);
     }
-    if !observed.has_knative {
+    if observed.lacks_knative() {
         add("KnativeMissing", KNATIVE_MISSING.into());
     }
     if view.desired.hibernate_after.is_some() && observed.doormen.is_none() {

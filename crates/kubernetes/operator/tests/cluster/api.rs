@@ -55,6 +55,8 @@ pub(crate) struct State {
     pub(crate) used: BTreeSet<Right>,
     /// A log of the mutating requests.
     pub(crate) writes: Vec<String>,
+    /// The minor version of Kubernetes, if it is not 34.
+    pub(crate) minor_version: Option<&'static str>,
     pub(crate) faults: Faults,
     /// Requests that need one of these permissions never get a response.
     pub(crate) hung: BTreeSet<Right>,

@@ -103,8 +103,8 @@ pub(crate) async fn buckets_and_mirrors_get_ports_and_a_stable_key(world: World)
     let policy = world.object(Kind::POLICY, "media-proxy").unwrap();
     let allowed = |rule: usize| column(&policy["spec"]["ingress"][rule]["ports"], "port");
     assert_eq!(allowed(0), json!([6379, 9000, 9001]));
-    assert_eq!(policy["spec"]["ingress"][4]["from"], hosts);
-    assert_eq!(allowed(4), json!([9001]));
+    assert_eq!(policy["spec"]["ingress"][1]["from"], hosts);
+    assert_eq!(allowed(1), json!([9001]));
     assert_eq!(allowed(5), json!([6379, 9000, 9001, 6380]));
 
     let (status, host) = (world.status("media"), world.namespace());

@@ -1,6 +1,6 @@
 //! Checks that a cache converges to its spec from random states, despite injected faults.
 
-use infinicache_operator::kinds::Kind;
+use infinicache_operator::{kinds::Kind, resource::nodes::Runtime};
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::{Value, json};
 use tokio::runtime::Builder;
@@ -64,15 +64,15 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
     vec(action, 0..40)
 }
 
-fn spec(max: i32, memory: &str, image: &str) -> Value {
+fn spec(runtime: Runtime, max: i32, memory: &str, image: &str) -> Value {
     json!({
         "code": { "data": 2, "parity": 1 },
-        "nodes": { "max": max, "memory": memory },
+        "nodes": { "runtime": runtime, "max": max, "memory": memory },
         "images": { "node": image },
     })
 }
 
-async fn perform(world: &World, action: &Action) {
+async fn perform(world: &World, runtime: Runtime, action: &Action) {
     match action {
         Action::Reconcile(faults) => {
             world.api.state().faults.set(faults.iter().copied());
@@ -85,7 +85,7 @@ async fn perform(world: &World, action: &Action) {
             world.pass(*seconds);
         }
         Action::Write(max, memory, image) => {
-            world.write("media", spec(*max, memory, image));
+            world.write("media", spec(runtime, *max, memory, image));
         }
         Action::Fill(bytes) => {
             let mut state = world.api.state();
@@ -98,6 +98,7 @@ async fn perform(world: &World, action: &Action) {
         Action::Rest => {
             let mut state = world.api.state();
             world.pools().of("media").rest("media", &mut state.store);
+            world.pools().of("media").idle = 3600;
         }
         Action::Delete(kind, which) => {
             if let Some(name) = one(world, *kind, which) {
@@ -122,10 +123,12 @@ async fn perform(world: &World, action: &Action) {
 fn one(world: &World, kind: Kind, which: &prop::sample::Index) -> Option<String> {
     let mut names = world.names(kind);
     names.retain(|name| name != "theirs");
+    // A user who deletes or stops a node loses its chunks, whatever the operator does.
+    names.retain(|name| kind != Kind::DEPLOYMENT || !name.contains("-node-"));
     (!names.is_empty()).then(|| which.get(&names).clone())
 }
 
-async fn converges(actions: Vec<Action>) {
+async fn converges(runtime: Runtime, actions: Vec<Action>) {
     let world = World::new();
     let theirs = json!({ "metadata": { "labels": { "a": "b" } }, "data": { "c": "d" } });
     let theirs = world
@@ -133,25 +136,25 @@ async fn converges(actions: Vec<Action>) {
         .state()
         .store
         .add(key(Kind::SECRET, "theirs"), theirs);
-    world.write("media", spec(5, "1Gi", "node:1"));
+    world.write("media", spec(runtime, 5, "1Gi", "node:1"));
     for action in &actions {
-        perform(&world, action).await;
+        perform(&world, runtime, action).await;
         let lost = world.pools().lost(&world.api.state().store);
         assert_eq!(lost, [""; 0], "nodes with data were deleted by {action:?}");
     }
     // Finish with a spec that can be satisfied.
     let last = world.cache("media").spec.nodes.max;
-    world.write("media", spec(last, "1Gi", "node:3"));
+    world.write("media", spec(runtime, last, "1Gi", "node:3"));
     world.report("media", json!({ "wanted_nodes": last }));
     world.settle("media").await;
     assert_eq!(world.condition("media", "Ready").unwrap()[1], "Serving");
     for aspect in ["Reconciling", "Stalled"] {
         assert_eq!(world.condition("media", aspect), None);
     }
-    let nodes = world.names(Kind::NODE);
+    let nodes = world.nodes();
     assert_eq!(nodes.len(), last as usize);
     for name in nodes {
-        let node = world.object(Kind::NODE, &name).unwrap();
+        let node = world.object(Kind::of_node(runtime), &name).unwrap();
         assert_eq!(node["metadata"]["labels"]["infinicache.io/pool"], "media");
         let container = &node["spec"]["template"]["spec"]["containers"][0];
         assert_eq!(container["image"], "node:3");
@@ -184,9 +187,10 @@ proptest! {
 
     #[test]
     fn cache_converges_without_deleting_data(
+        nodes in select(vec![Runtime::Knative, Runtime::Pods]),
         actions in actions(),
     ) {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        runtime.block_on(converges(actions));
+        runtime.block_on(converges(nodes, actions));
     }
 }

@@ -3,7 +3,7 @@
 use infinicache_operator::kinds::Kind;
 use serde_json::{Value, json};
 
-use crate::world::{World, key};
+use crate::world::{World, cache_key, key};
 
 fn spec(hibernate_after: Option<&str>) -> Value {
     let mut spec = json!({ "code": { "data": 2, "parity": 1 }, "nodes": { "max": 5 } });
@@ -116,4 +116,29 @@ async fn tls_cache_hibernates_behind_a_tls_door() {
         .last()
         .unwrap();
     assert_eq!(of_doorman["ports"][0]["port"], 6390);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reused_doorman_port_is_never_open_to_the_previous_clients() {
+    let world = served().await;
+    let open = || -> Vec<String> {
+        let state = world.api.state();
+        let all = state.store.objects.iter();
+        let policies =
+            all.filter(|(key, _)| key.0.namespace.as_deref() == Some("infinicache-system"));
+        let open =
+            policies.filter(|(_, it)| it["spec"]["ingress"][0]["ports"][0]["port"] == 20_000);
+        open.map(|(key, _)| key.1.clone()).collect()
+    };
+    assert_eq!(open(), ["door.acme.media"]);
+    world.api.state().store.remove(&cache_key("media"));
+    world.act();
+    world.write("docs", spec(Some("1h")));
+    for _ in 0..4 {
+        world.run("docs", 1, 0).await;
+        if world.object(Kind::SLICE, "docs-door").is_some() {
+            assert!(open().iter().all(|it| it == "door.acme.docs"));
+        }
+    }
+    assert_eq!(open(), ["door.acme.docs"]);
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use infinicache_manifests::hosts::ZONE_LABEL;
 use infinicache_operator::{
     controller::{self, Scope},
     install::rights::{self, Rule},
@@ -85,15 +86,22 @@ async fn operator_uses_exactly_its_permissions() {
         world.names(Kind::NODE).len() == 6
     })
     .await;
+    let host = json!({ "metadata": { "labels": { ZONE_LABEL: "b" } } });
+    world.add_in(None, Kind::HOST, "host-1", host);
     let toleration = json!({ "key": "node.kubernetes.io/unreachable", "tolerationSeconds": 300 });
     let pod = world.names(Kind::POD).remove(0);
     world.edit(Kind::POD, &pod, |it| {
         it["spec"]["tolerations"] = json!([toleration]);
+        it["spec"]["nodeName"] = json!("host-1");
     });
     let seconds = || {
         world.object(Kind::POD, &pod).unwrap()["spec"]["tolerations"][0]["tolerationSeconds"].take()
     };
     until(&world, "the toleration is shortened", || seconds() == 10).await;
+    assert_eq!(
+        world.object(Kind::POD, &pod).unwrap()["metadata"]["labels"][ZONE_LABEL],
+        "b"
+    );
     // Force the watches to restart.
     world.api.state().store.compact();
     // Fewer nodes, no policies and no doormen.
@@ -130,6 +138,21 @@ async fn operator_uses_exactly_its_permissions() {
         })
         .await;
     }
+    // A cache without Knative loses a node and its fronts.
+    let nodes = |max| json!({ "runtime": "Pods", "min": max, "max": max });
+    world.write("plain", spec(json!({ "nodes": nodes(4), "fronts": {} })));
+    let is_local = || {
+        world
+            .condition("plain", "LocalReads")
+            .is_some_and(|it| it[0] == "True")
+    };
+    until(&world, "the fronts serve", is_local).await;
+    world.write("plain", spec(json!({ "nodes": nodes(3) })));
+    until(&world, "both are deleted", || {
+        world.object(Kind::DEPLOYMENT, "plain-node-3").is_none() && world.pods("front").is_empty()
+    })
+    .await;
+    assert_eq!(world.condition("plain", "Stalled"), None);
     let _ = stop.send(());
     running.await.unwrap();
 
@@ -138,7 +161,7 @@ async fn operator_uses_exactly_its_permissions() {
         let right = (&*right.resource, &*right.verb);
         !matches!(
             right,
-            ("leases" | "pods" | "services", "get") | ("leases", "update")
+            ("leases" | "pods" | "services" | "deployments", "get") | ("leases", "update")
         )
     };
     let unused: Vec<Right> = {

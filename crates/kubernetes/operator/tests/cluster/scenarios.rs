@@ -15,6 +15,7 @@ use tokio::time;
 
 use crate::{
     buckets::buckets_and_mirrors_get_ports_and_a_stable_key,
+    plain_pods::plain_pods_grow_update_shrink_and_stop,
     world::{World, cache_key, key},
 };
 
@@ -52,6 +53,7 @@ scenarios![
     foreign_object_with_same_name_is_not_touched,
     deleting_a_cache_deletes_only_its_objects,
     recreated_cache_starts_empty,
+    plain_pods_grow_update_shrink_and_stop,
 ];
 
 /// Returns the spec of a small cache that tolerates one node failure, merged with `more`.

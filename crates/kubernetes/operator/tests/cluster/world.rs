@@ -67,6 +67,8 @@ impl World {
             version: "1.0".into(),
             proxy_image: "proxy:1.0".into(),
             node_image: "node:1.0".into(),
+            knative_namespace: "knative-serving".into(),
+            monitoring_namespace: "monitoring".into(),
             namespace: "infinicache-system".into(),
         };
         let reporter = Reporter::new(api, &pools);
@@ -204,6 +206,34 @@ impl World {
             });
             self.api.state().store.add(at, pod);
         }
+    }
+
+    /// Returns the names of the nodes, with either runtime.
+    pub(crate) fn nodes(&self) -> Vec<String> {
+        let mut names = [Kind::NODE, Kind::DEPLOYMENT]
+            .map(|it| self.names(it))
+            .concat();
+        names.retain(|it| it.contains("-node-"));
+        names
+    }
+
+    /// Returns the names of the pods of a component.
+    pub(crate) fn pods(&self, component: &str) -> Vec<String> {
+        let mut names = self.names(Kind::POD);
+        names.retain(|it| it.contains(&format!("-{component}-")));
+        names
+    }
+
+    /// Returns the pod template of an object.
+    pub(crate) fn template(&self, kind: Kind, name: &str) -> Value {
+        self.object(kind, name).unwrap()["spec"]["template"].take()
+    }
+
+    /// Adds an object to another namespace, or to the cluster.
+    pub(crate) fn add_in(&self, namespace: Option<&str>, kind: Kind, name: &str, object: Value) {
+        let mut at = key(kind, name);
+        at.0.namespace = namespace.map(str::to_owned);
+        self.api.state().store.add(at, object);
     }
 
     /// Returns the names of all objects of a kind.

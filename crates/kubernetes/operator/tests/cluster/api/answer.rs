@@ -29,6 +29,10 @@ impl Api {
     pub(super) async fn exchange(&self, request: Request<KubeBody>) -> Option<Response<Body>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
+        if head.uri.path() == "/version" {
+            let minor = self.state().minor_version.unwrap_or("34");
+            return Some(response((200, json!({ "major": "1", "minor": minor }))));
+        }
         let Some(request) = ApiRequest::read(&head.method, &head.uri) else {
             return Some(response(refusal(404, "NotFound", "no such path")));
         };

@@ -2,15 +2,19 @@
 //!
 //! `kube-cel` evaluates the CEL rules. This module checks types and bounds.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use infinicache_operator::resource::{CacheSpec, crd};
 use kube_cel::{Validator, apply_defaults};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 /// The schema of a `Cache`.
 static SCHEMA: LazyLock<Value> =
     LazyLock::new(|| crd::definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take());
+
+/// The names and specs that have passed validation.
+static VALID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Returns the cache as it would be stored, or the API server's error message.
 pub(crate) fn admit(mut document: Value) -> Result<Value, String> {
@@ -18,7 +22,10 @@ pub(crate) fn admit(mut document: Value) -> Result<Value, String> {
     let document = apply_defaults(&SCHEMA, &document);
     let mut wrong = Vec::new();
     check(&SCHEMA, &document, "", &mut wrong);
-    if let Err(errors) = Validator::new().validate(&SCHEMA, &document, None) {
+    // Compiling the rules dominates the time of a test, and none of them depends on the status.
+    let checked = json!([document["metadata"]["name"], document["spec"]]).to_string();
+    let is_known = VALID.lock().contains(&checked);
+    if !is_known && let Err(errors) = Validator::new().validate(&SCHEMA, &document, None) {
         let messages = errors.iter().map(|error| {
             let path = &error.field_path;
             let kind = schema_at(path)["type"].as_str().unwrap_or_default();
@@ -28,7 +35,10 @@ pub(crate) fn admit(mut document: Value) -> Result<Value, String> {
         wrong.extend(messages);
     }
     match &wrong[..] {
-        [] => Ok(document),
+        [] => {
+            VALID.lock().insert(checked);
+            Ok(document)
+        }
         [one] => Err(one.clone()),
         several => Err(format!("[{}]", several.join(", "))),
     }

@@ -259,7 +259,7 @@
 - what: hibernating cache without a password
   status: 422
   fields:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": idle.hibernateAfter: requires access.authentication Password, because all pods of the cluster can connect to the doorman"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": idle.hibernateAfter: requires access.authentication Password, because the doorman is shared by all caches"
     /reason: Invalid
 - what: name starts with a digit
   status: 422

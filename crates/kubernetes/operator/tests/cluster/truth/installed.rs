@@ -191,6 +191,8 @@ async fn doormen_maintain_dual_stack_endpoints() {
         version: "1.0".into(),
         proxy_image: "proxy:1.0".into(),
         node_image: "node:1.0".into(),
+        knative_namespace: "knative-serving".into(),
+        monitoring_namespace: "monitoring".into(),
         namespace: install::NAMESPACE.into(),
     };
     // No proxy has an address, so none is queried.
@@ -246,6 +248,16 @@ async fn doormen_maintain_dual_stack_endpoints() {
     until("the dead doorman is removed", survivor).await;
 
     other_slices_are_closed_to(&doorman, &admin).await;
+    runtime_is_fixed_once_nodes_exist(&admin).await;
+}
+
+async fn runtime_is_fixed_once_nodes_exist(admin: &Client) {
+    make(admin, cache("new", &json!({}))).await;
+    let (api, params) = (CACHE.api(admin, "acme"), PatchParams::default());
+    let patch = Patch::Merge(json!({ "spec": { "nodes": { "runtime": "Pods" } } }));
+    api.patch("new", &params, &patch).await.unwrap();
+    let error = api.patch("media", &params, &patch).await.unwrap_err();
+    assert!(error.to_string().contains("nodes.runtime"), "{error}");
 }
 
 /// Makes the pods of the doormen ready with an address of each family, and returns their names.

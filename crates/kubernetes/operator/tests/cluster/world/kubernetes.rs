@@ -1,4 +1,4 @@
-//! Models Kubernetes: Deployment rollouts, pod scheduling and garbage collection.
+//! Models Kubernetes: rollouts of Deployments and DaemonSets, pod scheduling and garbage collection.
 
 use infinicache_operator::{kinds::Kind, quantity};
 use serde_json::{Value, json};
@@ -10,7 +10,18 @@ pub(super) fn act(store: &mut Store) {
     collect(store);
     let deployments: Vec<(Key, Value)> = of_kind(store, Kind::DEPLOYMENT);
     for (key, deployment) in deployments {
-        roll_out(store, &key, deployment);
+        let replicas = deployment["spec"]["replicas"].as_u64().unwrap();
+        roll_out(store, &key, deployment, replicas);
+    }
+    // There are three hosts, without labels.
+    for (key, set) in of_kind(store, Kind::DAEMON_SET) {
+        let selector = set["spec"]["template"]["spec"]["nodeSelector"].as_object();
+        let hosts = if selector.is_none_or(|it| it.is_empty()) {
+            3
+        } else {
+            0
+        };
+        roll_out(store, &key, set, hosts);
     }
 }
 
@@ -160,10 +171,9 @@ fn status(spec: &Value, number: u32) -> Value {
 }
 
 /// Replaces old pods once the new ones are ready. A pod does not start if a Secret is missing.
-fn roll_out(store: &mut Store, at: &Key, mut deployment: Value) {
+fn roll_out(store: &mut Store, at: &Key, mut deployment: Value, replicas: u64) {
     let name = at.1.clone();
     let template = deployment["spec"]["template"].clone();
-    let replicas = deployment["spec"]["replicas"].as_u64().unwrap();
     let uid = deployment["metadata"]["uid"].clone();
     let owned = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == uid;
     let pods = of_kind(store, Kind::POD)
@@ -195,7 +205,18 @@ fn roll_out(store: &mut Store, at: &Key, mut deployment: Value) {
         }
     }
     let (updated, earlier) = (wanted.len(), if are_there { 0 } else { old.len() });
+    // Scaling does not reopen a finished rollout.
+    let before = &deployment["status"]["conditions"][0];
+    let was_done = before["reason"] == "NewReplicaSetAvailable" && before["message"] == revision;
+    let reason = if are_there || was_done {
+        "NewReplicaSetAvailable"
+    } else {
+        "ReplicaSetUpdated"
+    };
     deployment["status"] = json!({
+        "conditions": [{ "type": "Progressing", "status": "True", "reason": reason, "message": revision }],
+        "desiredNumberScheduled": replicas,
+        "numberReady": there.iter().filter(|(_, pod)| is_ready(pod)).count(),
         "observedGeneration": deployment["metadata"]["generation"],
         "replicas": updated + earlier,
         "updatedReplicas": updated,

@@ -13,7 +13,7 @@ use infinicache_operator::{
 use infinicache_platform::witness::{Electorate, Record};
 use infinicache_wire::{
     RunId, Secret,
-    cache_report::{CacheReport, ClosedReason, StoreReport},
+    cache_report::{CacheReport, ClosedReason, NODE_LABEL, StoreReport},
     control::{NodeState, NodeStatus},
 };
 use serde_json::{Map, Value, json};
@@ -80,11 +80,15 @@ impl Pools {
         }
     }
 
-    /// Returns the names of deleted nodes that held data.
+    /// Returns the names of deleted or stopped nodes that held data.
     pub(crate) fn lost(&self, store: &Store) -> Vec<String> {
         let held = self.0.values().flat_map(|pool| &pool.held);
         let held = held.filter(|(_, bytes)| **bytes > 0).map(|(name, _)| name);
-        let is_gone = |name: &&String| !store.objects.contains_key(&super::key(Kind::NODE, name));
+        let is_gone = |name: &&String| {
+            let deployment = store.objects.get(&super::key(Kind::DEPLOYMENT, name));
+            deployment.is_none_or(|it| it["spec"]["replicas"] == 0)
+                && !store.objects.contains_key(&super::key(Kind::NODE, name))
+        };
         held.filter(is_gone).cloned().collect()
     }
 }
@@ -112,7 +116,7 @@ impl Pool {
             return;
         };
         if let Some((target, service)) = listed.iter().next() {
-            knative::start(store, service);
+            wake(store, service);
             *self.held.entry(target.clone()).or_default() += bytes;
             self.held.insert(name, 0);
         }
@@ -144,7 +148,7 @@ impl Pool {
     /// Wakes each node in the pool and stores `bytes` on it.
     pub(crate) fn fill(&mut self, cache: &str, store: &mut Store, bytes: u64) {
         for (name, service) in listed(store, cache) {
-            knative::start(store, &service);
+            wake(store, &service);
             *self.held.entry(name).or_default() += bytes;
         }
         self.update_witness(cache, store);
@@ -163,7 +167,7 @@ impl Pool {
         let listed = listed(store, cache);
         let held = |name: &str| self.held.get(name).copied().unwrap_or(0);
         let node = |name: &String| {
-            let is_awake = !knative::pods(store, name).is_empty();
+            let is_awake = has_pod(store, name);
             let state = match (listed.contains_key(name), is_awake) {
                 (false, _) => NodeState::Draining,
                 (true, true) => NodeState::Active,
@@ -175,7 +179,7 @@ impl Pool {
             serde_json::from_value::<NodeStatus>(status).unwrap()
         };
         // A draining node is a member for as long as it has a pod.
-        let is_member = |name: &str| held(name) > 0 || !knative::pods(store, name).is_empty();
+        let is_member = |name: &str| held(name) > 0 || has_pod(store, name);
         let (members, released): (Vec<&String>, Vec<_>) = self
             .known
             .iter()
@@ -187,6 +191,11 @@ impl Pool {
             losses_survivable: 1,
             store: self.backing.clone(),
             idle_seconds: self.idle,
+            seconds_since_wake: self
+                .known
+                .iter()
+                .map(|it| (it.clone(), self.idle))
+                .collect(),
             key: key_in_use(cache, store),
             used_bytes: self.held.values().sum(),
             nodes: members.into_iter().map(node).collect(),
@@ -196,6 +205,22 @@ impl Pool {
         json_patch::merge(&mut report, &json!(self.overrides));
         serde_json::from_value(report).unwrap()
     }
+}
+
+/// Starts the pod of a node, as a wake does.
+fn wake(store: &mut Store, node: &Value) {
+    if node["kind"] != Kind::DEPLOYMENT.kind {
+        return knative::start(store, node);
+    }
+    let key = super::key(Kind::DEPLOYMENT, node["metadata"]["name"].as_str().unwrap());
+    let mut started = node.clone();
+    started["spec"]["replicas"] = json!(1);
+    store.replace(&key, started);
+}
+
+fn has_pod(store: &Store, node: &str) -> bool {
+    let plain = store.list(&super::place(Kind::POD), &format!("{NODE_LABEL}={node}"));
+    !plain.is_empty() || !knative::pods(store, node).is_empty()
 }
 
 /// Returns the fingerprint of the pool secret that proxies read.
@@ -226,9 +251,14 @@ fn proxy(store: &Store, cache: &str) -> Option<String> {
 
 /// Returns the ready nodes that have the pool label.
 fn listed(store: &Store, cache: &str) -> BTreeMap<String, Value> {
-    let nodes = of_kind(store, Kind::NODE).into_iter();
+    let nodes = [Kind::NODE, Kind::DEPLOYMENT]
+        .into_iter()
+        .flat_map(|it| of_kind(store, it));
     let nodes = nodes.filter(|(_, node)| {
-        let is_served = node["status"]["conditions"][0]["status"] == "True";
+        let condition = &node["status"]["conditions"][0];
+        let is_first_start =
+            condition["reason"] == "ReplicaSetUpdated" && node["status"]["replicas"] == 1;
+        let is_served = condition["status"] == "True" && !is_first_start;
         node["metadata"]["labels"][POOL] == cache && is_served
     });
     nodes.map(|(key, node)| (key.1, node)).collect()

@@ -1,0 +1,47 @@
+//! Computes the `SurvivesHostFailure` condition.
+
+use super::{conditions::Verdict, view::View};
+use crate::{
+    features::{KNATIVE_FEATURES, SPREAD_FLAG},
+    resource::nodes::Survive,
+};
+
+/// The condition type that reports whether any one host can fail without data loss.
+pub const SURVIVES_HOST: &str = "SurvivesHostFailure";
+
+pub(super) fn survives_host(view: &View<'_>) -> Verdict {
+    let Some(hosts) = view.observed.leader().and_then(|it| it.hosts.as_ref()) else {
+        let message = "no node is in use, or no leader reports the hosts of the nodes";
+        return Verdict::unknown(SURVIVES_HOST, "Unobserved", message);
+    };
+    if hosts.losses_survivable > 0 {
+        return Verdict::yes(
+            SURVIVES_HOST,
+            "Spread",
+            "any one host can fail without data loss",
+        );
+    }
+    let code = &view.cache.spec.code;
+    let (reason, advice) = if code.parity == 0 {
+        ("NoParity", "raise spec.code.parity".into())
+    } else if hosts.count > 1 && code.survive != Some(Survive::Host) {
+        let advice = "set spec.code.survive to Host, which uses a narrower code and more memory, or add hosts";
+        ("CodeTooWide", advice.into())
+    } else if !view.desired.spreads_nodes() {
+        let advice = format!(
+            "set {SPREAD_FLAG} to enabled in Knative's ConfigMap {KNATIVE_FEATURES}, \
+            so that nodes can be spread"
+        );
+        ("NotSpread", advice)
+    } else if hosts.count <= 1 {
+        let advice = "all nodes run on one host; add hosts that spec.zone and spec.nodes allow, \
+            and then delete node pods one at a time to move them";
+        ("OneHost", advice.into())
+    } else {
+        let advice =
+            "values are being repaired or moved; if this lasts, add hosts or raise spec.nodes.max";
+        ("Rebalancing", advice.into())
+    };
+    let message = format!("the failure of one host can lose data: {advice}");
+    Verdict::no(SURVIVES_HOST, reason, message)
+}

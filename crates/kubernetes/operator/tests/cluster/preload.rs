@@ -1,0 +1,83 @@
+//! Checks that declared content reaches the proxies, and that its progress reaches the status.
+
+use infinicache_operator::kinds::Kind;
+use serde_json::{Value, json};
+
+use crate::{
+    plain_pods::{apply, idle_for},
+    world::World,
+};
+
+fn verdict(world: &World) -> String {
+    world.condition("media", "Preloaded").unwrap()[..2].join(" ")
+}
+
+fn loaded(source: &str) -> Value {
+    json!({ "source": source, "complete": true })
+}
+
+#[tokio::test(start_paused = true)]
+async fn condition_waits_for_every_entry_of_the_spec() {
+    let world = World::new();
+    let entries = json!([{ "source": "data/a" }, { "source": "hf://b/c", "pin": true }]);
+    apply(&world, json!({ "preload": entries })).await;
+    let template = world.template(Kind::DEPLOYMENT, "media-proxy");
+    let variables = template["spec"]["containers"][0]["env"].as_array().unwrap();
+    for (name, value) in [
+        ("INFINICACHE_PRELOAD", "data/a"),
+        ("INFINICACHE_PRELOAD_PINNED", "hf://b/c"),
+    ] {
+        assert!(variables.contains(&json!({ "name": name, "value": value })));
+    }
+    for (mut model, expected) in [
+        (
+            json!({ "pinned": false, "complete": true }),
+            "False Preloading",
+        ),
+        (
+            json!({ "pinned": true, "failure": "not found" }),
+            "False PreloadFailed",
+        ),
+        (json!({ "pinned": true, "complete": true }), "True Loaded"),
+        (
+            json!({ "pinned": true, "total_bytes": 4096, "loaded_bytes": 1024 }),
+            "False Preloading",
+        ),
+    ] {
+        model["source"] = json!("hf://b/c");
+        world.report("media", json!({ "preload": [loaded("data/a"), model] }));
+        world.reconcile("media").await.unwrap();
+        assert_eq!(verdict(&world), expected);
+    }
+    let model = &world.status("media")["preload"][1];
+    assert_eq!(
+        [&model["state"], &model["loaded"], &model["size"]],
+        ["Loading", "1Ki", "4Ki"]
+    );
+    assert_eq!(world.warnings(), ["PreloadFailed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_entry_prevents_and_ends_hibernation() {
+    let world = World::new();
+    world.start_doormen(1);
+    for source in ["data/a", "data/b"] {
+        let idle = json!({ "hibernateAfter": "1m" });
+        apply(
+            &world,
+            json!({ "preload": [{ "source": source }], "idle": idle }),
+        )
+        .await;
+        idle_for(&world, 60).await;
+        assert_eq!(
+            (world.pods("proxy").len(), &*verdict(&world)),
+            (2, "False Preloading")
+        );
+        world.report("media", json!({ "preload": [loaded(source)] }));
+        world.settle("media").await;
+        assert_eq!(
+            (world.pods("proxy").len(), &*verdict(&world)),
+            (0, "True Hibernated")
+        );
+    }
+}
