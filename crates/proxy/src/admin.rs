@@ -90,6 +90,7 @@ impl Admin {
             slow_commands: self.slow_log.report(SLOW_COMMANDS),
             idle_seconds: self.redis_metrics.idle_time().as_secs(),
             preload: self.preloads.report(),
+            seconds_since_wake: self.nodes.list().seconds_since_wake(),
             ..self.cache.report()
         }
     }

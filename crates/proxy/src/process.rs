@@ -290,6 +290,9 @@ fn discover(
 ) {
     let (nodes, failing) = (nodes.clone(), nodes.clone());
     if let Some(watcher) = watcher {
+        if let Some(activator) = watcher.activator() {
+            nodes.wakes().start_nodes_with(activator);
+        }
         nodes.observer().inherit(&inherited.nodes);
         tasks.spawn(watcher.run(
             move |reason| failing.record_watch_failure(reason),
