@@ -70,7 +70,7 @@ impl SecretKey {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct OriginFields {
-    /// URL of the origin's object store, such as http://minio:9000
+    /// URL of the origin's object store or hub, such as http://minio:9000
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024), regex(pattern = r"^https?://[^\s@?#]+$"))]
     pub origin_endpoint: Option<String>,
@@ -88,7 +88,7 @@ pub struct OriginFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin_anonymous: Option<bool>,
 
-    /// Bearer token for the origin's web server
+    /// Bearer token for the origin's web server or hub
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin_token_secret_ref: Option<SecretKey>,
 
@@ -151,10 +151,15 @@ pub(super) fn origin_rules() -> Value {
              an s3://, gs:// or az:// origin",
         ),
         (
-            "has(self.origin) && self.origin.startsWith('http') || !(has(self.originTokenSecretRef) \
-             || has(self.originHeadersSecretRef) || has(self.originRedirectHosts))",
+            "has(self.origin) && (self.origin.startsWith('http') || self.origin.startsWith('hf:')) \
+             || !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) || has(self.originRedirectHosts))",
             "originTokenSecretRef, originHeadersSecretRef and originRedirectHosts require an \
-             http:// or https:// origin",
+             http:// or https:// origin, or hf://",
+        ),
+        (
+            "!has(self.origin) || !self.origin.startsWith('hf:') || !(has(self.originRegion) \
+             || has(self.originCredentialsSecretRef) || has(self.originAnonymous))",
+            "an hf:// origin takes no originRegion, originCredentialsSecretRef or originAnonymous",
         ),
         (
             "!(has(self.originCredentialsSecretRef) && has(self.originAnonymous) \
