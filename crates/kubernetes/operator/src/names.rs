@@ -34,6 +34,9 @@ pub const TEMPLATE_LABEL: &str = "infinicache.io/template";
 /// The label of proxies and fronts that is `false` while they do not respond to the operator.
 pub const RESPONSIVE_LABEL: &str = "infinicache.io/responsive";
 
+/// The label of the proxies whose nodes are plain pods.
+pub const PLAIN_PODS_LABEL: &str = "infinicache.io/plain-pods";
+
 /// The label with the role of a pod.
 pub const COMPONENT: &str = "app.kubernetes.io/component";
 

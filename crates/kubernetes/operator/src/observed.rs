@@ -14,7 +14,7 @@ use serde_json::Value;
 use self::doormen::Doormen;
 use crate::{
     kinds::Kind,
-    names::{COMPONENT, RESPONSIVE_LABEL, TEMPLATE_LABEL},
+    names::{COMPONENT, PLAIN_PODS_LABEL, RESPONSIVE_LABEL, TEMPLATE_LABEL},
     resource::nodes::Runtime,
 };
 
@@ -72,6 +72,8 @@ pub struct ObservedPod {
     pub node: Option<String>,
     /// True if the pod is a front.
     pub is_front: bool,
+    /// The runtime whose nodes a proxy discovers.
+    pub discovers: Runtime,
     /// The value of [`RESPONSIVE_LABEL`], which the pods of older versions lack.
     pub marked_responsive: Option<bool>,
     /// The revision of a node's template that the pod runs.
@@ -98,6 +100,7 @@ impl ObservedPod {
             address: text("/status/podIP").filter(|address| !address.is_empty()),
             node: label("serving.knative.dev/service").or_else(|| label(NODE_LABEL)),
             is_front: label(COMPONENT).is_some_and(|it| it == "front"),
+            discovers: label(PLAIN_PODS_LABEL).map_or(Runtime::Knative, |_| Runtime::Pods),
             marked_responsive: label(RESPONSIVE_LABEL).map(|it| it == "true"),
             revision: label("serving.knative.dev/revision")
                 .or_else(|| label(TEMPLATE_LABEL))

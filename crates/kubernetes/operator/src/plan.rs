@@ -85,7 +85,16 @@ impl ReconcilePlan {
         steps.extend(endpoints::mark(observed));
         steps.extend(endpoints::fronts(desired, version, observed, sleep));
         steps.extend(hibernation::door(desired, observed, sleep));
-        let replicas = hibernation::replicas(desired, observed, sleep);
+        // A proxy of the previous runtime finds no node, and never ends its candidacy. A rolling
+        // update would wait forever for a new one to lead.
+        let is_switching = observed
+            .proxies()
+            .any(|pod| pod.discovers != observed.runtime);
+        let replicas = if is_switching && version.is_rendered() {
+            0
+        } else {
+            hibernation::replicas(desired, observed, sleep)
+        };
         steps.extend(proxies.and_then(|it| scale_to(it, replicas)));
         steps.extend(more);
         steps.extend(match observed.runtime {

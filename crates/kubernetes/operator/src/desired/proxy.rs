@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{CachePart, Desired, IDLE_WINDOW, gateway, part::fingerprint, tiers};
 use crate::{
     kinds::Kind,
-    names::RESPONSIVE_LABEL,
+    names::{PLAIN_PODS_LABEL, RESPONSIVE_LABEL},
     quantity,
     resource::{
         access::ServiceKind,
@@ -97,6 +97,9 @@ impl Desired<'_> {
         let fields = spec.as_object_mut().expect("spec is an object");
         fields.remove("replicas");
         self.complete_server(&mut spec["template"], store_keys, &Scheduling::default());
+        if self.runtime() == Runtime::Pods {
+            spec["template"]["metadata"]["labels"][PLAIN_PODS_LABEL] = json!("true");
+        }
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
             json_patch::merge(&mut spec["template"], &json!(patch));
         }

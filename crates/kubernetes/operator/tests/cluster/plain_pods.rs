@@ -62,6 +62,10 @@ async fn knative_missing_names_the_field_that_fixes_it() {
     let [_, reason, message] = world.condition("media", "Stalled").unwrap();
     assert_eq!(reason, "KnativeMissing");
     assert!(message.contains("spec.nodes.runtime"), "{message}");
+    // The old proxies would keep new ones from leading, so they must not wait for those.
+    let old = world.pods("proxy");
+    apply(&world, json!({ "images": { "proxy": "missing:1" } })).await;
+    assert!(world.pods("proxy").iter().all(|it| !old.contains(it)));
     apply(&world, json!({})).await;
     assert_eq!(world.condition("media", "Stalled"), None);
     assert_eq!(world.condition("media", "Ready").unwrap()[1], "Serving");
