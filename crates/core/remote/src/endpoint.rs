@@ -257,7 +257,7 @@ impl Endpoint {
                 }
             }
         }
-        future::pending().await
+        future::pending::<()>().await;
     }
 
     /// Waits for a leader on behalf of an operation that started at `began` and has been retried

@@ -83,7 +83,7 @@ async fn hibernation_leaves_no_pod_and_fronts_return_in_their_version() {
         idle_for(&world, 60).await;
         assert_eq!(world.names(Kind::POD), [""; 0]);
         world.edit(Kind::DEPLOYMENT, "media-proxy", |it| {
-            it["spec"]["replicas"] = json!(2)
+            it["spec"]["replicas"] = json!(2);
         });
         idle_for(&world, 0).await;
         assert_eq!(endpoints(&world), fronts);
