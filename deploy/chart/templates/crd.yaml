@@ -518,7 +518,7 @@ spec:
                       - name
                       type: object
                     originEndpoint:
-                      description: URL of the origin's object store, such as http://minio:9000
+                      description: URL of the origin's object store or hub, such as http://minio:9000
                       maxLength: 1024
                       pattern: ^https?://[^\s@?#]+$
                       type: string
@@ -564,7 +564,7 @@ spec:
                       - message: "originTimeout: a duration such as 90s, 1h30m or 7d, from 1ms to 1h"
                         rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) > duration('0s') && duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
                     originTokenSecretRef:
-                      description: Bearer token for the origin's web server
+                      description: Bearer token for the origin's web server or hub
                       properties:
                         key:
                           description: Key in the Secret
@@ -658,10 +658,15 @@ spec:
                       has(self.originAnonymous))
                   - message: >-
                       originTokenSecretRef, originHeadersSecretRef and originRedirectHosts require an
-                      http:// or https:// origin
+                      http:// or https:// origin, or hf://
                     rule: >-
-                      has(self.origin) && self.origin.startsWith('http') ||
-                      !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) || has(self.originRedirectHosts))
+                      has(self.origin) && (self.origin.startsWith('http') ||
+                      self.origin.startsWith('hf:')) || !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) ||
+                      has(self.originRedirectHosts))
+                  - message: >-
+                      an hf:// origin takes no originRegion, originCredentialsSecretRef or
+                      originAnonymous
+                    rule: "!has(self.origin) || !self.origin.startsWith('hf:') || !(has(self.originRegion) || has(self.originCredentialsSecretRef) || has(self.originAnonymous))"
                   - message: originAnonymous cannot be combined with originCredentialsSecretRef
                     rule: "!(has(self.originCredentialsSecretRef) && has(self.originAnonymous) && self.originAnonymous)"
                 maxItems: 64
@@ -1215,7 +1220,7 @@ spec:
                       - name
                       type: object
                     originEndpoint:
-                      description: URL of the origin's object store, such as http://minio:9000
+                      description: URL of the origin's object store or hub, such as http://minio:9000
                       maxLength: 1024
                       pattern: ^https?://[^\s@?#]+$
                       type: string
@@ -1261,7 +1266,7 @@ spec:
                       - message: "originTimeout: a duration such as 90s, 1h30m or 7d, from 1ms to 1h"
                         rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) > duration('0s') && duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
                     originTokenSecretRef:
-                      description: Bearer token for the origin's web server
+                      description: Bearer token for the origin's web server or hub
                       properties:
                         key:
                           description: Key in the Secret
@@ -1379,10 +1384,15 @@ spec:
                       has(self.originAnonymous))
                   - message: >-
                       originTokenSecretRef, originHeadersSecretRef and originRedirectHosts require an
-                      http:// or https:// origin
+                      http:// or https:// origin, or hf://
                     rule: >-
-                      has(self.origin) && self.origin.startsWith('http') ||
-                      !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) || has(self.originRedirectHosts))
+                      has(self.origin) && (self.origin.startsWith('http') ||
+                      self.origin.startsWith('hf:')) || !(has(self.originTokenSecretRef) || has(self.originHeadersSecretRef) ||
+                      has(self.originRedirectHosts))
+                  - message: >-
+                      an hf:// origin takes no originRegion, originCredentialsSecretRef or
+                      originAnonymous
+                    rule: "!has(self.origin) || !self.origin.startsWith('hf:') || !(has(self.originRegion) || has(self.originCredentialsSecretRef) || has(self.originAnonymous))"
                   - message: originAnonymous cannot be combined with originCredentialsSecretRef
                     rule: "!(has(self.originCredentialsSecretRef) && has(self.originAnonymous) && self.originAnonymous)"
                 maxItems: 64
