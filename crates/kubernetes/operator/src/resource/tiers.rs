@@ -174,12 +174,12 @@ impl PrefixPolicy {
 
     /// Returns each setting as ` name=value`. Errors name `section`.
     pub(super) fn words(&self, section: &str) -> Result<String, InvalidField> {
-        let schemes = ["s3://", "gs://", "az://", "http://", "https://"];
+        let schemes = ["s3://", "gs://", "az://", "hf://", "http://", "https://"];
         if let Some(origin) = &self.origin
             && !schemes.iter().any(|it| origin.starts_with(it))
         {
             let field = format!("{section}: origin");
-            let reason = "expected an s3://, gs://, az://, http:// or https:// URL";
+            let reason = "expected an s3://, gs://, az://, hf://, http:// or https:// URL";
             return Err(InvalidField::new(&field, &redact_url(origin), reason));
         }
         if self.evict.as_deref() == Some("never") && (self.quota.is_none() || self.origin.is_some())
