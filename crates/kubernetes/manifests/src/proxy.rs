@@ -168,6 +168,8 @@ impl ProxyManifest {
         container["name"] = json!("front");
         let peers = format!("--peers={}.$(POD_NAMESPACE).svc:{PEER_PORT}", self.peers);
         container["args"] = json!(["--front-only", peers]);
+        let variables = container["env"].as_array_mut().expect("env is an array");
+        variables.retain(|it| it["name"] != "POD_IP");
         let ports = container["ports"]
             .as_array_mut()
             .expect("ports is an array");
