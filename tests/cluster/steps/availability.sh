@@ -111,7 +111,7 @@ host() {
         if is_among "$name" "${protected[@]}" || [ "${survivable[$name]}" -gt 0 ]; then
             expect "lost objects" "$lost" -eq 0
         fi
-        until_true 120 "$name accepts writes" round_trip app data
+        until_true 120 "$name accepts writes" client app put data 3 "$size"
     done
 
     use_namespace host-fronts
