@@ -163,7 +163,12 @@ async fn values_survive_losing_leader_and_two_of_three_nodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn losing_most_nodes_keeps_readiness_and_is_reported() {
     let platform = Platform::without_proxy(6).await;
-    let mut proxies = Proxy::pair(&platform, &[("INFINICACHE_FAILOVER_WAIT", "2s")]).await;
+    let variables = [
+        ("INFINICACHE_FAILOVER_WAIT", "2s"),
+        // The cache restarts with one node, and would refuse writes without parity for a minute.
+        ("INFINICACHE_SCALE_UP_WAIT", "0s"),
+    ];
+    let mut proxies = Proxy::pair(&platform, &variables).await;
     fill_for(&mut proxies).await;
     let [leader, follower] = &proxies;
     let pods = lose_host(&platform, leader, 5);
