@@ -13,7 +13,7 @@ use tokio::time;
 /// How long a replica waits for the witness before it proceeds without it.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a replica has read from the witness.
+/// The state that a replica has read from the witness.
 #[derive(Debug, Default)]
 pub(crate) struct Startup {
     last: Option<Record>,
