@@ -343,11 +343,7 @@ impl Config {
 
     /// Validates the settings that apply in any role, which excludes the nodes and the store.
     pub(crate) fn check_serving(&self) -> anyhow::Result<()> {
-        let code = Code::new(self.data, self.parity)?;
-        anyhow::ensure!(
-            !self.survive_host || code.parity() > 0,
-            "--survive-host requires --parity of at least 1, got 0"
-        );
+        let code = self.requested_code()?;
         self.secret.load()?;
         self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
@@ -408,13 +404,23 @@ impl Config {
         })
     }
 
+    /// Returns the code that the flags ask for, whatever the number of nodes.
+    fn requested_code(&self) -> anyhow::Result<Code> {
+        let code = Code::new(self.data, self.parity)?;
+        anyhow::ensure!(
+            !self.survive_host || code.parity() > 0,
+            "--survive-host requires --parity of at least 1, got 0"
+        );
+        Ok(code)
+    }
+
     /// Returns the pool's erasure code.
     ///
     /// # Errors
     ///
     /// Fails if the code is invalid, or if there are too few nodes for its parity.
     pub(crate) fn code(&self) -> anyhow::Result<Code> {
-        let code = Code::new(self.data, self.parity)?;
+        let code = self.requested_code()?;
         let nodes = self.nodes.iter().filter(|it| it.class.is_memory()).count();
         // With discovery, the number of nodes is not known yet.
         anyhow::ensure!(
