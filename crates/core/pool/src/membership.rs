@@ -155,6 +155,12 @@ impl Membership {
                 state.add(member, &self.nodes.name(member.node));
             }
         }
+        // The nodes that have not answered yet may share the fate of the absent members.
+        if replied.len() < last.members.len() && !fail_point("absent_members_are_doubtful") {
+            for node in self.nodes.all().iter() {
+                node.state().lifecycle.missed_recovery();
+            }
+        }
         self.advance();
     }
 

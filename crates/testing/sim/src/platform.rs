@@ -76,7 +76,7 @@ async fn forward(world: Arc<World>, name: usize, mut stream: SimulatedStream) {
     let host = world.swarm.host(name);
     if host.is_some_and(|it| world.state().dead_hosts.contains(&it)) {
         // Longer than any wake waits.
-        return sleep(Duration::from_secs(10)).await;
+        return sleep(Duration::from_secs(20)).await;
     }
     let current = world.state().current[name].clone();
     let instance = match current {
@@ -218,7 +218,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         "--node-lost-after=6s".into(),
         format!("--node-dead-after={}", world.swarm.dead_after),
         "--recovery-deadline=9s".into(),
-        "--wake-deadline=2s".into(),
+        format!("--wake-deadline={}", world.swarm.wake_deadline),
         "--predecessor=unknown".into(),
         "--straggler-deadline=1s".into(),
         "--reencode-after=20s".into(),

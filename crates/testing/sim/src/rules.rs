@@ -23,6 +23,11 @@ const fn rule(name: &'static str, world: Directed, says: &'static str) -> Rule {
 /// All protocol rules, sorted by name.
 pub const RULES: &[Rule] = &[
     rule(
+        "absent_members_are_doubtful",
+        Directed::LostHost,
+        "writes do not wait for the nodes that a new leader has recovered without",
+    ),
+    rule(
         "at_most_once",
         Directed::Unanswered,
         "after a failover, a command is replayed only if it is known not to have run",

@@ -47,6 +47,8 @@ pub(crate) struct Swarm {
     pub(crate) skew: Millis,
     /// Time after which an unresponsive node is declared dead.
     pub(crate) dead_after: &'static str,
+    /// Time after which a wake fails.
+    pub(crate) wake_deadline: &'static str,
     /// Time that nodes have to drain after SIGTERM.
     pub(crate) drain: &'static str,
     pub(crate) theme: Theme,
@@ -174,6 +176,7 @@ impl Swarm {
             has_hot_cache: false,
             skew: 0,
             dead_after: "40s",
+            wake_deadline: "2s",
             drain: "10s",
             theme: Theme::Mixed,
             keys: 1,
@@ -327,6 +330,7 @@ impl Swarm {
                 Faults::Within => "40s",
                 _ => one_of(&["10s", "40s"]),
             },
+            wake_deadline: "2s",
             drain: one_of(&["2s", "10s", "10s"]),
             theme,
             keys: range(1, 4) as u8,

@@ -78,6 +78,8 @@ pub(crate) struct Lifecycle {
     backoff: WakeBackoff,
     /// True if its member was lost while a wake was pending, and no instance has joined since.
     is_unanswered: bool,
+    /// True if recovery went ahead without it, and no instance has joined since.
+    has_missed_recovery: bool,
 }
 
 impl Lifecycle {
@@ -89,6 +91,7 @@ impl Lifecycle {
             wakes: PendingWakes::default(),
             backoff: WakeBackoff::new(timing.wake_backoff, seed),
             is_unanswered: false,
+            has_missed_recovery: false,
         }
     }
 
@@ -146,7 +149,14 @@ impl Lifecycle {
 
     /// Returns whether its wakes fail or its member is unresponsive.
     pub(crate) fn is_doubtful(&self, now: Instant) -> bool {
-        self.is_failing() || (self.active().is_some() && !self.is_fresh(now))
+        let is_silent = self.active().is_some() && !self.is_fresh(now);
+        self.is_failing() || self.has_missed_recovery || is_silent
+    }
+
+    /// Records that recovery went ahead without some members. A pending wake then probably
+    /// goes to a dead host, and writes should not wait for its deadline.
+    pub(crate) fn missed_recovery(&mut self) {
+        self.has_missed_recovery = self.phase == LifecyclePhase::Waking;
     }
 
     /// Returns whether its last wake failed, or is still unanswered although its member is lost.
@@ -315,6 +325,7 @@ impl Lifecycle {
         });
         self.wakes.awaited = None;
         self.is_unanswered = false;
+        self.has_missed_recovery = false;
         self.backoff.succeeded();
         if draining {
             // The wake was meant to start a successor, but reached the old instance. Back off.

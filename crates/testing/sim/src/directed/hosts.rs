@@ -42,6 +42,9 @@ const KEYS: Range<u8> = 0..4;
 /// How long a cache may be unavailable after one of three hosts has died.
 const OUTAGE: Millis = 25_000;
 
+/// How long writes may take once a new leader serves reads.
+const WRITE_DELAY: Millis = 3_000;
+
 /// How long to repeat a step that must succeed eventually.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -52,7 +55,14 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
         ..Swarm::directed((hosts.len(), data, 2), Size::Small)
     };
     match directed {
-        Directed::LostHost => on(one_of(&LAYOUTS).0, 10),
+        Directed::LostHost => {
+            let hosts = one_of(&LAYOUTS).0;
+            Swarm {
+                // The operator's setting, which outlasts a recovery.
+                wake_deadline: if keeps_parity(hosts) { "15s" } else { "2s" },
+                ..on(hosts, 10)
+            }
+        }
         Directed::LargerHost => Swarm {
             dead_after: "10s",
             ..on("aaaaabb", 2)
@@ -66,6 +76,11 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
         Directed::SlowStart => on("abc", 10),
         _ => on("abcabcabc", 10),
     }
+}
+
+/// Returns whether the layout has enough nodes for full parity without its largest host.
+fn keeps_parity(hosts: &str) -> bool {
+    hosts.matches(|it| it != 'a').count() > 2
 }
 
 /// Runs a script in a client's process, which it needs for sockets.
@@ -93,8 +108,12 @@ pub(super) async fn lost_host(world: Arc<World>) -> Outcome {
             kill_proxy(&world, &leader);
         }
         check(&world, KEYS).await?;
+        let readable = now();
         store(&world, 0..2).await?;
-        let outage = now() - died;
+        let (outage, writing) = (now() - died, now() - readable);
+        if has_leader && keeps_parity(world.swarm.hosts) && writing > WRITE_DELAY {
+            return Err(format!("writes waited {writing} ms for a dead host"));
+        }
         info!(outage, has_leader, code, "the cache has survived a host");
         if outage > OUTAGE {
             return Err(format!("unavailable for {outage} ms after a host died"));
