@@ -9,7 +9,7 @@ start_with_fronts() {
 supports_local_reads() { [ "$(k get --raw /version | sed -n 's/.*"minor": *"\([0-9]*\).*/\1/p')" -ge 34 ]; }
 
 fronts() {
-    local size=$((16 * mib)) readers proxies index local_fronts=() start before after
+    local size=$((16 * mib)) readers proxies index local_fronts=() start before after scrubbed
     mapfile -t readers < <(hosts | sed -n 1,3p)
     if [ ${#readers[@]} -lt 2 ]; then skip "requires two hosts" && return; fi
     new_namespace fronts
@@ -36,9 +36,11 @@ fronts() {
             expect "bytes in and out of the front on ${readers[index]}" $((after - before)) -ge $((4 * size))
         fi
     done
+    # The leader verifies chunks at a fixed rate, which would outweigh models as small as these.
+    scrubbed=$(leader_metric scrubbed_bytes_total)
     after=$(traffic "${proxies[@]}")
-    target "all traffic of the proxies, as a share of the models' bytes that were read" \
-        "$(awk "BEGIN {printf \"%.2f\", 100 * ($after - $start) / (2 * $size * ${#readers[@]})}")" 5 %
+    target "all traffic of the proxies except $scrubbed scrubbed bytes, as a share of the models' bytes that were read" \
+        "$(awk "BEGIN {printf \"%.2f\", 100 * ($after - $start - $scrubbed) / (2 * $size * ${#readers[@]})}")" 5 %
 
     change_cache "fronts: {nodeSelector: {kubernetes.io/hostname: '$(hostname_of "${readers[0]}")'}}"
     until_true 300 "the previous fronts are gone" are_gone "${local_fronts[@]}"
