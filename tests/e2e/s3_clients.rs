@@ -7,6 +7,7 @@ mod bench;
 mod changes;
 mod features;
 mod gateway;
+mod library;
 mod object_store;
 
 use std::{fs, net::TcpListener, os::fd::OwnedFd};

@@ -52,7 +52,7 @@ pub enum ErrorKind {
     /// The key exists, but too many chunks are missing to read its value. Handle it like
     /// `NotFound`.
     Lost,
-    /// A condition set in [`PutOptions`](crate::PutOptions) was not met. Nothing was changed.
+    /// A condition, such as one in [`PutOptions`](crate::PutOptions), was not met. Nothing was changed.
     PreconditionFailed,
     /// Other writers kept replacing the value before it could be read.
     Contended,
@@ -65,7 +65,7 @@ pub enum ErrorKind {
     TimedOut,
     /// A change was not acknowledged. It may or may not have taken effect.
     OutcomeUnknown,
-    /// The password is wrong or missing, or the user lacks permission for the operation.
+    /// The password or access key is wrong or missing, or the user lacks permission for the operation.
     Unauthorized,
     /// An address, key, value or option is invalid. Retrying will not help.
     InvalidInput,
@@ -167,7 +167,15 @@ impl Error {
         }
     }
 
-    fn in_doubt(self) -> Self {
+    /// Returns the error for a response that no gateway sends.
+    pub(crate) fn invalid_response(reason: &str) -> Self {
+        Self::new(
+            ErrorKind::Protocol,
+            format!("invalid S3 response: {reason}"),
+        )
+    }
+
+    pub(crate) fn in_doubt(self) -> Self {
         let text = Message::Formatted(format!("the outcome is unknown: {self}"));
         let kind = ErrorKind::OutcomeUnknown;
         Self { kind, text, ..self }

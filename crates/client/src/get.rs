@@ -236,7 +236,7 @@ impl Client {
 }
 
 /// Converts range bounds to a half-open range.
-fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+pub(crate) fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Unbounded => 0,
         Bound::Included(&first) => first,

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod batch;
+mod buckets;
 #[cfg(feature = "object_store")]
 mod cache_store;
 mod deprecated;
@@ -19,6 +20,12 @@ mod put;
 mod put_attempt;
 mod value_source;
 
+pub use buckets::{
+    handle::{Bucket, BucketClient},
+    object_info::{ObjectInfo, ObjectPage},
+    options::{BucketOptions, ListOptions, ObjectOptions},
+    writer::ObjectWriter,
+};
 #[cfg(feature = "object_store")]
 pub use cache_store::CacheStore;
 #[doc(hidden)]

@@ -91,6 +91,11 @@ impl GatewayOptions {
         self.s3.is_enabled() || self.mirror.is_enabled()
     }
 
+    /// Returns the S3 port, if it is opened.
+    pub fn s3_port(&self) -> Option<u16> {
+        self.s3.is_enabled().then_some(self.s3.s3_port)
+    }
+
     /// Validates the options, for a cache that has a password or users if `requires_login`.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use crate::{
 
 pub(super) const KEY_ID: &str = "writer";
 pub(super) const SECRET: &str = "a/secret+only-for-tests";
-const READER_SECRET: &str = "another-secret-only-for-tests";
+pub(super) const READER_SECRET: &str = "another-secret-only-for-tests";
 
 pub(super) const BUCKETS: &str = "scratch
 private

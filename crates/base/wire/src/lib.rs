@@ -27,6 +27,7 @@
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
+//! - [`s3_direct`]: how an S3 client exchanges bytes with the nodes;
 //! - [`class`]: node classes;
 //! - [`secret`]: proofs of the pool's shared secret.
 #![forbid(unsafe_code)]
@@ -56,6 +57,7 @@ pub mod outbox;
 pub mod pages;
 pub mod pins;
 pub mod protocol;
+pub mod s3_direct;
 pub mod secret;
 pub mod token;
 pub mod view;

@@ -126,6 +126,7 @@ impl Front {
                 failover_wait: self.failover_wait,
                 has_secret,
                 origins: policies.filter(|_| has_secret).map(|it| it as _),
+                s3_port: self.gateway.s3_port(),
                 ..FrontOptions::default()
             };
             let listeners = vec![Arc::new(listener).into()];

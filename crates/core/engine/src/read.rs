@@ -32,7 +32,7 @@ pub(crate) use self::memory::stripes_in_flight;
 use self::part::StripePart;
 pub use self::{
     fetch::fetch,
-    into_slice::read_into,
+    into_slice::{read_into, read_ranges_into},
     memory::{reserve, stripe_memory},
     window::Window,
 };

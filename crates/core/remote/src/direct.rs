@@ -7,6 +7,8 @@
 //! The relay may belong to a leader that has just failed, or to a newer leader that has renumbered
 //! the members. A request that fails on the relay therefore waits for the direct connection.
 
+pub(crate) mod node_links;
+
 use std::{
     fmt,
     ops::Range,

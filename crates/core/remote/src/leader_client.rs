@@ -1,11 +1,13 @@
 //! The client of a cache's leader: its connections, and the state that all its operations share.
 //!
 //! - `compose`: makes values of bytes that the cache already has.
+//! - `delegate`: gets routes for a gateway's clients.
 //! - `holder`: its key leases.
 //! - `locate` and `located_value`: locate values, and hold their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
 
 mod compose;
+mod delegate;
 pub(crate) mod holder;
 mod locate;
 pub(crate) mod located_value;
@@ -110,6 +112,8 @@ struct Scope {
     hidden: Option<HiddenDatabase>,
     /// The object of whose multipart upload the written values are parts.
     part_of: Option<Arc<[u8]>>,
+    /// True if an opened write keeps its routes, so that they can be passed on.
+    keeps_routes: bool,
 }
 
 #[derive(Debug)]
@@ -251,7 +255,7 @@ impl LeaderClient {
     pub fn hidden(&self, database: HiddenDatabase) -> Self {
         let scope = Scope {
             hidden: Some(database),
-            part_of: None,
+            ..Scope::default()
         };
         Self(self.0.clone(), scope)
     }

@@ -70,7 +70,7 @@ pub use address::{Address, Login, ParseAddressError};
 pub use connection::Halves;
 pub use connector::MAX_BACKOFF;
 pub use control::Control;
-pub use direct::Routed;
+pub use direct::{Routed, node_links::NodeLinks};
 pub use error_reply::{format_error_reply, redirection};
 pub use front::{ForwardedConnection, SentValues};
 pub use hash_ring::HashRing;

@@ -101,6 +101,8 @@ impl<'a> Greeting<'a> {
             ("hello", rest) => self.hello(rest, bytes),
             // Fronts and proxies authenticate with the pool secret, which only the cache can check.
             ("ic.peer", _) => Reaction::Wake,
+            // An S3 client has no password.
+            ("ic.s3port", _) => Reaction::Wake,
             // The proxy would reject these on replay, and the client would be disconnected.
             ("select" | "client", _) if !self.is_authenticated => NOAUTH,
             _ if !self.is_authenticated && matches!(self.login, Login::Password(_)) => NOAUTH,
@@ -285,6 +287,7 @@ mod tests {
     fn peer_command_wakes_a_cache_with_a_password() {
         let login = Login::password("p");
         assert_eq!(ask(&mut Greeting::new(&login), "IC.PEER"), Reaction::Wake);
+        assert_eq!(ask(&mut Greeting::new(&login), "IC.S3PORT"), Reaction::Wake);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use infinicache_resp::{Command, STREAM_THRESHOLD, request};
 use infinicache_wire::{
     control::Verb,
     front::{self, FrontCommand},
+    s3_direct,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -256,6 +257,10 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         if is_any_of(&FOR_LEADER) {
             let leader = self.caller.leader_at(to.proxy.address());
             self.refuse(&format!("{} {leader}", front::REDIRECT));
+            return Ok(());
+        }
+        if is_any_of(&[s3_direct::PORT_COMMAND]) {
+            self.refuse(&s3_direct::port_reply(self.caller.s3_port));
             return Ok(());
         }
         // If one were queued in a transaction and replayed, the next leader would trust it as

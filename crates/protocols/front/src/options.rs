@@ -32,6 +32,8 @@ pub struct FrontOptions {
     /// The TLS port of the leader, to which TLS clients are redirected. If it is unknown, they are
     /// redirected to the port on which they connected.
     pub leader_tls_port: watch::Receiver<Option<u16>>,
+    /// The S3 port of this process, which clients may ask for.
+    pub s3_port: Option<u16>,
     /// The origins from which this front fetches pages itself. The leader relays those of others.
     pub origins: Option<Arc<dyn Origins>>,
     /// The front's page fetches, which it creates on first use.
@@ -58,6 +60,7 @@ impl Default for FrontOptions {
             has_secret: false,
             accepts: watch::channel(true).1,
             leader_tls_port: watch::channel(None).1,
+            s3_port: None,
             origins: None,
             pages: Arc::default(),
             subscribers: Arc::default(),

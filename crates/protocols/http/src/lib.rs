@@ -11,12 +11,14 @@
 //! - `body`: the bodies of requests and responses;
 //! - `range` and `conditions`: the `Range` and `If-*` headers;
 //! - `store`: finds, writes and deletes values; `source`: the bytes of a write;
+//! - `direct_upload`: a write whose client sends the bytes to the nodes;
 //! - `object`: reads a value, also across a failover;
 //! - `metrics`: counts connections, requests and bytes.
 #![forbid(unsafe_code)]
 
 mod body;
 mod conditions;
+mod direct_upload;
 mod metrics;
 mod object;
 mod range;
@@ -30,6 +32,7 @@ pub use infinicache_remote::ReadFailure;
 pub use crate::{
     body::{Body, ByteStream},
     conditions::{Conditions, Precondition, etag_matches, http_date},
+    direct_upload::DirectUpload,
     metrics::HttpMetrics,
     object::Object,
     range::{ByteRange, content_range},

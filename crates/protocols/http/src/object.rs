@@ -7,7 +7,10 @@ use futures_util::{StreamExt, stream};
 use infinicache_engine::{Error, Holders, Pool};
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader};
-use infinicache_wire::{control::Located, pages::PageSource};
+use infinicache_wire::{
+    control::{Located, StoredExtent},
+    pages::PageSource,
+};
 
 use crate::body::ByteStream;
 
@@ -84,6 +87,16 @@ impl Object {
                 .get(self.found.write(), &geometry, range)?
                 .hold(memory),
         )
+    }
+
+    /// Returns the extents from which a client can read the start of `range` itself, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does.
+    pub async fn extents(&self, range: Range<u64>) -> Result<Vec<StoredExtent>, Error> {
+        let leader = &self.readers.leader;
+        leader.delegate_read(&self.key, &self.found, range).await
     }
 
     /// Returns the bytes of `range`, which is clamped to the size. The first of them have arrived,

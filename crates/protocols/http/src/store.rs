@@ -21,6 +21,7 @@ use tokio::time;
 
 use crate::{
     body::ByteStream,
+    direct_upload::DirectUpload,
     object::{Object, Readers},
     source::BodySource,
 };
@@ -194,6 +195,24 @@ impl Store {
             leader,
             key,
             upload,
+        })
+    }
+
+    /// Like [`upload`](Self::upload), but the client sends the value to the nodes.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if the client does not ask for the commit.
+    pub async fn upload_directly(
+        &self,
+        key: &Bytes,
+        client: DirectUpload,
+    ) -> Result<Uncommitted, Error> {
+        let leader = self.connect().await?;
+        Ok(Uncommitted {
+            upload: Box::pin(client.run(leader, key)).await?,
+            leader: leader.clone(),
+            key: key.clone(),
         })
     }
 

@@ -15,6 +15,8 @@ use crate::{
 pub struct ServerConfig {
     /// Maximum number of open connections.
     pub max_connections: usize,
+    /// The S3 port of this process, which clients may ask for.
+    pub s3_port: Option<u16>,
     /// How long a client may stall or be idle.
     pub timeouts: Timeouts,
     /// How long open connections may take to finish once shutdown begins.
@@ -27,6 +29,7 @@ impl Default for ServerConfig {
     fn default() -> Self {
         Self {
             max_connections: 10_000,
+            s3_port: None,
             timeouts: Timeouts {
                 stall: Duration::from_secs(30),
                 idle: None,

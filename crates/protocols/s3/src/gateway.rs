@@ -19,6 +19,7 @@ use crate::{
     auth::Authenticator,
     buckets::Buckets,
     call::{Call, Services},
+    direct,
     error::{Result, S3Error},
     multipart::{complete, listing, parts},
     operations::{bucket, copy, delete, get, list, put, tags},
@@ -133,11 +134,17 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         GetObjectTagging => tags::get(call).boxed(),
         PutObjectTagging | DeleteObjectTagging => tags::set(call, body).boxed(),
         GetObjectAttributes => tags::attributes(call).boxed(),
+        PutObject if direct::is_requested(&call) => {
+            direct::upload(call, body, |call, body| put::object(call, body).boxed()).boxed()
+        }
         PutObject => put::object(call, body).boxed(),
         CopyObject => copy::object(call).boxed(),
         DeleteObject => delete::object(call).boxed(),
         DeleteObjects => delete::objects(call, body).boxed(),
         CreateMultipartUpload => parts::create(call).boxed(),
+        UploadPart if direct::is_requested(&call) => {
+            direct::upload(call, body, |call, body| parts::upload(call, body).boxed()).boxed()
+        }
         UploadPart => parts::upload(call, body).boxed(),
         UploadPartCopy => parts::copy(call).boxed(),
         AbortMultipartUpload => parts::abort(call).boxed(),

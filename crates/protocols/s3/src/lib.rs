@@ -14,6 +14,7 @@
 //! - `etag`: the ETags that clients see; `md5s`, `origin_checksums` and `memo`: hashes that are not
 //!   stored with an object;
 //! - `operations` and `multipart`: the operations;
+//! - `direct`: lets the library exchange the bytes with the nodes;
 //! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
 //! - `origin_key` and `through`: pass a request to an origin;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
@@ -23,6 +24,7 @@ mod auth;
 mod buckets;
 mod call;
 mod compose;
+mod direct;
 mod document;
 mod error;
 mod etag;

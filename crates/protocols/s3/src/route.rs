@@ -4,6 +4,7 @@
 //! `PUT /key?tagging` into an overwrite. Each operation therefore lists what it accepts.
 
 use http::{HeaderMap, Method};
+use infinicache_wire::s3_direct;
 
 use crate::{
     error::{Result, S3Error},
@@ -171,10 +172,12 @@ impl Operation {
             Self::GetObjectTagging | Self::PutObjectTagging | Self::DeleteObjectTagging => &["tagging", "versionId"],
             Self::DeleteObject => &["versionId"],
             Self::CreateMultipartUpload => &["uploads"],
-            Self::UploadPart | Self::UploadPartCopy => &["partNumber", "uploadId"],
+            Self::PutObject => &[s3_direct::PARAMETER],
+            Self::UploadPart => &["partNumber", "uploadId", s3_direct::PARAMETER],
+            Self::UploadPartCopy => &["partNumber", "uploadId"],
             Self::CompleteMultipartUpload | Self::AbortMultipartUpload => &["uploadId"],
             Self::ListParts => &["encoding-type", "max-parts", "part-number-marker", "uploadId"],
-            Self::CreateBucket | Self::DeleteBucket | Self::HeadBucket | Self::PutObject | Self::CopyObject => &[],
+            Self::CreateBucket | Self::DeleteBucket | Self::HeadBucket | Self::CopyObject => &[],
         }
     }
 

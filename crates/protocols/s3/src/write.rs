@@ -184,7 +184,11 @@ pub(crate) async fn value(
 ) -> Result<Option<Stored>> {
     // Before the body is read, which invites the client to send it.
     check_size(store, content.length.unwrap_or(0)).await?;
-    let uncommitted = match store.upload(key, content.length, content.stream).await {
+    let uploaded = match content.direct {
+        Some(client) => store.upload_directly(key, client).await,
+        None => store.upload(key, content.length, content.stream).await,
+    };
+    let uncommitted = match uploaded {
         Ok(uncommitted) => uncommitted,
         Err(error) => return Err(explain(store, content.length, error).await),
     };

@@ -195,6 +195,7 @@ pub(super) fn server(config: &Config, max_connections: usize, has_peers: bool) -
     let defaults = ServerConfig::default();
     ServerConfig {
         max_connections,
+        s3_port: config.gateway.s3_port(),
         timeouts: timeouts(config),
         has_peers,
         drain_timeout: if has_peers {

@@ -10,6 +10,7 @@ use infinicache_wire::{
     key_lease::{Renewal, Renewed},
     listing::ListPage,
     message::NodeReport,
+    s3_direct::{self, WriteReply, WriteRequest},
 };
 use libfuzzer_sys::fuzz_target;
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,6 +26,8 @@ fuzz_target!(|json: &[u8]| {
     read::<NodeStatus>(json);
     read::<NodeReport>(json);
     read::<Attributes>(json);
+    read::<WriteReply>(json);
+    let _ = s3_direct::decode::<WriteRequest>(&mut json.into(), 256);
     if let Ok(attributes) = Attributes::decode(json) {
         assert_eq!(Attributes::new(attributes.iter()), Ok(attributes));
     }

@@ -1,5 +1,5 @@
 //! Runs a complete cache in one process, for examples and tests. It starts a real proxy and real
-//! nodes, which communicate over sockets.
+//! nodes, which communicate over sockets. It has the bucket `models`.
 //!
 //! Each cache listens on a random address in 127.0.0.0/8, so that many can run concurrently. Linux
 //! routes that whole range to loopback.
@@ -70,6 +70,8 @@ pub async fn start() -> String {
         format!("--node-listen={host}:6379"),
         format!("--admin-listen={host}:6380"),
         format!("--nodes={}", nodes.join(",")),
+        "--bucket=models".into(),
+        "--s3-port=6381".into(),
         "--data=2".into(),
         "--parity=1".into(),
         "--predecessor=none".into(),

@@ -1,11 +1,12 @@
-//! Reads a range of a value into the caller's buffer.
+//! Reads ranges of a value into the caller's buffers.
 //!
 //! The destination of every byte is known, so stripes need not finish in order, and each unit is
 //! copied right after its verification, while it is in the CPU cache.
 
-use std::{mem, ops::Range, time::Duration};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use infinicache_erasure::Geometry;
 use tokio::time;
 
 use super::{
@@ -18,13 +19,21 @@ use crate::{
     pool::{Holders, Pool},
 };
 
+/// A buffer for some bytes of one unit.
+struct Destination<'a> {
+    stripe: u32,
+    chunk: usize,
+    /// The offset in the unit.
+    skip: usize,
+    buffer: &'a mut [u8],
+}
+
 /// Fills `buffer` with the value from `offset`, and returns the number of bytes read. That is less
 /// than the buffer's length only if the value ends first. Bypasses the hot cache.
 ///
 /// # Errors
 ///
-/// See [`fetch`](super::fetch()). Also fails with [`Error::TimedOut`] if no stripe completes within
-/// `timeout`. The buffer may then be partly overwritten.
+/// See [`read_ranges_into`].
 pub async fn read_into<P: Pool>(
     pool: &P,
     found: &P::Value,
@@ -32,16 +41,34 @@ pub async fn read_into<P: Pool>(
     buffer: &mut [u8],
     timeout: Duration,
 ) -> Result<usize, Error> {
+    let length = (found.geometry().size().saturating_sub(offset)).min(buffer.len() as u64);
+    read_ranges_into(pool, found, vec![(offset, buffer)], timeout).await?;
+    Ok(length as usize)
+}
+
+/// Fills each buffer with the value from its offset, up to the value's end. Fetches only the units
+/// that the ranges touch, and each of them once. Bypasses the hot cache.
+///
+/// # Errors
+///
+/// See [`fetch`](super::fetch()). Also fails with [`Error::TimedOut`] if no stripe completes within
+/// `timeout`. The buffers may then be partly overwritten.
+pub async fn read_ranges_into<P: Pool>(
+    pool: &P,
+    found: &P::Value,
+    ranges: Vec<(u64, &mut [u8])>,
+    timeout: Duration,
+) -> Result<(), Error> {
     let geometry = found.geometry();
     // No stripe waits for the caller here. More in flight gain nothing, and overflow the queue of a
     // slow link.
     let most = stripes_in_flight(&geometry) - 1;
-    let length = (geometry.size().saturating_sub(offset)).min(buffer.len() as u64);
-    let mut stripes = geometry.stripes_of(offset..offset + length);
-    let (mut rest, mut reading) = (&mut buffer[..length as usize], FuturesUnordered::new());
+    let mut destinations = split_by_unit(&geometry, ranges);
+    let mut rest = &mut destinations[..];
+    let mut reading = FuturesUnordered::new();
     let bytes = stripe_memory(&geometry);
     loop {
-        while reading.len() < most && !stripes.is_empty() {
+        while reading.len() < most && !rest.is_empty() {
             let memory = match pool.budget().reserve_spare(bytes) {
                 Some(memory) => memory,
                 None if reading.is_empty() => {
@@ -50,14 +77,10 @@ pub async fn read_into<P: Pool>(
                 }
                 None => break,
             };
-            let stripe = stripes.start;
-            stripes.start += 1;
-            let start = offset.saturating_sub(geometry.stripe_offset(stripe)) as usize;
-            let part = rest.len().min(geometry.stripe_len(stripe) - start);
-            let destination;
-            (destination, rest) = mem::take(&mut rest).split_at_mut(part);
-            let range = start..start + part;
-            reading.push(read_stripe(pool, found, stripe, range, destination, memory));
+            let count = rest.partition_point(|it| it.stripe == rest[0].stripe);
+            let stripe;
+            (stripe, rest) = rest.split_at_mut(count);
+            reading.push(read_stripe(pool, found, stripe, memory));
         }
         let timed_out = |_| Error::TimedOut("no data received from the nodes".into());
         match time::timeout(timeout, reading.next())
@@ -65,31 +88,57 @@ pub async fn read_into<P: Pool>(
             .map_err(timed_out)?
         {
             Some(result) => result?,
-            None => return Ok(length as usize),
+            None => return Ok(()),
         }
     }
 }
 
-/// Copies `range` of a stripe to `destination`, which has the same length.
+/// Splits `ranges` at the ends of units, and sorts the result by unit.
+fn split_by_unit<'a>(
+    geometry: &Geometry,
+    ranges: Vec<(u64, &'a mut [u8])>,
+) -> Vec<Destination<'a>> {
+    let mut destinations = Vec::new();
+    for (mut offset, mut rest) in ranges {
+        while !rest.is_empty() && offset < geometry.size() {
+            let stripe = geometry.stripes_of(offset..offset + 1).start;
+            let within = (offset - geometry.stripe_offset(stripe)) as usize;
+            let chunk = within / geometry.unit_len(stripe, 0);
+            let skip = within % geometry.unit_len(stripe, 0);
+            let length = rest.len().min(geometry.unit_len(stripe, chunk) - skip);
+            let buffer;
+            (buffer, rest) = rest.split_at_mut(length);
+            destinations.push(Destination {
+                stripe,
+                chunk,
+                skip,
+                buffer,
+            });
+            offset += length as u64;
+        }
+    }
+    destinations.sort_by_key(|it| (it.stripe, it.chunk));
+    destinations
+}
+
+/// Fills `destinations`, which are sorted and belong to one stripe.
 async fn read_stripe<P: Pool>(
     pool: &P,
     found: &P::Value,
-    stripe: u32,
-    range: Range<usize>,
-    mut destination: &mut [u8],
+    mut destinations: &mut [Destination<'_>],
     _memory: Reservation,
 ) -> Result<(), Error> {
-    let (mut fetch, covered) = Fetch::of_range(pool, found, stripe, &range);
-    let mut skip = range.start - covered.start;
-    while !destination.is_empty() {
+    let mut wanted = Vec::from_iter(destinations.iter().map(|it| it.chunk));
+    wanted.dedup();
+    let mut fetch = Fetch::new(pool.clone(), found.clone(), destinations[0].stripe, wanted);
+    while !destinations.is_empty() {
         for unit in fetch.next().await? {
-            let source = &unit[mem::take(&mut skip)..];
-            let (length, filled) = (
-                source.len().min(destination.len()),
-                mem::take(&mut destination),
-            );
-            filled[..length].copy_from_slice(&source[..length]);
-            destination = &mut filled[length..];
+            let count = destinations.partition_point(|it| it.chunk == destinations[0].chunk);
+            let filled;
+            (filled, destinations) = destinations.split_at_mut(count);
+            for Destination { skip, buffer, .. } in filled {
+                buffer.copy_from_slice(&unit[*skip..][..buffer.len()]);
+            }
         }
     }
     Ok(())

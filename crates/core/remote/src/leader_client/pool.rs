@@ -136,6 +136,9 @@ impl LeaderClient {
         owner: Owner,
     ) -> Unclaimed {
         let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
+        if self.1.keeps_routes {
+            opened.routes.clone_from(&routes);
+        }
         let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
         let routes = self.direct().map(register);
         let open = OpenWrite {

@@ -152,6 +152,7 @@ impl Client {
             let client = Caller {
                 peer: "10.0.0.1:7".into(),
                 local: ([127, 0, 0, 1], 6379).into(),
+                s3_port: None,
                 leader_tls_port: None,
                 user,
             };

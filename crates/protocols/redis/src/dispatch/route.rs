@@ -7,6 +7,7 @@ use infinicache_cache::key_changes;
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::Command;
+use infinicache_wire::s3_direct;
 use tracing::{Instrument, debug_span};
 
 use super::{admission, call, pipeline};
@@ -189,6 +190,10 @@ async fn reject_unknown<R: Input, W: Output>(
     if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
         session.result = CommandResult::Error;
         return Ok(Flow::HangUp);
+    }
+    if name.eq_ignore_ascii_case(s3_direct::PORT_COMMAND.as_bytes()) {
+        let reply = ErrorReply::quoting(s3_direct::port_reply(session.state.s3_port));
+        return reject(session, &command, reply).await;
     }
     let mut quoted = Vec::new();
     for arg in args {

@@ -37,6 +37,7 @@ pub(crate) struct ServerContext {
     pub(super) last_client: AtomicU64,
     /// A random ID for this server instance: 40 hexadecimal digits.
     pub(crate) run_id: String,
+    pub(crate) s3_port: Option<u16>,
     pub(crate) meter: Meter,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) latency: LatencyMonitor,
@@ -78,6 +79,7 @@ impl ServerContext {
             scripts: Scripts::default(),
             last_client: AtomicU64::new(0),
             run_id: run_id(),
+            s3_port: settings.config.s3_port,
             meter: Meter::default(),
             slow_log: settings.slow_log,
             latency: LatencyMonitor::default(),

@@ -15,6 +15,7 @@ use crate::{
     auth::identity::Identity,
     buckets::Bucket,
     call::{Call, Services},
+    direct,
     error::{Result, S3Error},
     etag,
     metadata::{self, CONTENT_HEADERS},
@@ -53,6 +54,11 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
         }
         if let Some(bytes) = object.cached(range.clone()) {
             *response.body_mut() = bytes.into();
+            return Ok(response);
+        }
+        if direct::is_requested(&call)
+            && Box::pin(direct::locate(&call, &object, range.clone(), &mut response)).await
+        {
             return Ok(response);
         }
         // The rare futures are boxed, because every request would copy them.

@@ -5,6 +5,7 @@ use infinicache_http::{ByteStream, Response};
 
 use crate::{
     call::Call,
+    direct,
     error::{Result, S3Error},
     metadata::Metadata,
     payload::{
@@ -44,6 +45,9 @@ pub(crate) fn upload(call: &Call, body: ByteStream) -> Result<Payload> {
 /// Returns the bytes of an upload, whose ETag is their MD5 if they are short, or if the bucket or
 /// the client insists on it: the Java SDK does, unless it sends another checksum.
 pub(crate) fn verified(call: &Call, payload: Payload) -> Content {
+    if let Some(upload) = direct::take_upload(call, &payload) {
+        return payload.verified(0).sent_directly(upload);
+    }
     let needs_md5 = call.is_from_java() && payload.expected.checksum.is_none();
     payload.verified(if needs_md5 {
         u64::MAX

@@ -3,7 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_http::ByteStream;
+use infinicache_host::random;
+use infinicache_http::{ByteStream, DirectUpload};
 use md5::Md5;
 use sha2::{Digest, Sha256};
 use twox_hash::XxHash3_128;
@@ -62,6 +63,8 @@ pub(crate) struct Content {
     /// Fails at its end, or earlier, unless it has the length and the expected hashes.
     pub(crate) stream: ByteStream,
     pub(crate) digests: PendingDigests,
+    /// The client, if it sends the bytes to the nodes. `stream` then fails.
+    pub(crate) direct: Option<DirectUpload>,
 }
 
 /// The digests of a [`Content`], which are known once its stream has ended.
@@ -113,7 +116,20 @@ impl Content {
             algorithm,
             stream: stream::try_unfold((stream, digester), next).fuse().boxed(),
             digests,
+            direct: None,
         }
+    }
+
+    /// Leaves the bytes to `upload`. The gateway never sees them, so their ETag is random.
+    pub(crate) fn sent_directly(mut self, upload: DirectUpload) -> Self {
+        if let (Ok(high), Ok(low)) = (random::u64(), random::u64()) {
+            self.digests.0.get_or_init(|| Digests {
+                etag: format!("\"{high:016x}{low:016x}-1\""),
+                checksum: None,
+            });
+            self.direct = Some(upload);
+        }
+        self
     }
 
     /// Reads all bytes only to verify them and compute their digests.

@@ -1,0 +1,128 @@
+//! The extensions of S3 with which a client exchanges an object's bytes with the nodes.
+//!
+//! The gateway may answer GetObject with the extents of the range instead of its bytes. In PutObject
+//! and UploadPart, both bodies are streams of messages:
+//!
+//! ```text
+//!  client                             gateway
+//!    |-- PUT /bucket/key?ic-direct=SIZE -->|
+//!    |<- 200, Opened ----------------------|
+//!    |-- Reserve ------------------------->|  before it sends more units to the nodes
+//!    |<- Reserved -------------------------|
+//!    |-- Commit, end of the body --------->|
+//!    |<- Stored or Failed -----------------|
+//! ```
+//!
+//! Each message, and the list of extents, is a line of JSON.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::control::Opened;
+
+/// The query parameter that asks for a direct transfer. Its value is the size of a write, or 1.
+pub const PARAMETER: &str = "ic-direct";
+
+/// The header of a response that has extents instead of bytes. Its value is the object's size.
+pub const LOCATED: &str = "x-infinicache-located";
+
+/// The command that asks a Redis port for the S3 port of the same process. It needs no login.
+pub const PORT_COMMAND: &str = "IC.S3PORT";
+
+/// The start of the reply to [`PORT_COMMAND`], which the port follows.
+pub const PORT_PREFIX: &str = "S3PORT ";
+
+/// A client's message during a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteRequest {
+    /// Reserves space for this many bytes in total.
+    Reserve(u64),
+    /// The nodes have acknowledged all units.
+    Commit,
+}
+
+/// A gateway's message during a write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteReply {
+    /// The client may send its units.
+    Opened(Opened),
+    /// This many bytes are reserved in total.
+    Reserved(u64),
+    /// The object or part is stored, and has this ETag.
+    Stored(String),
+    /// The request has failed.
+    Failed {
+        /// The HTTP status of the error.
+        status: u16,
+        /// S3's error document.
+        document: String,
+    },
+}
+
+/// Returns the reply to [`PORT_COMMAND`]. Like a redirection it is an error, which is the only kind
+/// of reply that a front can insert.
+pub fn port_reply(port: Option<u16>) -> String {
+    match port {
+        Some(port) => format!("{PORT_PREFIX}{port}"),
+        None => "ERR this server has no S3 port; start it with --bucket".into(),
+    }
+}
+
+/// Returns the line for `message`.
+pub fn encode(message: &impl Serialize) -> Bytes {
+    let mut line = serde_json::to_vec(message).expect("plain data serializes to JSON");
+    line.push(b'\n');
+    line.into()
+}
+
+/// Removes the first message from `input`, if it is complete.
+///
+/// # Errors
+///
+/// Fails if the message is invalid, or longer than `limit` bytes.
+pub fn decode<T: DeserializeOwned>(input: &mut BytesMut, limit: usize) -> io::Result<Option<T>> {
+    match input.iter().take(limit).position(|it| *it == b'\n') {
+        Some(end) => Ok(Some(serde_json::from_slice(&input.split_to(end + 1))?)),
+        None if input.len() < limit => Ok(None),
+        None => {
+            let text = format!("a message is longer than {limit} bytes");
+            Err(io::Error::new(io::ErrorKind::InvalidData, text))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn long_or_invalid_message_is_an_error() {
+        for text in ["                ", "\n", "{\"reserve\":-1}\n"] {
+            assert!(decode::<WriteRequest>(&mut text.into(), 16).is_err());
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn messages_survive_any_fragmentation(etag in "[\n\r\"aé]{0,9}", bytes: u64, step in 1..40usize) {
+            let sent = [WriteReply::Stored(etag), WriteReply::Reserved(bytes)];
+            let mut input = BytesMut::new();
+            let mut received = Vec::<WriteReply>::new();
+            for piece in sent.each_ref().map(encode).concat().chunks(step) {
+                input.extend_from_slice(piece);
+                while let Some(message) = decode(&mut input, 64).unwrap() {
+                    received.push(message);
+                }
+            }
+            prop_assert_eq!(received, sent);
+        }
+    }
+}

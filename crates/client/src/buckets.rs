@@ -1,0 +1,24 @@
+//! Access to buckets: an S3 client of the gateway that exchanges cached bytes with the nodes.
+//!
+//! In reading order:
+//!
+//! - `handle`: the public handles, and the operations that transfer no object;
+//! - `options` and `object_info`: their arguments and results;
+//! - `read`: reads ranges of one version; `windows`: groups the ranges into requests;
+//! - `writer`: splits an object into parts; `upload`: stores one object or part;
+//! - `request`, `response` and `documents`: what is sent and received;
+//! - `gateways`: the connection pool; `endpoint`: one address; `retry`: when to send again.
+
+mod documents;
+mod endpoint;
+mod gateways;
+pub(crate) mod handle;
+pub(crate) mod object_info;
+pub(crate) mod options;
+mod read;
+mod request;
+mod response;
+mod retry;
+mod upload;
+mod windows;
+pub(crate) mod writer;

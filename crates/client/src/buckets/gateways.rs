@@ -1,0 +1,275 @@
+//! Sends requests to the gateways of one cache, over a pool of connections.
+
+use std::{
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use http::HeaderMap;
+use hyper::{body::Frame, client::conn::http1};
+use hyper_util::rt::TokioIo;
+use infinicache_engine::Budget;
+use infinicache_host::{clock, random, task};
+use infinicache_remote::NodeLinks;
+use infinicache_socket::tls::TlsClient;
+use parking_lot::Mutex;
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    documents::Outcome,
+    endpoint::Endpoint,
+    options::BucketOptions,
+    request::{Body, Request},
+    response::{Response, broken, timed_out},
+    retry::{self, Retry},
+};
+use crate::error::{Error, ErrorKind};
+
+/// The maximum number of concurrent requests.
+const MAX_CONNECTIONS: usize = 64;
+
+/// How long an idle connection may be reused. The gateway closes it after 100 seconds.
+const MAX_IDLE: Duration = Duration::from_secs(50);
+
+/// The size of the pieces by which the progress of a request's body is measured.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// What the handles of one client share.
+#[derive(Debug)]
+pub(super) struct Gateways {
+    pub(super) options: BucketOptions,
+    /// `None` if all bytes pass through the gateways.
+    pub(super) nodes: Option<NodeLinks>,
+    pub(super) runtime: Handle,
+    endpoints: Vec<Endpoint>,
+    next_endpoint: AtomicUsize,
+    tls: Option<TlsClient>,
+    /// The idle connections, each with the time of its last use.
+    idle: Arc<Mutex<Vec<(Connection, Instant)>>>,
+    permits: Arc<Semaphore>,
+    has_connected: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Connection {
+    host: String,
+    sender: http1::SendRequest<Body>,
+    _driver: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+/// A connection that is reserved for one request.
+pub(super) struct Checkout<'a> {
+    gateways: &'a Gateways,
+    connection: Connection,
+    permit: OwnedSemaphorePermit,
+}
+
+impl Gateways {
+    pub(super) fn new(endpoints: Vec<Endpoint>, options: BucketOptions) -> Result<Self, Error> {
+        let invalid = |text: String| Error::new(ErrorKind::InvalidInput, text);
+        if endpoints.is_empty() {
+            return Err(invalid("at least one address is required".into()));
+        }
+        let runtime = Handle::try_current().map_err(|it| invalid(it.to_string()))?;
+        let is_tls = endpoints.iter().any(|it| it.is_tls);
+        let tls = is_tls.then(|| TlsClient::new(options.authorities.as_deref()));
+        Ok(Self {
+            tls: tls.transpose().map_err(|it| invalid(it.to_string()))?,
+            // Links to nodes are not encrypted.
+            nodes: (options.is_direct && !is_tls)
+                .then(|| NodeLinks::new(Budget::new(options.budget))),
+            options,
+            runtime,
+            endpoints,
+            next_endpoint: AtomicUsize::new(random::u32().unwrap_or(0) as usize),
+            idle: Arc::default(),
+            permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            has_connected: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn retry(&self) -> Retry {
+        Retry::new(self.options.failover_wait)
+    }
+
+    /// Sends a request that changes nothing, with retries. Returns its headers and its document.
+    pub(super) async fn query(&self, request: &Request) -> Result<(HeaderMap, Bytes), Error> {
+        let mut retry = self.retry();
+        loop {
+            match self.connect(&mut retry).await?.exchange(request).await {
+                Ok(response) => return Ok(response),
+                Err(error) => retry.after(error).await?,
+            }
+        }
+    }
+
+    /// Sends a request that changes something, with retries.
+    pub(super) async fn change(&self, request: &Request) -> Result<Outcome, Error> {
+        self.change_with(request, self.retry()).await
+    }
+
+    /// Like [`Self::change`], but continues `retry`.
+    pub(super) async fn change_with(
+        &self,
+        request: &Request,
+        mut retry: Retry,
+    ) -> Result<Outcome, Error> {
+        loop {
+            let response = self.connect(&mut retry).await?.exchange(request).await;
+            match response.and_then(|(headers, body)| Ok((headers, Outcome::parse(&body)?))) {
+                Ok((headers, mut outcome)) => {
+                    let etag = headers.get("etag").and_then(|it| it.to_str().ok());
+                    outcome.etag = outcome.etag.or(etag.map(str::to_owned));
+                    return Ok(outcome);
+                }
+                Err(error) => retry.after(retry::of_change(error)).await?,
+            }
+        }
+    }
+
+    /// Returns an idle or a new connection.
+    pub(super) async fn connect(&self, retry: &mut Retry) -> Result<Checkout<'_>, Error> {
+        // Every holder of a permit has a deadline.
+        let permit = self.permits.clone().acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
+        let connection = loop {
+            if let Some(connection) = self.reuse().await {
+                break connection;
+            }
+            match Box::pin(self.open()).await {
+                Ok(connection) => break connection,
+                // The address is more likely wrong than failing over.
+                Err(error) if !self.has_connected.load(Relaxed) => return Err(error),
+                Err(error) => retry.after(error).await?,
+            }
+        };
+        Ok(Checkout {
+            gateways: self,
+            connection,
+            permit,
+        })
+    }
+
+    async fn reuse(&self) -> Option<Connection> {
+        loop {
+            let (mut connection, used_at) = self.idle.lock().pop()?;
+            // It is not ready while it still sends a body that the gateway has refused.
+            let ready = clock::within(Duration::from_millis(100), connection.sender.ready());
+            if clock::now() - used_at < MAX_IDLE && matches!(ready.await, Some(Ok(()))) {
+                return Some(connection);
+            }
+        }
+    }
+
+    /// Connects to the next endpoint that accepts.
+    async fn open(&self) -> Result<Connection, Error> {
+        let first = self.next_endpoint.fetch_add(1, Relaxed) % self.endpoints.len();
+        let mut index = first;
+        let ((reader, writer), host) = loop {
+            let connecting =
+                self.endpoints[index].connect(self.tls.as_ref(), self.options.deadline);
+            index = (index + 1) % self.endpoints.len();
+            match connecting.await {
+                Err(_) if index != first => {}
+                result => break result?,
+            }
+        };
+        let stream = TokioIo::new(tokio::io::join(reader, writer));
+        let handshake = http1::Builder::new().max_headers(512).handshake(stream);
+        let (sender, driver) = handshake.await.map_err(broken)?;
+        self.has_connected.store(true, Relaxed);
+        let _driver = AbortOnDropHandle::new(task::spawn(driver));
+        Ok(Connection {
+            host,
+            sender,
+            _driver,
+        })
+    }
+}
+
+impl Checkout<'_> {
+    async fn exchange(self, request: &Request) -> Result<(HeaderMap, Bytes), Error> {
+        let mut response = self.send(request).await?.check().await?;
+        let body = response.rest().await?;
+        Ok((response.headers, body))
+    }
+
+    /// Sends `request`, and returns once the response's headers have arrived.
+    pub(super) async fn send(self, request: &Request) -> Result<Response, Error> {
+        let mut frames = Vec::new();
+        for piece in &request.body {
+            frames.extend(piece.chunks(FRAME_BYTES).map(|it| Ok(piece.slice_ref(it))));
+        }
+        self.stream(
+            request,
+            stream::iter(frames).boxed(),
+            Some(request.body_length()),
+        )
+        .await
+    }
+
+    /// Sends `request` with another body, which may continue after the response has started.
+    pub(super) async fn stream(
+        self,
+        request: &Request,
+        body: BoxStream<'static, io::Result<Bytes>>,
+        length: Option<u64>,
+    ) -> Result<Response, Error> {
+        let Self {
+            gateways,
+            mut connection,
+            permit,
+        } = self;
+        let BucketOptions {
+            access_key,
+            deadline,
+            ..
+        } = &gateways.options;
+        let progress_at = Arc::new(Mutex::new(clock::now()));
+        let progress = progress_at.clone();
+        let frames = body.map_ok(move |piece| {
+            *progress.lock() = clock::now();
+            Frame::data(piece)
+        });
+        let body = Body::new(frames.boxed());
+        let request = request.to_http(&connection.host, access_key.as_ref(), body, length)?;
+        let mut sending = pin!(connection.sender.send_request(request));
+        let result = loop {
+            let remaining = deadline.saturating_sub(clock::now() - *progress_at.lock());
+            match time::timeout(remaining, &mut sending).await {
+                Ok(result) => break result.map_err(broken),
+                Err(_) if remaining.is_zero() => break Err(timed_out()),
+                Err(_) => {}
+            }
+        };
+        // The retry needs a new connection, which may lead to another gateway.
+        let is_healthy = result.as_ref().is_ok_and(|it| it.status() != 503);
+        if !is_healthy {
+            gateways
+                .idle
+                .lock()
+                .retain(|it| it.0.host != connection.host);
+        }
+        let idle = gateways.idle.clone();
+        Ok(Response::new(result?, *deadline, move || {
+            idle.lock()
+                .extend(is_healthy.then_some((connection, clock::now())));
+            drop(permit);
+        }))
+    }
+}

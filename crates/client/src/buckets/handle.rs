@@ -1,0 +1,293 @@
+//! [`BucketClient`], [`Bucket`] and the operations that transfer no object.
+
+use std::{env, sync::Arc};
+
+use http::Method;
+use infinicache_sigv4::IN_PATH;
+use percent_encoding::utf8_percent_encode;
+use quick_xml::escape::escape;
+
+use super::{
+    documents::{self, BucketList, ObjectList},
+    endpoint::Endpoint,
+    gateways::Gateways,
+    object_info::{ObjectInfo, ObjectPage},
+    options::{BucketOptions, ListOptions},
+    request::Request,
+};
+use crate::error::{Error, ErrorKind};
+
+/// The number of keys in one DeleteObjects request. Even if they are long and all their characters
+/// are escaped, they fit into its document.
+const DELETE_BATCH: usize = 500;
+
+/// A client for the buckets of one cache. It sees the same objects as S3 clients, and uses the same
+/// access keys.
+///
+/// Clones share their connections, and any number of tasks can use them concurrently.
+///
+/// # Failover
+///
+/// Requests that fail are retried for [`BucketOptions::failover_wait`]. As with other S3 clients, a
+/// change whose response was lost is sent again. If that fails too, the error is
+/// [`ErrorKind::OutcomeUnknown`].
+///
+/// # Cancellation
+///
+/// Any future may be dropped at any time. A cancelled write stores all of its object or nothing.
+#[derive(Clone, Debug)]
+pub struct BucketClient {
+    gateways: Arc<Gateways>,
+}
+
+/// A handle to one bucket.
+///
+/// Its methods fail with [`ErrorKind::NotFound`] if the bucket does not exist, and with
+/// [`ErrorKind::Unauthorized`] if the access key lacks the grant.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    pub(super) gateways: Arc<Gateways>,
+    name: String,
+}
+
+impl BucketOptions {
+    /// Creates a client that connects on first use, and spreads its connections over `addresses`.
+    ///
+    /// All addresses must belong to one cache. Each is the `http://` or `https://` URL of an S3 port,
+    /// or the [address of a Redis port](crate::Client::connect), which is only asked for its S3 port.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::InvalidInput`] if there is no address or no tokio runtime, or if an address
+    /// or the CA file is invalid.
+    pub fn build<A: AsRef<str>>(
+        self,
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Result<BucketClient, Error> {
+        let endpoints = addresses.into_iter().map(|it| Endpoint::parse(it.as_ref()));
+        let gateways = Arc::new(Gateways::new(endpoints.collect::<Result<_, _>>()?, self)?);
+        Ok(BucketClient { gateways })
+    }
+}
+
+impl BucketClient {
+    /// Creates a client from environment variables.
+    ///
+    /// The addresses are `INFINICACHE_SERVERS`, separated by commas, or else `AWS_ENDPOINT_URL`, or else
+    /// `127.0.0.1:6378`. The access key is `AWS_ACCESS_KEY_ID` with `AWS_SECRET_ACCESS_KEY`, and the CA
+    /// file is `AWS_CA_BUNDLE`.
+    ///
+    /// # Errors
+    ///
+    /// See [`BucketOptions::build`]. Also fails if only half of the access key is set.
+    pub fn from_env() -> Result<Self, Error> {
+        Self::from_variables(|name| env::var(name).ok())
+    }
+
+    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
+        let get = |name| Some(variable(name)?.trim().to_owned()).filter(|it| !it.is_empty());
+        let mut options = match (get("AWS_ACCESS_KEY_ID"), get("AWS_SECRET_ACCESS_KEY")) {
+            (Some(id), Some(secret)) => BucketOptions::default().access_key(id, secret),
+            (None, None) => BucketOptions::default(),
+            _ => {
+                let text = "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither";
+                return Err(Error::new(ErrorKind::InvalidInput, text));
+            }
+        };
+        options.authorities = get("AWS_CA_BUNDLE").map(Into::into);
+        let addresses = get("INFINICACHE_SERVERS").or_else(|| get("AWS_ENDPOINT_URL"));
+        options.build(addresses.as_deref().unwrap_or("127.0.0.1:6378").split(','))
+    }
+
+    /// Returns a handle to the bucket `name`, without checking that it exists.
+    pub fn bucket(&self, name: impl Into<String>) -> Bucket {
+        Bucket {
+            gateways: self.gateways.clone(),
+            name: name.into(),
+        }
+    }
+
+    /// Returns the names of the buckets that this client may read.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::Unauthorized`] if the access key is invalid.
+    pub async fn list_buckets(&self) -> Result<Vec<String>, Error> {
+        let mut names = Vec::new();
+        let mut request = Request::new(Method::GET, "/");
+        loop {
+            let page: BucketList = documents::parse(&self.gateways.query(&request).await?.1)?;
+            names.extend(page.names());
+            let Some(token) = page.continuation_token else {
+                return Ok(names);
+            };
+            request = Request::new(Method::GET, "/").parameter("continuation-token", token);
+        }
+    }
+
+    /// Creates a bucket, unless it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cache runs without `--s3-create-buckets`.
+    pub async fn create_bucket(&self, name: &str) -> Result<(), Error> {
+        let request = Request::new(Method::PUT, bucket_path(name)?);
+        self.gateways.change(&request).await.map(drop)
+    }
+
+    /// Deletes a bucket that a client has created.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::InvalidInput`] if it is not empty.
+    pub async fn delete_bucket(&self, name: &str) -> Result<(), Error> {
+        let request = Request::new(Method::DELETE, bucket_path(name)?);
+        self.gateways.change(&request).await.map(drop)
+    }
+}
+
+impl Bucket {
+    /// Returns the description of an object, without reading it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
+    pub async fn stat(&self, key: &str) -> Result<ObjectInfo, Error> {
+        self.stat_version(key, None).await
+    }
+
+    pub(super) async fn stat_version(
+        &self,
+        key: &str,
+        etag: Option<&str>,
+    ) -> Result<ObjectInfo, Error> {
+        let request = self.read_request(Method::HEAD, key, etag)?;
+        let (headers, _) = self.gateways.query(&request).await?;
+        ObjectInfo::parse(key, &headers)
+            .ok_or_else(|| Error::invalid_response("headers are missing"))
+    }
+
+    /// Returns one page of the bucket's objects.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bucket's origin cannot be listed.
+    pub async fn list(&self, options: &ListOptions) -> Result<ObjectPage, Error> {
+        let mut request = Request::new(Method::GET, bucket_path(&self.name)?)
+            .parameter("list-type", 2)
+            .parameter("encoding-type", "url");
+        for (name, value) in &options.parameters {
+            request = request.parameter(name, value);
+        }
+        let list: ObjectList = documents::parse(&self.gateways.query(&request).await?.1)?;
+        list.into_page()
+            .ok_or_else(|| Error::invalid_response("the listing is malformed"))
+    }
+
+    /// Deletes an object, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// After [`ErrorKind::OutcomeUnknown`], it may or may not have been deleted.
+    pub async fn delete(&self, key: &str) -> Result<(), Error> {
+        let request = Request::new(Method::DELETE, self.path(key)?);
+        self.gateways.change(&request).await.map(drop)
+    }
+
+    /// Deletes those of `keys` that exist, in batches.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error. Other keys may have been deleted.
+    pub async fn delete_many<K: AsRef<str>>(&self, keys: &[K]) -> Result<(), Error> {
+        for batch in keys.chunks(DELETE_BATCH) {
+            let mut document = String::from("<Delete><Quiet>true</Quiet>");
+            for key in batch {
+                document.extend(["<Object><Key>", &escape(key.as_ref()), "</Key></Object>"]);
+            }
+            let request = Request::new(Method::POST, bucket_path(&self.name)?)
+                .parameter("delete", "")
+                .body(vec![(document + "</Delete>").into()]);
+            self.gateways.change(&request).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies an object with its metadata to a bucket of the same client. No bytes pass through this
+    /// process.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::NotFound`] if `key` does not exist.
+    pub async fn copy(&self, key: &str, to: &Self, to_key: &str) -> Result<(), Error> {
+        if !Arc::ptr_eq(&self.gateways, &to.gateways) {
+            let text = "cannot copy between the buckets of different clients";
+            return Err(Error::new(ErrorKind::InvalidInput, text));
+        }
+        let request = Request::new(Method::PUT, to.path(to_key)?)
+            .header("x-amz-copy-source", self.path(key)?);
+        self.gateways.change(&request).await.map(drop)
+    }
+
+    /// Returns a request that fails unless the object has `etag`, if that is given.
+    pub(super) fn read_request(
+        &self,
+        method: Method,
+        key: &str,
+        etag: Option<&str>,
+    ) -> Result<Request, Error> {
+        let request = Request::new(method, self.path(key)?);
+        Ok(match etag {
+            Some(etag) => request.header("if-match", etag),
+            None => request,
+        })
+    }
+
+    /// Returns the encoded path of an object.
+    pub(super) fn path(&self, key: &str) -> Result<String, Error> {
+        // With an empty key, the request would apply to the bucket.
+        if !(1..=1024).contains(&key.len()) {
+            let text = format!("a key must have 1 to 1024 bytes, not {}", key.len());
+            return Err(Error::new(ErrorKind::InvalidInput, text));
+        }
+        Ok(format!(
+            "{}/{}",
+            bucket_path(&self.name)?,
+            utf8_percent_encode(key, IN_PATH)
+        ))
+    }
+}
+
+fn bucket_path(name: &str) -> Result<String, Error> {
+    if name.is_empty() || name.contains('/') {
+        return Err(Error::new(
+            ErrorKind::InvalidInput,
+            format!("invalid bucket name {name:?}"),
+        ));
+    }
+    Ok(format!("/{}", utf8_percent_encode(name, IN_PATH)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn variables_choose_the_addresses_and_the_key() {
+        let all = [
+            ("AWS_ENDPOINT_URL", "http://service:9000"),
+            ("AWS_ACCESS_KEY_ID", "trainer"),
+            ("AWS_SECRET_ACCESS_KEY", "hunter2"),
+            ("INFINICACHE_SERVERS", "front-1:1, front-2:1"),
+        ];
+        let with_first = |count: usize| {
+            let get = |name: &str| Some(all[..count].iter().find(|it| it.0 == name)?.1.into());
+            BucketClient::from_variables(get).map(|it| format!("{it:?}"))
+        };
+        assert!(with_first(1).unwrap().contains("\"service\""));
+        assert!(with_first(2).is_err());
+        let client = with_first(4).unwrap();
+        assert!(client.contains("\"front-2\"") && client.contains("trainer"));
+        assert!(!client.contains("\"service\"") && !client.contains("hunter2"));
+    }
+}

@@ -1,0 +1,76 @@
+//! Decides whether a request is sent again, and which error its caller gets.
+
+use std::time::{Duration, Instant};
+
+use infinicache_host::{backoff::Backoff, clock, random};
+use tokio::time;
+
+use crate::error::{Error, ErrorKind};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+
+/// The failed attempts of one request.
+pub(super) struct Retry {
+    wait: Duration,
+    first_failure: Option<Instant>,
+    failures: u32,
+    /// True if one of them may have taken effect.
+    is_in_doubt: bool,
+}
+
+impl Retry {
+    /// Allows retries for `wait` after the first failure.
+    pub(super) fn new(wait: Duration) -> Self {
+        Self {
+            wait,
+            first_failure: None,
+            failures: 0,
+            is_in_doubt: false,
+        }
+    }
+
+    /// Waits before the next attempt, or returns the final error.
+    pub(super) async fn after(&mut self, error: Error) -> Result<(), Error> {
+        let is_in_doubt = error.kind() == ErrorKind::OutcomeUnknown;
+        self.is_in_doubt |= is_in_doubt;
+        let now = clock::now();
+        if !error.is_retryable() || now - *self.first_failure.get_or_insert(now) >= self.wait {
+            // For example, a condition may have failed because an earlier attempt succeeded.
+            return Err(if self.is_in_doubt && !is_in_doubt {
+                error.in_doubt()
+            } else {
+                error
+            });
+        }
+        time::sleep(BACKOFF.jittered(self.failures, random::u32().unwrap_or(0))).await;
+        self.failures += 1;
+        Ok(())
+    }
+}
+
+/// Converts the error of a change that the gateway may have received.
+pub(super) fn of_change(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::Unreachable | ErrorKind::TimedOut => error.in_doubt(),
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_condition_after_a_lost_response_is_in_doubt() {
+        let unreachable = || Error::new(ErrorKind::Unreachable, "");
+        for (first, expected) in [
+            (unreachable(), ErrorKind::PreconditionFailed),
+            (of_change(unreachable()), ErrorKind::OutcomeUnknown),
+        ] {
+            let mut retry = Retry::new(Duration::from_secs(1));
+            retry.after(first).await.unwrap();
+            let last = retry.after(Error::new(ErrorKind::PreconditionFailed, ""));
+            assert_eq!(last.await.unwrap_err().kind(), expected);
+        }
+    }
+}

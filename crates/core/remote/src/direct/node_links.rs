@@ -1,0 +1,204 @@
+//! Transfers units for a client that gets its routes from a gateway, and has no access to the leader.
+//!
+//! Such a client has no relay, and cannot replace a member. After any failure it sends or requests
+//! the bytes through the gateway, which can.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use infinicache_engine::{
+    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, NodeLink, Pool, Source,
+    WriteOptions, read::read_ranges_into, upload,
+};
+use infinicache_erasure::{Code, Geometry, UNIT_MAX};
+use infinicache_wire::{
+    MemberId, Reply, Request, WriteId,
+    control::{Located, Opened, Placed},
+    token::Permission,
+};
+use tracing::debug;
+
+use super::{Direct, Path};
+
+/// How long requests wait for the first connection to a node.
+const CONNECT_WAIT: Duration = Duration::from_secs(1);
+
+/// The links to the nodes of one pool. Clones share them.
+#[derive(Clone, Debug)]
+pub struct NodeLinks {
+    direct: Arc<Direct>,
+    budget: Budget,
+    latencies: Arc<LatencyTracker>,
+}
+
+impl NodeLinks {
+    /// Creates links that connect on first use. Must be called within a tokio runtime.
+    pub fn new(budget: Budget) -> Self {
+        Self {
+            direct: Direct::new(CONNECT_WAIT),
+            budget,
+            latencies: Arc::default(),
+        }
+    }
+
+    /// Fills each buffer with the value from its offset.
+    ///
+    /// # Errors
+    ///
+    /// Fails if too few nodes have the value, or they send nothing for `timeout`.
+    pub async fn read(
+        &self,
+        located: Located,
+        ranges: Vec<(u64, &mut [u8])>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let Located {
+            write,
+            members,
+            routes,
+            ..
+        } = located;
+        let code = Code::new(located.data.into(), located.parity.into()).ok();
+        let code = code.filter(|it| it.width() == members.len());
+        let code = code.ok_or_else(|| Error::Protocol("the value's code is invalid".into()))?;
+        let _routes = self
+            .direct
+            .register(write, Permission::Get, routes, &members);
+        let chunks = Chunks {
+            write,
+            geometry: Geometry::new(located.size, code),
+            level: located.level,
+            members: members.into(),
+        };
+        read_ranges_into(&self.transfer(None), &chunks, ranges, timeout).await
+    }
+
+    /// Sends `size` bytes as the units of a write, and waits until all are acknowledged. `source` must
+    /// reserve the space for a stripe before it yields any of it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `source` or any of the write's members does.
+    pub async fn write(&self, opened: Opened, size: u64, source: impl Source) -> Result<(), Error> {
+        let routes = opened.routes.clone();
+        let _routes = self
+            .direct
+            .register(opened.write, Permission::Put, routes, &[]);
+        upload(&self.transfer(Some(opened)), b"", Some(size), source).await?;
+        Ok(())
+    }
+
+    fn transfer(&self, opened: Option<Opened>) -> Transfer {
+        Transfer {
+            links: self.clone(),
+            opened: opened.map(Arc::new),
+        }
+    }
+}
+
+/// The pool as one read or write sees it.
+#[derive(Clone)]
+struct Transfer {
+    links: NodeLinks,
+    opened: Option<Arc<Opened>>,
+}
+
+impl Pool for Transfer {
+    type Link = Unrelayed;
+    type Value = Chunks;
+
+    fn link(&self, member: MemberId) -> Option<Unrelayed> {
+        let direct = self.links.direct.clone();
+        Some(Unrelayed { direct, member })
+    }
+
+    fn budget(&self) -> &Budget {
+        &self.links.budget
+    }
+
+    fn latencies(&self) -> &LatencyTracker {
+        &self.links.latencies
+    }
+
+    fn note(&self, incident: Incident) {
+        debug!(?incident, "read worked around a fault");
+    }
+
+    fn full_stripe(&self) -> usize {
+        self.opened.as_ref().map_or(1, |it| it.data.into()) * UNIT_MAX
+    }
+
+    async fn open(&self, _: &[u8], _: Option<u64>, _: bool) -> Result<Opened, Error> {
+        self.opened.as_deref().cloned().ok_or(Error::NoWrite)
+    }
+
+    async fn reserve(&self, _: WriteId, bytes: u64) -> Result<u64, Error> {
+        Ok(bytes)
+    }
+
+    async fn replace(&self, _: WriteId, index: u8) -> Result<Placed, Error> {
+        Err(Error::Unreachable(format!("the node for chunk {index}")))
+    }
+
+    async fn commit(
+        &self,
+        _: WriteId,
+        _: u64,
+        _: &WriteOptions,
+    ) -> Result<CommitOutcome<Chunks>, Error> {
+        Err(Error::Refused("only the gateway can commit".into()))
+    }
+
+    // The gateway aborts the write when its request ends.
+    fn abort(&self, _: WriteId) {}
+}
+
+#[derive(Clone)]
+struct Unrelayed {
+    direct: Arc<Direct>,
+    member: MemberId,
+}
+
+impl NodeLink for Unrelayed {
+    async fn call(&self, request: Request) -> Reply {
+        // Enough to find a link closed, to connect, and to send the request again.
+        for _ in 0..3 {
+            match self.direct.path(self.member, &request) {
+                Some(Path::Linked(peer, link)) => {
+                    if let Some(reply) = peer.call(&link, request.clone()).await {
+                        return reply;
+                    }
+                }
+                Some(Path::Unlinked(peer)) if peer.connects_in_time().boxed().await => {}
+                _ => break,
+            }
+        }
+        Reply::Unreachable
+    }
+}
+
+#[derive(Clone)]
+struct Chunks {
+    write: WriteId,
+    geometry: Geometry,
+    level: u8,
+    members: Arc<[Option<MemberId>]>,
+}
+
+impl Holders for Chunks {
+    fn write(&self) -> WriteId {
+        self.write
+    }
+
+    fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
+    fn level(&self) -> u8 {
+        self.level
+    }
+
+    fn holder(&self, index: usize) -> Option<MemberId> {
+        *self.members.get(index)?
+    }
+}

@@ -1,0 +1,143 @@
+//! Lets a client [exchange an object's bytes with the nodes](infinicache_wire::s3_direct).
+//!
+//! Its request is authorized and run like any other. Only the source or destination of the bytes
+//! differs.
+
+use std::{ops::Range, sync::Arc};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use http::{StatusCode, header};
+use infinicache_http::{Body, ByteStream, DirectUpload, Object, Response};
+use infinicache_wire::s3_direct::{self, LOCATED, PARAMETER, WriteReply};
+use parking_lot::Mutex;
+
+use crate::{
+    auth::identity::Identity,
+    call::Call,
+    error::{Result, S3Error},
+    payload::Payload,
+    response,
+    write::Destination,
+};
+
+/// The length up to which sending a range costs less than locating it for the client.
+const MAX_INLINE_BYTES: u64 = 256 << 10;
+
+/// The extension of a request that holds its upload until the operation takes it.
+#[derive(Clone)]
+struct PendingUpload(Arc<Mutex<Option<DirectUpload>>>);
+
+pub(crate) fn is_requested(call: &Call) -> bool {
+    call.target.query.has(PARAMETER)
+}
+
+/// Returns whether the sender may get the nodes' addresses and tokens. Signature version 2 does not
+/// cover the parameter, so anyone with a presigned URL could add it.
+fn is_allowed(call: &Call) -> bool {
+    matches!(
+        call.identity,
+        Identity::Unrestricted | Identity::Key(_, Some(_))
+    )
+}
+
+/// Makes the first extents of `range` the body of `response`. Returns false if the client must get
+/// the bytes instead.
+pub(crate) async fn locate(
+    call: &Call,
+    object: &Object,
+    range: Range<u64>,
+    response: &mut Response,
+) -> bool {
+    if !is_allowed(call) || range.end - range.start <= MAX_INLINE_BYTES {
+        return false;
+    }
+    let extents = object.extents(range).await.unwrap_or_default();
+    if extents.is_empty() {
+        return false;
+    }
+    let headers = response.headers_mut();
+    for name in [
+        header::CONTENT_ENCODING,
+        header::CONTENT_LENGTH,
+        header::CONTENT_RANGE,
+    ] {
+        headers.remove(name);
+    }
+    headers.insert(LOCATED, object.located().size.into());
+    response::set(response, header::CACHE_CONTROL, "no-store");
+    *response.status_mut() = StatusCode::OK;
+    *response.body_mut() = s3_direct::encode(&extents).into();
+    true
+}
+
+/// Runs `operation`, which is PutObject or UploadPart, while it exchanges messages with the client.
+pub(crate) async fn upload(
+    mut call: Call,
+    body: ByteStream,
+    operation: fn(Call, ByteStream) -> BoxFuture<'static, Result<Response>>,
+) -> Result<Response> {
+    let needs_bytes =
+        S3Error::NOT_IMPLEMENTED.because("This write must have its bytes in its body");
+    let is_for_pool = match Destination::of(&call)? {
+        Destination::Cache => true,
+        Destination::Directory(_) => call.target.query.has("uploadId"),
+        Destination::Bucket(_) => false,
+    };
+    if !is_for_pool || !is_allowed(&call) {
+        return Err(needs_bytes);
+    }
+    let size = call
+        .target
+        .query
+        .get(PARAMETER)
+        .and_then(|it| it.parse::<u64>().ok());
+    let size =
+        size.ok_or(S3Error::INVALID_ARGUMENT.because("ic-direct must be a size in bytes"))?;
+    for name in ["content-length", "x-amz-decoded-content-length"] {
+        call.request.headers.insert(name, size.into());
+    }
+    let (upload, mut replies) = DirectUpload::new(size, body);
+    let upload = PendingUpload(Arc::new(Mutex::new(Some(upload))));
+    call.request.extensions.insert(upload);
+    // An operation that has to see the bytes reads this body instead of taking the upload.
+    let mut running = operation(call, stream::iter([Err(needs_bytes.into())]).boxed());
+    let opened = tokio::select! {
+        biased;
+        result = &mut running => return result,
+        Some(opened) = replies.recv() => opened,
+    };
+    let replies = stream::poll_fn(move |context| replies.poll_recv(context));
+    let rest = stream::select(replies, running.map(last_reply).into_stream());
+    let lines = stream::iter([opened])
+        .chain(rest)
+        .map(|it| Ok(s3_direct::encode(&it)));
+    Ok(Response::new(Body::stream(lines.boxed(), None)))
+}
+
+/// Returns the request's direct upload, unless `payload` must be hashed.
+pub(crate) fn take_upload(call: &Call, payload: &Payload) -> Option<DirectUpload> {
+    let upload = call.request.extensions.get::<PendingUpload>()?;
+    let expected = &payload.expected;
+    let needs_hash = expected.md5.is_some()
+        || expected.sha256.is_some()
+        || expected.checksum.is_some()
+        || payload.length <= Some(call.bucket.md5_up_to());
+    upload.0.lock().take_if(|_| !needs_hash)
+}
+
+fn last_reply(result: Result<Response>) -> WriteReply {
+    match result {
+        Ok(response) => {
+            let etag = response.headers().get(header::ETAG);
+            WriteReply::Stored(
+                etag.and_then(|it| it.to_str().ok())
+                    .unwrap_or_default()
+                    .into(),
+            )
+        }
+        Err(error) => WriteReply::Failed {
+            status: error.status().as_u16(),
+            document: error.to_xml().finish(),
+        },
+    }
+}
