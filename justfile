@@ -66,6 +66,12 @@ measure-s3 *ARGUMENTS: tools
     cargo build --release --locked
     tests/measure/s3 target/release/infinicache {{ARGUMENTS}}
 
+# Compare encrypted links with plain ones, and with Valkey over TLS
+measure-encryption *ARGUMENTS:
+    [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
+    cargo build --release --locked
+    tests/measure/encryption target/release/infinicache {{ARGUMENTS}}
+
 # Compare an origin bucket with the caches of nginx and Varnish; needs nginx, varnishd and wrk
 measure-caches *ARGUMENTS:
     cargo build --release --locked

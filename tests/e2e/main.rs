@@ -28,7 +28,8 @@
 //!   `other_clients`, `rust_clients` and `s3_clients` (third-party clients and frameworks).
 //! - The mirrors: `mirrors`.
 //! - Attributes, listings and hidden databases: `attributes`.
-//! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
+//! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`,
+//!   `encrypted_links`.
 //! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
 //! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`, `library_failover`,
 //!   `subscribers`.
@@ -70,6 +71,7 @@ mod classes;
 mod clients;
 mod connections;
 mod direct;
+mod encrypted_links;
 mod evacuation;
 mod eviction;
 mod failover;

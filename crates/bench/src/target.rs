@@ -9,7 +9,7 @@ use crate::http::endpoint::{Endpoint, ParseEndpointError};
 /// The server to measure, written `host:port`, `redis://[[user]:password@]host[:port][/database]`
 /// or `infinicache://[[user]:password@]host[:port][/database],...`. A `redis://` URL may end in
 /// `?wait=REPLICAS`, and `redis-cluster://` names one server of a cluster. [`Endpoint`] describes
-/// `s3://`, `http://` and `https://`.
+/// `s3://`, `http://` and `https://`. `rediss://` and `infinicaches://` use TLS.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Target {
     /// Any RESP server.
@@ -36,9 +36,6 @@ pub enum ParseTargetError {
     /// A list contains a target that is not an infinicache proxy.
     #[error("redis-cluster://, ?wait=, s3:// and http:// cannot be used in a list of servers")]
     List,
-    /// The URL requires TLS.
-    #[error("TLS (rediss://) is not supported here: use the unencrypted port")]
-    Tls,
     /// The number after `?wait=` is invalid.
     #[error("expected a number of replicas from 1 to 65535 after ?wait=")]
     Wait,
@@ -120,12 +117,17 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once("://") {
-            Some(("infinicache", rest)) => {
+            Some((scheme @ ("infinicache" | "infinicaches"), rest)) => {
+                let scheme = if scheme == "infinicaches" {
+                    "rediss"
+                } else {
+                    scheme
+                };
                 let each = rest.split(',');
-                let parsed = each.map(|one| format!("infinicache://{one}").parse());
+                let parsed = each.map(|one| format!("{scheme}://{one}").parse());
                 Ok(Self::Infinicache(parsed.collect::<Result<_, _>>()?))
             }
-            Some(("redis", _)) => match text.rsplit_once("?wait=") {
+            Some(("redis" | "rediss", _)) => match text.rsplit_once("?wait=") {
                 // Before an `@`, it is part of the password.
                 Some((url, replicas)) if !replicas.contains('@') => match replicas.parse() {
                     Ok(replicas @ 1..) => Ok(Self::Replicated(url.parse()?, replicas)),
@@ -138,7 +140,6 @@ impl FromStr for Target {
                 let variable = |name: &str| env::var(name).ok().filter(|it| !it.is_empty());
                 Ok(Self::Http(Box::new(Endpoint::parse(text, variable)?)))
             }
-            Some(("rediss", _)) => Err(ParseTargetError::Tls),
             None if text.contains(',') => Self::from_servers(text),
             // Without the port, a misplaced word would be taken for a host name.
             None if text.rsplit(']').next().is_some_and(|it| it.contains(':')) => {
@@ -152,16 +153,20 @@ impl FromStr for Target {
 impl fmt::Display for Target {
     /// Formats the target without its passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let secure = |address: &Address| if address.is_tls() { "s" } else { "" };
         match self {
-            Self::Redis(address) => write!(f, "redis://{address}{}", address.path()),
+            Self::Redis(address) => {
+                write!(f, "redis{}://{address}{}", secure(address), address.path())
+            }
             Self::Replicated(address, replicas) => {
-                write!(f, "redis://{address}{}?wait={replicas}", address.path())
+                write!(f, "{}?wait={replicas}", Self::Redis(address.clone()))
             }
             Self::Cluster(address) => write!(f, "redis-cluster://{address}{}", address.path()),
             Self::Infinicache(addresses) => {
+                let secure = addresses.first().map_or("", secure);
                 let shown = |address: &Address| format!("{address}{}", address.path());
                 let addresses: Vec<_> = addresses.iter().map(shown).collect();
-                write!(f, "infinicache://{}", addresses.join(","))
+                write!(f, "infinicache{secure}://{}", addresses.join(","))
             }
             Self::Http(endpoint) => endpoint.fmt(f),
         }
@@ -226,7 +231,6 @@ mod tests {
             "redis://:1",
             "redis://a:1/x",
             "redis://a:70000",
-            "rediss://a:1",
             "redis://a:1?wait=0",
             "redis://a:1?wait=",
             "redis-cluster://",
@@ -246,12 +250,12 @@ mod tests {
             ("redis://a:1/2?wait=2", "redis://a:1/2?wait=2"),
             ("redis://:x?wait=2@a:1", "redis://a:1"),
             ("redis-cluster://:x@a:1", "redis-cluster://a:1"),
+            ("rediss://a:1", "rediss://a:1"),
+            ("infinicaches://a:1,b:2", "infinicaches://a:1,b:2"),
             ("a:1,redis://b:2/3", "infinicache://a:1,b:2/3"),
         ] {
             assert_eq!(Target::from_servers(text).unwrap().to_string(), shown);
         }
-        let tls = Target::from_servers("a:1,rediss://b:2");
-        assert_eq!(tls, Err(ParseTargetError::Tls));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::{Budget, HotCache};
 use infinicache_remote::{Address, LeaderClient, Login, ParseAddressError, ProxyOptions, ProxySet};
 use infinicache_socket::tls::TlsClient;
-use infinicache_wire::Secret;
+use infinicache_wire::{LinkEncryption, Secret};
 use tokio::{
     runtime::Builder,
     signal::unix::{SignalKind, signal},
@@ -85,6 +85,10 @@ pub struct Servers {
     /// File with the CA certificates for TLS, instead of those that the system trusts
     #[arg(long, env = "INFINICACHE_CA_FILE", value_name = "FILE")]
     ca_file: Option<PathBuf>,
+
+    /// The mode of a front, which has its own flag for it.
+    #[arg(skip)]
+    pub encrypt_links: LinkEncryption,
 }
 
 impl fmt::Display for Servers {
@@ -155,6 +159,7 @@ impl Servers {
         Ok(ProxyOptions {
             login: self.login()?,
             deadline: self.timeout,
+            encryption: self.encrypt_links.into(),
             ..ProxyOptions::default()
         })
     }
@@ -185,6 +190,12 @@ impl Servers {
             self.addresses().all(|address| address.database() == 0),
             ExitReason::Invalid(
                 "a front serves all databases: its clients choose one with SELECT".into()
+            )
+        );
+        ensure!(
+            self.encrypt_links.is_off() || address.is_tls() || secret.is_some(),
+            ExitReason::Invalid(
+                "--encrypt-links requires the pool secret, or a rediss:// address".into()
             )
         );
         let tls = if address.is_tls() {

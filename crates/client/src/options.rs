@@ -90,7 +90,7 @@ impl ClientOptions {
     /// to `true`.
     ///
     /// The proxy relays the data if this is disabled, and until a direct connection is established.
-    /// It also relays if the client connects to it over TLS, which nodes do not support.
+    /// It also relays if the client connects to it over TLS and the cache has no `--encrypt-links`.
     #[must_use]
     pub fn direct(mut self, direct: bool) -> Self {
         self.proxy.is_direct = direct;

@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
 use infinicache_host::clock;
-use infinicache_socket::{Keepalive, Stream};
+use infinicache_socket::{Keepalive, Stream, link::LinkStream};
 use infinicache_wire::{
     Decoder, FrameError, Outbox, Protocols,
     handshake::{Hello, Welcome},
@@ -42,7 +42,7 @@ const SOCKET_BUFFER: u32 = 1 << 20;
 /// A new connection on which the proxy has welcomed the node.
 #[derive(Debug)]
 pub(crate) struct WelcomedConnection {
-    pub(crate) stream: Stream,
+    pub(crate) stream: LinkStream,
     /// Holds any bytes that the proxy sent after its welcome.
     pub(crate) decoder: Decoder,
     pub(crate) welcome: Welcome,
@@ -57,6 +57,8 @@ pub(crate) enum DialError {
     LookupTimeout,
     #[error("the proxy's name resolves to no address")]
     NoAddress,
+    #[error("failed to generate a key for encrypted links")]
+    Key(#[source] io::Error),
     #[error("failed to connect")]
     Connect(#[source] io::Error),
     #[error("connecting timed out after {0:?}")]
@@ -73,7 +75,8 @@ pub(crate) enum DialError {
     Incompatible(u16),
 }
 
-/// Connects to `proxy` and sends `hello`, advertising `direct` as the node's direct address.
+/// Connects to `proxy` and sends `hello`, advertising `direct` as the node's direct address. The
+/// link is encrypted if `hello` has a fingerprint.
 ///
 /// # Errors
 ///
@@ -146,7 +149,7 @@ async fn dial_address(
         WELCOME_TIMEOUT.min(limit / 2),
     );
     let connected = infinicache_socket::connect_to(address, Keepalive::INTERNAL, &prepare);
-    let mut stream = timeout(connecting, connected)
+    let stream = timeout(connecting, connected)
         .await
         .map_err(|_| DialError::ConnectTimeout(connecting))?
         .map_err(DialError::Connect)?;
@@ -156,15 +159,23 @@ async fn dial_address(
     let hello = Hello {
         direct: direct.map_or_else(String::new, |direct| direct.to_string()),
         ..hello.clone()
-    }
-    .signed(secret);
-
-    let mut decoder = Decoder::new();
-    let introduced = send_hello(&mut stream, &mut decoder, &hello);
-    let welcome = timeout(welcoming, introduced)
+    };
+    timeout(welcoming, handshake(stream, hello, secret))
         .await
-        .map_err(|_| DialError::WelcomeTimeout(welcoming))??;
-    if !welcome.is_genuine(secret, &hello) {
+        .map_err(|_| DialError::WelcomeTimeout(welcoming))?
+}
+
+async fn handshake(
+    stream: Stream,
+    hello: Hello,
+    secret: &Secret,
+) -> Result<WelcomedConnection, DialError> {
+    let mut stream = start_link(stream, hello.fingerprint.is_some()).await?;
+    let secret = secret.bound_to(stream.binding);
+    let hello = hello.signed(&secret);
+    let mut decoder = Decoder::new();
+    let welcome = send_hello(&mut stream, &mut decoder, &hello).await?;
+    if !welcome.is_genuine(&secret, &hello) {
         return Err(DialError::Forged);
     }
     if !Protocols::OURS.contains(welcome.protocol) {
@@ -191,6 +202,15 @@ pub(crate) async fn connect(address: &str) -> io::Result<Stream> {
     infinicache_socket::connect(address, Keepalive::INTERNAL, prepare).await
 }
 
+/// Starts a link to a peer that will prove the pool's secret on it.
+pub(crate) async fn start_link(stream: Stream, is_encrypted: bool) -> io::Result<LinkStream> {
+    if is_encrypted {
+        LinkStream::connect_unverified(stream).await
+    } else {
+        Ok(LinkStream::plain(stream))
+    }
+}
+
 /// Sets the socket's buffer sizes. Must run before connecting, which fixes the TCP window scale.
 fn prepare(socket: &TcpSocket) -> io::Result<()> {
     socket.set_send_buffer_size(SOCKET_BUFFER)?;
@@ -198,18 +218,18 @@ fn prepare(socket: &TcpSocket) -> io::Result<()> {
 }
 
 async fn send_hello(
-    stream: &mut Stream,
+    stream: &mut LinkStream,
     decoder: &mut Decoder,
     hello: &Hello,
 ) -> Result<Welcome, DialError> {
     let mut outbox = Outbox::new();
     outbox.push(hello.to_frame());
-    stream.write_all_buf(&mut outbox).await?;
+    stream.writer.write_all_buf(&mut outbox).await?;
     loop {
         if let Some(frame) = decoder.decode()? {
             return Ok(Welcome::from_frame(&frame)?);
         }
-        if stream.read_buf(&mut decoder.buffer()).await? == 0 {
+        if stream.reader.read_buf(&mut decoder.buffer()).await? == 0 {
             return Err(DialError::Lost(io::ErrorKind::UnexpectedEof.into()));
         }
     }
@@ -244,6 +264,7 @@ mod tests {
             removed: None,
             later: UnknownFields::new(),
             proof: String::new(),
+            fingerprint: None,
         }
     }
 
@@ -279,6 +300,7 @@ mod tests {
                 fresh: false,
                 later: UnknownFields::new(),
                 proof: String::new(),
+                encrypt_links: Default::default(),
             };
             let mut outbox = Outbox::new();
             outbox.push(welcome.signed(&secret(), &hello).to_frame());

@@ -72,11 +72,15 @@ async fn serve_connection(
 
 /// Authenticates the peer. Returns its link and, for a client, its connection permit.
 async fn accept(
-    mut stream: Stream,
+    stream: Stream,
     instance: &Instance,
     clients: Arc<Semaphore>,
 ) -> Result<(Link, Option<OwnedSemaphorePermit>), HandshakeError> {
     stream.set_nodelay(true)?;
+    let mut stream = instance.links.accept(stream).await?;
+    if stream.binding.is_none() && instance.encrypt_links.borrow().is_required() {
+        return Err(HandshakeError::Unencrypted);
+    }
     let identity = &instance.identity;
     let mut decoder = Decoder::new();
     let first = read(&mut stream, &mut decoder).await?;
@@ -89,10 +93,11 @@ async fn accept(
         return Ok((link, Some(slot)));
     }
     let call = DirectCall::from_frame(&first)?;
-    let answer = call.answer(identity.instance, nonce()?, &identity.secret)?;
+    let secret = identity.secret.bound_to(stream.binding);
+    let answer = call.answer(identity.instance, nonce()?, &secret)?;
     write(&mut stream, answer.to_frame()).await?;
     let seal = DirectProof::from_frame(&read(&mut stream, &mut decoder).await?)?;
-    seal.check(&call, &answer, &identity.secret)?;
+    seal.check(&call, &answer, &secret)?;
     let rights = Rights::Peer { epoch: call.epoch };
     Ok((Link::new(stream, decoder, rights), None))
 }

@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use infinicache_host::random;
-use infinicache_socket::Stream;
+use infinicache_socket::link::LinkStream;
 use infinicache_wire::{
     Decoder, Frame, FrameError, Outbox,
     direct::{DirectRefused, MAX_DOCUMENT, Nonce},
@@ -22,6 +22,8 @@ pub(crate) enum HandshakeError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Refused(#[from] DirectRefused),
+    #[error("the pool requires encrypted links, but the peer did not encrypt; upgrade it")]
+    Unencrypted,
     #[error("too many clients")]
     TooMany,
     #[error("timed out waiting for the peer")]
@@ -37,7 +39,7 @@ pub(crate) fn nonce() -> Result<Nonce, random::Error> {
 
 /// Reads one handshake frame. Rejects an oversized frame before allocating memory for it.
 pub(crate) async fn read(
-    stream: &mut Stream,
+    stream: &mut LinkStream,
     decoder: &mut Decoder,
 ) -> Result<Frame, HandshakeError> {
     loop {
@@ -49,14 +51,14 @@ pub(crate) async fn read(
         {
             return Err(FrameError::Malformed(header.kind).into());
         }
-        if stream.read_buf(&mut decoder.buffer()).await? == 0 {
+        if stream.reader.read_buf(&mut decoder.buffer()).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
     }
 }
 
-pub(crate) async fn write(stream: &mut Stream, frame: Frame) -> io::Result<()> {
+pub(crate) async fn write(stream: &mut LinkStream, frame: Frame) -> io::Result<()> {
     let mut outbox = Outbox::new();
     outbox.push(frame);
-    stream.write_all_buf(&mut outbox).await
+    stream.writer.write_all_buf(&mut outbox).await
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use infinicache_wire::{InstanceId, Secret};
+use infinicache_host::watch;
+use infinicache_socket::link::LinkServer;
+use infinicache_wire::{InstanceId, LinkEncryption, Secret};
 use tokio_util::sync::CancellationToken;
 
 use crate::{disk::Disk, service::Service, session_timer::SessionTimer};
@@ -36,6 +38,10 @@ pub(crate) struct Instance {
     pub(crate) disk: Option<Arc<Disk>>,
     pub(crate) exit: Exit,
     pub(crate) session_timer: SessionTimer,
+    /// The server of encrypted direct links.
+    pub(crate) links: LinkServer,
+    /// The mode of the last proxy that welcomed the node.
+    pub(crate) encrypt_links: watch::Sender<LinkEncryption>,
 }
 
 impl Instance {
@@ -46,6 +52,8 @@ impl Instance {
             disk: None,
             exit: Exit::default(),
             session_timer: SessionTimer::default(),
+            links: LinkServer::default(),
+            encrypt_links: watch::Sender::new(LinkEncryption::Off),
         }
     }
 }

@@ -20,13 +20,13 @@ use futures_util::{
     stream::{self, BoxStream, once},
 };
 use infinicache_host::{clock, task};
-use infinicache_socket::{Stream, zero_copy::ZeroCopyWrite};
+use infinicache_socket::link::LinkStream;
 use infinicache_wire::{
-    ByeReason, Decoder, Frame, FrameError, Kind, MAX_PAYLOAD, Outbox, Reply, Request,
-    frame::NO_REPLY_ID,
+    ByeReason, Decoder, Frame, FrameError, Kind, LinkEncryption, MAX_PAYLOAD, Outbox, Reply,
+    Request, frame::NO_REPLY_ID,
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -76,6 +76,8 @@ pub(crate) enum LinkError {
     Frame(#[from] FrameError),
     #[error("peer made no progress for {STALL_TIMEOUT:?}")]
     Stalled,
+    #[error("the pool now requires encrypted links")]
+    Unencrypted,
 }
 
 /// The permissions of a link's peer.
@@ -120,7 +122,7 @@ impl Rights {
 #[derive(Debug)]
 pub(crate) struct Link {
     rights: Rights,
-    stream: Stream,
+    stream: LinkStream,
     decoder: Decoder,
     outbox: Outbox,
     /// Total weight of the replies that are waiting for other nodes or for the disk.
@@ -135,6 +137,7 @@ pub(crate) struct Link {
 enum LinkNotice {
     Bye(ByeReason),
     StallCheck,
+    EncryptionRequired,
     Exit,
 }
 
@@ -144,7 +147,7 @@ fn stall_check(after: Duration) -> BoxStream<'static, LinkNotice> {
 
 impl Link {
     /// Creates a link. `decoder` has consumed the handshake and may hold further bytes.
-    pub(crate) fn new(stream: Stream, decoder: Decoder, rights: Rights) -> Self {
+    pub(crate) fn new(stream: LinkStream, decoder: Decoder, rights: Rights) -> Self {
         Self {
             rights,
             stream,
@@ -186,6 +189,15 @@ impl Link {
                 .boxed(),
             stall_check(STALL_TIMEOUT),
         ]);
+        if self.stream.binding.is_none() {
+            let mut mode = instance.encrypt_links.subscribe();
+            let required = async move { mode.wait_for(LinkEncryption::is_required).await };
+            notices.push(
+                once(required)
+                    .map(|_| LinkNotice::EncryptionRequired)
+                    .boxed(),
+            );
+        }
         loop {
             let notice = poll_fn(|context| {
                 // A busy link never yields, so check the rare events first.
@@ -210,6 +222,7 @@ impl Link {
                     self.outbox.push(reason.to_frame());
                 }
                 LinkNotice::StallCheck => notices.push(stall_check(self.until_stalled()?)),
+                LinkNotice::EncryptionRequired => return Err(LinkError::Unencrypted),
                 LinkNotice::Exit => break,
             }
         }
@@ -330,7 +343,8 @@ impl Link {
         }
         if self.has_capacity() {
             let buffer = &mut self.decoder.buffer();
-            if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut self.stream), context, buffer)? {
+            let reader = Pin::new(&mut self.stream.reader);
+            if let Poll::Ready(read) = poll_read_buf(reader, context, buffer)? {
                 self.record_input();
                 self.input = self.input.saturating_add(read);
                 return Poll::Ready(if read > 0 {
@@ -356,7 +370,8 @@ impl Link {
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
         let mut slices = [io::IoSlice::new(&[]); 64];
         let count = self.outbox.chunks_vectored(&mut slices);
-        let written = ready!(self.stream.poll_write_zero_copy(context, &slices[..count]))?;
+        let writer = Pin::new(&mut self.stream.writer);
+        let written = ready!(writer.poll_write_vectored(context, &slices[..count]))?;
         self.outbox.advance(written);
         (self.progress, self.input) = (clock::now(), 0);
         Poll::Ready(Ok(()))
@@ -370,12 +385,12 @@ impl Link {
 
     /// Flushes the outbox and closes the connection gracefully, so that the peer reads every byte.
     async fn close(&mut self) -> io::Result<()> {
-        self.stream.write_all_buf(&mut self.outbox).await?;
-        self.stream.shutdown().await?;
+        self.stream.writer.write_all_buf(&mut self.outbox).await?;
+        self.stream.writer.shutdown().await?;
         // Closing with unread requests would reset the connection and discard whatever the peer has
         // not read yet.
         let mut ignored = Vec::with_capacity(64 << 10);
-        while self.stream.read_buf(&mut ignored).await? > 0 {
+        while self.stream.reader.read_buf(&mut ignored).await? > 0 {
             ignored.clear();
         }
         Ok(())

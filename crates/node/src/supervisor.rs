@@ -155,9 +155,14 @@ impl Supervisor {
 
     fn dial(self: &Arc<Self>, wake: Wake) -> Attempt {
         let supervisor = Arc::clone(self);
-        let hello = self.hello(&wake);
+        let mut hello = self.hello(&wake);
+        let is_encrypted = !wake.encrypt_links.is_off();
         let proxy = wake.proxy.clone();
         let dial = Box::pin(async move {
+            if is_encrypted {
+                let fingerprint = supervisor.instance.links.fingerprint();
+                hello.fingerprint = Some(fingerprint.map_err(DialError::Key)?.to_owned());
+            }
             dial(
                 &proxy,
                 hello,
@@ -196,6 +201,7 @@ impl Supervisor {
             removed: Some(self.instance.service.removed.load(Relaxed)),
             later: UnknownFields::new(),
             proof: String::new(),
+            fingerprint: None,
         }
     }
 
@@ -228,6 +234,9 @@ impl Supervisor {
             .acceptor()
             .on_welcome(welcome.epoch, lease, clock::now());
         let replaced = link.take().is_some();
+        self.instance
+            .encrypt_links
+            .send_replace(welcome.encrypt_links);
         let dropped_bytes = if welcome.fresh {
             self.instance.service.used()
         } else {
@@ -251,6 +260,7 @@ impl Supervisor {
             member = %welcome.member,
             epoch = welcome.epoch,
             replaced,
+            encrypted = stream.binding.is_some(),
             dropped_bytes,
             "connected to proxy"
         );

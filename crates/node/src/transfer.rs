@@ -10,7 +10,7 @@ use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use bytes::Buf;
 use infinicache_host::{hash::HashMap, task};
-use infinicache_socket::{ReadHalf, Stream};
+use infinicache_socket::{link::LinkStream, maybe_tls::MaybeTlsReader};
 use infinicache_wire::{
     ChunkId, Decoder, InstanceId, Kind, MAX_PAYLOAD, MemberId, Outbox, Reply, Request,
     copy::Target,
@@ -25,7 +25,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use crate::{
-    dial::connect,
+    dial::{connect, start_link},
     handshake::{HANDSHAKE_DEADLINE, HandshakeError, nonce, read, write},
     instance::Instance,
     spill,
@@ -126,7 +126,7 @@ impl Transfers {
 
     async fn run(&self, target: Target, epoch: u64, jobs: mpsc::Receiver<TransferJob>) {
         let (address, instance) = (&target.address, target.instance);
-        let dialling = self.dial_node(address, instance, epoch);
+        let dialling = self.dial_node(&target, epoch);
         let dialling = timeout(HANDSHAKE_DEADLINE, dialling).await;
         let (stream, decoder) = match dialling.unwrap_or(Err(HandshakeError::TimedOut)) {
             Ok(dialled) => dialled,
@@ -146,16 +146,17 @@ impl Transfers {
 
     async fn dial_node(
         &self,
-        address: &str,
-        instance: InstanceId,
+        target: &Target,
         epoch: u64,
-    ) -> Result<(Stream, Decoder), HandshakeError> {
-        let mut stream = connect(address).await?;
+    ) -> Result<(LinkStream, Decoder), HandshakeError> {
+        let stream = connect(&target.address).await?;
+        let mut stream = start_link(stream, target.is_encrypted).await?;
+        let secret = self.from.identity.secret.bound_to(stream.binding);
         let mut decoder = Decoder::new();
-        let call = DirectCall::new(instance, epoch, nonce()?);
+        let call = DirectCall::new(target.instance, epoch, nonce()?);
         write(&mut stream, call.to_frame()).await?;
         let answer = DirectAnswer::from_frame(&read(&mut stream, &mut decoder).await?)?;
-        let seal = call.seal(&answer, &self.from.identity.secret)?;
+        let seal = call.seal(&answer, &secret)?;
         write(&mut stream, seal.to_frame()).await?;
         Ok((stream, decoder))
     }
@@ -177,7 +178,7 @@ struct TransferTask<'a> {
     last_request: u32,
 }
 
-async fn read_more(reader: &mut ReadHalf, decoder: &mut Decoder) -> io::Result<usize> {
+async fn read_more(reader: &mut MaybeTlsReader, decoder: &mut Decoder) -> io::Result<usize> {
     reader.read_buf(&mut decoder.buffer()).await
 }
 
@@ -203,8 +204,9 @@ impl<'a> TransferTask<'a> {
     }
 
     /// Runs transfers until the task has been idle for [`IDLE_TIMEOUT`].
-    async fn run(mut self, stream: Stream, mut decoder: Decoder) -> Result<(), HandshakeError> {
-        let (mut reader, mut writer) = stream.into_split();
+    async fn run(mut self, stream: LinkStream, mut decoder: Decoder) -> Result<(), HandshakeError> {
+        let mut reader = stream.reader;
+        let mut writer = stream.writer.into_copying();
         let mut due = Instant::now() + IDLE_TIMEOUT;
         loop {
             self.fill().await;

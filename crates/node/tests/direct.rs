@@ -23,6 +23,7 @@ fn copy(sequence: u64, units: u32, to: &Link) -> Request {
             instance: to.hello.instance,
             longest: 100_000,
             deadline_ms: 60_000,
+            is_encrypted: false,
         },
     }
 }
@@ -112,6 +113,7 @@ async fn copy_to_unresponsive_node_times_out() {
             instance: InstanceId(1),
             longest: 100_000,
             deadline_ms: 200,
+            is_encrypted: false,
         },
     };
     assert_eq!(from.ask(request).await, Reply::Late);

@@ -18,8 +18,8 @@ use infinicache_host::watch;
 use infinicache_pool::Nodes;
 use infinicache_redis::{Metrics as RedisMetrics, SlowLog};
 use infinicache_wire::{
-    Secret,
-    cache_report::{CacheReport, ThroughputSample},
+    LinkEncryption, Secret,
+    cache_report::{CacheReport, LinkReport, ThroughputSample},
 };
 
 use crate::{certificate::Certificate, gateway::GatewayMetrics, pins::Preloads};
@@ -37,6 +37,7 @@ pub(crate) struct Admin {
     pub(crate) repair_bytes_per_second: u64,
     /// The pool's secret. Only its fingerprint is reported.
     pub(crate) secret: Secret,
+    pub(crate) encrypt_links: LinkEncryption,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) throughput: watch::Receiver<Vec<ThroughputSample>>,
     pub(crate) certificate: Option<Certificate>,
@@ -84,7 +85,14 @@ async fn metrics(State(admin): State<Admin>) -> Response {
 
 impl Admin {
     fn report(&self) -> CacheReport {
+        let members = self.nodes.members().all();
+        let plain = members.iter().filter(|it| it.fingerprint.is_none());
         CacheReport {
+            links: LinkReport {
+                mode: self.encrypt_links,
+                plain_nodes: plain.count() as u32,
+                plain_peers: self.redis_metrics.plain_peers(),
+            },
             key: self.secret.fingerprint(),
             throughput: self.throughput.borrow(),
             slow_commands: self.slow_log.report(SLOW_COMMANDS),

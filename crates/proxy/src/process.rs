@@ -321,6 +321,7 @@ fn admin_state(
         redis_metrics: Arc::default(),
         repair_bytes_per_second: config.repair_bytes_per_second.0,
         secret: secret.clone(),
+        encrypt_links: config.tls.encrypt_links,
         slow_log: Arc::default(),
         throughput,
         certificate: None,

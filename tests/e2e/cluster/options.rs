@@ -97,7 +97,7 @@ impl Options {
     }
 
     /// Sets the port on which the proxy accepts nodes, and the address that it advertises to them.
-    pub(super) fn dial(self, port: u16, advertised: SocketAddr) -> Self {
+    pub(crate) fn dial(self, port: u16, advertised: SocketAddr) -> Self {
         self.arg("--node-port", port).arg("--advertise", advertised)
     }
 

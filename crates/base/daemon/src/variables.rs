@@ -21,8 +21,9 @@ const ADVERTISE: &str = "INFINICACHE_ADVERTISE";
 
 /// Variables that restrict access. An empty one stays an error: if a template failed to fill it in,
 /// ignoring it would leave the cache open.
-const ACCESS_CONTROL: [&str; 8] = [
+const ACCESS_CONTROL: [&str; 9] = [
     "INFINICACHE_ACL_FILE",
+    "INFINICACHE_ENCRYPT_LINKS",
     "INFINICACHE_OPTIONAL_PASSWORD_FILE",
     "INFINICACHE_PASSWORD_FILE",
     "INFINICACHE_S3_KEYS_FILE",

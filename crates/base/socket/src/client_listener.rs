@@ -7,12 +7,17 @@ use tokio::time;
 
 use crate::{
     Listener, Stream,
-    maybe_tls::{MaybeTlsReader, MaybeTlsWriter, plain},
+    link::{Binding, LinkServer, LinkStream},
+    maybe_tls::{MaybeTlsReader, MaybeTlsWriter},
     tls::TlsServer,
 };
 
 /// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a connection may be silent before it counts as a plain client. The handshake of a link
+/// starts immediately, while a client may stay idle.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A listener for clients, with its TLS configuration.
 #[derive(Clone, Debug)]
@@ -21,6 +26,8 @@ pub struct ClientListener {
     pub listener: Arc<Listener>,
     /// The TLS server, if clients must use TLS.
     pub tls: Option<Arc<TlsServer>>,
+    /// The server for encrypted links, if this plain port also accepts those.
+    pub links: Option<Arc<LinkServer>>,
     /// True if only other processes of the pool may connect.
     pub is_for_peers: bool,
     /// For a [shared](crate::shared) port, true while this process may accept connections.
@@ -73,6 +80,19 @@ pub struct ClientStream {
     pub writer: MaybeTlsWriter,
     /// The user name from the client's verified certificate.
     pub user: Option<String>,
+    /// The binding of the session, if this is an encrypted link.
+    pub binding: Option<Binding>,
+}
+
+impl From<LinkStream> for ClientStream {
+    fn from(link: LinkStream) -> Self {
+        Self {
+            reader: link.reader,
+            writer: link.writer,
+            user: None,
+            binding: link.binding,
+        }
+    }
 }
 
 impl From<Arc<Listener>> for ClientListener {
@@ -80,6 +100,7 @@ impl From<Arc<Listener>> for ClientListener {
         Self {
             listener,
             tls: None,
+            links: None,
             is_for_peers: false,
             is_accepting: None,
         }
@@ -93,12 +114,7 @@ impl From<Arc<Listener>> for ClientListener {
 /// Fails if the TLS handshake fails or times out.
 pub async fn establish(stream: Stream, tls: Option<&TlsServer>) -> io::Result<ClientStream> {
     let Some(tls) = tls else {
-        let (reader, writer) = plain(stream);
-        return Ok(ClientStream {
-            reader,
-            writer,
-            user: None,
-        });
+        return Ok(LinkStream::plain(stream).into());
     };
     let handshake = time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream));
     let (reader, writer, user) = handshake.await.map_err(io::Error::from)??;
@@ -106,5 +122,25 @@ pub async fn establish(stream: Stream, tls: Option<&TlsServer>) -> io::Result<Cl
         reader,
         writer,
         user,
+        binding: None,
     })
+}
+
+/// Like [`establish`], but if `links` is set, the connection may also start an encrypted link.
+///
+/// # Errors
+///
+/// Fails if a handshake fails or times out.
+pub async fn establish_client_or_link(
+    stream: Stream,
+    tls: Option<&TlsServer>,
+    links: Option<&LinkServer>,
+) -> io::Result<ClientStream> {
+    if let (None, Some(links)) = (tls, links)
+        && let Ok(Ok(1..)) = time::timeout(FIRST_BYTES_TIMEOUT, stream.peek(&mut [0])).await
+    {
+        let link = time::timeout(HANDSHAKE_TIMEOUT, links.accept(stream)).await??;
+        return Ok(link.into());
+    }
+    establish(stream, tls).await
 }

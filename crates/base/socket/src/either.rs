@@ -102,11 +102,11 @@ impl Stream {
         }
     }
 
-    /// See [`TcpStream::peek`]. The simulation does not support it.
+    /// See [`TcpStream::peek`].
     pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.peek(buffer).await,
-            Self::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
+            Self::Simulated(stream) => Ok(stream.peek(buffer).await),
         }
     }
 

@@ -17,8 +17,10 @@ mod dual_stack;
 #[cfg(feature = "simulation")]
 mod either;
 mod keepalive;
+pub mod link;
 pub mod local;
 pub mod maybe_tls;
+mod read_ahead;
 pub mod shared;
 #[cfg(feature = "simulation")]
 pub mod simulation;

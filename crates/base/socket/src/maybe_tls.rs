@@ -14,7 +14,9 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use crate::{ReadHalf, Stream, WriteHalf, migrate, renew, zero_copy::ZeroCopyWrite};
+use crate::{
+    ReadHalf, Stream, WriteHalf, migrate, read_ahead::ReadAhead, renew, zero_copy::ZeroCopyWrite,
+};
 
 /// The read half of a plain or TLS connection.
 #[derive(Debug)]
@@ -22,7 +24,7 @@ pub enum MaybeTlsReader {
     /// A plain connection.
     Plain(ReadHalf),
     /// A TLS connection.
-    Tls(tokio::io::ReadHalf<TlsStream<Stream>>),
+    Tls(tokio::io::ReadHalf<TlsStream<ReadAhead>>),
     /// A connection [within the process](crate::local).
     Local(DuplexStream),
 }
@@ -45,7 +47,7 @@ pub enum MaybeTlsWriter {
 /// next one with the same bytes.
 #[derive(Debug)]
 pub struct TlsWriter {
-    stream: tokio::io::WriteHalf<TlsStream<Stream>>,
+    stream: tokio::io::WriteHalf<TlsStream<ReadAhead>>,
     /// Number of bytes that have been encrypted but not yet reported as written.
     taken: usize,
 }
@@ -56,7 +58,7 @@ pub fn plain(stream: Stream) -> (MaybeTlsReader, MaybeTlsWriter) {
     (MaybeTlsReader::Plain(reader), MaybeTlsWriter::Plain(writer))
 }
 
-pub(crate) fn encrypted(stream: TlsStream<Stream>) -> (MaybeTlsReader, MaybeTlsWriter) {
+pub(crate) fn encrypted(stream: TlsStream<ReadAhead>) -> (MaybeTlsReader, MaybeTlsWriter) {
     let (reader, stream) = split(stream);
     let writer = TlsWriter { stream, taken: 0 };
     (MaybeTlsReader::Tls(reader), MaybeTlsWriter::Tls(writer))
@@ -81,7 +83,7 @@ pub fn migrate_maybe_tls(
             if reader.is_pair_of(&writer.stream) =>
         {
             let mut stream = reader.unsplit(writer.stream);
-            renew(stream.get_mut().0, runtime)?;
+            renew(&mut stream.get_mut().0.stream, runtime)?;
             let (reader, stream) = split(stream);
             let writer = TlsWriter { stream, ..writer };
             Ok((MaybeTlsReader::Tls(reader), MaybeTlsWriter::Tls(writer)))
@@ -90,6 +92,17 @@ pub fn migrate_maybe_tls(
         _ => Err(io::Error::other(
             "the halves belong to different connections",
         )),
+    }
+}
+
+impl MaybeTlsWriter {
+    /// Returns a writer that always copies, and so never looks for [registered](crate::zero_copy)
+    /// bytes.
+    pub fn into_copying(self) -> Box<dyn AsyncWrite + Send + Unpin> {
+        match self {
+            Self::Plain(half) => Box::new(half),
+            other => Box::new(other),
+        }
     }
 }
 

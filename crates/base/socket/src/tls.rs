@@ -23,6 +23,7 @@ use crate::{
     Stream,
     common_name::common_name,
     maybe_tls::{MaybeTlsReader, MaybeTlsWriter, encrypted},
+    read_ahead::ReadAhead,
 };
 
 /// The certificate files and client authentication settings of a TLS server.
@@ -127,7 +128,9 @@ impl TlsServer {
         stream: Stream,
     ) -> io::Result<(MaybeTlsReader, MaybeTlsWriter, Option<String>)> {
         let config = self.loaded().config.clone();
-        let accepted = TlsAcceptor::from(config).accept(stream).await?;
+        let accepted = TlsAcceptor::from(config)
+            .accept(ReadAhead::new(stream))
+            .await?;
         let clients = self.identity.clients.as_ref();
         let certificates = accepted.get_ref().1.peer_certificates();
         let own = certificates.and_then(<[_]>::first);
@@ -150,7 +153,7 @@ impl ServerIdentity {
     }
 
     fn load(&self, files: &[Vec<u8>]) -> io::Result<Loaded> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let chain = certificates(&self.certificates, &files[0])?;
         let key = PrivateKeyDer::from_pem_slice(&files[1]);
         let key = key.map_err(|error| invalid_file(&self.key, error))?;
@@ -205,8 +208,7 @@ impl TlsClient {
                 "no trusted CA certificates found on this system",
             ));
         }
-        let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider);
+        let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions();
         let builder = builder.map_err(io::Error::other)?;
         let config = builder.with_root_certificates(roots).with_no_client_auth();
@@ -225,7 +227,7 @@ impl TlsClient {
     ) -> io::Result<(MaybeTlsReader, MaybeTlsWriter)> {
         let host = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let connected = self.0.connect(name, stream).await?;
+        let connected = self.0.connect(name, ReadAhead::new(stream)).await?;
         Ok(encrypted(TlsStream::Client(connected)))
     }
 }
@@ -234,6 +236,14 @@ impl std::fmt::Debug for TlsClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("TlsClient(..)")
     }
+}
+
+/// Returns the algorithms. A client offers AES-128-GCM first, which is the fastest cipher.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    let mut provider = ring::default_provider();
+    let fastest = ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+    provider.cipher_suites.sort_by_key(|it| *it != fastest);
+    Arc::new(provider)
 }
 
 fn server_builder(

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Secret, control::NodeStatus};
+use crate::{LinkEncryption, Secret, control::NodeStatus};
 
 /// Annotation on each memory node: the number of nodes that the operator may create.
 /// While fewer exist, a write waits for new nodes before it evicts.
@@ -58,6 +58,8 @@ pub struct CacheReport {
     /// The [`Secret::fingerprint`] of the pool's secret. The operator uses it to check which secret
     /// is in use.
     pub key: String,
+    /// The encryption of the links between the processes.
+    pub links: LinkReport,
     /// Seconds since a client last used the cache. [Probes](is_probe) do not count.
     pub idle_seconds: u64,
     /// Total capacity of the awake nodes of the class `memory`.
@@ -99,6 +101,18 @@ pub struct CacheReport {
     pub throughput: Vec<ThroughputSample>,
     /// Recent slow commands, newest first.
     pub slow_commands: Vec<SlowCommandReport>,
+}
+
+/// The encryption of the leader's links. It can be required once none of them is plain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkReport {
+    /// The leader's `--encrypt-links`.
+    pub mode: LinkEncryption,
+    /// Number of members whose link is not encrypted.
+    pub plain_nodes: u32,
+    /// Number of open connections from proxies and fronts that are not encrypted.
+    pub plain_peers: u32,
 }
 
 /// The distribution of a cache's content over hosts.

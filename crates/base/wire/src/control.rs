@@ -113,6 +113,9 @@ pub struct Route {
     pub ttl_ms: u64,
     /// The token's proof.
     pub proof: String,
+    /// The fingerprint of the member's key, if the link to it must be encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
 }
 
 /// The reply to `IC.COMMIT`.

@@ -26,6 +26,9 @@ pub struct Target {
     pub longest: u32,
     /// The time limit in milliseconds.
     pub deadline_ms: u32,
+    /// True if the link to the destination must be encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_encrypted: bool,
 }
 
 impl Target {
@@ -64,6 +67,7 @@ mod tests {
             instance: InstanceId(9),
             longest: 1000,
             deadline_ms: 5_000,
+            is_encrypted: false,
         }
     }
 

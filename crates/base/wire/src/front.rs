@@ -24,7 +24,7 @@
 //!
 //! ```text
 //! IC.PEER                -> a challenge
-//! IC.PEER proof          -> OK
+//! IC.PEER proof          -> OK, or on an encrypted link the leader's own proof
 //! ```
 //!
 //! A follower serves clients, but does not accept fronts or relay frames. It replies to a front's
@@ -56,6 +56,19 @@ pub const REDIRECT: &str = "REDIRECT";
 
 /// The purpose that proofs for [`FrontCommand::Peer`] are bound to.
 const PURPOSE: &str = "peer";
+
+/// The purpose of the leader's proof in return.
+const LEADER_PURPOSE: &str = "peer answer";
+
+/// Returns the leader's proof on an encrypted link, to which `secret` must be bound.
+pub fn prove_leader(secret: &Secret) -> String {
+    secret.prove(LEADER_PURPOSE, &[])
+}
+
+/// Verifies a proof from [`prove_leader`] in constant time.
+pub fn verify_leader(secret: &Secret, proof: &[u8]) -> bool {
+    str::from_utf8(proof).is_ok_and(|proof| secret.verify(LEADER_PURPOSE, &[], proof))
+}
 
 /// Returns a proof of `secret` for `challenge`.
 pub fn prove(secret: &Secret, challenge: &[u8]) -> String {

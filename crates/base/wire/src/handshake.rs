@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     frame::{Frame, FrameError, Header, Kind},
     id::{InstanceId, MemberId, RunId},
+    link_encryption::LinkEncryption,
     protocol::{Protocols, UnknownFields, claims},
     secret::Secret,
 };
@@ -44,6 +45,9 @@ pub struct Hello {
     /// The `host:port` for [direct links](crate::direct), or an empty string.
     #[serde(default)]
     pub direct: String,
+    /// The fingerprint of the node's key for direct links. It is sent only on an encrypted link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
     /// The highest epoch that the node has followed, or 0.
     pub epoch: u64,
     /// The leader of that epoch.
@@ -106,6 +110,9 @@ pub struct Welcome {
     pub lease_ms: u32,
     /// True if the pool relies on none of the instance's chunks, so the node must drop them all.
     pub fresh: bool,
+    /// The leader's mode, which the node applies to its direct links.
+    #[serde(default, skip_serializing_if = "LinkEncryption::is_off")]
+    pub encrypt_links: LinkEncryption,
     /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: UnknownFields,
@@ -192,6 +199,7 @@ mod tests {
             removed: Some(7),
             later: UnknownFields::new(),
             proof: String::new(),
+            fingerprint: None,
         }
     }
 
@@ -242,6 +250,7 @@ mod tests {
             fresh: true,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: Default::default(),
         }
         .signed(&ours, &hello());
         let read = Welcome::from_frame(&welcome.to_frame()).unwrap();

@@ -29,6 +29,7 @@
 //! - [`key_lease`]: how a front reads without asking the leader;
 //! - [`s3_direct`]: how an S3 client exchanges bytes with the nodes;
 //! - [`class`]: node classes;
+//! - [`LinkEncryption`]: whether links are encrypted;
 //! - [`secret`]: proofs of the pool's shared secret.
 #![forbid(unsafe_code)]
 
@@ -51,6 +52,7 @@ pub mod id;
 pub mod inventory;
 pub mod key_lease;
 pub mod labelled_unit;
+mod link_encryption;
 pub mod listing;
 pub mod message;
 pub mod outbox;
@@ -77,6 +79,7 @@ pub use frame::{Frame, FrameError, Header, Kind, MAX_PAYLOAD};
 pub use hidden_database::HiddenDatabase;
 pub use id::{ChunkId, InstanceId, MemberId, RunId, Version, WriteId};
 pub use labelled_unit::LabelledUnit;
+pub use link_encryption::LinkEncryption;
 pub use message::{LeaseOffer, Reply, Request};
 pub use outbox::Outbox;
 pub use protocol::{PROTOCOL_VERSION, Protocols, UnknownFields};

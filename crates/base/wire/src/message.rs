@@ -394,6 +394,7 @@ mod tests {
                             instance: InstanceId(instance),
                             longest,
                             deadline_ms,
+                            is_encrypted: false,
                         },
                     }
                 }),

@@ -15,7 +15,11 @@ use sha2::Sha256;
 ///
 /// Clones share their state, so a [rotation](Self::rotate) applies to all of them.
 #[derive(Clone)]
-pub struct Secret(Arc<RwLock<Keys>>);
+pub struct Secret {
+    keys: Arc<RwLock<Keys>>,
+    /// The channel binding of the TLS session to which proofs are limited.
+    binding: Option<[u8; 32]>,
+}
 
 #[derive(PartialEq)]
 struct Keys {
@@ -45,7 +49,20 @@ impl Secret {
     /// Fails if fewer than [`MIN_SECRET`] bytes remain.
     pub fn new(bytes: &[u8]) -> Result<Self, WeakSecret> {
         let keys = Keys::new(bytes, None)?;
-        Ok(Self(Arc::new(RwLock::new(keys))))
+        Ok(Self {
+            keys: Arc::new(RwLock::new(keys)),
+            binding: None,
+        })
+    }
+
+    /// Returns a clone whose proofs are valid only in the TLS session with this channel `binding`,
+    /// so that a relay cannot pass them on. With `None`, they are valid only outside such a session.
+    #[must_use]
+    pub fn bound_to(&self, binding: Option<[u8; 32]>) -> Self {
+        Self {
+            keys: self.keys.clone(),
+            binding,
+        }
     }
 
     /// Makes `current` the secret, and also accepts `previous`. Returns whether anything changed.
@@ -55,7 +72,7 @@ impl Secret {
     /// Fails, and changes nothing, if either has fewer than [`MIN_SECRET`] bytes.
     pub fn rotate(&self, current: &[u8], previous: Option<&[u8]>) -> Result<bool, WeakSecret> {
         let keys = Keys::new(current, previous)?;
-        let mut held = self.0.write();
+        let mut held = self.keys.write();
         let changed = *held != keys;
         *held = keys;
         Ok(changed)
@@ -67,11 +84,15 @@ impl Secret {
     /// `purpose` prevents a proof for one type of message from being accepted for another.
     pub fn prove(&self, purpose: &str, parts: &[&[u8]]) -> String {
         let mut proof = String::with_capacity(2 * TAG_DIGITS + 1);
-        for key in self.0.read().each() {
+        for key in self.keys.read().each() {
             if !proof.is_empty() {
                 proof.push(SEPARATOR);
             }
-            for byte in key.mac(purpose, parts).finalize().into_bytes() {
+            for byte in key
+                .mac(self.binding.as_ref(), purpose, parts)
+                .finalize()
+                .into_bytes()
+            {
                 proof.extend([byte >> 4, byte & 15].map(|it| char::from(DIGITS[usize::from(it)])));
             }
         }
@@ -96,10 +117,10 @@ impl Secret {
                 None => return false,
             }
         }
-        let keys = self.0.read();
+        let keys = self.keys.read();
         // Do not short-circuit, so that timing reveals nothing.
         keys.each().fold(false, |is_genuine, key| {
-            let mac = key.mac(purpose, parts);
+            let mac = key.mac(self.binding.as_ref(), purpose, parts);
             let fits = |tag: &Vec<u8>| mac.clone().verify_slice(tag).is_ok();
             tags.iter().fold(is_genuine, |any, tag| any | fits(tag))
         })
@@ -131,13 +152,19 @@ impl Key {
         })
     }
 
-    fn mac(&self, purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
+    fn mac(&self, binding: Option<&[u8; 32]>, purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
         let mut mac = self.mac.clone();
         // Length prefixes keep different lists of parts from producing the same input.
-        for part in std::iter::once(purpose.as_bytes()).chain(parts.iter().copied()) {
+        let mut add = |part: &[u8]| {
             mac.update(&(part.len() as u64).to_le_bytes());
             mac.update(part);
+        };
+        if let Some(binding) = binding {
+            add(BOUND_PURPOSE);
+            add(binding);
         }
+        add(purpose.as_bytes());
+        parts.iter().copied().for_each(add);
         mac
     }
 }
@@ -147,6 +174,9 @@ impl PartialEq for Key {
         self.bytes == other.bytes
     }
 }
+
+/// The purpose that wraps all proofs in a TLS session. No other proof may use it.
+const BOUND_PURPOSE: &[u8] = b"tls session";
 
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
@@ -195,6 +225,18 @@ mod tests {
         assert!(!secret().verify("hello", &[b"a", b"bc"], "zz"));
         let other = Secret::new(b"correct horse battery stable").unwrap();
         assert!(!other.verify("hello", &[b"a", b"bc"], &proof));
+    }
+
+    #[test]
+    fn proof_is_valid_only_in_its_session() {
+        let sessions = [None, Some([1; 32]), Some([2; 32])];
+        for made in sessions {
+            let proof = secret().bound_to(made).prove("hello", &[b"a"]);
+            for checked in sessions {
+                let is_valid = secret().bound_to(checked).verify("hello", &[b"a"], &proof);
+                assert_eq!(is_valid, made == checked);
+            }
+        }
     }
 
     /// Returns a secret with an optional previous secret.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::RunId,
+    link_encryption::LinkEncryption,
     protocol::{Protocols, UnknownFields, claims},
     secret::Secret,
 };
@@ -42,6 +43,9 @@ pub struct Wake {
     /// If true, the node only reports whether it would accept the wake, like a Raft pre-vote.
     #[serde(default)]
     pub dry_run: bool,
+    /// The sender's mode. Unless it is off, the node connects with encryption.
+    #[serde(default, skip_serializing_if = "LinkEncryption::is_off")]
+    pub encrypt_links: LinkEncryption,
     /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: UnknownFields,
@@ -194,6 +198,7 @@ mod tests {
             dry_run: false,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: Default::default(),
         }
     }
 

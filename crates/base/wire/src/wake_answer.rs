@@ -318,6 +318,7 @@ mod tests {
             dry_run: false,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: Default::default(),
         }
     }
 

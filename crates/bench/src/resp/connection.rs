@@ -6,13 +6,11 @@ use bytes::Buf;
 use infinicache_connection::{ReceiveError, Replies};
 use infinicache_remote::{Address, Login};
 use infinicache_resp::{reply::Head, request};
-use tokio::{
-    io::AsyncWriteExt,
-    net::{
-        TcpStream,
-        tcp::{ReadHalf, WriteHalf},
-    },
+use infinicache_socket::{
+    maybe_tls::{MaybeTlsReader, MaybeTlsWriter, plain},
+    tls::TlsClient,
 };
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::{
     keys::Keys,
@@ -30,7 +28,8 @@ const LARGE: u64 = 16 << 10;
 /// A connection and its buffers.
 #[derive(Debug)]
 pub struct RespConnection {
-    stream: TcpStream,
+    reader: MaybeTlsReader,
+    writer: MaybeTlsWriter,
     replies: Replies,
     out: Vec<u8>,
     /// The destination of [`ReadMode::Buffer`].
@@ -45,6 +44,23 @@ struct Wait {
     timeout: Duration,
 }
 
+/// Connects to `address`. With TLS, it trusts the system's CAs or those in `SSL_CERT_FILE`.
+#[allow(
+    clippy::useless_conversion,
+    reason = "the type depends on the simulation feature"
+)]
+async fn connect(address: &Address) -> Result<(MaybeTlsReader, MaybeTlsWriter), Failure> {
+    let stream = TcpStream::connect(address.as_str()).await?;
+    stream.set_nodelay(true)?;
+    if !address.is_tls() {
+        return Ok(plain(stream.into()));
+    }
+    let failed = |error| Failure::Setup(format!("TLS: {error}"));
+    let tls = TlsClient::new(None).map_err(failed)?;
+    let handshake = tls.connect(stream.into(), address.server_name());
+    handshake.await.map_err(failed)
+}
+
 impl RespConnection {
     /// Connects, then authenticates and selects the database if the address has them.
     ///
@@ -52,10 +68,10 @@ impl RespConnection {
     ///
     /// Fails if the server is unreachable, or rejects the login or the database.
     pub async fn open(address: &Address) -> Result<Self, Failure> {
-        let stream = TcpStream::connect(address.as_str()).await?;
-        stream.set_nodelay(true)?;
+        let (reader, writer) = connect(address).await?;
         let mut connection = Self {
-            stream,
+            reader,
+            writer,
             replies: Replies::new(READ_BUFFER),
             out: Vec::new(),
             buffer: Vec::new(),
@@ -88,10 +104,9 @@ impl RespConnection {
         failed: impl FnOnce(&[u8]) -> Failure,
     ) -> Result<(), Failure> {
         request::encode(&mut self.out, command);
-        self.stream.write_all(&self.out).await?;
+        self.writer.write_all(&self.out).await?;
         self.out.clear();
-        let (mut reader, _) = self.stream.split();
-        match self.replies.head(&mut reader).await? {
+        match self.replies.head(&mut self.reader).await? {
             Head::Simple(_) => Ok(()),
             Head::Error(text) => Err(failed(text)),
             _ => Err(Failure::Protocol),
@@ -124,12 +139,12 @@ impl RespConnection {
     ) -> Result<(), Failure> {
         let is_write = |request: &Request| request.operation != Operation::Get;
         let wait = self.wait.filter(|_| requests.iter().any(is_write));
-        let (reader, mut writer) = self.stream.split();
+        let writer = &mut self.writer;
         let out = &mut self.out;
         let send = async {
             out.clear();
             for batch in requests.chunks(style.batch) {
-                send(&mut writer, out, batch, keys, pattern).await?;
+                send(writer, out, batch, keys, pattern).await?;
             }
             if let Some(Wait { replicas, timeout }) = wait {
                 let millis = timeout.as_millis().max(1).to_string();
@@ -140,7 +155,7 @@ impl RespConnection {
         let mut receiver = Receiver {
             replies: &mut self.replies,
             buffer: &mut self.buffer,
-            reader,
+            reader: &mut self.reader,
             pattern,
             mode: style.read,
         };
@@ -183,21 +198,20 @@ impl RespConnection {
     pub async fn text(&mut self, command: &[&str]) -> Result<String, Failure> {
         self.out.clear();
         request::encode(&mut self.out, command);
-        self.stream.write_all(&self.out).await?;
-        let (mut reader, _) = self.stream.split();
-        let mut text = match self.replies.head(&mut reader).await? {
+        self.writer.write_all(&self.out).await?;
+        let mut text = match self.replies.head(&mut self.reader).await? {
             Head::Bulk(size) if size <= READ_BUFFER as u64 => vec![0; size as usize],
             Head::Error(text) => return Err(refused(text)),
             _ => return Err(Failure::Protocol),
         };
-        self.replies.value_into(&mut reader, &mut text).await?;
+        self.replies.value_into(&mut self.reader, &mut text).await?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 }
 
 /// Sends one command for `batch`. The end of it may remain in `out`.
 async fn send(
-    writer: &mut WriteHalf<'_>,
+    writer: &mut MaybeTlsWriter,
     out: &mut Vec<u8>,
     batch: &[Request],
     keys: &Keys,
@@ -235,7 +249,7 @@ async fn send(
 struct Receiver<'a> {
     replies: &'a mut Replies,
     buffer: &'a mut Vec<u8>,
-    reader: ReadHalf<'a>,
+    reader: &'a mut MaybeTlsReader,
     pattern: &'a Pattern,
     mode: ReadMode,
 }

@@ -34,7 +34,7 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
         ..
     } = plan;
     let data = plan.widest_data();
-    let is_tls_only = plan.tls.tls_only;
+    let is_tls_only = plan.tls.is_tls_only();
     let usual = |it: &Replica| reachable(it.tls.filter(|_| is_tls_only).unwrap_or(it.redis));
     let redis = usual(&proxies[0]);
     let admin = reachable(plan.admin);
@@ -79,7 +79,11 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
 
 /// Returns the commands that point S3 and hub clients to the cache, and the lines with the URLs.
 fn http_text(plan: &Plan) -> (String, String) {
-    let scheme = if plan.tls.tls_only { "https" } else { "http" };
+    let scheme = if plan.tls.is_tls_only() {
+        "https"
+    } else {
+        "http"
+    };
     let url = |address| format!("{scheme}://{}", reachable(address));
     let [s3, mirror] = plan.http_addresses().map(|address| address.map(url));
     let (mut usage, mut lines) = (String::new(), String::new());

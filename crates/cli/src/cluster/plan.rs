@@ -119,7 +119,7 @@ impl Plan {
     pub(super) fn own_ports(&self, replica: &Replica) -> Vec<(PortRole, SocketAddr)> {
         let mut ports = Vec::new();
         if self.hibernate_after.is_some() {
-            let plain = (!self.tls.tls_only).then_some(replica.redis);
+            let plain = (!self.tls.is_tls_only()).then_some(replica.redis);
             ports.extend([(PortRole::Redis, plain), (PortRole::RedisTls, replica.tls)]);
         }
         if self.proxies > 1 {
@@ -175,6 +175,7 @@ impl Plan {
             )
             .env("INFINICACHE_ADMIN_LISTEN", replica.admin)
             .env("INFINICACHE_NODES", self.urls(activator))
+            .env("INFINICACHE_ENCRYPT_LINKS", self.tls.encrypt_links)
             .env("INFINICACHE_DATA", self.data)
             .env("INFINICACHE_PARITY", self.parity)
             .env("INFINICACHE_NODE_MEMORY", self.memory.0)

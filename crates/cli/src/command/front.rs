@@ -14,6 +14,7 @@ use infinicache_proxy::{
     gateway::{Gateway, GatewayContext, GatewayOptions},
 };
 use infinicache_socket::Keepalive;
+use infinicache_wire::LinkEncryption;
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -48,6 +49,18 @@ pub struct Front {
     #[arg(long, env = "INFINICACHE_FRONT_POLICY_FILE", value_name = "FILE")]
     policy_file: Option<PathBuf>,
 
+    /// Encrypt the links to proxies that have no TLS port, using the pool secret: off, prefer or
+    /// require (the default without a value). Only prefer allows plain links to older nodes
+    #[arg(
+        long,
+        env = "INFINICACHE_ENCRYPT_LINKS",
+        value_name = "MODE",
+        default_value = "off",
+        num_args = 0..=1,
+        default_missing_value = "require"
+    )]
+    encrypt_links: LinkEncryption,
+
     #[command(flatten)]
     gateway: GatewayOptions,
 
@@ -65,7 +78,8 @@ pub struct Front {
 }
 
 impl Front {
-    pub fn run(self) -> Result<()> {
+    pub fn run(mut self) -> Result<()> {
+        self.servers.encrypt_links = self.encrypt_links;
         memory::enable_decay();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
@@ -139,10 +153,12 @@ impl Front {
                     stopping.cancel();
                 }),
             );
+            // The probe lacks the secret, and a plain Redis fails the handshake of a link anyway.
+            let may_probe = self.encrypt_links.is_off();
             // Concurrently, because a front must also start while its cache is down.
             tokio::select! {
                 _ = join(serve, gateway) => Ok(()),
-                Err(error) = async move { probe.ensure_not_redis().await } => {
+                Err(error) = async move { probe.ensure_not_redis().await }, if may_probe => {
                     Err(error).with_context(|| format!("cannot use {}", self.servers))
                 }
             }

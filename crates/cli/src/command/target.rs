@@ -14,7 +14,8 @@ const DEFAULT_SERVER: &str = "127.0.0.1:6378";
 #[derive(Args, Clone)]
 struct Flags {
     /// Server to measure: HOST:PORT or redis://HOST:PORT for the Redis protocol,
-    /// infinicache://HOST:PORT for the native one, s3://HOST:PORT/BUCKET, or http://HOST:PORT/PATH
+    /// infinicache://HOST:PORT for the native one, s3://HOST:PORT/BUCKET, or http://HOST:PORT/PATH.
+    /// rediss:// and infinicaches:// use TLS, with the system's CAs or SSL_CERT_FILE
     /// [default: --server]
     #[arg(value_name = "TARGET")]
     target: Option<Target>,

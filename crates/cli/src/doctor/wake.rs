@@ -78,6 +78,7 @@ fn forged(node: &str) -> Vec<u8> {
         dry_run: false,
         later: UnknownFields::new(),
         proof: String::new(),
+        encrypt_links: Default::default(),
     };
     serde_json::to_vec(&wake).expect("a wake serializes to JSON")
 }

@@ -90,9 +90,9 @@ impl Gateways {
         let tls = is_tls.then(|| TlsClient::new(options.authorities.as_deref()));
         Ok(Self {
             tls: tls.transpose().map_err(|it| invalid(it.to_string()))?,
-            // Links to nodes are not encrypted.
-            nodes: (options.is_direct && !is_tls)
-                .then(|| NodeLinks::new(Budget::new(options.budget))),
+            nodes: options
+                .is_direct
+                .then(|| NodeLinks::new(Budget::new(options.budget), is_tls)),
             options,
             runtime,
             endpoints,
@@ -101,6 +101,11 @@ impl Gateways {
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             has_connected: AtomicBool::new(false),
         })
+    }
+
+    /// Returns the links to the nodes, if routes are worth requesting.
+    pub(super) fn usable_nodes(&self) -> Option<&NodeLinks> {
+        self.nodes.as_ref().filter(|it| it.wants_routes())
     }
 
     pub(super) fn retry(&self) -> Retry {

@@ -168,7 +168,7 @@ impl Bucket {
         let mut request = self
             .read_request(Method::GET, key, etag)?
             .header("range", range);
-        if is_direct && self.gateways.nodes.is_some() {
+        if is_direct && self.gateways.usable_nodes().is_some() {
             request = request.parameter(PARAMETER, 1);
         }
         loop {

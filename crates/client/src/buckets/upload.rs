@@ -31,7 +31,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sends PutObject or UploadPart with retries, and returns the ETag.
 pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<String, Error> {
     let mut retry = gateways.retry();
-    if let Some(nodes) = &gateways.nodes
+    if let Some(nodes) = gateways.usable_nodes()
         && request.body_length() > MAX_INLINE_BYTES
     {
         let connection = gateways.connect(&mut retry).await?;

@@ -87,6 +87,7 @@ impl FakeProxy {
                 until_ms: 0,
                 ttl_ms: 300_000,
                 proof: "proof".into(),
+                fingerprint: None,
             });
             let proxy = self.clone();
             tokio::spawn(async move {

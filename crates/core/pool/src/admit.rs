@@ -5,8 +5,9 @@ use std::sync::Arc;
 use infinicache_engine::{Mux, NodeLink};
 use infinicache_host::{clock, fail_point, task};
 use infinicache_membership::Epoch;
+use infinicache_socket::link::Binding;
 use infinicache_wire::{
-    ByeReason, Protocols, Reply, Request, RunId, Secret, UnknownFields,
+    ByeReason, LinkEncryption, Protocols, Reply, Request, RunId, Secret, UnknownFields,
     handshake::{Hello, Welcome},
     view::PromiseInfo,
 };
@@ -30,8 +31,10 @@ pub(crate) enum AdmissionError {
     Protocol { node: String, protocols: Protocols },
     #[error("node {0:?} is not in the pool")]
     Unknown(String),
-    #[error("node {0} has the wrong secret")]
+    #[error("node {0} has the wrong secret, or a relay terminates its link")]
     Unproven(String),
+    #[error("node {0} did not encrypt its link: upgrade it, or use --encrypt-links=prefer")]
+    Unencrypted(String),
     #[error("node {0} was not woken by this proxy")]
     NotWoken(String),
     #[error("this instance of node {0} has been replaced")]
@@ -64,6 +67,7 @@ enum AdmissionKind {
 #[derive(Debug)]
 pub struct Admission {
     pub(crate) secret: Secret,
+    pub(crate) encrypt_links: LinkEncryption,
     pub(crate) epoch: Epoch,
     pub(crate) run: RunId,
     pub(crate) clock: PoolClock,
@@ -79,7 +83,11 @@ pub struct Admission {
 
 impl Admission {
     /// Validates a hello, and returns the existing member for its instance or a new one.
-    fn admit_member(&self, hello: &Hello) -> Result<(Arc<Member>, AdmissionKind), AdmissionError> {
+    fn admit_member(
+        &self,
+        hello: &Hello,
+        binding: Option<Binding>,
+    ) -> Result<(Arc<Member>, AdmissionKind), AdmissionError> {
         let unknown = || AdmissionError::Unknown(hello.node.clone());
         let index = self.nodes.find(&hello.node).ok_or_else(unknown)?;
         let node = self.nodes.at(index);
@@ -93,7 +101,7 @@ impl Admission {
         if same.is_none() && !state.listed {
             return Err(unknown());
         }
-        if !hello.is_genuine(&self.secret) {
+        if !hello.is_genuine(&self.secret.bound_to(binding)) {
             return Err(AdmissionError::Unproven(hello.node.clone()));
         }
         if hello.protocols.common(Protocols::OURS).is_none() {
@@ -119,6 +127,15 @@ impl Admission {
         // chunks would be lost if Kubernetes replaced all nodes together with the proxy.
         if is_replaced && !self.prepare.is_recovering() {
             return Err(AdmissionError::Replaced(hello.node.clone()));
+        }
+        if binding.is_none() && self.encrypt_links.is_required() {
+            // It has ignored the mode in our wake, so it is too old. Recovery must not take its
+            // chunks for lost.
+            if has_session {
+                self.metrics.node_incompatible();
+                self.prepare.incompatible(&hello.node);
+            }
+            return Err(AdmissionError::Unencrypted(hello.node.clone()));
         }
         self.check_epoch(hello)?;
         if let Some(member) = same.and_then(|id| self.members.get(id)) {
@@ -151,9 +168,14 @@ impl Admission {
         })
     }
 
-    /// Admits an instance, and returns the signed reply to its hello.
-    pub(crate) fn admit(&self, hello: &Hello) -> Result<Admitted, AdmissionError> {
-        let (member, kind) = self.admit_member(hello)?;
+    /// Admits an instance, and returns the signed reply to its hello. An encrypted link has a
+    /// `binding`.
+    pub(crate) fn admit(
+        &self,
+        hello: &Hello,
+        binding: Option<Binding>,
+    ) -> Result<Admitted, AdmissionError> {
+        let (member, kind) = self.admit_member(hello, binding)?;
         // A fresh member drops all its chunks. That must not happen during recovery, when it is not
         // yet known which chunks are valid.
         let fresh = kind == AdmissionKind::New && !self.prepare.is_recovering();
@@ -166,11 +188,12 @@ impl Admission {
             fresh,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: self.encrypt_links,
         };
         Ok(Admitted {
             member,
             kind,
-            welcome: welcome.signed(&self.secret, hello),
+            welcome: welcome.signed(&self.secret.bound_to(binding), hello),
         })
     }
 

@@ -150,6 +150,7 @@ impl Pool {
             clock: PoolClock::default(),
             witness: None,
             survive_host: false,
+            encrypt_links: Default::default(),
         };
         let url: Uri = format!("http://{}", platform.local_addr().unwrap())
             .parse()
@@ -310,6 +311,7 @@ pub(crate) async fn dial(wake: Wake, script: Arc<NodeScript>) {
         removed: None,
         later: UnknownFields::new(),
         proof: String::new(),
+        fingerprint: None,
     };
     send(&mut stream, hello.signed(&secret()).to_frame()).await;
     let mut decoder = Decoder::new();

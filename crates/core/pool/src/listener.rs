@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use infinicache_engine::Mux;
 use infinicache_host::{shared_task::SharedTask, sync_point, task};
-use infinicache_socket::{Listener, Stream};
+use infinicache_socket::{Listener, Stream, link::LinkServer, maybe_tls::MaybeTlsReader};
 use infinicache_wire::{ByeReason, Decoder, Frame, Outbox, handshake::Hello};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,6 +25,8 @@ const HANDSHAKES: usize = 256;
 pub async fn open(listener: Listener, admission: Arc<Admission>) {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
     let quiet_links = SharedTask::start();
+    // In any mode: a node that cannot be woken again keeps the mode of an earlier leader.
+    let links = Arc::new(LinkServer::default());
     loop {
         let slot = slots
             .clone()
@@ -33,8 +35,10 @@ pub async fn open(listener: Listener, admission: Arc<Admission>) {
             .expect("the semaphore is never closed");
         let (stream, peer) = infinicache_socket::accept(&listener).await;
         let (admission, quiet_links) = (admission.clone(), quiet_links.clone());
+        let links = links.clone();
         task::spawn(async move {
-            match time::timeout(HANDSHAKE_DEADLINE, admit(stream, &admission, quiet_links)).await {
+            let admitting = admit(stream, &links, &admission, quiet_links);
+            match time::timeout(HANDSHAKE_DEADLINE, admitting).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(%peer, %error, "node rejected"),
                 Err(_) => warn!(%peer, "node rejected: handshake timed out"),
@@ -45,15 +49,17 @@ pub async fn open(listener: Listener, admission: Arc<Admission>) {
 }
 
 async fn admit(
-    mut stream: Stream,
+    stream: Stream,
+    links: &LinkServer,
     admission: &Arc<Admission>,
     quiet_links: SharedTask,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    let mut link = links.accept(stream).await?;
     let mut decoder = Decoder::new().avoid_page_alignment();
-    let frame = read_frame(&mut stream, &mut decoder).await?;
+    let frame = read_frame(&mut link.reader, &mut decoder).await?;
     let hello = Hello::from_frame(&frame).map_err(invalid)?;
-    let admitted = match admission.admit(&hello) {
+    let admitted = match admission.admit(&hello, link.binding) {
         // Such an instance keeps retrying until it is woken or stopped, which is not worth a warning.
         Err(error @ (AdmissionError::Replaced(_) | AdmissionError::NotWoken(_))) => {
             debug!(%error, "node rejected");
@@ -66,14 +72,13 @@ async fn admit(
 
     let mut outbox = Outbox::new();
     outbox.push(admitted.welcome.to_frame());
-    stream.write_all_buf(&mut outbox).await?;
+    link.writer.write_all_buf(&mut outbox).await?;
 
-    let (reader, writer) = stream.into_split();
     let (bye_admission, bye_member) = (admission.clone(), member.clone());
     let mux = Mux::start_on(
         Some(quiet_links),
-        reader,
-        writer,
+        link.reader,
+        link.writer.into_copying(),
         decoder,
         move |frame: Frame| match ByeReason::from_frame(&frame) {
             Some(reason) => bye_admission.goodbye(&bye_member, &reason),
@@ -90,7 +95,7 @@ async fn admit(
     Ok(())
 }
 
-async fn read_frame(stream: &mut Stream, decoder: &mut Decoder) -> io::Result<Frame> {
+async fn read_frame(stream: &mut MaybeTlsReader, decoder: &mut Decoder) -> io::Result<Frame> {
     loop {
         if let Some(frame) = decoder.decode().map_err(invalid)? {
             return Ok(frame);

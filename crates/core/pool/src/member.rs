@@ -46,6 +46,8 @@ pub struct Member {
     pub(crate) pod: String,
     /// The `host:port` at which other nodes reach it, or the empty string.
     pub direct: String,
+    /// The fingerprint of its key, if its links are encrypted.
+    pub fingerprint: Option<String>,
     /// The time of its hello, which granted its first lease, by the lease clock.
     pub(crate) since: Instant,
     /// The highest version that it knows its previous leader to have removed, if it reported one.
@@ -71,6 +73,7 @@ impl Member {
             instance: hello.instance,
             pod: hello.pod.clone(),
             direct: hello.direct.clone(),
+            fingerprint: hello.fingerprint.clone(),
             since: clock::boottime(),
             removed: hello.removed.map(|counter| Version {
                 epoch: hello.epoch,

@@ -193,6 +193,7 @@ impl SharedState {
     ) -> Arc<Admission> {
         Arc::new(Admission {
             secret: self.settings.secret.clone(),
+            encrypt_links: self.settings.encrypt_links,
             epoch: self.settings.epoch.clone(),
             run: self.settings.run,
             clock: self.settings.clock.clone(),

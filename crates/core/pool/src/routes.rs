@@ -43,6 +43,7 @@ impl Routes {
                 until_ms,
                 ttl_ms,
                 proof: token().proof,
+                fingerprint: member.fingerprint.clone(),
             })
         };
         members.into_iter().filter_map(route).collect()

@@ -5,7 +5,7 @@ use std::{str::FromStr, sync::Arc, time::Duration};
 use hyper::Uri;
 use infinicache_membership::Epoch;
 use infinicache_platform::witness::Witness;
-use infinicache_wire::{NodeClass, RunId, Secret, wake::Lifetimes};
+use infinicache_wire::{LinkEncryption, NodeClass, RunId, Secret, wake::Lifetimes};
 
 use crate::{clock::PoolClock, node::lifecycle::LifecycleTimings};
 
@@ -47,6 +47,8 @@ pub struct Settings {
     pub timing: LifecycleTimings,
     /// The secret with which the proxy and its nodes authenticate each other.
     pub secret: Secret,
+    /// Whether the links to and between nodes are encrypted.
+    pub encrypt_links: LinkEncryption,
     /// The `host:port` that nodes connect to.
     pub advertise: String,
     /// This leader's epoch.

@@ -79,7 +79,7 @@ impl Address {
     }
 
     /// Returns the name to verify the TLS certificate against.
-    pub(crate) fn server_name(&self) -> &str {
+    pub fn server_name(&self) -> &str {
         let host = || self.host_port.rsplit_once(':').map_or("", |(host, _)| host);
         self.name.as_deref().unwrap_or_else(host)
     }

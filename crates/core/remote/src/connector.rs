@@ -11,7 +11,13 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, clock, random};
-use infinicache_socket::{Keepalive, local::LocalPort, maybe_tls::plain, tls::TlsClient};
+use infinicache_socket::{
+    Keepalive,
+    link::{Binding, LinkStream},
+    local::LocalPort,
+    maybe_tls::plain,
+    tls::TlsClient,
+};
 use infinicache_wire::{
     Secret,
     front::{self, FrontCommand},
@@ -19,10 +25,12 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::time;
+use tracing::warn;
 
 use crate::{
     address::Login,
     connection::{Connection, Halves},
+    encryption::PeerEncryption,
     error_reply::{parse_error_reply, redirection},
 };
 
@@ -47,6 +55,7 @@ pub(crate) struct Connector {
     tls: Option<(TlsClient, String)>,
     /// The pool's shared secret, if known. It is used instead of the login.
     secret: Option<Secret>,
+    encryption: PeerEncryption,
     /// The port that replaces `address` while it is open.
     local: Option<LocalPort>,
     /// The database that every connection selects.
@@ -69,6 +78,7 @@ impl Connector {
             login,
             tls,
             secret: None,
+            encryption: PeerEncryption::default(),
             local: None,
             database: 0,
             setup_timeout: DIAL_DEADLINE,
@@ -96,6 +106,11 @@ impl Connector {
         }
     }
 
+    /// Makes connections without TLS use encrypted links, as far as `encryption` says.
+    pub(crate) fn with_encryption(self, encryption: PeerEncryption) -> Self {
+        Self { encryption, ..self }
+    }
+
     /// Makes connections use `local` while it is open.
     pub(crate) fn with_local(self, local: Option<LocalPort>) -> Self {
         Self { local, ..self }
@@ -113,6 +128,7 @@ impl Connector {
             login: self.login.clone(),
             tls: self.tls.clone(),
             secret: self.secret.clone(),
+            encryption: self.encryption.clone(),
             local: self.local.clone(),
             database: self.database,
             setup_timeout: self.setup_timeout,
@@ -152,8 +168,10 @@ impl Connector {
     }
 
     async fn handshake(&self) -> Result<Connection, Error> {
-        let mut connection = Connection::new(self.dial().await?);
+        let (halves, binding) = self.dial().await?;
+        let mut connection = Connection::new(halves);
         if let Some(secret) = &self.secret {
+            let secret = &secret.bound_to(binding);
             let asking = FrontCommand::Peer(None).encode();
             let challenge = self.setup_command(&mut connection, &asking).await?;
             let BytesFrame::BulkString(challenge) = challenge else {
@@ -162,7 +180,19 @@ impl Connector {
                 ));
             };
             let proof = FrontCommand::Peer(Some(front::prove(secret, &challenge).into()));
-            self.setup_command(&mut connection, &proof.encode()).await?;
+            let reply = self.setup_command(&mut connection, &proof.encode()).await?;
+            let is_proven =
+                matches!(&reply, BytesFrame::BulkString(it) if front::verify_leader(secret, it));
+            if binding.is_some() && !is_proven {
+                return Err(Error::Refused(format!(
+                    "{} did not prove the pool secret",
+                    self.address
+                )));
+            }
+        } else if binding.is_some() {
+            return Err(Error::Refused(
+                "an encrypted link requires the pool secret".into(),
+            ));
         } else if let Some(Login { user, password }) = &self.login {
             let mut request = vec![Bytes::from_static(b"AUTH")];
             if !user.is_empty() {
@@ -192,10 +222,11 @@ impl Connector {
         }
     }
 
-    async fn dial(&self) -> Result<Halves, Error> {
+    /// Returns a new connection, with its binding if it is an encrypted link.
+    async fn dial(&self) -> Result<(Halves, Option<Binding>), Error> {
         // The address does not matter: this process has several, and any other leads here too.
         if let Some(halves) = self.local.as_ref().and_then(LocalPort::connect) {
-            return Ok(halves);
+            return Ok((halves, None));
         }
         if let Some(rest) = self.pause().remaining(clock::now()) {
             let text = format!(
@@ -205,9 +236,9 @@ impl Connector {
             return Err(Error::Unreachable(text));
         }
         let why = match self.connect().await {
-            Ok(halves) => {
+            Ok(connected) => {
                 self.pause().reset();
-                return Ok(halves);
+                return Ok(connected);
             }
             Err(error) => error,
         };
@@ -225,17 +256,34 @@ impl Connector {
         }
     }
 
-    async fn connect(&self) -> io::Result<Halves> {
+    async fn connect(&self) -> io::Result<(Halves, Option<Binding>)> {
         let connecting =
             infinicache_socket::connect(&self.address, Keepalive::INTERNAL, |_| Ok(()));
         let connected = time::timeout(DIAL_DEADLINE, connecting).await;
         let stream = connected.map_err(|_| timed_out("no connection", DIAL_DEADLINE))??;
-        let Some((tls, name)) = &self.tls else {
-            return Ok(plain(stream));
+        let handshake = async {
+            if let Some((tls, name)) = &self.tls {
+                return Ok((tls.connect(stream, name).await?, None));
+            } else if !self.encryption.applies_to(&self.address) {
+                return Ok((plain(stream), None));
+            }
+            let link = LinkStream::connect_unverified(stream).await;
+            let link = link.map_err(|error| self.explain_link_error(error))?;
+            Ok(((link.reader, link.writer), link.binding))
         };
         // A hibernating cache completes the handshake only after it has woken.
-        let handshake = time::timeout(self.setup_timeout, tls.connect(stream, name)).await;
+        let handshake = time::timeout(self.setup_timeout, handshake).await;
         handshake.map_err(|_| timed_out("no TLS handshake", self.setup_timeout))?
+    }
+
+    /// Logs and explains a handshake to which the proxy replied with something other than TLS.
+    fn explain_link_error(&self, error: io::Error) -> io::Error {
+        if error.kind() != io::ErrorKind::InvalidData {
+            return error;
+        }
+        let hint = "the proxy does not accept encrypted links; set its --encrypt-links";
+        warn!(event = "proxy_unencrypted", address = self.address, %error, "{hint}");
+        io::Error::new(error.kind(), format!("{hint} ({error})"))
     }
 
     fn pause(&self) -> MutexGuard<'_, Pause> {

@@ -49,16 +49,26 @@ const RENEWAL_MARGIN: Duration = Duration::from_secs(60);
 /// The maximum number of cached nodes.
 const MAX_PEERS: usize = 4096;
 
+/// How long a client that must encrypt requests no routes after it got only plain ones.
+const PLAIN_POOL_PAUSE: Duration = Duration::from_secs(10);
+
+/// The address of a node, and the fingerprint of its key if the link is encrypted.
+type PeerKey = (String, Option<String>);
+
 /// The direct links to the nodes of one pool.
 ///
 /// Links are keyed by address, because each leader renumbers the members.
 #[derive(Debug)]
 pub(crate) struct Direct {
-    peers: Mutex<HashMap<String, Arc<Peer>>>,
+    peers: Mutex<HashMap<PeerKey, Arc<Peer>>>,
     routes: Mutex<IdMap<(WriteId, Permission), KnownRoutes>>,
     last_ticket: AtomicU64,
     /// How long requests wait for a new connection before they use the relay.
     head_start: Duration,
+    /// True if routes without a fingerprint are ignored.
+    must_encrypt: bool,
+    /// When all routes of an operation were last ignored.
+    last_ignored: Mutex<Option<Instant>>,
     runtime: Handle,
 }
 
@@ -162,14 +172,26 @@ enum Path {
 
 impl Direct {
     /// Must be called within a tokio runtime.
-    pub(crate) fn new(head_start: Duration) -> Arc<Self> {
+    pub(crate) fn new(head_start: Duration, must_encrypt: bool) -> Arc<Self> {
         Arc::new(Self {
             peers: Mutex::default(),
             routes: Mutex::default(),
             last_ticket: AtomicU64::new(0),
             head_start,
+            must_encrypt,
+            last_ignored: Mutex::default(),
             runtime: Handle::current(),
         })
+    }
+
+    /// Returns whether routes are worth requesting. The leader signs a token for each.
+    pub(crate) fn wants_routes(&self) -> bool {
+        let is_old = |at| clock::now() >= at + PLAIN_POOL_PAUSE;
+        !self.must_encrypt || self.last_ignored.lock().is_none_or(is_old)
+    }
+
+    fn may_use(&self, route: &Route) -> bool {
+        !self.must_encrypt || route.fingerprint.is_some()
     }
 
     /// Registers an operation on `write`. Its `routes`, if it has any, replace those that are known.
@@ -178,9 +200,14 @@ impl Direct {
         self: &Arc<Self>,
         write: WriteId,
         right: Permission,
-        routes: Vec<Route>,
+        mut routes: Vec<Route>,
         holders: &[Option<MemberId>],
     ) -> Registration {
+        let has_routes = !routes.is_empty();
+        routes.retain(|it| self.may_use(it));
+        if has_routes && routes.is_empty() {
+            *self.last_ignored.lock() = Some(clock::now());
+        }
         let known = |route| self.known_route(write, right, route, holders);
         let routes: Vec<_> = routes.into_iter().map(known).collect();
         let mut all = self.routes.lock();
@@ -197,6 +224,9 @@ impl Direct {
 
     /// Adds a route for an operation that is already registered.
     pub(crate) fn add_route(&self, write: WriteId, right: Permission, route: Route) {
+        if !self.may_use(&route) {
+            return;
+        }
         let route = self.known_route(write, right, route, &[]);
         if let Some(known) = self.routes.lock().get_mut(&(write, right)) {
             known.routes.push(route);
@@ -212,7 +242,7 @@ impl Direct {
     ) -> KnownRoute {
         KnownRoute {
             member: route.member,
-            peer: self.peer(route.address),
+            peer: self.peer((route.address, route.fingerprint)),
             token: Token {
                 write,
                 right,
@@ -306,16 +336,17 @@ impl Direct {
         })
     }
 
-    fn peer(&self, address: String) -> Arc<Peer> {
+    fn peer(&self, key: PeerKey) -> Arc<Peer> {
         let mut peers = self.peers.lock();
-        if let Some(peer) = peers.get(&address) {
+        if let Some(peer) = peers.get(&key) {
             return peer.clone();
         }
         if peers.len() >= MAX_PEERS {
             peers.clear();
         }
-        let peer = Peer::new(address.clone(), self.head_start);
-        peers.insert(address, peer.clone());
+        let (address, fingerprint) = key.clone();
+        let peer = Peer::new(address, fingerprint, self.head_start);
+        peers.insert(key, peer.clone());
         peer
     }
 }

@@ -42,6 +42,7 @@ use crate::{
     connector::{Connector, DIAL_DEADLINE, MAX_BACKOFF},
     control::Control,
     direct::{Direct, Registration},
+    encryption::PeerEncryption,
     endpoint::Endpoint,
     error_reply::plain_redis,
     lease_table::{LeaseScope, LeasedKey},
@@ -74,6 +75,8 @@ pub struct ProxyOptions {
     pub max_backoff: Duration,
     /// The pool's shared secret, if known. It is used instead of the login.
     pub secret: Option<Secret>,
+    /// The encryption of connections without TLS, which requires the secret.
+    pub encryption: PeerEncryption,
     /// The process's hot cache, if it has one.
     pub hot_cache: Option<HotCache>,
     /// A port that is open while this process is the leader, and then replaces all addresses.
@@ -94,6 +97,7 @@ impl Default for ProxyOptions {
             deadline: Duration::from_secs(60),
             max_backoff: MAX_BACKOFF,
             secret: None,
+            encryption: PeerEncryption::default(),
             hot_cache: None,
             local: None,
             leader: None,
@@ -198,6 +202,7 @@ impl LeaderClient {
         let connector = connector.with(options.secret.clone(), options.max_backoff);
         let connector = connector.with_setup(at.database(), setup_timeout);
         let connector = connector.with_local(options.local.clone());
+        let connector = connector.with_encryption(options.encryption.clone());
         let endpoint = Endpoint::new(
             connector,
             options.leader.clone(),
@@ -224,14 +229,16 @@ impl LeaderClient {
             .secret
             .as_ref()
             .map_or(Duration::ZERO, |_| DIRECT_HEAD_START);
+        let must_encrypt = at.is_tls() || options.encryption.mode.is_required();
         let inner = Inner {
             address,
             selected: database(None),
             hidden: HiddenDatabase::ALL.map(|it| database(Some(it))),
             holder: options.lease_threshold.and_then(holder).map(Mutex::new),
             relay: Arc::new(Relay::new(endpoint, options.links)),
-            // Links to nodes are not encrypted.
-            direct: (options.is_direct && !at.is_tls()).then(|| Direct::new(head_start)),
+            direct: options
+                .is_direct
+                .then(|| Direct::new(head_start, must_encrypt)),
             view: StatusCache::default(),
             budget,
             hot_cache: options.hot_cache.clone(),
@@ -277,8 +284,9 @@ impl LeaderClient {
         &self.database().control
     }
 
+    /// Returns the direct links, unless they are disabled or the pool offers none that may be used.
     pub(crate) fn direct(&self) -> Option<&Arc<Direct>> {
-        self.0.direct.as_ref()
+        self.0.direct.as_ref().filter(|it| it.wants_routes())
     }
 
     /// Returns the key leases, if this client takes any.

@@ -25,7 +25,7 @@
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
 //! - `endpoint` and `known_proxies`: finding the next leader;
-//! - `connector` and `address`: connecting to a proxy.
+//! - `connector`, `encryption` and `address`: connecting to a proxy.
 #![forbid(unsafe_code)]
 
 mod address;
@@ -34,6 +34,7 @@ mod connection;
 mod connector;
 mod control;
 mod direct;
+mod encryption;
 mod endpoint;
 mod error_reply;
 mod front;
@@ -71,6 +72,7 @@ pub use connection::Halves;
 pub use connector::MAX_BACKOFF;
 pub use control::Control;
 pub use direct::{Routed, node_links::NodeLinks};
+pub use encryption::PeerEncryption;
 pub use error_reply::{format_error_reply, redirection};
 pub use front::{ForwardedConnection, SentValues};
 pub use hash_ring::HashRing;

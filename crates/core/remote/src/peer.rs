@@ -1,13 +1,14 @@
 //! The direct link to one node, and the tokens that have been presented on it.
 
 use std::{
+    io,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use infinicache_engine::{Mux, MuxLink, NodeLink};
 use infinicache_host::{clock, hash::IdMap, random, task, watch};
-use infinicache_socket::Keepalive;
+use infinicache_socket::{Keepalive, link::LinkStream};
 use infinicache_wire::{
     Decoder, Frame, MemberId, Reply, Request, WriteId,
     token::{Permission, Token},
@@ -31,6 +32,8 @@ const MAX_PRESENTED: usize = 16_384;
 #[derive(Debug)]
 pub(crate) struct Peer {
     address: String,
+    /// The fingerprint of the node's key, if the link is encrypted.
+    fingerprint: Option<String>,
     /// How long requests wait for a new connection.
     head_start: Duration,
     state: Mutex<PeerState>,
@@ -56,9 +59,14 @@ struct Linked {
 }
 
 impl Peer {
-    pub(crate) fn new(address: String, head_start: Duration) -> Arc<Self> {
+    pub(crate) fn new(
+        address: String,
+        fingerprint: Option<String>,
+        head_start: Duration,
+    ) -> Arc<Self> {
         Arc::new(Self {
             address,
+            fingerprint,
             head_start,
             state: Mutex::default(),
             dialled: watch::Sender::new(()),
@@ -145,13 +153,19 @@ impl Peer {
         }
     }
 
+    async fn connect(&self) -> io::Result<LinkStream> {
+        let connecting =
+            infinicache_socket::connect(&self.address, Keepalive::INTERNAL, |_| Ok(()));
+        let stream = connecting.await?;
+        match &self.fingerprint {
+            Some(fingerprint) => LinkStream::connect_pinned(stream, fingerprint).await,
+            None => Ok(LinkStream::plain(stream)),
+        }
+    }
+
     /// Connects to the node. `first` is a token frame, which the node requires to accept the link.
     async fn dial(&self, first: Frame) {
-        let dialled = time::timeout(
-            DIAL_DEADLINE,
-            infinicache_socket::connect(&self.address, Keepalive::INTERNAL, |_| Ok(())),
-        )
-        .await;
+        let dialled = time::timeout(DIAL_DEADLINE, self.connect()).await;
         let stream = match dialled {
             Ok(dialled) => dialled,
             Err(late) => Err(late.into()),
@@ -161,10 +175,10 @@ impl Peer {
         self.dialled.send_replace(());
         match stream {
             Ok(stream) => {
-                let (reader, writer) = stream.into_split();
+                let writer = stream.writer.into_copying();
                 let unsolicited =
                     |frame: Frame| debug!(kind = ?frame.header.kind, "ignoring unsolicited frame");
-                let mux = Mux::start(reader, writer, Decoder::new(), unsolicited);
+                let mux = Mux::start(stream.reader, writer, Decoder::new(), unsolicited);
                 mux.post(first);
                 state.linked = Some(Linked {
                     // The member ID is unused on a direct link.

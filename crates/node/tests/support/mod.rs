@@ -149,6 +149,7 @@ impl Proxy {
             dry_run: false,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: Default::default(),
         }
         .signed(&secret())
     }
@@ -163,6 +164,7 @@ impl Proxy {
             fresh,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: Default::default(),
         }
     }
 

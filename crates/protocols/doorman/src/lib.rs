@@ -14,7 +14,8 @@
 //!
 //! On the S3 and mirror ports, every HTTP request except a health check wakes the cache.
 //!
-//! With TLS it cannot see commands, so the handshake wakes the cache and is forwarded as is.
+//! With TLS it cannot see commands, so the handshake wakes the cache and is forwarded as is. The
+//! same applies to the encrypted link of a front.
 //!
 //! - `command`: parses the first command, without I/O;
 //! - `greeting`: handles setup commands, without I/O;

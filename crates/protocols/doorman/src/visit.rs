@@ -8,7 +8,7 @@ use std::{
 
 use infinicache_host::{backoff::Backoff, clock, random, watch};
 use infinicache_resp::{Outbox, reply};
-use infinicache_socket::{Keepalive, Stream, connect_to};
+use infinicache_socket::{Keepalive, Stream, connect_to, link};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{Semaphore, SemaphorePermit},
@@ -79,7 +79,8 @@ impl Host {
             return Ok(());
         };
         let began = clock::now();
-        let replayed = (login != Login::Tls).then_some(&greeting);
+        let is_tls = login == Login::Tls || link::is_handshake(&pending);
+        let replayed = (!is_tls).then_some(&greeting);
         let (mut proxy, permit) = match self.reach(replayed, began + HOLD_TIMEOUT).await {
             Some((Reached::Joined(proxy), permit)) => (proxy, permit),
             Some((Reached::Refused(why), permit)) => {
@@ -89,13 +90,13 @@ impl Host {
             None => {
                 self.metrics.late.inc();
                 // A TLS client could not read the error.
-                return refuse(client, if login == Login::Tls { &[] } else { LATE }).await;
+                return refuse(client, if is_tls { &[] } else { LATE }).await;
             }
         };
         let held = clock::now() - began;
         self.metrics.held.observe(held.as_secs_f64());
         // A plaintext connection is established by now. A TLS handshake still needs its permit.
-        let permit = (login == Login::Tls).then_some(permit);
+        let permit = is_tls.then_some(permit);
         proxy.write_all(&pending).await?;
         splice(client, proxy, permit, is_crowded).await
     }
@@ -154,6 +155,9 @@ async fn handshake_start(client: &mut Stream) -> io::Result<Option<Vec<u8>>> {
 async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<Option<Vec<u8>>> {
     let mut received = Vec::with_capacity(command::MAX_LEN);
     loop {
+        if link::is_handshake(&received) {
+            return Ok(Some(received));
+        }
         let mut replies = Outbox::default();
         let mut done = 0;
         loop {

@@ -9,6 +9,7 @@ use infinicache_resp::ClientMemory;
 use infinicache_socket::{
     Stream, client_listener,
     client_listener::{ClientListener, ClientStream, while_true},
+    link::LinkServer,
     tls::TlsServer,
 };
 use tokio::{sync::Semaphore, time};
@@ -95,9 +96,10 @@ impl Front {
             };
             // Do not capture the listener: it must close while connections are still draining.
             let (front, tls) = (self.clone(), entrance.tls.clone());
+            let links = entrance.links.clone();
             let span = info_span!("connection", %peer);
             let connection = async move {
-                let serving = front.serve_client(stream, tls.as_deref());
+                let serving = front.serve_client(stream, tls.as_deref(), links.as_deref());
                 let result = front.abandoned.run_until_cancelled(serving).await;
                 debug!(?result, "closed");
                 drop(slot);
@@ -110,6 +112,7 @@ impl Front {
         &self,
         stream: Stream,
         tls: Option<&TlsServer>,
+        links: Option<&LinkServer>,
     ) -> Result<(), SessionError> {
         stream.set_nodelay(true)?;
         let (peer, local) = infinicache_socket::addresses(&stream)?;
@@ -118,7 +121,8 @@ impl Front {
             reader,
             writer,
             user,
-        } = client_listener::establish(stream, tls).await?;
+            ..
+        } = client_listener::establish_client_or_link(stream, tls, links).await?;
         let mut connection = Connection::new(reader, writer, self.options.timeouts);
         connection.limits().memory = self.memory.clone();
         let (leader, draining) = (self.leader.clone(), self.draining.clone());

@@ -44,7 +44,6 @@ impl Transport {
         let mut first = [0];
         match tls {
             Some(_) => _ = time::timeout(stall_timeout, stream.peek(&mut first)).await??,
-            // A simulated socket cannot peek.
             None => time::timeout(stall_timeout, stream.readable()).await??,
         }
         let stream = establish(stream, tls.filter(|_| first == [TLS_HANDSHAKE])).await?;

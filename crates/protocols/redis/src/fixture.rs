@@ -225,6 +225,7 @@ fn pool_settings(advertise: String, term: u16) -> infinicache_pool::Settings {
         clock: PoolClock::default(),
         witness: None,
         survive_host: false,
+        encrypt_links: Default::default(),
     }
 }
 

@@ -14,12 +14,14 @@
 //! - [`link`]: sends marks to the front between replies.
 //! - [`description`]: builds the commands that restore the session.
 //! - [`peer`]: authenticates a front that knows the pool secret.
+//! - [`transport`]: refuses a front on a plain connection, if links must be encrypted.
 
 mod again;
 mod ahead;
 mod description;
 pub(crate) mod link;
 pub(crate) mod peer;
+pub(crate) mod transport;
 pub(crate) mod turn;
 
 use bytes::Bytes;
@@ -58,6 +60,8 @@ pub(crate) fn attach_front<R: Input, W: Output>(
         }
         _ => return Err(ErrorReply::SYNTAX),
     };
+    session.proof.transport.check_peer()?;
+    session.proof.transport.count_peer();
     let reads_pages = args.len() > 2;
     let mut link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
     link.holder = holder;

@@ -69,7 +69,7 @@ pub use crate::{
         tls::TlsOptions,
     },
     server::Server,
-    settings::{ServerConfig, ServerSettings},
+    settings::{PlainAccess, ServerConfig, ServerSettings},
     stats::{info::ClientLimits, metrics::Metrics},
 };
 

@@ -13,8 +13,9 @@ use infinicache_connection::{ClientSlot, Connection, Error, Input, Output, Shedd
 use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
-    Stream, client_listener,
-    client_listener::{ClientListener, ClientStream},
+    Stream,
+    client_listener::{ClientListener, ClientStream, establish_client_or_link},
+    link::LinkServer,
     local::LocalListener,
     tls::TlsServer,
 };
@@ -34,7 +35,10 @@ use crate::{
     commands::connection::auth,
     dispatch::{dispatch, dispatch_cached},
     forwarded,
-    forwarded::turn,
+    forwarded::{
+        transport::{Transport, UNENCRYPTED},
+        turn,
+    },
     native::relay::Relay,
     session::{Next, RedisSession, ServerContext, reply::Flow},
     settings::{ServerConfig, ServerSettings},
@@ -187,7 +191,12 @@ async fn accept(
         };
 
         // The task must not hold the listener, which closes while connections are still served.
-        let accepted = establish(stream, listener.tls.clone(), listener.is_for_peers);
+        let accepted = establish(
+            stream,
+            listener.tls.clone(),
+            listener.links.clone(),
+            listener.is_for_peers,
+        );
         let connection = run_connection(accepted, server.clone(), Some(slot));
         let span = info_span!("connection", %peer);
         task::spawn(connections.track_future(connection.instrument(span)));
@@ -207,6 +216,7 @@ async fn accept_local(
                 reader,
                 writer,
                 user: None,
+                binding: None,
             },
             peer: LOCAL_ADDRESS.into(),
             local: LOCAL_ADDRESS.into(),
@@ -232,13 +242,14 @@ struct Accepted {
 async fn establish(
     stream: Stream,
     tls: Option<Arc<TlsServer>>,
+    links: Option<Arc<LinkServer>>,
     is_for_peers: bool,
 ) -> io::Result<Accepted> {
     // Replies are already batched, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     let (peer, local) = infinicache_socket::addresses(&stream)?;
     Ok(Accepted {
-        stream: client_listener::establish(stream, tls.as_deref()).await?,
+        stream: establish_client_or_link(stream, tls.as_deref(), links.as_deref()).await?,
         peer: peer.to_string(),
         local: local.to_string(),
         is_for_peers,
@@ -280,16 +291,25 @@ async fn serve_one(
     server: Server,
     end: CancellationToken,
 ) -> Result<(), Error> {
+    let access = server.config.plain_access;
+    let transport = Transport::of(&accepted.stream, access, &server.relay.metrics);
     let ClientStream {
         reader,
         writer,
         user,
+        ..
     } = accepted.stream;
     let mut connection = Connection::new(reader, writer, server.config.timeouts);
+    let Some(transport) = transport else {
+        connection.replies().error(UNENCRYPTED.as_bytes());
+        connection.close().await;
+        return Ok(());
+    };
     connection.limits().memory = server.client_memory.clone();
     connection.take_turns(server.turns.clone());
     let state = server.state.clone();
     let mut session = RedisSession::new(state, connection, accepted.peer, accepted.local, end);
+    session.proof.transport = transport;
     if let Some(user) = user {
         auth::log_in_by_certificate(&mut session, &user);
     }

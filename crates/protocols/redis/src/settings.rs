@@ -23,6 +23,19 @@ pub struct ServerConfig {
     pub drain_timeout: Duration,
     /// True if other proxies forward their clients to this one, including while it drains.
     pub has_peers: bool,
+    /// Who may use a connection that is not encrypted.
+    pub plain_access: PlainAccess,
+}
+
+/// The users of connections that are not encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlainAccess {
+    /// Clients, proxies and fronts.
+    Everyone,
+    /// Clients, but no proxies or fronts.
+    Clients,
+    /// Such connections are refused.
+    Nobody,
 }
 
 impl Default for ServerConfig {
@@ -36,6 +49,7 @@ impl Default for ServerConfig {
             },
             drain_timeout: Duration::from_secs(20),
             has_peers: false,
+            plain_access: PlainAccess::Everyone,
         }
     }
 }

@@ -13,7 +13,7 @@ use infinicache_cache::{Cache, Policies};
 use infinicache_engine::{Budget, HotCache, Pool};
 use infinicache_host::{task, watch};
 use infinicache_http::{ServerOptions, Store};
-use infinicache_remote::{LeaderClient, ProxyOptions};
+use infinicache_remote::{LeaderClient, PeerEncryption, ProxyOptions};
 use infinicache_socket::local::LocalPort;
 use infinicache_wire::Secret;
 
@@ -45,6 +45,7 @@ pub(crate) struct ProxyGateway<'a> {
     pub(crate) leader: Option<watch::Receiver<Option<SocketAddr>>>,
     pub(crate) is_front_only: bool,
     pub(crate) secret: Secret,
+    pub(crate) encryption: PeerEncryption,
     pub(crate) hot_cache: Option<HotCache>,
     pub(crate) policies: Arc<Policies>,
     pub(crate) failover_wait: Duration,
@@ -67,6 +68,7 @@ impl<'a> ProxyGateway<'a> {
             leader: None,
             is_front_only: false,
             secret: secret.clone(),
+            encryption: config.tls.encrypt_links.into(),
             hot_cache: cache.hot_cache().cloned(),
             policies,
             failover_wait: config.recovery_deadline,
@@ -84,6 +86,7 @@ impl<'a> ProxyGateway<'a> {
             connections: self.config.gateway.leader_connections(),
             max_backoff: MAX_BACKOFF,
             secret: Some(self.secret.clone()),
+            encryption: self.encryption.clone(),
             hot_cache: self.hot_cache.clone(),
             local: Some(self.local.clone()),
             leader: self.leader.clone(),
@@ -138,7 +141,7 @@ impl<'a> ProxyGateway<'a> {
                 max_connections: server.max_connections.min(config.max_connections),
                 stall_timeout: config.stall_timeout,
                 drain_timeout: self.drain_timeout,
-                is_tls_only: config.tls.tls_only,
+                is_tls_only: config.tls.is_tls_only(),
             },
         };
         Gateway::new(&config.gateway, ports, context)

@@ -9,6 +9,7 @@ use infinicache_socket::{
     local::LocalPort,
     shared::{self, PortRole},
 };
+use tracing::warn;
 
 use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 
@@ -56,6 +57,12 @@ impl Ports {
     /// Fails if a port cannot be bound, or if the TLS certificate cannot be loaded.
     pub async fn bind(config: &Config, has_peers: bool) -> anyhow::Result<Self> {
         let tls = config.last_good.tls(&config.tls)?;
+        if tls.is_none() && config.tls.encrypt_links.is_required() {
+            warn!(
+                event = "clients_unencrypted",
+                "links are encrypted, but clients' connections to the proxy are not: set --tls-port"
+            );
+        }
         let keepalive = Keepalive::after(config.tcp_keepalive);
         let mut shared = Vec::new();
         if config.listen_shared {
@@ -69,8 +76,8 @@ impl Ports {
             listeners.map(|(_, listener)| listener.clone())
         };
         let mut redis = Vec::new();
-        let is_for_peers = config.tls.tls_only;
-        if has_peers || config.gateway.is_enabled() || !is_for_peers {
+        let is_for_peers = config.tls.is_tls_only();
+        if has_peers || config.gateway.is_enabled() || !config.tls.tls_only {
             let listener = if let Some(listener) = shared(PortRole::Redis).next() {
                 listener
             } else if config.listen_inherited {
@@ -85,6 +92,7 @@ impl Ports {
             };
             redis.push(ClientListener {
                 is_for_peers,
+                links: (!config.tls.encrypt_links.is_off()).then(Arc::default),
                 ..listener
             });
         }

@@ -10,7 +10,7 @@ use infinicache_host::{fail_point, random, watch};
 use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
 use infinicache_platform::witness::Witness;
 use infinicache_pool::{LifecycleTimings, PoolClock};
-use infinicache_redis::{ClientLimits, ServerConfig};
+use infinicache_redis::{ClientLimits, PlainAccess, ServerConfig};
 use infinicache_tiers::{Log, TierMetrics};
 use infinicache_wire::{RunId, Secret};
 
@@ -77,6 +77,7 @@ pub(super) fn pool(
         lifetimes: config.sessions.lifetimes()?,
         clock,
         witness,
+        encrypt_links: config.tls.encrypt_links,
     })
 }
 
@@ -198,6 +199,11 @@ pub(super) fn server(config: &Config, max_connections: usize, has_peers: bool) -
         s3_port: config.gateway.s3_port(),
         timeouts: timeouts(config),
         has_peers,
+        plain_access: match (config.tls.encrypt_links.is_required(), config.tls.tls_port) {
+            (false, _) => PlainAccess::Everyone,
+            (true, None) => PlainAccess::Clients,
+            (true, Some(_)) => PlainAccess::Nobody,
+        },
         drain_timeout: if has_peers {
             HANDOVER_DRAIN_TIMEOUT
         } else {

@@ -161,6 +161,7 @@ mod tests {
             redis_port: None,
             label_format: None,
             tls_port: None,
+            encrypt_links: Default::default(),
         }
     }
 

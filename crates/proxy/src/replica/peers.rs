@@ -63,6 +63,8 @@ struct SharedPeers {
     is_resolved: AtomicBool,
     /// The lowest label format in `known`.
     common_format: watch::Sender<u8>,
+    /// The Redis addresses in `known` that do not accept encrypted links.
+    plain_proxies: watch::Sender<Vec<SocketAddr>>,
 }
 
 /// The state of one peer address.
@@ -75,6 +77,8 @@ struct PeerEntry {
     /// The label format of the last status. It outlasts the connection, because a peer that is cut
     /// off can still take over, and one that has failed restarts with the same release.
     label_format: u8,
+    /// The [`Status::plain_port`] of the last status.
+    plain_port: Option<u16>,
     _listening: AbortOnDropHandle<()>,
 }
 
@@ -89,6 +93,7 @@ impl Peers {
             changed: watch::Sender::new(()),
             is_resolved: AtomicBool::new(false),
             common_format: watch::Sender::new(OLDEST_FORMAT),
+            plain_proxies: watch::Sender::new(Vec::new()),
         }))
     }
 
@@ -125,14 +130,19 @@ impl Peers {
                     peer: None,
                     is_tried: false,
                     label_format: OLDEST_FORMAT,
+                    plain_port: None,
                     _listening: AbortOnDropHandle::new(listening),
                 }
             });
         }
-        self.update_common_format(&known);
+        self.update_capabilities(&known);
     }
 
-    fn update_common_format(&self, known: &BTreeMap<SocketAddr, PeerEntry>) {
+    fn update_capabilities(&self, known: &BTreeMap<SocketAddr, PeerEntry>) {
+        let plain = known
+            .iter()
+            .filter_map(|(at, it)| Some((at.ip(), it.plain_port?).into()));
+        self.0.plain_proxies.send_replace(plain.collect());
         if self.0.is_resolved.load(Relaxed) {
             let lowest = known.values().map(|it| it.label_format).min();
             let lowest = lowest.unwrap_or(OLDEST_FORMAT);
@@ -143,6 +153,11 @@ impl Peers {
     /// Returns a receiver of the newest label format that all peers can recover.
     pub(crate) fn common_format(&self) -> watch::Receiver<u8> {
         self.0.common_format.subscribe()
+    }
+
+    /// Returns a receiver of the Redis addresses that do not accept encrypted links.
+    pub(crate) fn plain_proxies(&self) -> watch::Receiver<Vec<SocketAddr>> {
+        self.0.plain_proxies.subscribe()
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, PeerEntry>> {
@@ -205,6 +220,7 @@ impl Peers {
             entry.is_tried = true;
             if let Some(status) = &status {
                 entry.label_format = status.label_format.unwrap_or(OLDEST_FORMAT);
+                entry.plain_port = status.plain_port();
             }
             let before = entry.peer.take().map(|it| it.status);
             let is_new = before != status;
@@ -213,7 +229,7 @@ impl Peers {
                 status,
                 last_seen: heard,
             });
-            self.update_common_format(&known);
+            self.update_capabilities(&known);
             is_new
         };
         if is_new {

@@ -112,6 +112,7 @@ async fn serve(
         leader: Some(replica.leader_address.subscribe()),
         is_front_only: replica.options.front_only,
         secret: replica.secret.clone(),
+        encryption: replica.encryption(),
         hot_cache: Some(replica.hot_cache.clone()),
         policies: policies.clone(),
         failover_wait: replica.options.failover_wait,

@@ -8,7 +8,7 @@ use infinicache_engine::{Budget, HotCache};
 use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
 use infinicache_membership::label::NEWEST_FORMAT;
-use infinicache_remote::{LeaderClient, ProxyOptions};
+use infinicache_remote::{LeaderClient, PeerEncryption, ProxyOptions};
 use infinicache_socket::local::LocalPort;
 use infinicache_tiers::TierMetrics;
 use infinicache_wire::{RunId, Secret, control::FailoverCounts};
@@ -100,6 +100,7 @@ impl Replica {
             redis_port: Some(ports.redis[0].listener.local_addr()?.port()),
             tls_port: ports.tls_port()?,
             label_format: Some(NEWEST_FORMAT),
+            encrypt_links: options.proxy.tls.encrypt_links,
         };
         let sessions = Arc::new(Counters::default());
         let metrics = Arc::new(Metrics::new(sessions.clone()));
@@ -163,6 +164,14 @@ impl Replica {
         self.metrics.leader_found(leader.epoch);
     }
 
+    /// Returns the encryption of its connections to other proxies.
+    pub(crate) fn encryption(&self) -> PeerEncryption {
+        PeerEncryption {
+            mode: self.options.proxy.tls.encrypt_links,
+            plain_proxies: Some(self.peers.plain_proxies()),
+        }
+    }
+
     /// Creates a client for the leader at `address`.
     fn leader_client(&self, address: &str) -> LeaderClient {
         let options = ProxyOptions {
@@ -177,6 +186,7 @@ impl Replica {
             local: None,
             leader: None,
             lease_threshold: self.lease_threshold,
+            encryption: self.encryption(),
         };
         let address = address
             .parse()

@@ -9,7 +9,7 @@
 //! replayed without the pool's secret.
 
 use infinicache_wire::{
-    RunId, Secret,
+    LinkEncryption, RunId, Secret,
     control::{FailoverCounts, ProxyRole},
 };
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,9 @@ pub(crate) struct Status {
     /// The newest label format that it can recover. Older versions do not send this.
     #[serde(default)]
     pub(crate) label_format: Option<u8>,
+    /// Its mode. Unless that is off, its Redis port accepts encrypted links.
+    #[serde(default, skip_serializing_if = "LinkEncryption::is_off")]
+    pub(crate) encrypt_links: LinkEncryption,
 }
 
 /// The role of a replica.
@@ -109,6 +112,15 @@ impl Leadership {
 }
 
 impl Status {
+    /// Returns its Redis port, if that does not accept encrypted links.
+    pub(crate) fn plain_port(&self) -> Option<u16> {
+        match &self.role {
+            _ if !self.encrypt_links.is_off() => None,
+            Role::Leader(leader) => Some(leader.redis_port),
+            _ => self.redis_port,
+        }
+    }
+
     /// Encodes the status as a signed line. `sequence` is the number of lines sent before it.
     pub(crate) fn to_line(&self, secret: &Secret, nonce: &str, sequence: u64) -> String {
         let text = serde_json::to_string(self).expect("a status is serializable");
@@ -161,6 +173,7 @@ mod tests {
                 nodes: Some(vec!["disk/n=http://127.0.0.1:1/n".into()]),
                 keys: Some(5),
             }),
+            encrypt_links: Default::default(),
         };
         let line = status.to_line(&ours, "nonce", 3);
         assert_eq!(Status::parse(&line, &ours, "nonce", 3), Some(status));

@@ -45,5 +45,6 @@ fn welcome(hello: &Hello) -> Welcome {
         fresh: hello.used == 0,
         later: UnknownFields::new(),
         proof: String::new(),
+        encrypt_links: Default::default(),
     }
 }

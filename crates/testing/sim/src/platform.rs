@@ -190,6 +190,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         id,
         process: Process::new(format!("proxy {id}"), address, -(skew as i64)),
         started: now(),
+        front_mode: world.link_modes[0],
         term: CancellationToken::new(),
     };
     world.state().runs.insert(id, run.clone());
@@ -213,6 +214,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         format!("--parity={}", world.swarm.parity),
         format!("--node-memory={}B", world.swarm.node_memory),
         format!("--secret={SECRET}"),
+        format!("--encrypt-links={}", world.link_modes[id as usize % 2]),
         // The lease setting may change between restarts.
         format!("--lease={}s", range(2, 4)),
         "--node-lost-after=6s".into(),
@@ -297,11 +299,13 @@ pub(crate) fn start_front(world: &Arc<World>) -> Run {
         id,
         process: Process::new("front".into(), address, 0),
         started: now(),
+        front_mode: world.link_modes[0],
         term: CancellationToken::new(),
     };
     let mut options = ProxyFlags::parse_from([
         "proxy".to_owned(),
         "--front-only".into(),
+        format!("--encrypt-links={}", front.front_mode),
         format!("--peers={PROXIES}"),
         format!("--listen={address}:{REDIS}"),
         format!("--admin-listen={address}:{ADMIN}"),
@@ -326,6 +330,7 @@ pub(crate) fn start_front(world: &Arc<World>) -> Run {
 pub(crate) fn leader_client(run: &Run) -> LeaderClient {
     let options = ProxyOptions {
         secret: Secret::new(SECRET.as_bytes()).ok(),
+        encryption: run.front_mode.into(),
         lease_threshold: std::num::NonZero::new(1),
         ..ProxyOptions::default()
     };

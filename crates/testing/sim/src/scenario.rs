@@ -1,5 +1,7 @@
 //! Describes what to simulate.
 
+use infinicache_wire::LinkEncryption;
+
 /// The parameters of one simulation run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -21,6 +23,8 @@ pub struct Scenario {
     pub has_attributes: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
     pub has_gateway: bool,
+    /// The modes of `--encrypt-links` between which new proxies alternate. Fronts use the first.
+    pub link_modes: [LinkEncryption; 2],
     /// The script to run instead of random commands and faults.
     pub directed: Option<Directed>,
     /// Names of the rules to disable through their fail points.
@@ -42,6 +46,7 @@ impl Scenario {
             survives_host: false,
             has_attributes: false,
             has_gateway: false,
+            link_modes: [LinkEncryption::Off; 2],
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -106,6 +111,12 @@ impl Scenario {
             has_gateway: true,
             ..self
         }
+    }
+
+    /// Makes new proxies alternate between two adjacent modes, of which the weaker is first.
+    #[must_use]
+    pub fn with_link_modes(self, link_modes: [LinkEncryption; 2]) -> Self {
+        Self { link_modes, ..self }
     }
 
     /// Creates a scripted scenario.

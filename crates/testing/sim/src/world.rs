@@ -11,7 +11,7 @@ use std::{
 
 use infinicache_host::simulation::Process;
 use infinicache_node::LocalLink;
-use infinicache_wire::Version;
+use infinicache_wire::{LinkEncryption, Version};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -57,6 +57,8 @@ pub(crate) struct Run {
     pub(crate) id: u32,
     pub(crate) process: Process,
     pub(crate) started: Millis,
+    /// The mode of the fronts that connect to it.
+    pub(crate) front_mode: LinkEncryption,
     /// Cancelled to send SIGTERM.
     pub(crate) term: CancellationToken,
 }
@@ -117,6 +119,7 @@ pub(crate) struct World {
     pub(crate) has_attributes: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
     pub(crate) has_gateway: bool,
+    pub(crate) link_modes: [LinkEncryption; 2],
     pub(crate) witness: Arc<SimulatedWitness>,
     pub(crate) bucket: Option<SimulatedBucket>,
     pub(crate) origin: Option<Arc<SimulatedOrigin>>,
@@ -150,6 +153,7 @@ impl World {
             replicas: scenario.replicas,
             has_attributes: scenario.has_attributes,
             has_gateway: scenario.has_gateway,
+            link_modes: scenario.link_modes,
             witness: Arc::new(SimulatedWitness::new()),
             is_calm: AtomicBool::new(false),
             log,

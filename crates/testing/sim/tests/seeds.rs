@@ -10,6 +10,7 @@ mod search;
 use std::env;
 
 use infinicache_sim::{Directed, Faults, Outcome, RULES, Scenario, run};
+use infinicache_wire::LinkEncryption::{Off, Prefer, Require};
 
 use self::search::{chosen_faults, search, setting};
 
@@ -241,6 +242,24 @@ fn s3_and_mirrors_are_consistent_with_a_backing_store() {
 }
 
 #[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn consistent_while_link_encryption_is_switched() {
+    for modes in [[Off, Prefer], [Prefer, Require]] {
+        check_gateway(&[2], |it| it.with_link_modes(modes));
+    }
+}
+
+#[test]
+fn handovers_and_copies_work_with_encrypted_links() {
+    for modes in [[Off, Prefer], [Prefer, Require]] {
+        for world in [Directed::Handover, Directed::Moved, Directed::LateUnit] {
+            let scenario = Scenario::directed(world).with_link_modes(modes);
+            search_or_panic(DIRECTED_SEEDS.count(), &scenario);
+        }
+    }
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     // 9 has both a store and classes, and those above it have a gateway and replicas.
     for first in if is_full() { 0..14 } else { 9..11 } {
@@ -250,6 +269,9 @@ fn same_seed_gives_the_same_run() {
             scenario.has_classes = (8..10).contains(&first);
             if first >= 10 {
                 scenario = scenario.with_gateway().with_replicas(2);
+            }
+            if first >= 13 {
+                scenario = scenario.with_link_modes([Off, Prefer]);
             }
             (seed, run(&scenario), scenario)
         });

@@ -163,6 +163,19 @@ impl Pipe {
         }
     }
 
+    /// Copies the data that has arrived at `end` without consuming it, and returns its length.
+    pub(super) fn peek(&self, end: usize, buffer: &mut [u8]) -> usize {
+        let now = clock::now();
+        let way = &self.directions()[end];
+        let arrived = way.segments.iter().take_while(|(due, _)| *due <= now);
+        let mut count = 0;
+        for (to, from) in buffer.iter_mut().zip(arrived.flat_map(|(_, bytes)| bytes)) {
+            *to = *from;
+            count += 1;
+        }
+        count
+    }
+
     /// Reads the data that has arrived at `end`.
     pub(super) fn read(&self, end: usize, mut buffer: impl BufMut) -> io::Result<usize> {
         let now = clock::now();

@@ -67,6 +67,12 @@ impl SimulatedStream {
         Ok(())
     }
 
+    /// Waits until the stream is readable, and copies the available data without consuming it.
+    pub async fn peek(&self, buffer: &mut [u8]) -> usize {
+        poll_fn(|context| self.poll_readable(context)).await;
+        self.pipe.peek(self.end, buffer)
+    }
+
     /// Waits until the stream is writable.
     ///
     /// # Errors

@@ -211,6 +211,7 @@ async fn copy(
             instance: target.instance,
             longest: geometry.unit() as u32,
             deadline_ms: deadline.as_millis() as u32,
+            is_encrypted: target.fingerprint.is_some(),
         },
     };
     let reply = link.call_within(request, deadline + MARGIN).await;

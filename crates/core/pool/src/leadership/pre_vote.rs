@@ -62,6 +62,7 @@ pub async fn pre_vote(members: &[NodeAddress], secret: &Secret, deadline: Durati
             dry_run: true,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: Default::default(),
         };
         client.wake(&member.url, wake, until).await
     });

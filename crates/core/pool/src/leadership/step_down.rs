@@ -17,10 +17,10 @@ pub enum StepDown {
     /// Another proxy is already the leader.
     #[error("another proxy leads this pool; only one leader is allowed")]
     OtherLeader,
-    /// The nodes support no common protocol version, so continuing would lose their data.
+    /// The nodes lack a common protocol version or encryption, so continuing would lose their data.
     #[error(
-        "the nodes do not support this proxy's protocol ({}): run a compatible version, or discard \
-         their data with --predecessor=none",
+        "the nodes do not support this proxy's protocol ({}) or its --encrypt-links=require: run a \
+         compatible version or mode, or discard their data with --predecessor=none",
         Protocols::OURS
     )]
     Incompatible,

@@ -14,7 +14,7 @@ use infinicache_host::{clock, random, task};
 use infinicache_membership::Epoch;
 use infinicache_platform::Activator;
 use infinicache_wire::{
-    InstanceId, Protocols, RunId, UnknownFields,
+    InstanceId, LinkEncryption, Protocols, RunId, UnknownFields,
     control::{NodeState, WakeFailure},
     wake::{Lifetimes, Wake},
     wake_answer::WakeAnswer,
@@ -73,6 +73,7 @@ pub struct Wakes {
     epoch: Epoch,
     run: RunId,
     lifetimes: Lifetimes,
+    encrypt_links: LinkEncryption,
     /// How long a woken node may take to connect.
     deadline: Duration,
     nodes: Arc<NodeList>,
@@ -98,6 +99,7 @@ impl Wakes {
             epoch: settings.epoch.clone(),
             run: settings.run,
             lifetimes: settings.lifetimes,
+            encrypt_links: settings.encrypt_links,
             deadline,
             nodes: nodes.clone(),
             prepare: prepare.clone(),
@@ -266,6 +268,7 @@ impl WakeAttempt {
             dry_run: false,
             later: UnknownFields::new(),
             proof: String::new(),
+            encrypt_links: wakes.encrypt_links,
         };
         wakes.client.wake(&url, wake, until).await
     }

@@ -31,6 +31,7 @@ fn wake(held: bool) -> Wake {
         dry_run: false,
         later: UnknownFields::new(),
         proof: String::new(),
+        encrypt_links: Default::default(),
     }
 }
 

@@ -33,12 +33,18 @@ pub struct NodeLinks {
 
 impl NodeLinks {
     /// Creates links that connect on first use. Must be called within a tokio runtime.
-    pub fn new(budget: Budget) -> Self {
+    /// If `must_encrypt`, nodes without encrypted links count as unreachable.
+    pub fn new(budget: Budget, must_encrypt: bool) -> Self {
         Self {
-            direct: Direct::new(CONNECT_WAIT),
+            direct: Direct::new(CONNECT_WAIT, must_encrypt),
             budget,
             latencies: Arc::default(),
         }
+    }
+
+    /// Returns false for a while after a transfer had only routes that may not be used.
+    pub fn wants_routes(&self) -> bool {
+        self.direct.wants_routes()
     }
 
     /// Fills each buffer with the value from its offset.

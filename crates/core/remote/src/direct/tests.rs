@@ -1,6 +1,7 @@
 //! Tests direct links against fake nodes.
 
 use bytes::Bytes;
+use infinicache_socket::{Keepalive, link::LinkServer};
 use infinicache_wire::Decoder;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -47,6 +48,7 @@ fn locate(direct: &Arc<Direct>, nodes: &[String], numbers: &[u32]) -> Registrati
         until_ms: 0,
         ttl_ms: 60_000,
         proof: "proof".to_owned(),
+        fingerprint: None,
     };
     let routes = nodes.iter().zip(numbers).map(route).collect();
     let holders: Vec<_> = numbers.iter().map(|it| Some(MemberId(*it))).collect();
@@ -87,7 +89,7 @@ const GONE: &str = "127.0.0.1:1";
 async fn first_direct_read_needs_no_proxy() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for proxy in [GONE, &frozen.local_addr().unwrap().to_string()] {
-        let direct = Direct::new(Duration::ZERO);
+        let direct = Direct::new(Duration::ZERO, false);
         let _routes = locate(&direct, &[node("first").await], &[1]);
         assert_eq!(answers(&direct, proxy, 0, 1).await, "first");
     }
@@ -96,7 +98,7 @@ async fn first_direct_read_needs_no_proxy() {
 #[tokio::test]
 async fn read_survives_member_renumbering() {
     let (direct, nodes) = (
-        Direct::new(Duration::ZERO),
+        Direct::new(Duration::ZERO, false),
         [node("first").await, node("second").await],
     );
     let _routes = locate(&direct, &nodes, &[1, 2]);
@@ -105,5 +107,51 @@ async fn read_survives_member_renumbering() {
     for member in [1, 2] {
         assert_eq!(answers(&direct, GONE, 0, member).await, "first");
         assert_eq!(answers(&direct, GONE, 1, member).await, "second");
+    }
+}
+
+fn get_of_first_chunk() -> Request {
+    let chunk = ChunkId {
+        write: WRITE,
+        index: 0,
+    };
+    Request::Get {
+        chunk,
+        unit: 0,
+        want: 6,
+    }
+}
+
+#[tokio::test]
+async fn client_that_must_encrypt_ignores_plain_routes() {
+    let direct = Direct::new(Duration::ZERO, true);
+    assert!(direct.wants_routes());
+    let _routes = locate(&direct, &[node("plain").await], &[1]);
+    assert!(direct.path(MemberId(1), &get_of_first_chunk()).is_none());
+    assert!(direct.last_ignored.lock().is_some());
+}
+
+#[tokio::test]
+async fn only_the_node_with_the_fingerprint_gets_a_link() {
+    let listener = infinicache_socket::listen(([127, 0, 0, 1], 0).into(), Keepalive::INTERNAL);
+    let listener = listener.await.unwrap();
+    let [node, other] = [(); 2].map(|()| LinkServer::default());
+    let direct = Direct::new(Duration::ZERO, false);
+    for (expected, is_linked) in [(&other, false), (&node, true)] {
+        let route = Route {
+            member: MemberId(1),
+            address: listener.local_addr().unwrap().to_string(),
+            until_ms: 0,
+            ttl_ms: 60_000,
+            proof: "proof".to_owned(),
+            fingerprint: Some(expected.fingerprint().unwrap().to_owned()),
+        };
+        let _routes = direct.register(WRITE, Permission::Get, vec![route], &[Some(MemberId(1))]);
+        direct.path(MemberId(1), &get_of_first_chunk());
+        let link = node.accept(listener.accept().await.unwrap().0).await;
+        assert_eq!(
+            link.ok().map(|it| it.binding.is_some()),
+            is_linked.then_some(true)
+        );
     }
 }

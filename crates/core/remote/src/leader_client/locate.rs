@@ -26,7 +26,7 @@ use crate::{
 impl LeaderClient {
     /// Locates a value for reading.
     pub async fn locate(&self, key: &[u8]) -> Result<Option<LocatedValue>, Error> {
-        self.locate_by(key, self.0.direct.is_some(), false).await
+        self.locate_by(key, self.direct().is_some(), false).await
     }
 
     /// Locates a value without counting as an access for eviction.

@@ -123,7 +123,7 @@ impl LeaderClient {
             key,
             size,
             proposal: view.map_or(Vec::new(), |view| propose(view, size, seed, is_slow)),
-            direct: self.0.direct.is_some(),
+            direct: self.direct().is_some(),
             blind,
             part_of: self.1.part_of.as_deref().map(Bytes::copy_from_slice),
         }
@@ -248,7 +248,7 @@ impl Pool for LeaderClient {
         let replace = ControlCommand::Replace {
             write,
             index,
-            direct: self.0.direct.is_some(),
+            direct: self.direct().is_some(),
         };
         let mut placed: Placed = self.control().query(&replace).await?;
         if let (Some(direct), Some(route)) = (&self.0.direct, placed.route.take()) {

@@ -105,6 +105,7 @@ fn reach(address: Address) -> LeaderClient {
         deadline: SOON,
         max_backoff: Duration::from_millis(50),
         secret: None,
+        encryption: Default::default(),
     };
     LeaderClient::new(address, &options, None, Budget::new(1 << 20))
 }

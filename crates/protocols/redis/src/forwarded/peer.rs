@@ -5,14 +5,18 @@
 //! ```
 //!
 //! A process that knows the pool secret may act as a front without logging in as a user. The proxy
-//! sends it a challenge, and it responds with a [proof](infinicache_wire::front::prove).
+//! sends it a challenge, and it responds with a [proof](infinicache_wire::front::prove). On an
+//! encrypted link, the proxy then proves the secret too.
 
 use bytes::Bytes;
 use infinicache_host::random;
 use infinicache_wire::{Secret, front};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::super::error_reply::{Answer, ErrorReply};
+use super::{
+    super::error_reply::{Answer, ErrorReply},
+    transport::Transport,
+};
 use crate::session::reply::{bulk, ok};
 
 const REFUSED: ErrorReply = ErrorReply::text("WRONGPASS invalid proof of the pool secret");
@@ -24,6 +28,7 @@ pub(crate) struct Proof {
     pub(super) is_given: bool,
     /// True if the connection is served only after a valid proof.
     pub(super) is_needed: bool,
+    pub(crate) transport: Transport,
 }
 
 impl Proof {
@@ -35,16 +40,20 @@ impl Proof {
     /// Returns a new challenge if `given` is `None`. Otherwise verifies it against the last
     /// challenge.
     pub(super) fn challenge_or_verify(&mut self, secret: &Secret, given: Option<&Bytes>) -> Answer {
+        self.transport.check_peer()?;
         let Some(given) = given else {
             return self.challenge();
         };
         let challenge = self.challenge.take().ok_or(REFUSED)?;
         let given = str::from_utf8(given).map_err(|_| REFUSED)?;
+        let binding = self.transport.binding();
+        let secret = &secret.bound_to(binding);
         if !front::verify_proof(secret, challenge.as_bytes(), given) {
             return Err(REFUSED);
         }
         self.is_given = true;
-        Ok(ok())
+        self.transport.count_peer();
+        Ok(binding.map_or_else(ok, |_| bulk(&front::prove_leader(secret))))
     }
 
     fn challenge(&mut self) -> Result<BytesFrame, ErrorReply> {

@@ -1,10 +1,11 @@
-//! TLS options of the Redis port.
+//! TLS options of the Redis port and of the links between processes.
 
 use std::{ffi::OsString, path::PathBuf, sync::Arc};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum, builder::PossibleValue};
 use infinicache_socket::tls::{ClientAuthorities, ServerIdentity, TlsServer};
+use infinicache_wire::LinkEncryption;
 
 /// TLS options, named after the corresponding Redis settings.
 #[derive(Args, Clone, Debug)]
@@ -41,6 +42,19 @@ pub struct TlsOptions {
         ignore_case = true
     )]
     pub tls_auth_clients_user: AuthClientsUser,
+
+    /// Encrypt the links between proxies, nodes, fronts and the library: off, prefer or require
+    /// (the default without a value). Switch a running cache through prefer. With --tls-port,
+    /// require implies --tls-only
+    #[arg(
+        long,
+        env = "INFINICACHE_ENCRYPT_LINKS",
+        value_name = "MODE",
+        default_value = "off",
+        num_args = 0..=1,
+        default_missing_value = "require"
+    )]
+    pub encrypt_links: LinkEncryption,
 }
 
 /// The field of a client certificate that contains the user name.
@@ -65,6 +79,11 @@ pub enum AuthClients {
 }
 
 impl TlsOptions {
+    /// Returns whether clients must use TLS.
+    pub fn is_tls_only(&self) -> bool {
+        self.tls_only || self.tls_port.is_some() && self.encrypt_links.is_required()
+    }
+
     /// Checks that the options are consistent and the files are valid.
     ///
     /// # Errors
@@ -74,8 +93,8 @@ impl TlsOptions {
         self.load().map(drop)
     }
 
-    /// Returns the environment variables that pass these options, except the port, to another
-    /// process.
+    /// Returns the environment variables that pass these options, except the port and
+    /// `--encrypt-links`, to another process.
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         let path = |file: &Option<PathBuf>| file.clone().map(OsString::from);
         let name = |value: Option<PossibleValue>| Some(value?.get_name().into());

@@ -40,6 +40,8 @@ pub struct Metrics {
     series: IdDashMap<(&'static str, bool, usize), (Counter, Histogram)>,
     pub(crate) connections: Gauge,
     pub(crate) links: Gauge,
+    /// Only the report has this number.
+    pub(crate) plain_peers: Gauge,
     closed: Family<ByReason, Counter>,
     denied: Family<ByReason, Counter>,
     users_stale: Gauge,
@@ -62,6 +64,7 @@ impl Default for Metrics {
             series: dash_map(),
             connections: Gauge::default(),
             links: Gauge::default(),
+            plain_peers: Gauge::default(),
             closed: counters_by_reason(&closed),
             denied: counters_by_reason(&["command", "key", "channel", "auth"]),
             users_stale: Gauge::default(),
@@ -82,6 +85,11 @@ impl Metrics {
             denied: "denied", "Requests denied by access control, by reason";
             users_stale: "users_stale", "1 while the ACL or password file is invalid and the previous users apply";
         }
+    }
+
+    /// Returns the number of open connections from proxies and fronts that are not encrypted.
+    pub fn plain_peers(&self) -> u32 {
+        self.plain_peers.get().try_into().unwrap_or_default()
     }
 
     /// Returns the time since a client last used the cache.

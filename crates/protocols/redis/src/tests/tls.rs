@@ -44,6 +44,7 @@ impl Identity {
             tls_ca_cert_file: Some(self.path("crt")),
             tls_auth_clients: Some(AuthClients::Yes),
             tls_auth_clients_user: AuthClientsUser::Off,
+            encrypt_links: Default::default(),
         }
     }
 
