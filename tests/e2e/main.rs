@@ -61,6 +61,7 @@ mod traffic;
 mod uploads;
 mod values;
 mod wire;
+mod write_back;
 mod zero_copy;
 
 mod attributes;

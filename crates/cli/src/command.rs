@@ -7,6 +7,7 @@ mod completions;
 mod del;
 #[cfg(feature = "kubernetes")]
 mod doctor;
+mod flush;
 mod front;
 mod get;
 mod job;
@@ -37,9 +38,8 @@ use crate::help;
 
 /// The default log filter. Warnings from nodes and the Kubernetes client are hidden, because the
 /// proxy and the commands report the same problems with more context. The progress of the final
-/// backup is shown.
-const DEFAULT_LOG: &str =
-    "warn,infinicache_node=error,kube_client=off,infinicache_cache::tiers::final_backup=info";
+/// backup and flush is shown.
+const DEFAULT_LOG: &str = "warn,infinicache_node=error,kube_client=off,infinicache_cache::tiers::final_backup=info,infinicache_cache::write_back=info";
 
 /// An erasure-coded in-memory cache for large objects, with nodes that scale to zero when empty
 #[derive(Parser)]
@@ -91,6 +91,10 @@ pub enum Command {
 
     /// List or remove the pins that `warm --pin` has added
     Pin(pin::PinCommand),
+    /// Wait until the origin of a write-back bucket has all writes so far
+    ///
+    /// It deletes nothing, unless --skip-lost or --discard-held is given.
+    Flush(flush::Flush),
 
     /// List keys and their sizes
     ///
@@ -173,6 +177,7 @@ impl Cli {
             Command::Get(get) => get.run(),
             Command::Warm(warm) => warm.run(),
             Command::Pin(pin) => pin.run(),
+            Command::Flush(flush) => flush.run(),
             Command::Ls(ls) => ls.run(),
             Command::Del(del) => del.run(),
             Command::Stat(stat) => stat.run(),

@@ -258,6 +258,11 @@ impl Servers {
         Ok(password.map(|password| Login { user, password }))
     }
 
+    /// Returns how long a command may make no progress.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Returns whether the flags select database 0 of a single cache.
     pub fn is_one_default_database(&self) -> bool {
         self.addresses.len() == 1 && self.addresses().all(|it| it.database() == 0)

@@ -312,6 +312,7 @@ impl Config {
     pub fn resolve(&mut self) -> anyhow::Result<BoxFuture<'static, ()>> {
         self.reencode_after = self.deprecated.recode_after.unwrap_or(self.reencode_after);
         self.tiers.extra_policies = self.gateway.policies();
+        self.tiers.write_back = self.gateway.s3.write_back();
         self.tiers.collections = self.gateway.collections();
         self.tiers.bucket_prefixes = self.gateway.s3.key_prefixes();
         self.gateway.s3.last_good_keys = self.last_good.s3_keys();

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{LinkEncryption, Secret, control::NodeStatus};
+use crate::{LinkEncryption, Secret, control::NodeStatus, write_back::BacklogReport};
 
 /// Annotation on each memory node: the number of nodes that the operator may create.
 /// While fewer exist, a write waits for new nodes before it evicts.
@@ -38,6 +38,9 @@ pub struct CacheReport {
     /// The configured buckets and mirrors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub collections: Vec<CollectionReport>,
+    /// The backlogs of write-back buckets. They are unknown while the cache is closed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub write_back: Vec<BacklogReport>,
     /// The space for what is never evicted, if there are pins or quotas with `evict=never`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<KeptReport>,
@@ -265,10 +268,16 @@ impl CacheReport {
         Secret::new(secret.as_bytes()).is_ok_and(|secret| secret.fingerprint() == self.key)
     }
 
+    /// Returns whether a write-back bucket has writes that its origin lacks.
+    pub fn has_backlog(&self) -> bool {
+        self.write_back.iter().any(|it| it.objects > 0)
+    }
+
     /// Returns whether the cache may hibernate: it is idle for `span` and has no data on nodes.
     pub fn is_idle_for(&self, span: Duration) -> bool {
         // Pages count as parked objects, but not as objects.
         let is_empty = self.objects <= self.parked_objects
+            && !self.has_backlog()
             && self.nodes.iter().all(|node| node.member.is_none());
         self.closed.is_none() && is_empty && Duration::from_secs(self.idle_seconds) >= span
     }

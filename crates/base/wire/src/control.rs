@@ -24,6 +24,7 @@
 //!                                                 -> ListPage      see the module `listing`
 //! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good
 //! IC.DELETE key version                           -> integer       1 if the key had that version
+//! IC.BACKLOG key request                          -> BacklogReply  see the module `write_back`
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways

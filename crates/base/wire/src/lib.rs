@@ -24,6 +24,7 @@
 //! - [`hidden_database`]: the databases that Redis clients cannot see;
 //! - [`control`]: the `IC.*` commands and their replies;
 //! - [`pages`]: the commands that read objects of origins and parked values;
+//! - [`write_back`]: the backlogs of buckets that are written back;
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
@@ -65,6 +66,7 @@ pub mod token;
 pub mod view;
 pub mod wake;
 pub mod wake_answer;
+pub mod write_back;
 pub mod write_options;
 pub mod write_queue;
 pub mod write_reference;

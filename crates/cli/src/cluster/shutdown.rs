@@ -30,17 +30,19 @@ pub(super) async fn stop_proxies(proxies: &mut [ProxyProcess]) {
     join_all(proxies.iter_mut().map(|it| it.stop(PROXY_GRACE))).await;
 }
 
-/// Stops the proxies permanently, after the leader's final backup if there is a store. The proxy
+/// Stops the proxies permanently, after the leader's final backup and flush, if any. The proxy
 /// logs its progress and what remains. Returns `false` if one of the `signals` interrupted this.
 pub(super) async fn stop_cache(
     proxies: &mut [ProxyProcess],
     tiers: &TierOptions,
     signals: &mut StopSignals,
 ) -> bool {
-    let has_store = tiers.store.is_some();
+    let backup = tiers.store.as_ref().map(|_| tiers.final_backup_timeout);
+    let flush = (!tiers.write_back.is_empty()).then_some(tiers.final_flush_timeout);
+    let timeout = backup.max(flush);
     let stopping = async {
-        if has_store {
-            back_up(proxies, tiers.final_backup_timeout).await;
+        if let Some(timeout) = timeout {
+            back_up(proxies, timeout).await;
         }
         stop_proxies(proxies).await;
     };
@@ -48,7 +50,7 @@ pub(super) async fn stop_cache(
         () = stopping => return true,
         () = signals.next() => {}
     }
-    if has_store {
+    if timeout.is_some() {
         join_all(proxies.iter_mut().map(interrupt)).await;
     }
     false
@@ -134,6 +136,6 @@ async fn interrupt(proxy: &mut ProxyProcess) {
 fn warn_unknown_loss() {
     warn!(
         event = "final_backup_skipped",
-        "no proxy reported on the final backup; values that were not backed up are lost"
+        "no proxy reported on the final backup; values that were not backed up or flushed are lost"
     );
 }

@@ -287,6 +287,7 @@ impl Up {
         self.access.check()?;
         self.gateway.check(self.access.is_set())?;
         self.tiers.extra_policies = self.gateway.policies();
+        self.tiers.write_back = self.gateway.s3.write_back();
         self.tiers.drop_pages_when_idle = self.hibernate_after;
         let secret = match self.secret {
             Some(secret) => secret,

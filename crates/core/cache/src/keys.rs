@@ -4,8 +4,10 @@
 //! - [`tenant`]: tenant prefixes;
 //! - [`namespace`]: a database and a prefix, which together define the keys a client can access;
 //! - [`internal_key`]: keys of the cache's own objects;
+//! - [`backlog_key`]: keys of unflushed writes;
 //! - [`page_key`]: keys of the pages of origins' objects.
 
+pub(crate) mod backlog_key;
 pub(crate) mod database;
 pub(crate) mod internal_key;
 pub(crate) mod namespace;

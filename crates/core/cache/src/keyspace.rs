@@ -3,6 +3,8 @@
 //! An operation whose result is already known completes on its first poll, without a task switch
 //! or an allocation.
 
+mod backlog;
+mod backlog_listing;
 mod compose;
 pub(crate) mod connection_resources;
 mod cursor;
@@ -169,7 +171,7 @@ impl Keyspace {
         metadata
             .wait_for_atomic_change(&key, self.cache.held_locks())
             .await;
-        let found = metadata.peek(&key).map(info);
+        let found = metadata.peek_written(&key).map(info);
         metadata.until_logged(&key).await?;
         Ok(found)
     }

@@ -17,6 +17,7 @@
 //! - `gc_queue`, `repair_queue` and `maintenance`: freeing, repairing and moving chunks;
 //! - `policies`, `tier_options`, `origin_source` and `tiers`: node classes, the backing store and
 //!   origins;
+//! - `write_back`: acknowledging writes before their origin has them;
 //! - `tasks`: starting the background tasks;
 //! - `status`, `collection`, `metrics` and `per_thread_counter`: reports and metrics.
 #![forbid(unsafe_code)]
@@ -41,6 +42,7 @@ mod status;
 mod tasks;
 mod tier_options;
 mod tiers;
+mod write_back;
 
 pub use infinicache_origin::OriginOptions;
 

@@ -7,12 +7,14 @@
 //! - [`extent_list`] and [`extents`]: values whose bytes are in several objects, or are shared;
 //! - [`uploads`]: what unfinished multipart uploads may evict;
 //! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
+//! - [`backlog`]: the writes that origins do not have yet;
 //! - [`probation`]: decides which pages stay;
 //! - [`tombstones`]: deleted values that a new leader could still recover;
 //! - [`read_leases`]: keeps objects alive during remote reads;
 //! - [`quotas`]: size limits for tenants, policies and the whole cache;
 //! - [`removals`]: the newest versions that were removed.
 
+pub(crate) mod backlog;
 pub(crate) mod catalog;
 pub(crate) mod extent_list;
 pub(crate) mod extents;
@@ -36,12 +38,17 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_host::random;
+use infinicache_host::{fail_point, random};
 use infinicache_pool::PoolClock;
 use infinicache_tiers::Log;
-use infinicache_wire::hidden_database::PINS_KEY;
+use infinicache_wire::{Attributes, hidden_database::PINS_KEY, write_back::ORIGIN_ETAG};
 
 use self::{
+    backlog::{
+        Backlog, Backlogs,
+        flushed::Flushed,
+        queue::{Entry, State},
+    },
     catalog::{Catalog, Object, ObjectRef, Tally, retention::is_pin_list},
     extents::Extents,
     key_locks::{HeldKeys, KeyLocks},
@@ -54,11 +61,13 @@ use self::{
     uploads::Uploads,
 };
 use crate::{
+    keys::backlog_key::EntryKey,
     keys::{
         database::Database,
         namespace::Namespace,
         tenant::{PerTenant, Prefix},
     },
+    origin_source::OriginSource,
     policies::Policies,
 };
 
@@ -72,6 +81,7 @@ pub(crate) struct Metadata {
     pub(crate) key_locks: KeyLocks,
     pub(crate) extents: Arc<Extents>,
     pub(crate) uploads: Uploads,
+    pub(crate) backlogs: Backlogs,
     pub(crate) origin_records: OriginRecords,
     pub(crate) probation: Probation,
     /// The limit on the bytes of the chunks that are never evicted.
@@ -109,6 +119,7 @@ impl Metadata {
             key_locks: KeyLocks::default(),
             extents: Arc::default(),
             uploads: Uploads::default(),
+            backlogs: Backlogs::new(&policies.write_back),
             origin_records: OriginRecords::default(),
             probation: Probation::default(),
             max_kept_footprint: AtomicU64::new(u64::MAX),
@@ -238,6 +249,65 @@ impl Metadata {
     pub(crate) fn peek(&self, key: &[u8]) -> Option<ObjectRef> {
         let found = self.catalog.peek(key);
         found.filter(|object| self.is_live(object)).map(ObjectRef)
+    }
+
+    /// Returns the origin of a stored key and its name there, if that origin accepts writes.
+    pub(crate) fn writable_origin<'a>(&self, key: &'a [u8]) -> Option<(OriginSource, &'a [u8])> {
+        self.policies
+            .origin(key)
+            .filter(|it| it.0.origin().supports_writes())
+    }
+
+    /// Returns the backlog that takes the writes of a stored key, if they are written back.
+    pub(crate) fn backlog_for_writes(&self, key: &[u8]) -> Option<Arc<Backlog>> {
+        let backlog = self.backlogs.of(key).filter(|it| it.options.is_some())?;
+        self.writable_origin(key)?;
+        (!self.policies.has_ended(key, || self.now())).then_some(backlog)
+    }
+
+    /// Returns the head of an entry, unless only its name is left.
+    pub(crate) fn entry_object(&self, key: &EntryKey) -> Option<Arc<Object>> {
+        let object = self.catalog.peek(&key.encode());
+        object.filter(|it| it.size() == key.size && it.attributes().is_some())
+    }
+
+    /// Returns what readers get for `entry`. The caller must have locked its queue.
+    pub(crate) fn entry_value(&self, entry: &Entry) -> Option<ObjectRef> {
+        let has_value = !entry.key.is_delete && entry.state != State::Lost;
+        self.entry_object(&entry.key)
+            .filter(|_| has_value)
+            .map(ObjectRef)
+    }
+
+    /// Returns what the last unflushed write or delete has made of a stored key, if it has one.
+    pub(crate) fn unflushed(&self, key: &[u8]) -> Option<Option<ObjectRef>> {
+        let backlog = self
+            .backlogs
+            .of(key)
+            .filter(|_| !fail_point("reads_see_the_backlog"))?;
+        backlog.queue().latest(key).map(|it| self.entry_value(it))
+    }
+
+    /// Like [`Self::peek`], but prefers an unflushed write.
+    pub(crate) fn peek_written(&self, key: &[u8]) -> Option<ObjectRef> {
+        self.unflushed(key).unwrap_or_else(|| self.peek(key))
+    }
+
+    /// Returns the record of `object`, if that is the cached copy of a flushed write.
+    pub(crate) fn flushed(&self, object: &Object) -> Option<Arc<Flushed>> {
+        let attributes = object
+            .attributes()
+            .filter(|it| it.get(ORIGIN_ETAG).is_some())?;
+        self.policies.origin(object.key())?;
+        self.backlogs.flushed.record(object.key(), attributes)
+    }
+
+    /// Gives the `attributes` that an origin has for a stored key the ETag that their writer got.
+    pub(crate) fn as_written(&self, key: &[u8], attributes: Attributes) -> Attributes {
+        let backlog = self.backlogs.of(key);
+        backlog
+            .and_then(|_| self.backlogs.flushed.as_written(key, &attributes))
+            .unwrap_or(attributes)
     }
 
     /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.

@@ -6,6 +6,7 @@ mod origins;
 mod recovery;
 mod requests;
 mod tiers;
+mod write_back;
 
 use std::sync::atomic::AtomicU64;
 
@@ -34,6 +35,7 @@ pub(crate) struct Metrics {
     recovery: recovery::RecoveryMetrics,
     maintenance: maintenance::MaintenanceMetrics,
     pub(crate) tiers: tiers::TieringMetrics,
+    pub(crate) write_back: write_back::WriteBackMetrics,
     pub(crate) origins: origins::OriginMetrics,
     pub(crate) collections: collections::CollectionMetrics,
 }
@@ -84,6 +86,7 @@ impl Metrics {
             maintenance: maintenance::MaintenanceMetrics::default(),
             tiers: tiers::TieringMetrics::new(tier_requests),
             origins: origins::OriginMetrics::default(),
+            write_back: write_back::WriteBackMetrics::default(),
             collections: collections::CollectionMetrics::new(collections),
         }
     }
@@ -93,6 +96,7 @@ impl Metrics {
         self.recovery.register(registry);
         self.tiers.register(registry);
         self.origins.register(registry);
+        self.write_back.register(registry);
         self.collections.register(registry);
         self.maintenance.register(registry);
         register_metrics! { registry, self;

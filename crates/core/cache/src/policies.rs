@@ -21,6 +21,7 @@ use infinicache_tiers::{
 use infinicache_wire::{
     NodeClass,
     pages::{PAGE_BYTES, PageSource, Record},
+    write_back::WriteBackOptions,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::warn;
@@ -46,6 +47,7 @@ pub struct Policies {
     extra: Vec<ExtraPolicy>,
     bucket_prefixes: Vec<String>,
     pub(crate) collections: Vec<Collection>,
+    pub(crate) write_back: Vec<(String, WriteBackOptions)>,
     has_store: bool,
     /// The pool's erasure code.
     code: Option<Code>,
@@ -77,6 +79,7 @@ impl Policies {
             extra: ExtraPolicy::parse_all(&options.extra_policies)?,
             bucket_prefixes: options.bucket_prefixes.clone(),
             collections: options.collections.clone(),
+            write_back: options.write_back.clone(),
             has_store: options.has_store(),
             code: Some(code),
             unit_min: Some(options.unit_min),

@@ -176,8 +176,13 @@ async fn empty_start_losses(cache: &Cache, keys_before: Option<u64>) -> Losses {
         inventories.add(member, pages);
     }
     let now_ms = nodes.clock().unix_ms();
-    run_blocking(move || Losses::of_empty_start(inventories.decide(now_ms), keys_before, now_ms))
-        .await
+    let cache = cache.clone();
+    run_blocking(move || {
+        let remains = inventories.decide(now_ms);
+        cache.metadata().backlogs.recover(&remains.recovered);
+        Losses::of_empty_start(remains, keys_before, now_ms)
+    })
+    .await
 }
 
 /// Waits for the platform to list the nodes and their pods, then restarts the prepare phase. On

@@ -89,6 +89,7 @@ impl Cache {
             origins: Some(self.metrics().origins.report())
                 .filter(|it| *it != OriginReport::default()),
             collections: self.metrics().collections.report(),
+            write_back: self.backlog_reports(),
             kept: Some(self.kept()).filter(|it| it.reserved_bytes > 0 || it.pinned_bytes > 0),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,
@@ -123,6 +124,18 @@ impl Cache {
             Ok(()) if self.nodes().availability().usable().is_empty() => Some(ClosedReason::NoNode),
             Ok(()) => None,
         }
+    }
+
+    /// Returns how many hosts can fail and leave a read quorum. The leader may die with a host, and its
+    /// successor starts empty without one.
+    pub(crate) fn quorum_host_losses(&self) -> usize {
+        let nodes = self.nodes();
+        let voters = nodes.membership().voters();
+        let working = voters
+            .iter()
+            .filter(|it| nodes.availability().responds(it.id) && nodes.membership().is_in_view(it));
+        HostCounts::from_iter(working.map(|it| it.host()))
+            .losses_leaving(read_quorum(voters.len(), self.settings().code.parity()))
     }
 
     /// Returns usage statistics.
@@ -229,6 +242,9 @@ impl Cache {
         gauges.open_writes.set(self.writes().open().len() as i64);
         gauges.buffer_used.set(self.budget().used() as i64);
         gauges.buffer_capacity.set(self.budget().capacity() as i64);
+        for report in self.backlog_reports() {
+            metrics.write_back.refresh(&report);
+        }
         tiers.parked.set(all.parked);
         let kept = self.kept();
         tiers.kept_room.set(kept.room_bytes);
@@ -273,13 +289,9 @@ fn hosts(cache: &Cache) -> Option<HostReport> {
         .iter()
         .filter(|it| !works(it) && it.memory.used() > 0);
     let content = content.saturating_sub(HostCounts::from_iter(failing.map(host)).hosts());
-    // The leader may die with a host, and its successor starts empty without a read quorum.
-    let voters = nodes.membership().voters();
-    let quorum = HostCounts::from_iter(voters.iter().filter(works).map(host))
-        .losses_leaving(read_quorum(voters.len(), full.parity()));
     Some(HostReport {
         count: HostCounts::from_iter(members.iter().filter(works).map(host)).hosts() as u32,
-        losses_survivable: content.min(quorum) as u32,
+        losses_survivable: content.min(cache.quorum_host_losses()) as u32,
         code: code.to_string(),
     })
 }

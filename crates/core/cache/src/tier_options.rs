@@ -10,7 +10,10 @@ use infinicache_tiers::{
     Bucket, Provider,
     policy::{KeyPolicy, format_delay, parse_delay, parse_unit_min},
 };
-use infinicache_wire::pages::{MIN_PAGE_BYTES, PAGE_BYTES};
+use infinicache_wire::{
+    pages::{MIN_PAGE_BYTES, PAGE_BYTES},
+    write_back::WriteBackOptions,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::collection::Collection;
@@ -111,6 +114,14 @@ pub struct TierOptions {
     #[arg(long, env = "INFINICACHE_FINAL_BACKUP_TIMEOUT", default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
     pub final_backup_timeout: Duration,
 
+    /// How long the last proxy may spend flushing write-back buckets when the cache shuts down
+    #[arg(long, env = "INFINICACHE_FINAL_FLUSH_TIMEOUT", default_value = "5m", value_name = "TIME", value_parser = parse_duration)]
+    pub final_flush_timeout: Duration,
+
+    /// The buckets with `write=back`.
+    #[arg(skip)]
+    pub write_back: Vec<(String, WriteBackOptions)>,
+
     /// File with settings by key prefix, one policy per line; reloaded when it changes
     #[arg(long, env = "INFINICACHE_POLICY_FILE", value_name = "FILE")]
     pub policy_file: Option<PathBuf>,
@@ -172,6 +183,10 @@ impl TierOptions {
             (
                 "INFINICACHE_FINAL_BACKUP_TIMEOUT",
                 Some(format_delay(self.final_backup_timeout)),
+            ),
+            (
+                "INFINICACHE_FINAL_FLUSH_TIMEOUT",
+                Some(format_delay(self.final_flush_timeout)),
             ),
             (
                 "INFINICACHE_KEEP_UNREAD",

@@ -11,7 +11,7 @@
 //! - `read`: streams a value from whichever tier has it;
 //! - [`parked`] and `restore`: read a parked value, and copy it back to the nodes;
 //! - `fill` and `lookup`: ask an origin about a missing key;
-//! - [`revalidation`]: asks it about a cached key;
+//! - [`revalidation`] and `flushed_copy`: ask it about a cached key;
 //! - `heads`: the lifetime of the key of an origin's object;
 //! - [`origin_pages`]: finds its pages for readers;
 //! - [`page_lease`] and `admission`: decide who fetches a page, and whether it is stored;
@@ -25,6 +25,7 @@ pub(crate) mod demotion;
 mod download;
 mod fill;
 pub(crate) mod final_backup;
+mod flushed_copy;
 mod heads;
 pub(crate) mod jobs;
 pub(crate) mod load;
@@ -83,8 +84,12 @@ pub(crate) struct Tiers {
 impl Tiers {
     pub(crate) fn new(cache: &Cache) -> Self {
         let pages = Pages::new(cache.budget().clone());
+        let fills = Arc::new(Fills::new(pages.clone()));
+        let weak = Arc::downgrade(&fills);
+        let revoke = move |key: &[u8]| weak.upgrade().iter().for_each(|it| it.revoke(key));
+        cache.metadata().backlogs.flushed.listen(revoke);
         Self {
-            fills: Arc::new(Fills::new(pages.clone())),
+            fills,
             pages,
             restores: Arc::default(),
             leases: RemoteLeases::default(),
@@ -102,11 +107,25 @@ impl Tiers {
         &self,
         cache: &Cache,
         key: &[u8],
-        found: Option<ObjectRef>,
+        mut found: Option<ObjectRef>,
         offsets: Offsets,
     ) -> Result<Option<ObjectRef>, Error> {
         if !fail_point("reads_wait_for_the_log") {
             cache.metadata().until_logged(key).await?;
+        }
+        let metadata = cache.metadata();
+        if metadata.backlogs.of(key).is_some() {
+            if let Some(written) = metadata.unflushed(key) {
+                return Ok(written);
+            }
+            // A flush may have ended since the caller looked.
+            found = metadata.find(key);
+        }
+        if let Some(copy) = &found
+            && let Some(flushed) = metadata.flushed(&copy.0)
+            && !Box::pin(flushed_copy::confirm(cache, copy, &flushed)).await?
+        {
+            found = None;
         }
         let found = found.filter(|it| fill::is_usable(cache, it));
         if found
@@ -321,11 +340,14 @@ pub(crate) fn check_writable(cache: &Cache, key: &[u8]) -> Result<(), Error> {
         return Err(Error::Refused("the job of this key has ended".into()));
     }
     match metadata.policies.origin(key) {
-        Some(_) => Err(Error::Refused(
-            "the key belongs to an origin: change it there, then DEL it".into(),
-        )),
+        Some(_) => Err(belongs_to_origin()),
         None => Ok(()),
     }
+}
+
+/// Returns the error for a write of a key that has an origin.
+pub(crate) fn belongs_to_origin() -> Error {
+    Error::Refused("the key belongs to an origin: change it there, then DEL it".into())
 }
 
 /// Returns the status of the backing store, if there is one.

@@ -29,6 +29,10 @@
 //! ```text
 //! attributes length u16 | attributes | list length u32 | list
 //! ```
+//!
+//! Format 7 is for the heads of write-back buckets. It [marks](mark) a label of format 2, 5 or 6, which
+//! earlier releases would misuse. With 7 as the first byte, they refuse to start. With 7 in the upper
+//! half of the second byte, they free the chunk.
 
 use std::sync::Arc;
 
@@ -71,7 +75,29 @@ pub enum Kind {
 }
 
 /// The newest format that this release can recover.
-pub const NEWEST_FORMAT: u8 = LISTED;
+pub const NEWEST_FORMAT: u8 = WRITE_BACK;
+
+/// The format of a [marked](mark) label.
+pub const WRITE_BACK: u8 = 7;
+
+/// What a release that does not know [`WRITE_BACK`] does with a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OlderRelease {
+    /// It exits without freeing anything.
+    Refuses,
+    /// It frees the chunk.
+    Frees,
+}
+
+/// Converts a label that starts with 0 to the format [`WRITE_BACK`], which has the same length.
+pub fn mark(label: Bytes, older: OlderRelease) -> Bytes {
+    let mut label = BytesMut::from(label);
+    label[1] |= WRITE_BACK << 4;
+    if older == OlderRelease::Refuses {
+        label[0] = WRITE_BACK;
+    }
+    label.freeze()
+}
 
 /// The number of bytes before the key.
 const HEADER_LEN: usize = 40;
@@ -177,12 +203,18 @@ pub enum LabelError {
 ///
 /// Fails if the label is malformed or has a newer format.
 pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
+    let is_marked = matches!(label[..], [0 | WRITE_BACK, second, ..] if second >> 4 == WRITE_BACK);
     match label.first() {
-        Some(&format) if format > FORMAT => return Err(LabelError::Newer(format)),
+        Some(&format) if format > FORMAT && !is_marked => return Err(LabelError::Newer(format)),
         _ if label.len() < HEADER_LEN => return Err(LabelError::Malformed),
         _ => {}
     }
-    let (first, size) = (label.get_u32().to_be_bytes(), label.get_u64_le());
+    let mut first = label.get_u32().to_be_bytes();
+    if is_marked {
+        first[0] = 0;
+        first[1] &= 0xf;
+    }
+    let size = label.get_u64_le();
     let version = Version {
         epoch: label.get_u64_le(),
         counter: label.get_u64_le(),
@@ -386,6 +418,26 @@ mod tests {
         for label in [&[2][..], &[9; HEADER_LEN]] {
             let newer = Err(LabelError::Newer(label[0]));
             assert_eq!(decode(Bytes::copy_from_slice(label)), newer);
+        }
+    }
+
+    #[test]
+    fn marked_labels_stop_an_older_release_or_are_garbage_to_it() {
+        let geometry = Geometry::new(0, Code::new(1, 2).unwrap());
+        let label = encode_kind(
+            &Kind::Internal,
+            b"key",
+            &geometry,
+            Version::default(),
+            Expiry::default(),
+            None,
+        );
+        let [refused, freed] =
+            [OlderRelease::Refuses, OlderRelease::Frees].map(|it| mark(label.clone(), it));
+        assert!(refused[0] > FORMAT);
+        assert!(freed[0] == 0 && freed[1] > LISTED);
+        for marked in [refused, freed] {
+            assert_eq!(decode(marked).unwrap(), decode(label.clone()).unwrap());
         }
     }
 }

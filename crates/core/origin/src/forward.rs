@@ -210,6 +210,32 @@ pub(crate) async fn forward<E>(
     }
 }
 
+/// Returns `request` with its whole body and without a signature, for a simulated origin.
+pub(crate) async fn buffered<E>(
+    request: &ForwardRequest,
+    frames: impl Stream<Item = Result<Frame<Bytes>, E>>,
+) -> Result<Request<Bytes>, WriteError<E>> {
+    let frames = pin!(frames);
+    let mut body = CheckedBody::new(frames, request.length);
+    let mut bytes = BytesMut::new();
+    while !body.is_finished() {
+        bytes.put(body.next().await?);
+    }
+    let query: String = request
+        .query
+        .iter()
+        .map(|it| format!("{}={}&", it.0, it.1))
+        .collect();
+    let head = Request::builder()
+        .method(&request.method)
+        .uri(format!("/?{query}"));
+    let mut buffered = head
+        .body(bytes.freeze())
+        .map_err(|_| WriteError::Unsupported)?;
+    buffered.headers_mut().clone_from(&request.headers);
+    Ok(buffered)
+}
+
 /// Asks the origin to accept `request` before its body is sent, and returns the signal for that.
 fn expect_continue(request: &mut Request<()>) -> Arc<Notify> {
     let expectation = HeaderValue::from_static("100-continue");

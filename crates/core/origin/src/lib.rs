@@ -8,7 +8,7 @@
 //!
 //! - `config`, `options`, `template`, `hub_name`, `hosts`: what an operator configures;
 //! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
-//! - `origins`, `origin`, `origin_listing`, `origin_write`: the operations;
+//! - `origins`, `origin`, `origin_listing`, `origin_write`, `upload`: the operations;
 //! - `listing_cache`: answers listings from earlier ones;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
@@ -65,6 +65,7 @@ pub mod source;
 mod store;
 mod store_listing;
 mod template;
+mod upload;
 mod web;
 mod web_client;
 mod web_request;
@@ -92,6 +93,7 @@ pub use crate::{
     origins::{KeyOrigins, Origins},
     signer::s3_environment,
     template::{check_template, redact_url},
+    upload::{Publication, UploadBody, UploadError, completion_document},
     web_client::{WebClient, WebResponse},
     web_request::{RedirectFilter, WebRequest},
     write::WriteError,

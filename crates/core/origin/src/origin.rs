@@ -37,6 +37,8 @@ pub(crate) enum Backend {
     Store(Arc<Store>),
     Directory(Directory),
     Hub(Box<HubTree>),
+    /// A source that stands in for an S3 origin.
+    Simulated(Arc<dyn Source>),
     Other,
 }
 
@@ -71,6 +73,9 @@ impl Origin {
         settings.redirect_hosts.extend_from_slice(hosts);
         let pool = || HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref()));
         let (source, backend): (Arc<dyn Source>, _) = match (&options.origin_source, location) {
+            (Some(source), Location::Store(_)) => {
+                (source.clone(), Backend::Simulated(source.clone()))
+            }
             (Some(source), _) => (source.clone(), Backend::Other),
             (None, Location::Web(web)) => (
                 Arc::new(WebServer::new(web, &settings, pool())?),
@@ -156,7 +161,7 @@ impl Origin {
     pub fn has_md5_etags(&self) -> bool {
         match &self.backend {
             Backend::Store(store) => !store.is_express(),
-            Backend::Directory(_) => true,
+            Backend::Directory(_) | Backend::Simulated(_) => true,
             Backend::Hub(_) | Backend::Other => false,
         }
     }

@@ -24,7 +24,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(50);
 impl Origin {
     /// Returns whether the origin has a listing. A web server has none.
     pub fn has_listing(&self) -> bool {
-        !matches!(self.backend, Backend::Other)
+        !matches!(self.backend, Backend::Other | Backend::Simulated(_))
     }
 
     /// Returns the objects whose keys start with `prefix`, or `None` for a web server.
@@ -122,7 +122,7 @@ impl Origin {
             }
             Backend::Directory(directory) => self.walk(directory, names).await?,
             Backend::Hub(tree) => tree.page(&self.client, &self.naming, names).await?,
-            Backend::Other => ObjectPage::default(),
+            Backend::Other | Backend::Simulated(_) => ObjectPage::default(),
         };
         let keys = page.objects.iter_mut().map(|it| &mut it.key);
         for name in keys.chain(&mut page.prefixes).chain(&mut page.next) {

@@ -32,6 +32,7 @@ impl Origin {
     /// Returns whether the origin is an S3 bucket that supports [`forward`](Self::forward).
     pub fn supports_forwarding(&self) -> bool {
         matches!(&self.backend, Backend::Store(store) if store.is_s3())
+            || matches!(self.backend, Backend::Simulated(_))
     }
 
     /// Sends a client's request for `key` to an S3 origin, and returns its complete response with
@@ -50,8 +51,13 @@ impl Origin {
         request: &ForwardRequest,
         body: impl Stream<Item = Result<Frame<Bytes>, E>>,
     ) -> Result<Response<Bytes>, WriteError<E>> {
-        let Backend::Store(store) = &self.backend else {
-            return Err(WriteError::Unsupported);
+        let store = match &self.backend {
+            Backend::Store(store) => store,
+            Backend::Simulated(source) => {
+                let request = forward::buffered(request, body).await?;
+                return Ok(source.write(&String::from_utf8_lossy(key), request).await?);
+            }
+            _ => return Err(WriteError::Unsupported),
         };
         let name = |key: &[u8]| self.naming.name(key).ok_or(WriteError::InvalidKey);
         let source = request.copy_source.as_deref().map(name).transpose()?;

@@ -31,6 +31,19 @@ pub trait Source: Debug + Send + Sync {
     ///
     /// [`OriginError::Unavailable`] is retried. Other errors are final.
     async fn send(&self, request: &Request) -> Result<Response, OriginError>;
+
+    /// Answers a write of the object `name`. Only a source that stands in for an S3 origin gets any.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Unavailable`] if the connection broke.
+    async fn write(
+        &self,
+        _name: &str,
+        _request: hyper::Request<Bytes>,
+    ) -> Result<hyper::Response<Bytes>, OriginError> {
+        Err(OriginError::Denied(StatusCode::FORBIDDEN))
+    }
 }
 
 /// The names and sizes of objects, in any order.

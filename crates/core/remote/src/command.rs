@@ -1,7 +1,7 @@
 //! Sends the `IC.*` commands of [`infinicache_wire::control`] and parses their replies.
 
 use infinicache_engine::Error;
-use infinicache_wire::control::ControlCommand;
+use infinicache_wire::{control::ControlCommand, write_back::BacklogRequest};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::de::DeserializeOwned;
 
@@ -83,6 +83,11 @@ fn repeat(command: &ControlCommand) -> Repeat {
         ControlCommand::Commit { .. }
         | ControlCommand::Compose { .. }
         | ControlCommand::Delete { .. }
+        | ControlCommand::Backlog {
+            request:
+                BacklogRequest::Delete(_) | BacklogRequest::SkipLost | BacklogRequest::DiscardHeld,
+            ..
+        }
         | ControlCommand::ReleaseWrite { .. } => Never,
         ControlCommand::Abort { .. }
         | ControlCommand::Release { .. }
@@ -96,6 +101,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Page { .. }
         | ControlCommand::Revalidate { .. }
         | ControlCommand::List { .. }
+        | ControlCommand::Backlog { .. }
         | ControlCommand::Keys { .. }
         | ControlCommand::Select(_)
         | ControlCommand::Link => Harmless,

@@ -9,7 +9,7 @@
 //! - `lookup` and `recent`: lookups that use what earlier reads found;
 //! - `key_leases` and `lease_table`: reads that need no lookup;
 //! - `listing`: pages of keys in byte order;
-//! - `invalidation`: changes of an origin's objects;
+//! - `invalidation` and `backlog`: changes of an origin's objects;
 //! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
@@ -29,6 +29,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod backlog;
 mod command;
 mod connection;
 mod connector;

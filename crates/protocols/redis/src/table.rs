@@ -507,6 +507,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
     smart("ic.compose", control::Verb::Compose, ANY_KEY, "", "Make a value of bytes that the cache already has"),
     smart("ic.delete", control::Verb::Delete, keys(ONE, DELETE), "", "Delete a key if it has a given version"),
+    smart("ic.backlog", control::Verb::Backlog, ANY_KEY, "", "Wait for or change the backlog of a write-back bucket"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
     smart("ic.lease", control::Verb::Lease, ANY_KEY, "", "Renew the key leases of a front"),
     smart("ic.release", control::Verb::Release, ANY_KEY, "", "Finish a read"),

@@ -38,6 +38,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Bucket {
     pub(crate) name: String,
     pub(crate) writes_through: bool,
+    /// True with `write=back`, which implies `writes_through`.
+    pub(crate) writes_back: bool,
     /// True with `etag=md5`.
     pub(crate) has_md5_etags: bool,
     pub(crate) md5s: Arc<Md5s>,
@@ -51,6 +53,7 @@ impl Bucket {
         Self {
             name: name.to_owned(),
             writes_through: false,
+            writes_back: false,
             has_md5_etags: false,
             md5s: Md5s::new(),
             checksums: OriginChecksums::default(),
@@ -109,6 +112,7 @@ impl Buckets {
         for spec in options.buckets() {
             let bucket = Bucket {
                 writes_through: spec.writes_through,
+                writes_back: spec.write_back.is_some(),
                 has_md5_etags: spec.has_md5_etags,
                 is_public: spec.is_public,
                 ..Bucket::new(&spec.name)
@@ -122,8 +126,9 @@ impl Buckets {
             );
             ensure!(
                 !spec.writes_through || origin.is_some_and(|it| it.origin.supports_writes()),
-                "--bucket {}: write=through requires an s3:// or file:// origin",
-                spec.name
+                "--bucket {}: write={} requires an s3:// or file:// origin",
+                spec.name,
+                spec.write_back.map_or("through", |_| "back")
             );
             buckets.configured.insert(spec.name.clone(), bucket.into());
         }

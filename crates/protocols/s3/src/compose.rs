@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use infinicache_engine::{Error, WriteOptions};
-use infinicache_wire::compose::{ComposeReply, Composition};
+use infinicache_wire::{
+    compose::{ComposeReply, Composition},
+    write_back::UNFLUSHED,
+};
 
 use crate::{
     call::Call,
@@ -10,6 +13,7 @@ use crate::{
     metadata::Metadata,
     payload::digest::Digests,
     write::{self, Stored},
+    write_back,
 };
 
 /// The description of a value that is composed.
@@ -31,9 +35,17 @@ pub(crate) enum Outcome {
 
 impl Composed {
     /// Stores the request's object, if its conditions hold.
-    pub(crate) async fn store_object(self, call: &Call) -> Result<Outcome> {
+    pub(crate) async fn store_object(mut self, call: &Call) -> Result<Outcome> {
         let options = write::options(call).await?;
-        self.store(call, &call.stored_key(), &options).await
+        if call.bucket.writes_back {
+            self.metadata.add(UNFLUSHED, "");
+        }
+        let key = call.stored_key();
+        let outcome = self.store(call, &key, &options).await?;
+        if let Outcome::Stored(stored) = &outcome {
+            write_back::until_safe(call, &key, stored.version).await?;
+        }
+        Ok(outcome)
     }
 
     /// Stores the value of `key`. The key of a part is in the hidden database.

@@ -18,6 +18,7 @@ use crate::{
     payload::Payload,
     response,
     write::Destination,
+    write_back,
 };
 
 /// The length up to which sending a range costs less than locating it for the client.
@@ -80,6 +81,10 @@ pub(crate) async fn upload(
         S3Error::NOT_IMPLEMENTED.because("This write must have its bytes in its body");
     let is_for_pool = match Destination::of(&call)? {
         Destination::Cache => true,
+        // If the backlog does not admit it, the operation reads the body.
+        Destination::Bucket(key) | Destination::Directory(key) if call.bucket.writes_back => {
+            write_back::through_reason(&call, &key)?.is_none()
+        }
         Destination::Directory(_) => call.target.query.has("uploadId"),
         Destination::Bucket(_) => false,
     };

@@ -5,7 +5,7 @@ use std::{borrow::Cow, io};
 use http::StatusCode;
 use infinicache_engine::Error;
 use infinicache_http::ReadFailure;
-use infinicache_origin::{OriginError, WriteError};
+use infinicache_origin::{OriginError, UploadError, WriteError};
 
 use crate::xml::Xml;
 
@@ -202,6 +202,18 @@ impl<E: Into<Self>> From<WriteError<E>> for S3Error {
                 Self::NOT_IMPLEMENTED.because("The origin does not support this write")
             }
             WriteError::Origin(error) => error.into(),
+        }
+    }
+}
+
+impl From<UploadError> for S3Error {
+    fn from(error: UploadError) -> Self {
+        match error {
+            UploadError::Body(error) => error.into(),
+            UploadError::Conflict => Self::PRECONDITION_FAILED,
+            UploadError::NoUpload => Self::NO_SUCH_UPLOAD,
+            UploadError::Rejected(_) => Self::INVALID_REQUEST.because(error.to_string()),
+            UploadError::Refused(error) | UploadError::InDoubt(error) => error.into(),
         }
     }
 }

@@ -17,6 +17,7 @@
 //! - `direct`: lets the library exchange the bytes with the nodes;
 //! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
 //! - `origin_key` and `through`: pass a request to an origin;
+//! - `write_back`: waits for the backlog of a bucket;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
 
@@ -48,6 +49,7 @@ mod staging;
 mod target;
 mod through;
 mod write;
+mod write_back;
 mod xml;
 
 #[cfg(fuzzing)]

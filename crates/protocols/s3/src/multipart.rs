@@ -5,10 +5,12 @@
 //! those extents the object.
 //!
 //! - `upload`: those values; `layout`: the sizes of a completed object's parts;
+//! - `overflow`: the parts that do not fit in the backlog of a write-back bucket;
 //! - `parts`: starts and aborts an upload, and adds parts; `complete` and `listing`: the rest.
 
 pub(crate) mod complete;
 pub(crate) mod layout;
 pub(crate) mod listing;
+mod overflow;
 pub(crate) mod parts;
 pub(crate) mod upload;

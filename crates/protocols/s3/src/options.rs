@@ -4,10 +4,12 @@ use std::{ffi::OsString, fmt, path::PathBuf, str::FromStr};
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use infinicache_daemon::units::{ByteSize, format_duration, parse_duration};
 use infinicache_host::text::{
     excerpt,
     settings::{self, Setting},
 };
+use infinicache_wire::write_back::WriteBackOptions;
 
 use crate::{
     keys::{self, KeyFile},
@@ -23,7 +25,7 @@ pub(crate) const MD5_REQUIREMENT: &str = "etag=md5 requires a cache bucket or a 
 pub struct S3Options {
     /// Bucket to serve to S3 clients: NAME for a bucket in the cache, or NAME=URL for a cached view
     /// of an origin, such as models=s3://my-models or gpt2=hf://openai-community/gpt2. Append
-    /// ,write=through or ,public=true or ,etag=md5 or any policy setting, such as ,ttl=1h.
+    /// ,write=through or ,write=back or ,public=true or ,etag=md5 or any policy setting, such as ,ttl=1h.
     /// Repeat it, or separate buckets with newlines
     #[arg(
         long = "bucket",
@@ -94,6 +96,13 @@ impl S3Options {
     /// Returns the lines that the buckets add to the cache's policies.
     pub fn policies(&self) -> Vec<String> {
         self.buckets().filter_map(BucketSpec::policy).collect()
+    }
+
+    /// Returns the buckets with `write=back`.
+    pub fn write_back(&self) -> Vec<(String, WriteBackOptions)> {
+        self.buckets()
+            .filter_map(|it| Some((it.name.clone(), it.write_back?)))
+            .collect()
     }
 
     /// Returns the prefixes of the cache's keys that S3 clients can read.
@@ -185,6 +194,8 @@ pub struct BucketSpec {
     pub origin: Option<String>,
     /// True if writes are passed to the origin.
     pub writes_through: bool,
+    /// Set if they may be acknowledged before the origin has them.
+    pub write_back: Option<WriteBackOptions>,
     /// True if anyone may read it.
     pub is_public: bool,
     /// True if every ETag is the object's MD5.
@@ -215,8 +226,28 @@ impl BucketSpec {
         };
         let name = setting.key();
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
-            ("write", "through") => self.writes_through = true,
-            ("write", _) => return Err("the only value of write is \"through\"".into()),
+            ("write", mode @ ("through" | "back")) => {
+                self.writes_through = true;
+                self.write_back = (mode == "back").then(WriteBackOptions::default);
+            }
+            ("write", _) => return Err("write must be through or back".into()),
+            ("survive" | "backlog" | "flush-wait", lowercase) => {
+                let options = self
+                    .write_back
+                    .as_mut()
+                    .ok_or(format!("{name} requires write=back"))?;
+                let invalid = |error| format!("{name}: {error}");
+                match (name.as_str(), lowercase) {
+                    ("survive", "host" | "nodes") => {
+                        options.must_survive_host = lowercase == "host";
+                    }
+                    ("survive", _) => return Err("survive must be host or nodes".into()),
+                    ("backlog", _) => {
+                        options.max_bytes = Some(value.parse::<ByteSize>().map_err(invalid)?.0);
+                    }
+                    _ => options.flush_wait = parse_duration(value).map_err(invalid)?,
+                }
+            }
             ("public", value @ ("true" | "false")) => self.is_public = value == "true",
             ("public", _) => return Err("public must be true or false".into()),
             ("etag", "md5")
@@ -261,12 +292,17 @@ impl FromStr for BucketSpec {
             name,
             origin: url.map(template),
             writes_through: false,
+            write_back: None,
             is_public: false,
             has_md5_etags: false,
             settings: Vec::new(),
         };
+        // Other settings depend on `write`.
+        let mut fields = Vec::from_iter(fields);
+        fields.sort_by_key(|it| it.key() != "write");
         fields
-            .try_for_each(|it| spec.set(&it))
+            .iter()
+            .try_for_each(|it| spec.set(it))
             .map_err(InvalidBucket)?;
         Ok(spec)
     }
@@ -279,8 +315,20 @@ impl fmt::Display for BucketSpec {
         if let Some(origin) = &self.origin {
             write!(f, "={origin}")?;
         }
+        if let Some(options) = self.write_back {
+            f.write_str(",write=back")?;
+            if !options.must_survive_host {
+                f.write_str(",survive=nodes")?;
+            }
+            if let Some(bytes) = options.max_bytes {
+                write!(f, ",backlog={}", ByteSize(bytes))?;
+            }
+            if options.flush_wait != WriteBackOptions::default().flush_wait {
+                write!(f, ",flush-wait={}", format_duration(options.flush_wait))?;
+            }
+        }
         let flags = [
-            self.writes_through.then_some("write=through"),
+            (self.writes_through && self.write_back.is_none()).then_some("write=through"),
             self.is_public.then_some("public=true"),
             self.has_md5_etags.then_some("etag=md5"),
         ];
@@ -358,7 +406,10 @@ mod tests {
             "s3://b",
             "a=b",
             "a,b",
-            "a,write=back",
+            "a,write=around",
+            "a,write=through,survive=nodes",
+            "a,write=back,survive=zone",
+            "a,write=back,backlog=much",
             "a,db=1",
             "a,etag=sha1",
             "a=s3://b,etag=md5",
@@ -400,5 +451,15 @@ mod tests {
                 prop_assert_eq!(spec.to_string().parse::<BucketSpec>().unwrap(), spec);
             }
         }
+    }
+
+    #[test]
+    fn write_back_settings_reach_another_process_in_any_order_and_case() {
+        let spec: BucketSpec = "a=s3://b,Survive=Nodes,backlog=1500MB,WRITE=Back,flush-wait=90s"
+            .parse()
+            .unwrap();
+        let options = spec.write_back.unwrap();
+        assert!(!options.must_survive_host && options.flush_wait.as_secs() == 90);
+        assert_eq!(spec.to_string().parse::<BucketSpec>().unwrap(), spec);
     }
 }

@@ -18,6 +18,10 @@ use hyper::body::Frame;
 use infinicache_host::task;
 use infinicache_http::{Response, Store, etag_matches};
 use infinicache_origin::{ForwardRequest, OriginError, WriteCondition, xml};
+use infinicache_wire::{
+    attributes::ETAG,
+    write_back::{BacklogRequest, ORIGIN_ETAG, ThroughReason},
+};
 
 use crate::{
     buckets::Bucket,
@@ -33,6 +37,7 @@ use crate::{
     response::{self, Outcome},
     route::ENCRYPTION,
     staging::Staging,
+    write_back,
     xml::escape,
 };
 
@@ -68,6 +73,8 @@ pub(crate) struct Through {
     /// The key that the client has named.
     client_key: String,
     staging: Option<Staging>,
+    /// Why it is not written back, if its bucket has a backlog.
+    reason: ThroughReason,
 }
 
 impl Through {
@@ -77,7 +84,15 @@ impl Through {
             .query
             .iter()
             .filter(|it| ForwardRequest::PARAMETERS.contains(&it.0));
+        let reason = match write_back::through_reason(call, &key) {
+            Ok(Some(reason)) => reason,
+            _ if call.target.query.has("uploadId") || call.target.query.has("tagging") => {
+                ThroughReason::Requested
+            }
+            _ => ThroughReason::Backlog,
+        };
         Self {
+            reason,
             key,
             store: call.services.objects.clone(),
             request: ForwardRequest {
@@ -107,6 +122,14 @@ impl Through {
             query: query.iter().map(|it| (it.0.into(), it.1.into())).collect(),
             ..ForwardRequest::default()
         };
+        self
+    }
+
+    /// Makes this the completion of the origin's upload `id`, with only the client's conditions.
+    pub(crate) fn of_overflow(mut self, id: &str) -> Self {
+        self.request.query = vec![("uploadId".into(), id.into())];
+        self.request.headers = only(&self.request.headers, &["if-match", "if-none-match"]);
+        self.reason = ThroughReason::Backlog;
         self
     }
 
@@ -220,7 +243,12 @@ impl Through {
 
     /// Writes a file, and returns its ETag. Unless the caller `needs_md5`, that is the MD5 only if
     /// the file system has recorded it, so that reads report the same.
-    pub(crate) async fn put_file(self, mut content: Content, needs_md5: bool) -> Result<String> {
+    pub(crate) async fn put_file(
+        mut self,
+        mut content: Content,
+        needs_md5: bool,
+    ) -> Result<String> {
+        self.follow_backlog().boxed().await?;
         let text = |name| {
             self.request
                 .headers
@@ -281,6 +309,7 @@ impl Through {
             self.request.headers.extend(condition.transpose()?);
             return self.send().await.map(drop);
         }
+        self.follow_backlog().boxed().await?;
         let condition = self.file_condition(if_match).await?;
         let OriginKey { origin, name, .. } = self.key.clone();
         let deleting = async move { Ok(origin.delete(&name, condition).await?) };
@@ -290,6 +319,42 @@ impl Through {
 
     async fn respond(self, frames: Frames) -> Result<Response> {
         self.forward(frames).await.map(response::of_outcome)
+    }
+
+    /// Waits until the origin has all earlier writes of the bucket, which may be left from when it had
+    /// `write=back`. Then replaces their ETags in the request's conditions by the origin's own.
+    async fn follow_backlog(&mut self) -> Result<()> {
+        let OriginKey {
+            stored_key, name, ..
+        } = &self.key;
+        if !write_back::wait(&self.store, stored_key, BacklogRequest::Bypass(self.reason)).await? {
+            return Ok(());
+        }
+        let prefix = &stored_key[..stored_key.len() - name.len()];
+        let source = self
+            .request
+            .copy_source
+            .as_ref()
+            .map(|it| Bytes::from([prefix, it].concat()));
+        for (header, key) in [
+            ("if-match", Some(stored_key)),
+            ("x-amz-copy-source-if-match", source.as_ref()),
+            ("x-amz-copy-source-if-none-match", source.as_ref()),
+        ] {
+            let list = self
+                .request
+                .headers
+                .get(header)
+                .and_then(|it| it.to_str().ok());
+            if let Some((list, key)) = list.zip(key)
+                && let Some(object) = self.store.find(key, 0..0).await?
+                && write_back::attribute(&object, ETAG).is_some_and(|it| etag_matches(list, it))
+                && let Some(etag) = write_back::attribute(&object, ORIGIN_ETAG)
+            {
+                set(&mut self.request.headers, header, etag);
+            }
+        }
+        Ok(())
     }
 
     /// Replaces an opaque ETag in the request's conditions by the origin's own, if it is current.
@@ -319,11 +384,16 @@ impl Through {
 
     /// Sends the request, and returns the origin's response in the terms of the client's bucket.
     async fn forward(mut self, frames: Frames) -> Result<Outcome> {
-        self.translate_conditions().boxed().await?;
-        let (key, request) = (self.key.clone(), self.request.clone());
+        let request = &self.request;
         let has = |name| request.query.iter().any(|it| it.0 == name);
         let is_about_parts = has("uploads") || has("uploadId") && request.method != Method::POST;
         let (is_write, is_about_tags) = (!request.method.is_safe(), has("tagging"));
+        if is_write && !is_about_parts || request.copy_source.is_some() {
+            self.follow_backlog().boxed().await?;
+        }
+        self.translate_conditions().boxed().await?;
+        let key = self.key.clone();
+        let request = self.request.clone();
         let sending =
             async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
         let response = if is_write && !is_about_parts && !is_about_tags {

@@ -6,12 +6,16 @@ use infinicache_engine::{Condition, Error, WriteOptions};
 use infinicache_host::{clock, fail_point};
 use infinicache_http::{Conditions, Store, etag_matches};
 use infinicache_origin::ForwardRequest;
-use infinicache_wire::Version;
+use infinicache_wire::{
+    Version,
+    write_back::{BacklogRequest, UNFLUSHED},
+};
 
 use crate::{
     call::Call,
     error::{Result, S3Error},
     metadata::{self, Metadata, TAGGING},
+    multipart::upload::Upload,
     origin_key::OriginKey,
     payload::{
         checksum::Checksum,
@@ -20,11 +24,13 @@ use crate::{
     response::Outcome,
     route::ENCRYPTION,
     through::Through,
+    write_back,
     xml::Xml,
 };
 
 /// Where the writes to a key go.
 pub(crate) enum Destination {
+    /// The pool, from which a write-back bucket flushes them.
     Cache,
     /// An S3 origin, which gets the client's requests.
     Bucket(OriginKey),
@@ -33,9 +39,39 @@ pub(crate) enum Destination {
 }
 
 impl Destination {
-    /// Returns the destination of the request's object.
+    /// Returns the destination of the request's object. In a write-back bucket, that is the origin
+    /// until the write has been [admitted](Self::admit).
     pub(crate) fn of(call: &Call) -> Result<Self> {
         Self::of_key(call, &call.target.key)
+    }
+
+    /// Returns where the parts of the request's upload are kept.
+    pub(crate) fn of_upload(call: &Call) -> Result<Self> {
+        let destination = Self::of(call)?;
+        let is_own = call.bucket.writes_back
+            && call
+                .target
+                .query
+                .get("uploadId")
+                .is_some_and(Upload::is_own_id);
+        Ok(if is_own { Self::Cache } else { destination })
+    }
+
+    /// Returns the cache instead of an origin if `size` bytes can be written back, once there is room.
+    pub(crate) async fn admit(self, call: &Call, size: u64) -> Result<Self> {
+        if let Self::Bucket(key) | Self::Directory(key) = &self
+            && call.bucket.writes_back
+            && write_back::through_reason(call, key)?.is_none()
+            && write_back::wait(
+                &call.services.objects,
+                &key.stored_key,
+                BacklogRequest::Admit(size),
+            )
+            .await?
+        {
+            return Ok(Self::Cache);
+        }
+        Ok(self)
     }
 
     pub(crate) fn of_key(call: &Call, key: &str) -> Result<Self> {
@@ -86,6 +122,8 @@ pub(crate) struct Stored {
     pub(crate) digests: Digests,
     /// In Unix seconds.
     modified: u64,
+    /// Its version, if it is in the cache.
+    pub(crate) version: Version,
     /// What an S3 origin has said about it, such as its encryption.
     headers: HeaderMap,
 }
@@ -108,6 +146,7 @@ impl Stored {
         Self {
             digests,
             modified: metadata::modified(None, version),
+            version,
             headers: HeaderMap::new(),
         }
     }
@@ -124,6 +163,7 @@ impl Stored {
         Self {
             digests: Digests { etag, checksum },
             modified: clock::unix_seconds(),
+            version: Version::default(),
             headers,
         }
     }
@@ -147,7 +187,7 @@ pub(crate) async fn object(
     call: &Call,
     destination: Destination,
     content: Content,
-    metadata: Metadata,
+    mut metadata: Metadata,
     finish: impl FnOnce(Digests) -> Result<Digests>,
 ) -> Result<Stored> {
     match destination {
@@ -155,8 +195,13 @@ pub(crate) async fn object(
             let store = &call.services.objects;
             let options = options(call).await?;
             let key = call.stored_key();
+            if call.bucket.writes_back {
+                metadata.add(UNFLUSHED, "");
+            }
             let stored = value(store, &key, content, metadata, finish, &options);
-            stored.await?.ok_or_else(|| condition_failed(call))
+            let stored = stored.await?.ok_or_else(|| condition_failed(call))?;
+            write_back::until_safe(call, &key, stored.version).await?;
+            Ok(stored)
         }
         Destination::Bucket(key) => Through::new(call, key)
             .put_as(content, &metadata)

@@ -14,6 +14,7 @@
 //! - `internal_objects`: values written in pieces, and flush markers.
 //! - `key_leases`: a front reads without asking the leader.
 //! - `origins`: the objects of an origin change.
+//! - `write_back`: a bucket is written back to its origin.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
@@ -37,6 +38,7 @@ mod stage;
 mod store;
 mod takeovers;
 mod uploads;
+mod write_back;
 
 use std::sync::Arc;
 
@@ -115,6 +117,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::SweptInReplay
         | Directed::FullStore
         | Directed::ParkedExpiry => store::swarm("0s"),
+        _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
     }
 }
@@ -182,6 +185,11 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::Pieces => internal_objects::pieces(world).await,
         Directed::ChangingOrigin => origins::changing(world).await,
         Directed::BusyOrigin => origins::busy(world).await,
+        Directed::WriteBack => hosts::play(world, write_back::faults(world.clone())).await,
+        Directed::LateFlush => hosts::play(world, write_back::late_request(world.clone())).await,
+        Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
+        Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,
+        Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,
         Directed::ConditionalWrites => gateway::conditional_writes(world).await,

@@ -9,6 +9,7 @@
 //! - `scenario` describes what to simulate, and `rules` lists the protocol rules.
 //! - `world` holds the processes, and `platform` starts them as Kubernetes would.
 //! - `witness`, `bucket` and `origin` simulate the witness, the backing store and an origin.
+//! - `writable_origin` checks what a write-back bucket flushes.
 //! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
 //! - `clients` sends commands, and `faults` injects faults.
 //! - `values` generates the bytes of values, and `attributes` writes and checks their attributes.
@@ -44,6 +45,7 @@ mod swarm;
 mod values;
 mod witness;
 mod world;
+mod writable_origin;
 
 use std::collections::BTreeMap;
 

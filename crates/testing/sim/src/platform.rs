@@ -243,7 +243,13 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         format!("--advertise={address}:{NODES},{LEADERS}"),
     ];
     let replica_flags = replica_flags.into_iter().filter(|_| world.has_replicas());
-    let gateway_flags = [format!("--bucket={BUCKET}"), format!("--s3-port={S3}")];
+    let origin = world.writable_origin.as_ref().map_or(String::new(), |it| {
+        format!("=s3://origin,write=back{}", it.state().settings)
+    });
+    let gateway_flags = [
+        format!("--bucket={BUCKET}{origin}"),
+        format!("--s3-port={S3}"),
+    ];
     let gateway_flags = gateway_flags.into_iter().filter(|_| world.has_gateway);
     let flags = flags.into_iter().chain(replica_flags).chain(gateway_flags);
     let mut options = ProxyFlags::parse_from(flags).options;
@@ -265,6 +271,9 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         tiers.park_after = parse_delay(store.park_after).expect("a delay");
         tiers.checkpoint_every = store.checkpoint_every;
         tiers.store_max_objects = store.objects;
+    }
+    if let Some(origin) = &world.writable_origin {
+        options.proxy.tiers.origins.origin_source = Some(origin.clone());
     }
     if let Some(origin) = &world.origin {
         let tiers = &mut options.proxy.tiers;

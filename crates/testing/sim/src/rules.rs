@@ -33,6 +33,21 @@ pub const RULES: &[Rule] = &[
         "after a failover, a command is replayed only if it is known not to have run",
     ),
     rule(
+        "backlog_is_bounded",
+        Directed::FullBacklog,
+        "a write that would exceed the bound of its backlog waits",
+    ),
+    rule(
+        "backlog_is_kept",
+        Directed::WriteBack,
+        "an unflushed write is never evicted",
+    ),
+    rule(
+        "backlog_is_recovered",
+        Directed::WriteBack,
+        "a new leader flushes its predecessor's backlog",
+    ),
+    rule(
         "backup_if_current",
         Directed::ChangedInBackup,
         "a backup is recorded only if its value is still the current value of the key",
@@ -46,6 +61,11 @@ pub const RULES: &[Rule] = &[
         "blobs_outlive_records",
         Directed::UnloggedChange,
         "a blob is deleted only after its withdrawal is durable in the log",
+    ),
+    rule(
+        "bypass_waits_for_backlog",
+        Directed::WriteBack,
+        "a write that goes through waits for the earlier writes of its bucket",
     ),
     rule(
         "changes_wait_for_key_leases",
@@ -168,6 +188,11 @@ pub const RULES: &[Rule] = &[
         "a new leader commits its own view before it frees chunks or serves requests",
     ),
     rule(
+        "flush_in_order",
+        Directed::WriteBack,
+        "the origin shows a write only after those that were acknowledged before it began",
+    ),
+    rule(
         "flush_marker",
         Directed::Flush,
         "an asynchronous flush is recorded on the nodes before it is acknowledged",
@@ -176,6 +201,16 @@ pub const RULES: &[Rule] = &[
         "flush_marker_goes_last",
         Directed::Flush,
         "a flush marker is deleted only after all flushed values",
+    ),
+    rule(
+        "flushes_are_conditional",
+        Directed::LateFlush,
+        "a flush replaces only the version that the leader has seen at the origin",
+    ),
+    rule(
+        "flushes_are_retried",
+        Directed::WriteBack,
+        "an origin that fails or refuses a write loses nothing",
     ),
     rule(
         "freed_stays_freed",
@@ -228,6 +263,11 @@ pub const RULES: &[Rule] = &[
         "a front uses its key leases only while its session is valid",
     ),
     rule(
+        "late_requests_settle",
+        Directed::LateFlush,
+        "after a request with an unknown outcome, the next change of its key waits",
+    ),
+    rule(
         "leader_is_kept",
         Directed::OneTooMany,
         "a node that is in contact with a live leader does not follow another proxy",
@@ -276,6 +316,11 @@ pub const RULES: &[Rule] = &[
         "loss_committed",
         Directed::UnstoredRemoval,
         "a member's chunks count as lost only after a view without it is committed",
+    ),
+    rule(
+        "losses_hold_later_writes",
+        Directed::LostBacklog,
+        "a lost write is named, and later ones wait for an operator",
     ),
     rule(
         "memberless_for_a_lease_only",
@@ -368,6 +413,11 @@ pub const RULES: &[Rule] = &[
         "a read gets only a version that the origin had at most revalidate-after earlier",
     ),
     rule(
+        "reads_see_the_backlog",
+        Directed::WriteBack,
+        "a read gets the last unflushed write or delete of its key",
+    ),
+    rule(
         "reads_wait_for_the_log",
         Directed::UnloggedChange,
         "a change to a backed-up key is not visible until it is durable in the log",
@@ -418,6 +468,11 @@ pub const RULES: &[Rule] = &[
         "a restore commits only if its value is still the current value of the key",
     ),
     rule(
+        "risky_writes_go_through",
+        Directed::BacklogOnHosts,
+        "a write that would not survive a host is acknowledged only after its flush",
+    ),
+    rule(
         "silence_is_no_loss",
         Directed::ManySilent,
         "an unresponsive member is not declared lost while values cannot be recovered without it",
@@ -426,6 +481,11 @@ pub const RULES: &[Rule] = &[
         "start_with_parity",
         Directed::SlowStart,
         "a write does not get less parity because nodes are still starting",
+    ),
+    rule(
+        "stop_waits_for_flush",
+        Directed::FullBacklog,
+        "the last proxy flushes the backlog before it stops",
     ),
     rule(
         "superseded_go_first",

@@ -113,6 +113,16 @@ pub(crate) async fn put(gateway: SocketAddr, key: &str, body: Vec<u8>) -> Result
         .map(drop)
 }
 
+/// Like [`put`], but asks a write-back bucket to write through.
+pub(crate) async fn put_through(
+    gateway: SocketAddr,
+    key: &str,
+    body: bytes::Bytes,
+) -> Result<(), Failure> {
+    let request = Request::new("PUT", key).header("x-infinicache-write", "through");
+    request.body(body).send(gateway).await.map(drop)
+}
+
 /// Copies between keys that are outside the checked history.
 pub(crate) async fn copy(gateway: SocketAddr, from: &str, to: &str) -> Result<(), Failure> {
     let request = Request::new("PUT", to).header("x-amz-copy-source", &format!("{BUCKET}/{from}"));

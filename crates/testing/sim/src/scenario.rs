@@ -124,7 +124,7 @@ impl Scenario {
         Self {
             directed: Some(directed),
             replicas: directed.replicas(),
-            has_gateway: directed.has_gateway(),
+            has_gateway: directed.has_gateway() || directed.writes_back(),
             ..Self::random(directed.faults())
         }
     }
@@ -289,6 +289,16 @@ pub enum Directed {
     ChangingOrigin,
     /// An origin's object is replaced continuously, with and without invalidations.
     BusyOrigin,
+    /// A write-back bucket has a backlog while its origin, two nodes and the leader fail.
+    WriteBack,
+    /// A request of a flush reaches the origin long after it was sent.
+    LateFlush,
+    /// More nodes die than an unflushed object has parity.
+    LostBacklog,
+    /// A backlog reaches its bound, and the only proxy gets SIGTERM.
+    FullBacklog,
+    /// One of three hosts, or the only one, dies right after a write to a write-back bucket.
+    BacklogOnHosts,
     /// A parked value is deleted while the store is full, and everything is killed.
     FullStore,
     /// S3 clients of both replicas race to create and to replace one object.
@@ -374,6 +384,11 @@ impl Directed {
         Self::Flush,
         Self::ChangingOrigin,
         Self::BusyOrigin,
+        Self::WriteBack,
+        Self::LateFlush,
+        Self::LostBacklog,
+        Self::FullBacklog,
+        Self::BacklogOnHosts,
         Self::FullStore,
         Self::ConditionalWrites,
         Self::InterruptedDelete,
@@ -384,6 +399,18 @@ impl Directed {
         Self::SuppliedPages,
         Self::RefetchedPages,
     ];
+
+    /// Returns whether the bucket of this scenario is written back.
+    pub(crate) fn writes_back(self) -> bool {
+        matches!(
+            self,
+            Self::WriteBack
+                | Self::LateFlush
+                | Self::LostBacklog
+                | Self::FullBacklog
+                | Self::BacklogOnHosts
+        )
+    }
 
     /// Returns whether this scenario has S3 clients or mirrors.
     fn has_gateway(self) -> bool {
@@ -429,6 +456,7 @@ impl Directed {
             | Self::ColdStart
             | Self::DeadHost
             | Self::NoQuorum
+            | Self::WriteBack
             | Self::Uncommitted => 2,
             _ => 1,
         }
@@ -473,6 +501,9 @@ impl Directed {
             | Self::ColdStart
             | Self::DeadHost
             | Self::NoQuorum
+            | Self::WriteBack
+            | Self::LateFlush
+            | Self::FullBacklog
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken
@@ -481,6 +512,8 @@ impl Directed {
             | Self::LeasedKey
             | Self::LargerHost
             | Self::LeasedInHandover
+            | Self::LostBacklog
+            | Self::BacklogOnHosts
             | Self::LeasedInIsolation => Faults::Beyond,
             _ => Faults::Often,
         }

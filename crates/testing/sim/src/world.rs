@@ -24,6 +24,7 @@ use crate::{
     scenario::{Directed, Faults, Scenario},
     swarm::Swarm,
     witness::SimulatedWitness,
+    writable_origin::WritableOrigin,
 };
 
 /// A proxy's Redis port.
@@ -123,6 +124,7 @@ pub(crate) struct World {
     pub(crate) witness: Arc<SimulatedWitness>,
     pub(crate) bucket: Option<SimulatedBucket>,
     pub(crate) origin: Option<Arc<SimulatedOrigin>>,
+    pub(crate) writable_origin: Option<Arc<WritableOrigin>>,
     /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
     log: Log,
@@ -149,6 +151,10 @@ impl World {
                 Some(Directed::BusyOrigin) => Some(Arc::new(SimulatedOrigin::reliable())),
                 _ => None,
             },
+            writable_origin: scenario
+                .directed
+                .filter(|it| it.writes_back())
+                .map(|_| Arc::default()),
             swarm,
             replicas: scenario.replicas,
             has_attributes: scenario.has_attributes,

@@ -19,6 +19,9 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ances
 pub fn leader_page(report: &CacheReport) -> Response {
     let (class, state) = match report.closed {
         Some(reason) => ("bad", format!("not serving: {reason}")),
+        None if report.write_back.iter().any(|it| it.lost_objects > 0) => {
+            ("bad", "serving; unflushed writes are lost".into())
+        }
         None if report.restarted_empty => ("warn", "serving; restarted empty".into()),
         None if report.degraded_objects > report.evacuating_objects => {
             ("warn", "serving; repair in progress".into())
@@ -30,6 +33,7 @@ pub fn leader_page(report: &CacheReport) -> Response {
         ("Traffic", traffic(report)),
         ("Origins", origins(report)),
         ("Buckets and mirrors", collections(report)),
+        ("Write-back", write_back(report)),
         ("Never evicted", kept(report)),
         ("Redundancy", redundancy(report)),
         ("Backing store", backing_store(report)),
@@ -152,6 +156,56 @@ fn collections(report: &CacheReport) -> String {
         ],
         rows,
     )
+}
+
+fn write_back(report: &CacheReport) -> String {
+    if report.write_back.is_empty() {
+        return String::new();
+    }
+    let mut problems = String::new();
+    for backlog in &report.write_back {
+        let failure = backlog
+            .failure
+            .iter()
+            .map(|it| format!("The flush is failing: {it}"));
+        let loss = (backlog.lost_objects > 0).then(|| {
+            let names = backlog.lost.join(", ");
+            format!(
+                "Lost writes: {} ({names}). Held writes: {}.",
+                backlog.lost_objects, backlog.held_objects
+            )
+        });
+        for text in failure.chain(loss) {
+            problems += &format!(
+                "<p class=\"bad\">{}: {}</p>",
+                escape(&backlog.bucket),
+                escape(&text)
+            );
+        }
+    }
+    let rows = report.write_back.iter().map(|it| {
+        [
+            it.bucket.clone(),
+            it.objects.to_string(),
+            format_size(it.bytes),
+            format_size(it.limit_bytes),
+            format!("{} s", it.age_seconds),
+            it.written_back.to_string(),
+            it.written_through.to_string(),
+            it.through_reason.clone().unwrap_or_default(),
+        ]
+    });
+    let columns = [
+        "bucket",
+        "unflushed",
+        "size",
+        "bound",
+        "age",
+        "written back",
+        "written through",
+        "last reason",
+    ];
+    problems + &table(columns, rows)
 }
 
 fn kept(report: &CacheReport) -> String {

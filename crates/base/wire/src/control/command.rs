@@ -11,6 +11,7 @@ use crate::{
     key_lease::{self, Renewal},
     listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
+    write_back::BacklogRequest,
     write_options::{WriteOptions, WriteOptionsError},
 };
 
@@ -111,6 +112,13 @@ pub enum ControlCommand {
         /// The key.
         key: Bytes,
     },
+    /// `IC.BACKLOG`: asks about or changes the backlog of a write-back bucket.
+    Backlog {
+        /// A key or prefix in the bucket.
+        key: Bytes,
+        /// The operation.
+        request: BacklogRequest,
+    },
     /// `IC.LIST`: lists the objects of an origin.
     List {
         /// The start of their keys.
@@ -168,6 +176,7 @@ pub enum Verb {
     Delete,
     Release,
     Link,
+    Backlog,
 }
 
 /// An error from parsing an `IC.*` command.
@@ -197,7 +206,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -216,6 +225,7 @@ impl Verb {
         Self::Delete,
         Self::Release,
         Self::Link,
+        Self::Backlog,
     ];
 
     /// Returns the command name.
@@ -239,6 +249,7 @@ impl Verb {
             Self::Delete => "IC.DELETE",
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
+            Self::Backlog => "IC.BACKLOG",
         }
     }
 
@@ -254,7 +265,7 @@ impl Verb {
             | Self::Lease => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
-            Self::Delete => 3,
+            Self::Delete | Self::Backlog => 3,
             Self::Compose => -5,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
@@ -289,6 +300,7 @@ impl ControlCommand {
             Self::Delete { .. } => Verb::Delete,
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
+            Self::Backlog { .. } => Verb::Backlog,
         }
     }
 
@@ -368,6 +380,7 @@ impl ControlCommand {
             Self::Lease(renewal) => words.push(json(renewal)),
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
+            Self::Backlog { key, request } => words.extend([key.clone(), json(request)]),
             Self::Revalidate { key } => words.push(key.clone()),
             Self::List { prefix } => words.push(prefix.clone()),
             Self::Keys { request, cached } => {
@@ -479,6 +492,11 @@ impl ControlCommand {
             (Verb::Fetch, [key, request, rest @ ..]) => {
                 let (key, request) = (key.clone(), document(request)?);
                 (Self::Fetch { key, request }, rest)
+            }
+            (Verb::Backlog, [key, request, rest @ ..]) => {
+                let key = key.clone();
+                let request = document(request)?;
+                (Self::Backlog { key, request }, rest)
             }
             (Verb::Release, [id, rest @ ..]) => match write_id(id) {
                 Ok(write) => (Self::ReleaseWrite { write }, rest),

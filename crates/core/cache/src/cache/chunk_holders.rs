@@ -16,7 +16,10 @@ use crate::{
     hosts::{counts::HostCounts, tolerance::HostTolerance},
     metadata::{
         Metadata,
-        catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
+        catalog::{
+            ChunkReclaimer, Object, ObjectRef,
+            object::{guard_label, label_kind},
+        },
         key_changes::Change,
     },
 };
@@ -106,6 +109,7 @@ impl ChunkHolders {
         let kind = label_kind(object.key(), object.content());
         let (version, attributes) = (object.version(), object.stored_attributes());
         let label = label::encode_kind(&kind, object.key(), &geometry, version, expiry, attributes);
+        let label = guard_label(label, object.key(), object.content(), attributes);
         let finish = Request::Finish {
             chunk,
             units: geometry.chunk_units(index),
@@ -192,6 +196,8 @@ impl ChunkHolders {
     pub(crate) fn drop_incomplete(&self, head: &Arc<Object>) {
         if head.residence.is_backed_up() {
             self.deletes.park(head);
+        } else if head.is_flushed_copy() {
+            self.deletes.discard(head, "evicted");
         } else if self.deletes.discard(head, "lost") {
             warn!(event = "object_lost", object = ?head, "object lost");
         }

@@ -44,7 +44,7 @@ use crate::{
         catalog::{
             ChunkReclaimer, Object, ObjectRef,
             label_attributes::stored_attributes,
-            object::{Content, label_kind},
+            object::{Content, guard_label, label_kind},
         },
         extent_list::ExtentList,
         key_locks::HeldKeys,
@@ -98,14 +98,15 @@ impl CommitRecord {
     pub(super) fn label(&self, key: &[u8]) -> Bytes {
         let kind = label_kind(key, self.content.as_ref());
         let attributes = stored_attributes(key, self.attributes.as_ref());
-        label::encode_kind(
+        let label = label::encode_kind(
             &kind,
             key,
             &self.geometry,
             self.version,
             self.expiry,
             attributes,
-        )
+        );
+        guard_label(label, key, self.content.as_ref(), attributes)
     }
 }
 
@@ -193,7 +194,7 @@ impl Commits {
         };
         let may_cover = !matches!(&content, Some(Content::Listed(list)) if !is_as_new(list))
             && (attributes.is_none() || before.is_some_and(|it| it.attributes().is_some()));
-        let commit_record = match current {
+        let mut commit_record = match current {
             Some(ObjectRef(before)) if keeps_version => {
                 CommitRecord::in_place_of(before, size, write.code)
             }
@@ -203,6 +204,7 @@ impl Commits {
                 ..self.commit_record(&write.key, size, write.code, options, current.as_ref())
             },
         };
+        commit_record.version = write.state().version.unwrap_or(commit_record.version);
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
         // Chunks that an earlier attempt completed keep that attempt's version, which may be below

@@ -289,13 +289,13 @@ impl Deletes {
     }
 
     /// Removes an object on the cache's own initiative. Returns `false` if it is no longer current,
-    /// or if its key is locked or has tombstones.
+    /// belongs to a backlog, or if its key is locked or has tombstones.
     pub(crate) fn discard(&self, object: &Arc<Object>, reason: &'static str) -> bool {
         let (key, metadata) = (object.key(), &self.metadata);
         let lock = metadata
             .key_locks
             .try_lock(key)
-            .filter(|_| !metadata.tombstones.has(key));
+            .filter(|_| !metadata.tombstones.has(key) && !object.is_in_backlog());
         let is_removed = lock.is_some() && metadata.catalog.evict_one(object);
         if is_removed {
             self.delete_in_background(object, reason);

@@ -228,6 +228,15 @@ impl Eviction<'_> {
             // A new value has listed it since it was chosen.
             return true;
         };
+        // An entry may have listed it since it was chosen, or have been rewritten just then.
+        let current = |head: &Arc<Object>| self.metadata.catalog.peek(head.key());
+        let mut entries = heads
+            .iter()
+            .filter(|it| it.is_in_backlog())
+            .filter_map(current);
+        if entries.any(|it| self.retention.worth(&it) == Worth::Kept) {
+            return true;
+        }
         for head in &heads {
             if head.is_dead() {
                 self.metadata.read_leases.revoke(head.write());

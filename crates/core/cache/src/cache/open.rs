@@ -22,6 +22,7 @@ use crate::{
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
     },
     gc_queue::{GcQueue, GcTask},
+    keys::database::Database,
     keys::page_key::is_page,
     metadata::catalog::Object,
     metadata::catalog::retention::Worth,
@@ -544,7 +545,8 @@ impl Writes {
         let is_copied = |it: Arc<Object>| {
             it.residence.is_being_restored() || write.migrates && it.has_other_copy()
         };
-        let has_origin = metadata.policies.origin(key).is_some();
+        // The extents and entries of a write-back bucket are the only copies.
+        let has_origin = metadata.policies.origin(key).is_some() && !Database::is_internal(key);
         has_origin
             || metadata.catalog.retention().worth_of_key(key, false) == Worth::Refetchable
             || is_page(key)

@@ -34,6 +34,7 @@ use crate::{
         startup,
     },
     hosts::{awake::AwakeHosts, counts::HostCounts},
+    keys::backlog_key::backlog_of,
     metadata::Metadata,
     metadata::catalog::Object,
 };
@@ -173,6 +174,19 @@ impl Placement {
     /// Returns the code for a value of `key` in a pool of full width.
     pub(crate) fn full_code(&self, key: &[u8], size: Option<u64>) -> Code {
         let usual = self.metadata.policies.code(key, size, self.policy.code);
+        if backlog_of(key).is_some() {
+            // Twice the usual copies, so that the name of an unflushed write outlives its bytes.
+            let usable = self.nodes.availability().usable_in(NodeClass::Memory);
+            let awake = usable
+                .iter()
+                .filter(|it| it.member.is_some() && !it.doubtful)
+                .count();
+            let usual_copies = usual.parity() + 1;
+            let copies = awake
+                .min(self.growth.width())
+                .clamp(usual_copies, 2 * usual_copies);
+            return Code::new(1, copies - 1).unwrap_or(usual);
+        }
         size.and_then(|it| copies::code(&self.metadata, key, it, usual))
             .unwrap_or(usual)
     }

@@ -18,6 +18,7 @@ use infinicache_membership::{
 use infinicache_wire::{MemberId, Version};
 
 use crate::{
+    keys::backlog_key::backlog_of,
     keys::{
         database::Database,
         internal_key::{InternalKey, PieceId},
@@ -56,6 +57,7 @@ struct FoundExtents {
 impl RecoveredInternal {
     /// Registers the flushes and the complete lists among `recovered` in `metadata`.
     pub(super) fn resume(metadata: &Metadata, recovered: &[Recovered]) -> Self {
+        metadata.backlogs.recover(recovered);
         let mut this = Self::default();
         let mut found = FoundExtents::default();
         for object in recovered.iter().filter(|it| it.kind == Kind::Internal) {
@@ -175,6 +177,8 @@ impl RecoveredInternal {
     pub(super) fn is_needed(&self, object: &Recovered) -> bool {
         let key = &object.key[..];
         match object.kind {
+            // An entry that lacks an extent still names what is lost.
+            _ if backlog_of(key).is_some() => true,
             Kind::Value => self.consumed.is_empty() || !self.is_consumed(key),
             Kind::Internal if self.markers.contains(key) || page_key::decode(key).is_some() => true,
             _ => self.contents.contains_key(key),

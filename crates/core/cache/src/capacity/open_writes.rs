@@ -20,7 +20,9 @@ use infinicache_host::{
 };
 use infinicache_membership::Epoch;
 use infinicache_pool::Member;
-use infinicache_wire::{Attributes, HiddenDatabase, MemberId, NodeClass, WriteId, footprint};
+use infinicache_wire::{
+    Attributes, HiddenDatabase, MemberId, NodeClass, Version, WriteId, footprint,
+};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::growth::Admission;
@@ -101,6 +103,10 @@ pub(crate) struct OpenWriteState {
     pub(crate) finishing: bool,
     /// True if this rewrites the key's current value instead of storing a new one.
     pub(crate) keeps_version: bool,
+    /// The version of the new object, if its commit does not assign one.
+    pub(crate) version: Option<Version>,
+    /// The extent that this writes, if that is all of an object in a write-back bucket.
+    pub(crate) unflushed: Option<Arc<Extent>>,
     /// What the new object stands for, if it is a head or an extent.
     pub(crate) content: Option<Content>,
     /// The objects that end when this write takes effect: an upload and its parts.
@@ -150,6 +156,8 @@ impl OpenWrite {
             evicted_previous_value: false,
             finishing: false,
             keeps_version: false,
+            version: None,
+            unflushed: None,
             content: None,
             consumed: Vec::new(),
             attributes: None,

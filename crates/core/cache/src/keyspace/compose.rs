@@ -73,7 +73,11 @@ impl Keyspace {
             return Ok(stored.into());
         }
         let head = cache.upload_head(&part.key, list, attributes).await?;
-        Ok(match head.commit(options).await? {
+        let outcome = head.commit(options).await?;
+        if let Some(backlog) = cache.metadata().backlogs.of(Database::key(&part.key)) {
+            backlog.parts.lock().insert(part.key);
+        }
+        Ok(match outcome {
             CommitOutcome::Stored { version, .. } => CommitReply::Stored { version },
             CommitOutcome::ConditionFailed { .. } => CommitReply::ConditionFailed,
         })
@@ -96,6 +100,11 @@ impl Keyspace {
             Composition::Range(..) => uploads.encode_owned(key),
             _ => self.keys.encode_owned(key),
         };
+        if self.cache.metadata().backlog_for_writes(&key).is_some() {
+            return self
+                .compose_back(&key, composition, options, attributes)
+                .await;
+        }
         check_writable(&self.cache, &key)?;
         let mut locked = vec![key.clone()];
         if let Composition::Parts { record, .. } = composition {

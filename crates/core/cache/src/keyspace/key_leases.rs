@@ -67,7 +67,11 @@ impl Keyspace {
         // has unlocked it before shows in the catalog.
         let is_changing =
             metadata.key_locks.is_locked(key) && !fail_point("no_key_lease_during_a_change");
-        if is_changing || !Arc::ptr_eq(&metadata.peek(key)?.0, &found.0) {
+        // No lease ends when an entry is flushed, or when its copy is due to be checked.
+        let is_written_back = found.0.is_in_backlog()
+            || metadata.unflushed(key).is_some()
+            || metadata.flushed(&found.0).is_some();
+        if is_changing || is_written_back || !Arc::ptr_eq(&metadata.peek(key)?.0, &found.0) {
             return None;
         }
         // Half, because the pool's clock can jump ahead.

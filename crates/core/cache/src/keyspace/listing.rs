@@ -19,6 +19,19 @@ impl Keyspace {
     ///
     /// Cancelling this call is safe. A later call continues to index the prefix.
     pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, PageError> {
+        match self
+            .cache
+            .metadata()
+            .backlogs
+            .of(&self.keys.encode(&request.prefix))
+        {
+            Some(backlog) => self.list_merged(&backlog, request).boxed().await,
+            None => self.list_flushed(request).await,
+        }
+    }
+
+    /// Like [`Self::list_keys`], but ignores unflushed writes.
+    pub(super) async fn list_flushed(&self, request: &ListRequest) -> Result<ListPage, PageError> {
         match self.list_origin_page(request).boxed().await? {
             Some(page) => Ok(page),
             None => Ok(self.list_catalog(request).await),

@@ -11,6 +11,7 @@ use infinicache_origin::{ListQuery, ListedObject};
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes, Version,
+    attributes::ETAG,
     listing::{ListEntry, ListPage, ListRequest},
 };
 
@@ -92,6 +93,18 @@ impl Keyspace {
     async fn compare_record(&self, entry: &mut ListEntry) {
         let key = self.keys.encode_owned(&entry.key);
         self.tiers.fills.forget_miss(&key);
+        let etag = entry.attributes.as_ref().and_then(|it| it.get(ETAG));
+        if let Some(copy) = self.cache.metadata().peek(&key)
+            && self
+                .cache
+                .metadata()
+                .flushed(&copy.0)
+                .is_some_and(|it| it.is_at_origin(etag))
+        {
+            entry.version = copy.0.version();
+            entry.attributes = copy.0.attributes().and_then(Attributes::summary);
+            return;
+        }
         let Some(record) = self.cache.metadata().origin_records.current(&key) else {
             return;
         };

@@ -205,9 +205,12 @@ impl Keyspace {
         write: Option<WriteId>,
     ) -> Option<ObjectRef> {
         let metadata = self.cache.metadata();
-        let is_wanted = |it: &ObjectRef| it.0.key() == key && it.0.version() == record.id;
+        let is_wanted = |it: &ObjectRef| it.0.value_key() == key && it.0.version() == record.id;
         let leased = || metadata.read_leases.leased(write?).filter(is_wanted);
-        metadata.find(key).filter(is_wanted).or_else(leased)
+        let current = metadata
+            .unflushed(key)
+            .unwrap_or_else(|| metadata.find(key));
+        current.filter(is_wanted).or_else(leased)
     }
 
     /// Returns the leader's record for a reader's. If it has none, the reader began under another

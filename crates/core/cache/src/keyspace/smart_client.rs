@@ -73,17 +73,26 @@ impl Keyspace {
         direct: bool,
     ) -> Result<Opened, Error> {
         let (cache, key) = (&self.cache, self.keys.encode(target.key));
-        check_writable(cache, &key)?;
+        let unflushed = self.new_unflushed(&key);
+        if unflushed.is_none() {
+            check_writable(cache, &key)?;
+        }
         // Copied, or a long-lived key would keep its whole read buffer alive.
         let key = Bytes::copy_from_slice(&key);
         let object = target.part_of.filter(|_| size != Some(0));
         let part = object.and_then(|object| self.new_part(&key, object));
-        let key = part.as_ref().map_or(key, |it| it.extent.key().clone());
+        let extent = part.as_ref().map(|it| &it.extent).or(unflushed.as_ref());
+        let key = extent.map_or(key, |it| it.key().clone());
         let opening = cache
             .writes()
             .open_on(key, size, target.blind, RESERVE_MODE, proposal, part);
         let mut opened = opening.await?;
         owned.add_write(opened.write);
+        if unflushed.is_some()
+            && let Some(write) = cache.writes().open().get(opened.write)
+        {
+            write.state().unflushed = unflushed;
+        }
         opened.reference = cache.write_reference(opened.write);
         if direct {
             let (routes, members) = (cache.nodes().routes(), opened.members.iter().copied());
@@ -126,7 +135,9 @@ impl Keyspace {
         if let Some(part) = open.as_ref().and_then(|it| it.part.clone()) {
             return Box::pin(self.commit_part(write, part, size, options, attributes)).await;
         }
-        drop(open);
+        if let Some(extent) = open.and_then(|it| it.state().unflushed.clone()) {
+            return Box::pin(self.commit_back(write, extent, size, options, attributes)).await;
+        }
         self.cache
             .writes()
             .set_attributes(write, size, attributes)
@@ -154,7 +165,7 @@ impl Keyspace {
     /// Locates a value without restoring it, taking a lease or counting an access.
     pub async fn peek_location(&self, key: &[u8]) -> Result<Option<Location>, Error> {
         let (metadata, key) = (self.cache.metadata(), self.keys.encode(key));
-        let found = metadata.peek(&key);
+        let found = metadata.peek_written(&key);
         metadata.until_logged(&key).await?;
         Ok(found.map(|found| {
             let key = found.0.origin_record().filter(|it| it.record.pages() == 1);
@@ -181,6 +192,10 @@ impl Keyspace {
             .resolve(cache, key, cache.metadata().find(key), offsets);
         let mut found = resolving.await?;
         if wanted.is_none() && found.as_ref().is_some_and(|it| it.0.extents().is_some()) {
+            if found.as_ref().is_some_and(|it| it.0.is_in_backlog()) {
+                let text = "this client is too old to read the object before it is flushed";
+                return Err(Error::Unreachable(text.into()));
+            }
             found = Box::pin(cache.merge_extents(&Bytes::copy_from_slice(key))).await?;
         }
         let (mut is_hit, mut page) = (true, None);
@@ -293,7 +308,7 @@ impl Keyspace {
             // A page may be lost at any time, and is then found again by its key.
             paged: (is_paged || page.is_some() && self.front_reads_pages).then(|| PagedReference {
                 database: Database::of(object.key()).number(),
-                key: Database::key(object.key()).to_vec(),
+                key: Database::key(object.value_key()).to_vec(),
                 offsets,
             }),
         })
@@ -333,6 +348,10 @@ impl Keyspace {
             let record = origin.filter(|_| policies.origin(found.0.key()).is_some());
             record.map(origin_source::implied_attributes)
         };
+        let mut attributes = found.0.attributes().cloned().or_else(implied);
+        if origin.is_some() {
+            attributes = attributes.map(|it| cache.metadata().as_written(found.0.key(), it));
+        }
         let located = Located {
             write: holder.write(),
             version: found.0.value_version(),
@@ -345,7 +364,7 @@ impl Keyspace {
             record: record.map(Box::new),
             extents: None,
             grant: None,
-            attributes: (found.0.attributes().cloned()).or_else(implied),
+            attributes,
             level: holder.level(),
             members,
             routes,

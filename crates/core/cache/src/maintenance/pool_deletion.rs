@@ -28,7 +28,11 @@ pub(crate) async fn run(cache: Cache) {
         let objects = all.on_nodes;
         let is_deleted = cache.nodes().platform().empty_for() >= GRACE;
         // A proxy that is not the leader must not free chunks that another leader may need.
-        if !is_deleted || objects == 0 || cache.check_open().is_err() {
+        if !is_deleted
+            || objects == 0
+            || cache.backlog_age().is_some()
+            || cache.check_open().is_err()
+        {
             continue;
         }
         info!(objects, "all nodes were deleted; releasing their chunks");

@@ -22,6 +22,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// How long the width of the widest object is cached.
 const FLOOR_TTL: Duration = Duration::from_secs(10);
 
+/// The age up to which an unflushed write keeps all nodes awake.
+const MAX_BACKLOG_AGE: Duration = Duration::from_secs(600);
+
 /// Scales the pool down as `policy` allows. Never returns.
 pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy) {
     let mut ticks = time::interval(TICK);
@@ -61,7 +64,10 @@ struct ClassSize {
 impl ClassSize {
     async fn adjust(&mut self, cache: &Cache, class: NodeClass, policy: &ScaleDownPolicy) {
         let (now, awake) = (clock::now(), awake(cache, class));
-        if Consolidation::can_skip(policy, &awake) || cache.check_open().is_err() {
+        if Consolidation::can_skip(policy, &awake)
+            || cache.check_open().is_err()
+            || cache.backlog_age().is_some_and(|it| it < MAX_BACKLOG_AGE)
+        {
             return;
         }
         let known = self

@@ -153,7 +153,10 @@ impl Catalog {
 
     /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
     pub(crate) fn may_back_up(&self, object: &Object) -> bool {
-        object.is_page() || self.is_visible(object) && object.origin_record().is_none()
+        object.is_page()
+            || self.is_visible(object)
+                && object.origin_record().is_none()
+                && !object.is_flushed_copy()
     }
 
     /// Returns whether `object` was flushed and is waiting to be deleted.

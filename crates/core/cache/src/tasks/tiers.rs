@@ -19,6 +19,7 @@ use crate::{
         policy_file::PolicyFile,
         promotion, store_limits,
     },
+    write_back::{final_flush::FinalFlush, flusher},
 };
 
 /// Spawns the tasks for demotion, promotion, backups, parking and the policy file.
@@ -38,6 +39,7 @@ pub(super) fn start(
     };
     tasks.spawn(demotion.run());
     tasks.spawn(promotion::run(cache.clone()));
+    tasks.spawn(flusher::run(cache.clone()));
     let final_backup = cache.metadata().log.clone().map(|log| {
         let backups = Arc::new(Backups::new(cache, &log, options));
         tasks.spawn(backups.clone().serve_requests());
@@ -75,13 +77,19 @@ pub(super) fn start(
     TierShutdown {
         final_backup,
         interrupted: options.interrupted.clone(),
-        ..TierShutdown::default()
+        final_flush: FinalFlush {
+            cache: cache.clone(),
+            timeout: options.final_flush_timeout,
+        },
+        requested: CancellationToken::new(),
+        drained: CancellationToken::new(),
+        finished: CancellationToken::new(),
     }
 }
 
-/// Places the final backup between the last reply to a client and the resignation of the leader.
-#[derive(Default)]
+/// Places the final backup and flush between the last reply to a client and the resignation of the leader.
 pub struct TierShutdown {
+    final_flush: FinalFlush,
     final_backup: Option<FinalBackup>,
     interrupted: CancellationToken,
     requested: CancellationToken,
@@ -96,6 +104,7 @@ impl TierShutdown {
         if let Some(final_backup) = &self.final_backup {
             final_backup.await_peers().await;
         }
+        self.final_flush.await_peers().await;
         self.requested.cancel();
     }
 
@@ -108,16 +117,23 @@ impl TierShutdown {
     /// Drives the final backup. Completes only if the process must stop immediately.
     pub async fn until_interrupted(&self) {
         self.requested.cancelled().await;
-        if let Some(final_backup) = &self.final_backup {
-            let running = final_backup.run(&self.drained);
-            if self
-                .interrupted
-                .run_until_cancelled(running)
-                .await
-                .is_none()
-            {
-                return final_backup.report("shutdown was interrupted").await;
+        let backup = async {
+            if let Some(final_backup) = &self.final_backup {
+                final_backup.run(&self.drained).await;
             }
+        };
+        let running = async { tokio::join!(backup, self.final_flush.run(&self.drained)) };
+        if self
+            .interrupted
+            .run_until_cancelled(running)
+            .await
+            .is_none()
+        {
+            self.final_flush.report();
+            if let Some(final_backup) = &self.final_backup {
+                final_backup.report("shutdown was interrupted").await;
+            }
+            return;
         }
         self.finished.cancel();
         self.interrupted.cancelled().await;

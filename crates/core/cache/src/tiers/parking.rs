@@ -96,7 +96,10 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             {
                 cache.deletes().park(&object);
             }
-        } else if !residence.is_parked() && options.has_store() && size <= options.store_max_bytes.0
+        } else if !residence.is_parked()
+            && options.has_store()
+            && !object.is_flushed_copy()
+            && size <= options.store_max_bytes.0
         {
             let is_urgent = is_pool_deleted && awaits_backup(metadata, &object);
             let lag = unread.max(metadata.backup_lag(&object));

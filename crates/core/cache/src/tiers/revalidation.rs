@@ -190,6 +190,12 @@ pub(crate) async fn revalidate(cache: &Cache, key: &Bytes) -> Result<(), PageErr
 /// Makes the next read of a stored key ask the origin, if `version` is the one that is cached. That
 /// read does not fall back on a stale version.
 pub(crate) async fn expire(cache: &Cache, key: &Bytes, version: Version) {
+    let cached = cache.metadata().peek(key);
+    if let Some(flushed) = cached.and_then(|it| cache.metadata().flushed(&it.0)) {
+        // Its bytes would go with its head.
+        *flushed.confirmed_at.lock() = None;
+        return;
+    }
     let (held, metadata) = (cache.lock(slice::from_ref(key)).await, cache.metadata());
     cache.key_leases().revoke(key).await;
     if let Some(record) = metadata.origin_records.find(key, version) {

@@ -62,7 +62,8 @@ impl<'a> UnreadSweep<'a> {
         } else if is_mirrored && !object.is_page() {
             self.mirror_metadata.push(Arc::downgrade(object));
         }
-        object.is_page() && self.cache.deletes().discard(object, "expired")
+        (object.is_page() || object.is_flushed_copy())
+            && self.cache.deletes().discard(object, "expired")
     }
 
     /// Drops what depends on all other objects.

@@ -113,6 +113,9 @@ pub(crate) async fn run(
             keyspace.revalidate(&key).await?;
             ok()
         }
+        ControlCommand::Backlog { key, request } => {
+            document(&Box::pin(keyspace.backlog(&key, request)).await?)
+        }
         ControlCommand::List { prefix } => document(&keyspace.list_origin(&prefix).await?),
         ControlCommand::Keys { request, cached } => {
             let page = if cached {

@@ -2,7 +2,7 @@
 //!
 //! The parts are copied only to a directory, or if a proxy is too old to recover such a list.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_http::{ByteStream, Response, Store, etag_matches};
@@ -12,7 +12,8 @@ use tracing::debug;
 
 use super::{
     layout::{self, Layout},
-    upload::{MAX_PARTS, Upload},
+    overflow::{self, Overflow},
+    upload::{GOES_THROUGH, MAX_PARTS, Upload, open_part},
 };
 use crate::{
     auth::identity::hex,
@@ -29,6 +30,7 @@ use crate::{
     response,
     through::Through,
     write::{self, Destination},
+    write_back,
     xml::Xml,
 };
 
@@ -37,7 +39,7 @@ const UPLOAD_ID: &str = "upload-id";
 
 /// Answers CompleteMultipartUpload.
 pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
-    let (destination, mut payload) = (Destination::of(&call)?, call.payload(body)?);
+    let (destination, mut payload) = (Destination::of_upload(&call)?, call.payload(body)?);
     // A checksum in the headers is the object's, not the document's.
     let declared = Checksum::of(&call.request.headers)?;
     payload.expected.checksum.take_if(|_| declared.is_some());
@@ -62,8 +64,11 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
     }
     let completing = async move {
         let _memory = memory;
-        let digests = match assemble(&call, destination, &listed, declared).await {
+        let digests = match assemble(&call, &listed, declared).await {
             Ok(digests) => digests,
+            Err(error) if call.bucket.writes_back && error.code == S3Error::SLOW_DOWN.code => {
+                return Err(error);
+            }
             Err(error) => completed(&call).await?.ok_or(error)?,
         };
         let (bucket, key) = (&call.bucket.name, &call.target.key);
@@ -89,18 +94,17 @@ async fn completed(call: &Call) -> Result<Option<Digests>> {
     };
     let attributes = object.located().attributes.as_ref();
     let id = attributes.and_then(|it| it.get(UPLOAD_ID));
-    Ok((id == call.target.query.get("uploadId")).then(|| Digests {
+    let is_completed = id == call.target.query.get("uploadId");
+    if is_completed && write_back::is_unflushed(&object) {
+        write_back::until_safe(call, &call.stored_key(), object.located().version).await?;
+    }
+    Ok(is_completed.then(|| Digests {
         etag: metadata::etag(attributes, object.located().version),
         checksum: Checksum::stored(attributes),
     }))
 }
 
-async fn assemble(
-    call: &Call,
-    destination: Destination,
-    listed: &[Record],
-    declared: Option<Checksum>,
-) -> Result<Digests> {
+async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) -> Result<Digests> {
     let (upload, hidden) = (Upload::find(call).await?, &call.services.hidden);
     let (stored, _) = upload.parts(hidden, 0, MAX_PARTS.into()).await?;
     let parts = select(listed, stored.into_iter().collect())?;
@@ -118,6 +122,18 @@ async fn assemble(
         return Err(S3Error::INVALID_REQUEST.because(message));
     }
     let (expected, composite) = checksums(&upload, &parts, declared)?;
+    let mut destination = Destination::of(call)?;
+    if upload.get(GOES_THROUGH).is_none() && !parts.iter().any(overflow::is_at_origin) {
+        destination = destination.admit(call, size).await?;
+    }
+    if let Destination::Bucket(key) = destination {
+        let checksum =
+            composite.or(combined_digests(&parts, &expected)?.and_then(|it| it.checksum));
+        let overflow = Overflow::start(call, &upload, key).boxed().await?;
+        let etag = overflow.complete(call, &upload, parts).boxed().await?;
+        end(&upload, hidden).await;
+        return Ok(Digests { etag, checksum });
+    }
     let etag = multipart_etag(&parts);
     let mut metadata = Metadata::stored(upload.attributes.as_ref());
     metadata.add(UPLOAD_ID, &upload.id);
@@ -163,10 +179,14 @@ async fn assemble(
             write::object(call, destination, content, metadata, |it| Ok(finish(it))).await?
         }
     };
+    end(&upload, hidden).await;
+    Ok(stored.digests)
+}
+
+async fn end(upload: &Upload, hidden: &Store) {
     if let Err(error) = upload.delete(hidden).await {
         debug!(%error, "cannot delete the parts of a completed upload; they will expire");
     }
-    Ok(stored.digests)
 }
 
 /// Returns the digests of the object if they follow from those of its parts.
@@ -262,16 +282,4 @@ fn multipart_etag(parts: &[ListEntry]) -> String {
 fn concatenate(store: Store, parts: Vec<ListEntry>) -> ByteStream {
     let open = move |part: ListEntry| open_part(store.clone(), part);
     stream::iter(parts).then(open).try_flatten().boxed()
-}
-
-async fn open_part(store: Store, part: ListEntry) -> io::Result<ByteStream> {
-    let object = store.find(&part.key, 0..u64::MAX).await;
-    let object = object.map_err(S3Error::from)?;
-    let object = object.filter(|it| it.located().version == part.version);
-    let reading = object.ok_or(S3Error::INVALID_PART)?.read(0..part.size);
-    let explain = |failure| match S3Error::from(failure) {
-        error if error.status() == 404 => S3Error::INVALID_PART,
-        error => error,
-    };
-    Ok(reading.await.map_err(explain)?)
 }

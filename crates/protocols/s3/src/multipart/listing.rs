@@ -19,7 +19,7 @@ use crate::{
 
 /// Answers ListParts.
 pub(crate) async fn parts(call: Call) -> Result<Response> {
-    if let Destination::Bucket(origin) = Destination::of(&call)? {
+    if let Destination::Bucket(origin) = Destination::of_upload(&call)? {
         return Through::new(&call, origin).send().await;
     }
     let (query, upload) = (&call.target.query, Upload::find(&call).await?);
@@ -66,7 +66,7 @@ pub(crate) async fn uploads(call: Call) -> Result<Response> {
     let listing = Listing::of(query, "max-uploads")?;
     let [key, id] = ["key-marker", "upload-id-marker"].map(|it| query.get(it).unwrap_or_default());
     let page = match Destination::of(&call) {
-        Ok(Destination::Bucket(bucket)) => {
+        Ok(Destination::Bucket(bucket)) if !call.bucket.writes_back => {
             let query = ListQuery {
                 prefix: listing.prefix.to_owned(),
                 delimiter: listing.delimiter.unwrap_or_default().to_owned(),

@@ -6,9 +6,12 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::StatusCode;
 use infinicache_http::{ByteStream, Object, Response};
-use infinicache_wire::compose::Composition;
+use infinicache_wire::{compose::Composition, write_back::BacklogRequest};
 
-use super::upload::{self, Upload, part_number};
+use super::{
+    overflow::Overflow,
+    upload::{self, Upload, part_number},
+};
 use crate::{
     call::Call,
     compose::{Composed, Outcome},
@@ -26,17 +29,22 @@ use crate::{
     response,
     through::Through,
     write::{self, Destination, Stored},
+    write_back,
     xml::Xml,
 };
 
 /// Answers CreateMultipartUpload.
 pub(crate) async fn create(call: Call) -> Result<Response> {
-    if let Destination::Bucket(origin) = Destination::of(&call)? {
+    let destination = Destination::of(&call)?.admit(&call, 0).await?;
+    if let Destination::Bucket(origin) = destination {
         return Through::new(&call, origin).send().await;
     }
     let (mut metadata, checksum) = (write::metadata(&call)?, checksum_headers(&call)?);
     for (name, value) in &checksum {
         metadata.add(name, *value);
+    }
+    if call.bucket.writes_back && matches!(destination, Destination::Directory(_)) {
+        metadata.add(upload::GOES_THROUGH, "");
     }
     let (id, hidden) = (Upload::new_id()?, &call.services.hidden);
     let key = upload::stored_key(&call.bucket, &call.target.key, &id);
@@ -87,7 +95,7 @@ fn checksum_headers(call: &Call) -> Result<Vec<(&'static str, &'static str)>> {
 /// Answers UploadPart.
 pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
     let (number, mut payload) = (required_part_number(&call)?, put::upload(&call, body)?);
-    if let Destination::Bucket(origin) = Destination::of(&call)? {
+    if let Destination::Bucket(origin) = Destination::of_upload(&call)? {
         return Through::new(&call, origin).put(payload.verified(0)).await;
     }
     let upload = Upload::find(&call).await?;
@@ -99,7 +107,7 @@ pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
 
 /// Answers UploadPartCopy.
 pub(crate) async fn copy(call: Call) -> Result<Response> {
-    let (number, destination) = (required_part_number(&call)?, Destination::of(&call)?);
+    let (number, destination) = (required_part_number(&call)?, Destination::of_upload(&call)?);
     let source = Source::of(&call).await?;
     let upload = match destination {
         Destination::Bucket(origin) => match origin.name_of(source.origin.as_ref()) {
@@ -147,13 +155,14 @@ enum Keeper {
 
 /// Answers AbortMultipartUpload.
 pub(crate) async fn abort(call: Call) -> Result<Response> {
-    if let Destination::Bucket(origin) = Destination::of(&call)? {
+    if let Destination::Bucket(origin) = Destination::of_upload(&call)? {
         return Through::new(&call, origin).abort().await;
     }
-    Upload::find(&call)
-        .await?
-        .delete(&call.services.hidden)
-        .await?;
+    let upload = Upload::find(&call).await?;
+    if let Some(overflow) = Overflow::find(&call, &upload).await? {
+        overflow.abort().await;
+    }
+    upload.delete(&call.services.hidden).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
@@ -169,7 +178,19 @@ async fn store(call: &Call, upload: &Upload, number: u16, content: Content) -> R
     let store = call.services.hidden.for_parts_of(&call.stored_key());
     let key = upload.part_key(number.into());
     let options = upload::options();
-    let stored = write::value(&store, &key, content, Metadata::default(), Ok, &options).await?;
+    let request = BacklogRequest::AdmitPart(content.length.unwrap_or(0));
+    let fits = !call.bucket.writes_back
+        || write_back::wait(&call.services.objects, &call.stored_key(), request).await?;
+    let stored = match call.key_in_s3().filter(|_| !fits) {
+        Some(origin) => {
+            let overflow = Overflow::start(call, upload, origin).boxed().await?;
+            overflow
+                .store(&call.services.hidden, upload, number, content)
+                .boxed()
+                .await?
+        }
+        None => write::value(&store, &key, content, Metadata::default(), Ok, &options).await?,
+    };
     delete_if_ended(call, key).await?;
     stored.ok_or(S3Error::INTERNAL)
 }

@@ -7,12 +7,12 @@
 //!
 //! Both start with the bucket's prefix, so its quota applies. IDs sort by their time.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{Expiry, WriteOptions};
 use infinicache_host::{clock, random};
-use infinicache_http::Store;
+use infinicache_http::{ByteStream, Store};
 use infinicache_wire::{
     Attributes,
     compose::{Composition, ValueVersion},
@@ -38,6 +38,12 @@ const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// UTF-8 never starts with one.
 const NOT_TEXT: u8 = 0x80;
 
+/// The attribute of an upload that is not written back.
+pub(super) const GOES_THROUGH: &str = "through";
+
+/// The attribute with the size of a part that only the origin has.
+pub(super) const SIZE_AT_ORIGIN: &str = "size-at-origin";
+
 /// An upload that exists.
 pub(crate) struct Upload {
     pub(crate) id: String,
@@ -54,6 +60,15 @@ impl Upload {
         let mut id = [0; 10];
         random::fill(&mut id).map_err(|_| S3Error::INTERNAL)?;
         Ok(format!("{:012x}{}", clock::unix_ms(), hex(&id)))
+    }
+
+    /// Returns whether `id` is a recent result of [`Self::new_id`], as opposed to an origin's ID.
+    pub(crate) fn is_own_id(id: &str) -> bool {
+        let time = id.get(..12).and_then(|it| u64::from_str_radix(it, 16).ok());
+        id.len() == 32
+            && time.is_some_and(|it| {
+                Duration::from_millis(it.abs_diff(clock::unix_ms())) < 2 * LIFETIME
+            })
     }
 
     /// Returns the upload that the request names.
@@ -91,6 +106,14 @@ impl Upload {
             .into()
     }
 
+    /// The inverse of [`Self::part_key`].
+    pub(super) fn number_of(&self, key: &[u8]) -> Option<u16> {
+        str::from_utf8(key.get(self.parts.len()..)?)
+            .ok()?
+            .parse()
+            .ok()
+    }
+
     /// Returns up to `limit` parts after the number `after`, and whether there are more.
     pub(crate) async fn parts(
         &self,
@@ -108,9 +131,13 @@ impl Upload {
                 all_attributes: true,
             };
             let page = store.leader().list_keys(&request).await?;
-            parts.extend(page.entries.into_iter().filter_map(|entry| {
-                let number = str::from_utf8(entry.key.get(self.parts.len()..)?).ok()?;
-                Some((number.parse().ok()?, entry))
+            parts.extend(page.entries.into_iter().filter_map(|mut entry| {
+                let size = entry
+                    .attributes
+                    .as_ref()
+                    .and_then(|it| it.get(SIZE_AT_ORIGIN)?.parse().ok());
+                entry.size = size.unwrap_or(entry.size);
+                Some((self.number_of(&entry.key)?, entry))
             }));
             next = page.next;
         }
@@ -180,4 +207,17 @@ pub(crate) fn part_number(query: &Query) -> Result<Option<u16>> {
         Ok(number @ (None | Some(1..=MAX_PARTS))) => Ok(number),
         _ => Err(S3Error::INVALID_ARGUMENT.because("partNumber must be between 1 and 10000")),
     }
+}
+
+/// Starts reading a part that the cache has.
+pub(super) async fn open_part(store: Store, part: ListEntry) -> io::Result<ByteStream> {
+    let object = store.find(&part.key, 0..u64::MAX).await;
+    let object = object.map_err(S3Error::from)?;
+    let object = object.filter(|it| it.located().version == part.version);
+    let reading = object.ok_or(S3Error::INVALID_PART)?.read(0..part.size);
+    let explain = |failure| match S3Error::from(failure) {
+        error if error.status() == 404 => S3Error::INVALID_PART,
+        error => error,
+    };
+    Ok(reading.await.map_err(explain)?)
 }

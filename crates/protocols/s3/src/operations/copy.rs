@@ -26,6 +26,7 @@ use crate::{
     target::Target,
     through::Through,
     write::{self, Destination},
+    write_back,
 };
 
 /// The object that a request copies, before it is looked up.
@@ -113,7 +114,15 @@ pub(crate) async fn read(
 
 /// Answers CopyObject.
 pub(crate) async fn object(call: Call) -> Result<Response> {
-    let (destination, source) = (Destination::of(&call)?, Source::of(&call).await?);
+    let mut destination = Destination::of(&call)?;
+    let source = Source::of(&call).await?;
+    if call.bucket.writes_back {
+        let object = source.find(&call).await?;
+        // Only the origin can copy tags.
+        if write_back::attribute(&object, "x-amz-tagging-count").is_none() {
+            destination = destination.admit(&call, object.located().size).await?;
+        }
+    }
     if let Destination::Bucket(origin) = &destination
         && let Some(key) = origin.name_of(source.origin.as_ref())
     {
@@ -144,7 +153,8 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     };
     let stored = Checksum::stored(attributes);
     let etag = metadata::etag(attributes, object.located().version);
-    let is_local = source.origin.is_none() && matches!(destination, Destination::Cache);
+    let is_local = (source.origin.is_none() || write_back::is_written_back(&object))
+        && matches!(destination, Destination::Cache);
     // An origin's ETag may only look like an MD5, so that is computed again.
     let needs_md5 = match etag::to_md5(&etag) {
         Some(_) => !is_local,

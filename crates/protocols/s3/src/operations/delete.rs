@@ -13,6 +13,7 @@ use crate::{
     target::{check_key, check_version},
     through::Through,
     write::Destination,
+    write_back,
     xml::Xml,
 };
 
@@ -31,9 +32,15 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
 /// Deletes `key`, unless it exists with another ETag than `if_match`.
 async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
     let (store, stored_key) = (&call.services.objects, call.bucket.stored_key(key));
-    let wanted = match (Destination::of_key(call, key)?, if_match) {
+    let wanted = match (
+        Destination::of_key(call, key)?.admit(call, 0).await?,
+        if_match,
+    ) {
         (Destination::Bucket(origin) | Destination::Directory(origin), _) => {
             return Through::new(call, origin).delete(if_match).await;
+        }
+        (Destination::Cache, None | Some("*")) if call.bucket.writes_back => {
+            return write_back::delete(call, &stored_key, None).await.map(drop);
         }
         (Destination::Cache, None | Some("*")) => return Ok(store.delete(&[stored_key]).await?),
         (Destination::Cache, Some(wanted)) => wanted,
@@ -46,7 +53,11 @@ async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
         object.located().version,
     );
     let is_deleted = etag_matches(wanted, &metadata::etag(attributes, version))
-        && store.leader().delete_version(&stored_key, version).await?;
+        && if call.bucket.writes_back {
+            write_back::delete(call, &stored_key, Some(version)).await?
+        } else {
+            store.leader().delete_version(&stored_key, version).await?
+        };
     is_deleted
         .then_some(())
         .ok_or(S3Error::condition("If-Match"))

@@ -21,7 +21,7 @@ use crate::{
     metadata::{self, CONTENT_HEADERS},
     multipart::{layout::Layout, upload::part_number},
     payload::checksum::{self, Checksum},
-    response,
+    response, write_back,
 };
 
 /// The element of an `InvalidRange` error that has the object's size.
@@ -186,6 +186,15 @@ fn head(
     );
     for (name, value) in metadata::sent_headers(attributes) {
         response::set(&mut response, name, value);
+    }
+    if call.bucket.writes_back {
+        let (flushed, status) = if write_back::is_unflushed(object) {
+            ("false", "PENDING")
+        } else {
+            ("true", "COMPLETED")
+        };
+        response::set(&mut response, "x-infinicache-flushed", flushed);
+        response::set(&mut response, "x-amz-replication-status", status);
     }
     // Clients compare the checksum with the bytes that they get.
     if range == (0..size)

@@ -13,11 +13,15 @@ use crate::{
     origin_key::OriginKey,
     payload::checksum::{self, COMPOSITE, Checksum},
     through::Through,
+    write_back,
 };
 
 /// Returns `object` with its origin's checksum among its attributes, if the request asks for that.
 pub(crate) async fn add(call: &Call, object: Object) -> Object {
-    if !call.wants_checksum() || call.header("range").is_some() {
+    if !call.wants_checksum()
+        || call.header("range").is_some()
+        || write_back::is_written_back(&object)
+    {
         return object;
     }
     let Some(key) = call.key_in_s3() else {

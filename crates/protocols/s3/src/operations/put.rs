@@ -20,6 +20,9 @@ use crate::{
 /// Answers PutObject.
 pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
     let (destination, payload) = (Destination::of(&call)?, upload(&call, body)?);
+    let destination = destination
+        .admit(&call, payload.length.unwrap_or(0))
+        .await?;
     if let Destination::Bucket(origin) = destination {
         return Through::new(&call, origin).put(payload.verified(0)).await;
     }

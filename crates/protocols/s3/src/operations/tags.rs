@@ -4,6 +4,7 @@ use http::{Method, StatusCode};
 use infinicache_http::{ByteStream, Object, Response};
 use infinicache_origin::xml::{Document, Element};
 use infinicache_sigv4::IN_QUERY;
+use infinicache_wire::write_back::BacklogRequest;
 use percent_encoding::utf8_percent_encode;
 
 use crate::{
@@ -13,12 +14,19 @@ use crate::{
     response,
     through::Through,
     write::Destination,
+    write_back,
     xml::Xml,
 };
 
 /// Answers GetObjectTagging. Other objects have no tags, but tools ask for them before a copy.
 pub(crate) async fn get(call: Call) -> Result<Response> {
-    if let Some(key) = call.key_in_s3() {
+    // The origin may have another version, or one that is deleted.
+    let is_flushed = !call.bucket.writes_back
+        || call
+            .find(0..0)
+            .await?
+            .is_some_and(|it| !write_back::is_unflushed(&it));
+    if let Some(key) = call.key_in_s3().filter(|_| is_flushed) {
         match Through::new(&call, key).about("tagging").send().await {
             Err(error) if error.status() == StatusCode::NOT_IMPLEMENTED => {}
             response => return response,
@@ -45,11 +53,22 @@ pub(crate) async fn attributes(call: Call) -> Result<Response> {
     let message = "GetObjectAttributes requires a bucket with an S3 origin: use HeadObject";
     let key = call.key_in_s3();
     let key = key.ok_or(S3Error::NOT_IMPLEMENTED.because(message))?;
+    if call.bucket.writes_back {
+        write_back::wait(
+            &call.services.objects,
+            &key.stored_key,
+            BacklogRequest::Flush(None),
+        )
+        .await?;
+    }
     Through::new(&call, key).about("attributes").send().await
 }
 
 /// Returns the tags that `object` has at its origin `key`, as the value of `x-amz-tagging`.
 pub(crate) async fn of_source(call: &Call, key: OriginKey, object: &Object) -> Result<String> {
+    if write_back::is_unflushed(object) {
+        return Ok(String::new());
+    }
     let attributes = object.located().attributes.as_ref();
     let count = attributes.and_then(|it| it.get("x-amz-tagging-count"));
     let request = Through::new(call, key).replace(Method::GET, &[("tagging", "")]);

@@ -42,6 +42,8 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
     prop_oneof![
         Just(ControlCommand::Nodes),
         Just(ControlCommand::Link),
+        (keys(), any::<u64>().prop_map(BacklogRequest::Admit))
+            .prop_map(|(key, request)| ControlCommand::Backlog { key, request }),
         keys().prop_map(|key| ControlCommand::Revalidate { key }),
         any::<(u64, u64, u32, bool)>().prop_map(|(holder, number, count, is_last)| {
             ControlCommand::Lease(Box::new(Renewal {

@@ -14,11 +14,12 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
 use infinicache_tiers::Backup;
-use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId};
+use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId, write_back::ORIGIN_ETAG};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
@@ -29,6 +30,7 @@ use super::{
     residence::Residence,
 };
 use crate::{
+    keys::backlog_key::{self, EntryKey},
     keys::{database::Database, page_key},
     metadata::{extent_list::ExtentList, extents::Extent, origin_record::OriginRecord},
 };
@@ -188,6 +190,21 @@ impl Object {
         &self.key
     }
 
+    /// Returns the stored key under which clients find it, which differs for an unflushed write.
+    pub(crate) fn value_key(&self) -> &[u8] {
+        backlog_key::entry_owner(&self.key).unwrap_or(&self.key)
+    }
+
+    /// Returns whether this is an entry or the cursor of a backlog.
+    pub(crate) fn is_in_backlog(&self) -> bool {
+        backlog_key::backlog_of(&self.key).is_some()
+    }
+
+    /// Returns whether this is the head that keeps a flushed write cached.
+    pub(crate) fn is_flushed_copy(&self) -> bool {
+        is_flushed_copy(self.head_content(), self.attributes())
+    }
+
     /// Returns the object's current or last slot in the catalog.
     pub(crate) fn slot(&self) -> usize {
         self.slot.load(Relaxed) as usize
@@ -322,7 +339,10 @@ impl Object {
 
     /// Returns whether the bytes can be fetched again, from a source or from the backing store.
     pub(crate) fn has_other_copy(&self) -> bool {
-        self.is_page() || self.origin_record().is_some() || self.residence.is_backed_up()
+        self.is_page()
+            || self.origin_record().is_some()
+            || self.is_flushed_copy()
+            || self.residence.is_backed_up()
     }
 
     /// Returns its place in the eviction order. An extent is used whenever one of its values is.
@@ -515,6 +535,25 @@ pub(crate) fn label_kind(key: &[u8], content: Option<&Content>) -> label::Kind {
         Some(Content::Paged(origin)) => label::Kind::Paged(origin.record.id.counter),
         _ if Database::is_internal(key) => label::Kind::Internal,
         _ => label::Kind::Value,
+    }
+}
+
+fn is_flushed_copy(content: Option<&Content>, attributes: Option<&Attributes>) -> bool {
+    matches!(content, Some(Content::Listed(list)) if list.is_composed())
+        && attributes.is_some_and(|it| it.get(ORIGIN_ETAG).is_some())
+}
+
+/// Marks the `label` of an object that an earlier release must not adopt.
+pub(crate) fn guard_label(
+    label: Bytes,
+    key: &[u8],
+    content: Option<&Content>,
+    attributes: Option<&Attributes>,
+) -> Bytes {
+    match EntryKey::decode(key) {
+        Some(entry) if !entry.is_through => label::mark(label, label::OlderRelease::Refuses),
+        None if !is_flushed_copy(content, attributes) => label,
+        _ => label::mark(label, label::OlderRelease::Frees),
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_host::fail_point;
 use infinicache_wire::hidden_database::{PINS_KEY, is_staged};
 
 use super::object::Object;
@@ -23,7 +24,7 @@ pub(crate) enum Worth {
     /// The value, unless it has a backup.
     #[default]
     Value,
-    /// It is pinned or has `evict=never`, so it is not evicted.
+    /// It is unflushed, is pinned or has `evict=never`, so it is not evicted.
     Kept,
 }
 
@@ -54,7 +55,13 @@ impl Default for Retention {
 
 impl Retention {
     pub(crate) fn worth(&self, object: &Object) -> Worth {
-        self.worth_of_key(object.key(), object.origin_record().is_some())
+        if object.is_in_backlog() && !fail_point("backlog_is_kept") {
+            Worth::Kept
+        } else if object.is_flushed_copy() {
+            Worth::Refetchable
+        } else {
+            self.worth_of_key(object.key(), object.origin_record().is_some())
+        }
     }
 
     /// Returns the worth of an object with the stored `key`.

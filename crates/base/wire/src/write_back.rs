@@ -1,0 +1,162 @@
+//! Write-back buckets: their options, `IC.BACKLOG key request`, and the report of a backlog.
+//!
+//! A gateway asks for [admission](BacklogRequest::Admit), commits with the attribute [`UNFLUSHED`],
+//! and then asks whether it may [acknowledge](BacklogRequest::Acknowledge). The leader never makes
+//! these requests wait for an origin, so the gateway repeats them.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::Version;
+
+/// The attribute of an object that its origin does not have yet.
+pub const UNFLUSHED: &str = "unflushed";
+
+/// The attribute of a flushed object that has the origin's ETag. Clients see the one of their write.
+pub const ORIGIN_ETAG: &str = "origin-etag";
+
+/// The settings of a bucket with `write=back`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteBackOptions {
+    /// True if a write that would not survive the loss of a host goes through.
+    pub must_survive_host: bool,
+    /// The bound on the backlog in bytes, or `None` for a share of the pool.
+    pub max_bytes: Option<u64>,
+    /// How long a writer waits while the flush makes no progress.
+    pub flush_wait: Duration,
+}
+
+impl Default for WriteBackOptions {
+    fn default() -> Self {
+        Self {
+            must_survive_host: true,
+            max_bytes: None,
+            flush_wait: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The reason why a write is acknowledged only once the origin has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ThroughReason {
+    /// The client has asked for that, or for something that only the origin can do.
+    Requested,
+    /// It would not survive the loss of a host.
+    Hosts,
+    /// It lacks full parity.
+    Parity,
+    /// It does not fit within the backlog's bound.
+    Backlog,
+    /// A proxy that could take over is too old to recover it.
+    OldProxy,
+    /// The origin may refuse its key.
+    Key,
+}
+
+impl ThroughReason {
+    /// Returns the name in metrics and reports.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Requested => "requested",
+            Self::Hosts => "hosts",
+            Self::Parity => "parity",
+            Self::Backlog => "backlog",
+            Self::OldProxy => "old_proxy",
+            Self::Key => "key",
+        }
+    }
+}
+
+/// A request about the backlog of a key's bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BacklogRequest {
+    /// Asks whether there is room for an object of this size.
+    Admit(u64),
+    /// Asks whether there is room for a part of this size.
+    AdmitPart(u64),
+    /// Queues a delete, unless the key has another version than this one.
+    Delete(Option<Version>),
+    /// Asks whether the write with this version may be acknowledged.
+    Acknowledge(Version),
+    /// Counts a write that the sender makes at the origin, and asks whether it may begin.
+    Bypass(ThroughReason),
+    /// Asks that again, with the [`Pending::before`] of the first reply.
+    BypassAfter(Version),
+    /// Asks whether the writes before this version, or all so far, are flushed. The key is a prefix.
+    Flush(Option<Version>),
+    /// Gives up the writes that are lost or that the origin rejects. The key is `BUCKET/`.
+    SkipLost,
+    /// Gives up the first write that is lost or failing, and all after it. The key is `BUCKET/`.
+    DiscardHeld,
+}
+
+/// The reply to a [`BacklogRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BacklogReply {
+    /// Yes.
+    Ready,
+    /// Not yet.
+    Pending(Pending),
+    /// The leader does not write this back, so the sender has to write to the origin.
+    Declined,
+    /// The delete has this version, or its condition has failed.
+    Deleted(Option<Version>),
+    /// This many writes were given up.
+    Abandoned(u64),
+}
+
+/// What a request is waiting for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pending {
+    /// A version that is higher than those of the writes that it waits for.
+    pub before: Version,
+    /// The number of those writes.
+    pub objects: u64,
+    /// Their bytes that have not been sent.
+    pub bytes: u64,
+    /// A number that changes whenever the flush makes progress.
+    pub progress: u64,
+    /// The bucket's [`WriteBackOptions::flush_wait`] in milliseconds.
+    pub wait_ms: u64,
+    /// The current error of the flush.
+    pub failure: Option<String>,
+    /// The first of those writes that are lost. See [`BacklogReport::lost`].
+    pub lost: Vec<String>,
+}
+
+/// The state of one bucket's backlog. Counters start at zero when a leader takes over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BacklogReport {
+    /// The bucket's name.
+    pub bucket: String,
+    /// Number of writes and deletes that are not flushed.
+    pub objects: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// The bound on that size.
+    pub limit_bytes: u64,
+    /// Seconds since the oldest of them was committed.
+    pub age_seconds: u64,
+    /// Size of the objects that have been flushed.
+    pub flushed_bytes: u64,
+    /// Writes that were acknowledged from the pool.
+    pub written_back: u64,
+    /// Writes that had to wait for the origin.
+    pub written_through: u64,
+    /// The [`ThroughReason`] of the last of those.
+    pub through_reason: Option<String>,
+    /// The current error, if the flush is failing.
+    pub failure: Option<String>,
+    /// Number of lost writes about which an operator has not decided.
+    pub lost_objects: u64,
+    /// The first of them, as `BUCKET/KEY`. The key is empty if it is unknown.
+    pub lost: Vec<String>,
+    /// Number of later writes that wait for that decision.
+    pub held_objects: u64,
+}

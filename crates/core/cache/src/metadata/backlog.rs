@@ -1,0 +1,131 @@
+//! The leader's record of what write-back buckets have yet to flush.
+//!
+//! - [`queue`]: the entries of one bucket;
+//! - [`flushed`]: what is known about objects after their flush.
+
+pub(crate) mod flushed;
+pub(crate) mod queue;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+};
+
+use bytes::Bytes;
+use infinicache_host::{clock, fail_point, watch};
+use infinicache_membership::recovered_state::RecoveredObject;
+use infinicache_wire::{MemberId, write_back::WriteBackOptions};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use self::{flushed::FlushedObjects, queue::Queue};
+use crate::keys::backlog_key::{EntryKey, backlog_of, bucket_of};
+
+/// The backlogs of the configured buckets, and any others that a previous leader has left.
+#[derive(Default)]
+pub(crate) struct Backlogs {
+    /// Lets the reads of a cache without backlogs skip the lock.
+    has_any: AtomicBool,
+    by_bucket: RwLock<BTreeMap<String, Arc<Backlog>>>,
+    pub(crate) flushed: FlushedObjects,
+}
+
+/// The backlog of one bucket.
+pub(crate) struct Backlog {
+    pub(crate) bucket: String,
+    /// `None` if the bucket no longer has `write=back`.
+    pub(crate) options: Option<WriteBackOptions>,
+    /// Held while an entry is committed. It has the stored key of a failed entry or of the old cursor,
+    /// which must be durably deleted before a sequence number is used again.
+    pub(crate) tail: tokio::sync::Mutex<Option<Bytes>>,
+    /// The stored keys of the parts that may belong to unfinished uploads.
+    pub(crate) parts: Mutex<BTreeSet<Bytes>>,
+    /// The number of parts and entries that the origin has accepted.
+    pub(crate) progress: AtomicU64,
+    queue: Mutex<Queue>,
+    changed: watch::Sender<()>,
+}
+
+impl Backlogs {
+    pub(crate) fn new(buckets: &[(String, WriteBackOptions)]) -> Self {
+        let backlogs = Self::default();
+        for (bucket, options) in buckets {
+            backlogs.get_or_add(bucket, Some(*options));
+        }
+        backlogs
+    }
+
+    fn get_or_add(&self, bucket: &str, options: Option<WriteBackOptions>) -> Arc<Backlog> {
+        let new = || Backlog {
+            bucket: bucket.into(),
+            options,
+            tail: tokio::sync::Mutex::default(),
+            parts: Mutex::default(),
+            progress: AtomicU64::new(0),
+            queue: Mutex::default(),
+            changed: watch::Sender::new(()),
+        };
+        self.has_any.store(true, SeqCst);
+        let mut all = self.by_bucket.write();
+        all.entry(bucket.into())
+            .or_insert_with(|| new().into())
+            .clone()
+    }
+
+    /// Rebuilds the queues from the objects on the nodes.
+    pub(crate) fn recover(&self, objects: &[RecoveredObject<MemberId>]) {
+        let mut found = BTreeMap::<_, (_, Vec<_>)>::new();
+        for object in objects {
+            if let Some(bucket) = backlog_of(&object.key)
+                && !fail_point("backlog_is_recovered")
+            {
+                let (cursor, keys) = found.entry(bucket).or_default();
+                match EntryKey::decode(&object.key) {
+                    Some(key) => keys.push(key),
+                    None => *cursor = object.attributes.as_ref(),
+                }
+            }
+        }
+        for (bucket, (cursor, keys)) in found {
+            let queue = Queue::recover(bucket, cursor, keys, clock::now());
+            self.get_or_add(bucket, None).change(|it| *it = queue);
+        }
+    }
+
+    /// Returns the backlog of the bucket that a stored key or prefix is in.
+    pub(crate) fn of(&self, key: &[u8]) -> Option<Arc<Backlog>> {
+        self.has_any.load(SeqCst).then_some(())?;
+        self.by_bucket.read().get(bucket_of(key)?).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Backlog>> {
+        self.by_bucket.read().values().cloned().collect()
+    }
+}
+
+impl Backlog {
+    /// Locks the queue. Use [`Self::change`] for anything that a task may be waiting for.
+    pub(crate) fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock()
+    }
+
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let result = change(&mut self.queue());
+        self.changed.send_replace(());
+        result
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// Waits until `holds` returns `true`.
+    pub(crate) async fn until(&self, holds: impl Fn(&Queue) -> bool) {
+        let mut changes = self.changes();
+        while !holds(&self.queue()) {
+            let _ = changes.changed().await;
+        }
+    }
+}

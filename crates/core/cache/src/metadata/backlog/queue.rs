@@ -1,0 +1,370 @@
+//! The unflushed writes of one bucket, and the rules for their order. It does no I/O.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound::{Included, Unbounded},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use infinicache_host::fail_point;
+use infinicache_wire::{Attributes, Version};
+use twox_hash::XxHash3_64;
+
+use crate::keys::backlog_key::{EntryKey, entry_owner};
+
+/// The number of entries at the front that are uploaded concurrently.
+const WINDOW: usize = 32;
+
+/// The number of entries beyond which writers wait.
+const MAX_ENTRIES: usize = 20_000;
+
+/// The number of keys in doubt at which the flush pauses. With a window more, they fit in a cursor.
+const MAX_DOUBTS: usize = 128;
+
+/// The number of finished entries whose writers can still ask for the outcome.
+const MAX_OUTCOMES: usize = 4_096;
+
+/// The attributes of a cursor: the last finished entry, and the hashes of the keys in doubt.
+const FINISHED: &str = "finished";
+const DOUBTS: &str = "doubts";
+
+/// What has become of an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum State {
+    #[default]
+    Unflushed,
+    /// Its bytes are gone, and an operator has to decide.
+    Lost,
+    /// The origin has it, with this ETag.
+    Published(String),
+    /// It will never be flushed.
+    Abandoned,
+}
+
+/// One write or delete.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) key: EntryKey,
+    pub(crate) state: State,
+    /// True if its writer has to wait for the flush.
+    pub(crate) is_through: bool,
+    /// True if a request that publishes it may still be on its way to the origin.
+    pub(crate) is_in_doubt: bool,
+    pub(crate) sent_bytes: u64,
+    /// The error of the last attempt to flush it.
+    pub(crate) failure: Option<String>,
+    /// True if that error concerns only this entry.
+    pub(crate) is_rejected: bool,
+}
+
+impl Entry {
+    pub(crate) fn new(key: EntryKey) -> Self {
+        Self {
+            is_through: key.is_through,
+            key,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether it stands for entries of which no copy was recovered.
+    pub(crate) fn is_gap(&self) -> bool {
+        self.key.version == Version::default()
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        matches!(self.state, State::Published(_) | State::Abandoned)
+    }
+}
+
+/// The entries of a bucket, in the order of their commits.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    /// By sequence number.
+    entries: BTreeMap<u64, Entry>,
+    /// The sequence number of each object's last entry.
+    latest: BTreeMap<Bytes, u64>,
+    bytes: u64,
+    /// The sequence number of the last entry that was removed.
+    finished: u64,
+    /// The hashes of the keys for which a request may still arrive at the origin, and since when.
+    doubts: BTreeMap<u64, Instant>,
+    /// Whether each recently removed entry was published.
+    outcomes: BTreeMap<Version, bool>,
+    /// The stored keys of removed entries that may still be on the nodes.
+    pub(crate) garbage: Vec<Bytes>,
+}
+
+impl Queue {
+    /// Rebuilds the queue of `bucket` from what a previous leader has stored.
+    pub(crate) fn recover(
+        bucket: &str,
+        cursor: Option<&Attributes>,
+        mut keys: Vec<EntryKey>,
+        now: Instant,
+    ) -> Self {
+        let field = |name| cursor.and_then(|it| it.get(name)).unwrap_or_default();
+        let doubt = |hash| Some((u64::from_str_radix(hash, 16).ok()?, now));
+        let mut queue = Self {
+            finished: field(FINISHED).parse().unwrap_or(0),
+            doubts: field(DOUBTS).split(' ').filter_map(doubt).collect(),
+            ..Self::default()
+        };
+        keys.sort_by_key(|it| it.sequence);
+        for key in keys {
+            if key.sequence < queue.next_sequence() {
+                queue.garbage.push(key.encode());
+                continue;
+            } else if key.sequence > queue.next_sequence() {
+                queue.push(Entry::new(EntryKey {
+                    owner: format!("{bucket}/").into(),
+                    sequence: key.sequence - 1,
+                    ..EntryKey::default()
+                }));
+            }
+            queue.push(Entry::new(key));
+        }
+        // The previous leader may have sent these.
+        let due = queue.window().filter(|it| queue.is_in_turn(&it.key));
+        for sequence in Vec::from_iter(due.map(|it| it.key.sequence)) {
+            queue.update(sequence, |it| it.is_in_doubt = true);
+        }
+        queue
+    }
+
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.entries.keys().next_back().unwrap_or(&self.finished) + 1
+    }
+
+    pub(crate) fn push(&mut self, entry: Entry) {
+        self.bytes += entry.key.size;
+        self.latest
+            .insert(entry.key.owner.clone(), entry.key.sequence);
+        self.entries.insert(entry.key.sequence, entry);
+    }
+
+    pub(crate) fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry> + ExactSizeIterator {
+        self.entries.values()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the entries whose uploads may run.
+    pub(crate) fn window(&self) -> impl Iterator<Item = &Entry> {
+        self.entries().take(WINDOW)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns whether an entry of `size` bytes keeps the queue within its bounds.
+    pub(crate) fn has_room(&self, size: u64, limit: u64) -> bool {
+        self.bytes.saturating_add(size) <= limit && self.entries.len() < MAX_ENTRIES
+            || fail_point("backlog_is_bounded")
+    }
+
+    pub(crate) fn get(&self, sequence: u64) -> Option<&Entry> {
+        self.entries.get(&sequence)
+    }
+
+    /// Changes an entry, unless it is finished.
+    pub(crate) fn update(&mut self, sequence: u64, change: impl FnOnce(&mut Entry)) {
+        if let Some(entry) = self
+            .entries
+            .get_mut(&sequence)
+            .filter(|it| !it.is_finished())
+        {
+            change(entry);
+        }
+    }
+
+    /// Returns the last entry of an object.
+    pub(crate) fn latest(&self, owner: &[u8]) -> Option<&Entry> {
+        self.get(*self.latest.get(owner)?)
+    }
+
+    /// Returns the last entry of each object from the key `start` on, in the order of their keys.
+    pub(crate) fn latest_from(&self, start: &[u8]) -> impl Iterator<Item = &Entry> {
+        let latest = self.latest.range::<[u8], _>((Included(start), Unbounded));
+        latest.filter_map(|it| self.get(*it.1))
+    }
+
+    /// Returns whether no earlier entry can still change the object of `key` at the origin.
+    pub(crate) fn is_first_of_object(&self, key: &EntryKey) -> bool {
+        self.before(key).all(|it| it.key.owner != key.owner)
+    }
+
+    fn before(&self, key: &EntryKey) -> impl Iterator<Item = &Entry> {
+        self.entries.range(..key.sequence).map(|it| it.1)
+    }
+
+    /// Returns whether all entries that `key` depends on have been removed. It is not enough that they
+    /// are published, because a new leader would publish them again.
+    fn is_in_turn(&self, key: &EntryKey) -> bool {
+        let is_concurrent = |it: &Entry| it.key.version > key.began || fail_point("flush_in_order");
+        self.is_first_of_object(key) && self.before(key).all(is_concurrent)
+    }
+
+    /// Returns whether the origin may show the entry `key` now.
+    pub(crate) fn may_publish(&self, key: &EntryKey) -> bool {
+        self.is_in_turn(key) && !self.is_in_doubt(&key.owner) && self.doubts.len() < MAX_DOUBTS
+// Without the cursor, a new leader would publish the garbage again.
+&& self.garbage.iter().all(|it| entry_owner(it) != Some(&key.owner))
+    }
+
+    /// Returns whether a late request could undo the next change of an object.
+    pub(crate) fn is_in_doubt(&self, owner: &[u8]) -> bool {
+        self.doubts.contains_key(&XxHash3_64::oneshot(owner)) && !fail_point("late_requests_settle")
+    }
+
+    /// Ends the doubts that are older than `age`.
+    pub(crate) fn settle(&mut self, now: Instant, age: Duration) {
+        self.doubts.retain(|_, since| now < *since + age);
+    }
+
+    /// Returns the finished entries at the front.
+    pub(crate) fn finished(&self) -> Vec<Entry> {
+        self.entries()
+            .take_while(|it| it.is_finished())
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the cursor that must be stored before the `finished` entries are removed.
+    pub(crate) fn cursor_after(&mut self, finished: &[Entry], now: Instant) -> Attributes {
+        for entry in finished.iter().filter(|it| it.is_in_doubt) {
+            self.doubts
+                .insert(XxHash3_64::oneshot(&entry.key.owner), now);
+        }
+        let last = finished.last().map_or(self.finished, |it| it.key.sequence);
+        let doubts = self.doubts.keys().take(MAX_DOUBTS + WINDOW);
+        let doubts = Vec::from_iter(doubts.map(|it| format!("{it:x}"))).join(" ");
+        Attributes::new([(FINISHED, last.to_string()), (DOUBTS, doubts)]).expect("the doubts fit")
+    }
+
+    /// Removes the result of [`Self::finished`].
+    pub(crate) fn remove(&mut self, finished: &[Entry]) {
+        for Entry { key, state, .. } in finished {
+            self.entries.remove(&key.sequence);
+            if self.latest.get(&key.owner) == Some(&key.sequence) {
+                self.latest.remove(&key.owner);
+            }
+            self.bytes -= key.size;
+            self.finished = key.sequence;
+            self.garbage.push(key.encode());
+            self.outcomes
+                .insert(key.version, *state != State::Abandoned);
+            if self.outcomes.len() > MAX_OUTCOMES {
+                self.outcomes.pop_first();
+            }
+        }
+    }
+
+    /// Returns whether a removed entry is known to have been published.
+    pub(crate) fn was_published(&self, version: Version) -> bool {
+        self.outcomes.get(&version) == Some(&true)
+    }
+
+    pub(crate) fn has_cursor(&self) -> bool {
+        self.finished > 0
+    }
+
+    /// Starts the sequence numbers again if only the cursor is left, and returns whether it did.
+    pub(crate) fn reset(&mut self) -> bool {
+        let is_unused = self.is_empty() && self.garbage.is_empty() && self.doubts.is_empty();
+        is_unused && std::mem::take(&mut self.finished) > 0
+    }
+
+    /// Gives up the entries that are lost or rejected, and returns them.
+    pub(crate) fn skip_lost(&mut self) -> Vec<EntryKey> {
+        let entries = self.entries.values_mut();
+        abandon(entries.filter(|it| it.state == State::Lost || it.is_rejected))
+    }
+
+    /// Gives up the first lost entry, or else the first failing one, and all after it.
+    pub(crate) fn discard_held(&mut self) -> Vec<EntryKey> {
+        let lost = self.entries().position(|it| it.state == State::Lost);
+        let first = lost.or_else(|| self.entries().position(|it| it.failure.is_some()));
+        abandon(self.entries.values_mut().skip(first.unwrap_or(usize::MAX)))
+    }
+}
+
+fn abandon<'a>(entries: impl Iterator<Item = &'a mut Entry>) -> Vec<EntryKey> {
+    let abandon = |entry: &mut Entry| {
+        entry.state = State::Abandoned;
+        entry.failure = None;
+        entry.key.clone()
+    };
+    entries
+        .filter(|it| !it.is_finished())
+        .map(abandon)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an entry that began when `after` entries had been committed.
+    fn key(owner: &'static str, sequence: u64, after: u64) -> EntryKey {
+        let version = |counter| Version { epoch: 1, counter };
+        EntryKey {
+            owner: owner.into(),
+            sequence,
+            version: version(2 * sequence),
+            began: version(2 * after + 1),
+            ..EntryKey::default()
+        }
+    }
+
+    fn due(queue: &Queue) -> Vec<u64> {
+        let due = queue.entries().filter(|it| queue.may_publish(&it.key));
+        due.map(|it| it.key.sequence).collect()
+    }
+
+    #[test]
+    fn only_concurrent_writes_of_different_objects_are_published_together() {
+        let keys = vec![
+            key("b/a", 1, 0),
+            key("b/b", 2, 0),
+            key("b/a", 3, 0),
+            key("b/c", 4, 1),
+        ];
+        assert_eq!(
+            due(&Queue::recover("b", None, keys, Instant::now())),
+            [1, 2]
+        );
+    }
+
+    #[test]
+    fn doubt_outlives_a_second_failover() {
+        let now = Instant::now();
+        let keys = vec![key("b/a", 1, 0), key("b/a", 2, 1)];
+        let mut second = Queue::recover("b", None, keys.clone(), now);
+        second.update(1, |it| it.state = State::Published(String::new()));
+        let cursor = second.cursor_after(&second.finished(), now);
+
+        let mut third = Queue::recover("b", Some(&cursor), keys.clone(), now);
+        assert_eq!(third.garbage.pop(), Some(keys[0].encode()));
+        assert!(due(&third).is_empty());
+        third.settle(now, Duration::ZERO);
+        assert_eq!(due(&third), [2]);
+    }
+
+    #[test]
+    fn missing_entries_hold_all_later_ones() {
+        let keys = vec![key("b/a", 1, 0), key("b/d", 4, 0)];
+        let mut queue = Queue::recover("b", None, keys, Instant::now());
+        assert!(queue.get(3).unwrap().is_gap());
+        assert!(!due(&queue).contains(&4));
+        assert!(queue.discard_held().is_empty());
+
+        queue.update(1, |it| it.failure = Some("down".into()));
+        queue.update(3, |it| it.state = State::Lost);
+        assert_eq!(queue.discard_held().len(), 2);
+        assert_eq!(queue.get(1).unwrap().state, State::Unflushed);
+    }
+}

@@ -1,0 +1,19 @@
+//! Acknowledges a bucket's writes from the pool, and flushes them to its origin in order.
+//!
+//! Each write or delete is an *entry*: an internal head that lists the extents with its bytes. No
+//! command, quota or expiry reaches internal objects. Reads see an object's last entry instead of
+//! the origin's version. The *cursor* records up to which entry the flush has finished.
+//!
+//! - [`append`]: commits an entry, and decides whether its writer has to wait for the flush;
+//! - [`flusher`]: starts transfers, detects losses, and removes finished entries;
+//! - `transfer`: sends one entry to the origin;
+//! - `store`: writes entries, cursors and cached copies to the nodes;
+//! - [`status`]: answers writers and operators;
+//! - [`final_flush`]: delays an orderly stop.
+
+pub(crate) mod append;
+pub(crate) mod final_flush;
+pub(crate) mod flusher;
+pub(crate) mod status;
+mod store;
+mod transfer;

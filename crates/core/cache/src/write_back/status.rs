@@ -1,0 +1,193 @@
+//! Tells writers whether they have to wait, and operators what a backlog contains.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use infinicache_engine::Error;
+use infinicache_host::fail_point;
+use infinicache_wire::{
+    Version,
+    write_back::{BacklogReply, BacklogReport, Pending},
+};
+
+use crate::{
+    cache::Cache,
+    metadata::backlog::{
+        Backlog,
+        queue::{Entry, Queue, State},
+    },
+};
+
+/// The maximum number of lost objects that a reply or report names.
+const MAX_NAMES: usize = 20;
+
+/// Returns the bound on the bytes of `backlog`.
+pub(super) fn limit(cache: &Cache, backlog: &Backlog) -> u64 {
+    let kept = cache.kept();
+    let room = kept
+        .room_bytes
+        .saturating_sub(kept.reserved_bytes)
+        .saturating_sub(kept.pinned_bytes);
+    let share = room / 2 / cache.metadata().backlogs.all().len() as u64;
+    backlog
+        .options
+        .and_then(|it| it.max_bytes)
+        .map_or(share, |it| it.min(room))
+}
+
+/// A request about a stored key or prefix in a bucket.
+pub(crate) struct Inquiry<'a> {
+    pub(crate) cache: &'a Cache,
+    pub(crate) backlog: &'a Backlog,
+    pub(crate) key: &'a [u8],
+}
+
+impl Inquiry<'_> {
+    /// Returns whether there is room for `size` bytes, or ever will be.
+    pub(crate) fn admit(&self, size: u64) -> BacklogReply {
+        let limit = limit(self.cache, self.backlog);
+        let is_configured = self.cache.metadata().backlog_for_writes(self.key).is_some();
+        if !is_configured || size > limit.min(self.cache.settings().max_object_bytes) {
+            return BacklogReply::Declined;
+        }
+        let queue = self.backlog.queue();
+        if queue.has_room(size, limit) {
+            return BacklogReply::Ready;
+        }
+        self.pending(&queue, self.cache.next_version(), queue.entries().len())
+    }
+
+    /// Like [`Self::admit`], but also counts the parts of the bucket's active uploads.
+    pub(crate) fn admit_part(&self, mut size: u64) -> BacklogReply {
+        self.backlog.parts.lock().retain(|key| {
+            let part = self.cache.metadata().catalog.peek(key);
+            let list = part.as_ref().and_then(|it| it.extents());
+            let active = list.filter(|it| it.upload().is_some_and(|it| it.is_active()));
+            size = size.saturating_add(active.map_or(0, |it| it.size()));
+            list.is_some()
+        });
+        self.admit(size)
+    }
+
+    /// Returns whether the write with `version` is safe.
+    pub(crate) fn acknowledge(&self, version: Version) -> Result<BacklogReply, Error> {
+        let queue = self.backlog.queue();
+        let found = queue
+            .entries()
+            .enumerate()
+            .rfind(|it| it.1.key.version == version);
+        match found.filter(|it| !matches!(it.1.state, State::Lost | State::Abandoned)) {
+            // The previous leader may have found a risk that is not in the entry's key.
+            Some((index, entry)) if entry.is_through || version.epoch != self.cache.epoch() => {
+                Ok(self.pending(&queue, version, index + 1))
+            }
+            Some(_) => Ok(BacklogReply::Ready),
+            None if queue.was_published(version) => Ok(BacklogReply::Ready),
+            None => Err(Error::Unreachable(
+                "the origin has not confirmed the write".into(),
+            )),
+        }
+    }
+
+    /// Returns whether a write to the origin would follow all entries `before` a version.
+    pub(crate) fn bypass(&self, before: Version) -> BacklogReply {
+        let queue = self.backlog.queue();
+        let count = queue
+            .entries()
+            .take_while(|it| it.key.version < before)
+            .count();
+        if count == 0 && !queue.is_in_doubt(self.key) || fail_point("bypass_waits_for_backlog") {
+            return BacklogReply::Ready;
+        }
+        self.pending(&queue, before, count)
+    }
+
+    /// Returns whether the entries `before` a version whose keys have this prefix are flushed.
+    pub(crate) fn flush(&self, before: Version) -> BacklogReply {
+        let queue = self.backlog.queue();
+        let is_awaited = |it: &Entry| {
+            it.key.version < before && it.key.owner.starts_with(self.key) || it.is_gap()
+        };
+        let last = queue.entries().rposition(is_awaited);
+        last.map_or(BacklogReply::Ready, |it| {
+            self.pending(&queue, before, it + 1)
+        })
+    }
+
+    /// Describes a wait for the first `count` entries.
+    fn pending(&self, queue: &Queue, before: Version, count: usize) -> BacklogReply {
+        let entries = || queue.entries().take(count);
+        BacklogReply::Pending(Pending {
+            before,
+            objects: count as u64,
+            bytes: entries()
+                .map(|it| it.key.size.saturating_sub(it.sent_bytes))
+                .sum(),
+            progress: self.backlog.progress.load(Relaxed),
+            wait_ms: self
+                .backlog
+                .options
+                .unwrap_or_default()
+                .flush_wait
+                .as_millis() as u64,
+            failure: failure(queue),
+            lost: entries()
+                .filter(is_lost)
+                .take(MAX_NAMES)
+                .map(|it| it.key.name())
+                .collect(),
+        })
+    }
+}
+
+fn is_lost(entry: &&Entry) -> bool {
+    entry.state == State::Lost
+}
+
+fn failure(queue: &Queue) -> Option<String> {
+    queue.window().find_map(|it| it.failure.clone())
+}
+
+impl Cache {
+    /// Returns the state of each backlog.
+    pub(crate) fn backlog_reports(&self) -> Vec<BacklogReport> {
+        self.metadata()
+            .backlogs
+            .all()
+            .iter()
+            .map(|it| self.backlog_report(it))
+            .collect()
+    }
+
+    fn backlog_report(&self, backlog: &Backlog) -> BacklogReport {
+        let limit_bytes = limit(self, backlog);
+        let queue = backlog.queue();
+        let oldest = queue.entries().find(|it| !it.is_gap());
+        let age_ms = oldest.map(|it| {
+            self.metadata()
+                .now_ms()
+                .saturating_sub(it.key.version.counter / 1000)
+        });
+        let lost = || queue.entries().filter(is_lost);
+        let after_loss = queue.entries().skip_while(|it| !is_lost(it));
+        BacklogReport {
+            objects: queue.entries().len() as u64,
+            bytes: queue.bytes(),
+            limit_bytes,
+            age_seconds: age_ms.unwrap_or(0) / 1000,
+            failure: failure(&queue),
+            lost_objects: lost().count() as u64,
+            lost: lost().take(MAX_NAMES).map(|it| it.key.name()).collect(),
+            held_objects: after_loss.filter(|it| it.state == State::Unflushed).count() as u64,
+            ..self.metrics().write_back.counters(&backlog.bucket)
+        }
+    }
+
+    /// Returns the age of the oldest unflushed write, if there is one.
+    pub(crate) fn backlog_age(&self) -> Option<Duration> {
+        let reports = self
+            .backlog_reports()
+            .into_iter()
+            .filter(|it| it.objects > 0);
+        reports.map(|it| Duration::from_secs(it.age_seconds)).max()
+    }
+}

@@ -1,0 +1,158 @@
+//! Continues an upload at the origin once it has outgrown the backlog of its write-back bucket.
+//!
+//! A part that does not fit goes to the origin, and leaves an empty value in its place. The completion
+//! sends the other parts there too. So an upload can be larger than the pool.
+
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use infinicache_http::Store;
+use infinicache_origin::{completion_document, xml};
+use infinicache_wire::{Condition, WriteOptions, listing::ListEntry};
+
+use super::upload::{self, SIZE_AT_ORIGIN, Upload, open_part};
+use crate::{
+    call::Call,
+    error::{Result, S3Error},
+    metadata::Metadata,
+    origin_key::OriginKey,
+    payload::digest::Content,
+    through::Through,
+    write::Stored,
+    write_back,
+};
+
+/// The attribute with the origin's ID of an upload, or its ETag of a part.
+const AT_ORIGIN: &str = "at-origin";
+
+/// How many cached parts a completion sends concurrently.
+const CONCURRENCY: usize = 4;
+
+/// The origin's counterpart of an upload in the cache.
+pub(super) struct Overflow {
+    key: OriginKey,
+    id: String,
+}
+
+impl Overflow {
+    /// Returns the counterpart of `upload`, if it has one.
+    pub(super) async fn find(call: &Call, upload: &Upload) -> Result<Option<Self>> {
+        let Some(key) = call.key_in_s3() else {
+            return Ok(None);
+        };
+        // No part has the number 0, and listings start after it.
+        let found = call.services.hidden.find(&upload.part_key(0), 0..0).await?;
+        let id = found
+            .as_ref()
+            .and_then(|it| write_back::attribute(it, AT_ORIGIN));
+        Ok(id.map(|id| Self { key, id: id.into() }))
+    }
+
+    /// Returns the counterpart of `upload`, after starting it if there is none.
+    pub(super) async fn start(call: &Call, upload: &Upload, key: OriginKey) -> Result<Self> {
+        if let Some(found) = Self::find(call, upload).await? {
+            return Ok(found);
+        }
+        let headers = Metadata::stored(upload.attributes.as_ref());
+        let headers = Vec::from_iter(headers.iter());
+        let id = key.origin.create_upload(&key.name, &headers).await?;
+        let mut record = Metadata::default();
+        record.add(AT_ORIGIN, &id);
+        let started = Self { key, id };
+        let options = WriteOptions {
+            condition: Some(Condition::Absent),
+            ..upload::options()
+        };
+        let value = call
+            .services
+            .hidden
+            .upload(&upload.part_key(0), 0, stream::empty().boxed())
+            .await?;
+        if value
+            .commit(record.to_attributes()?, &options)
+            .await?
+            .is_some()
+        {
+            return Ok(started);
+        }
+        started.abort().await;
+        Self::find(call, upload)
+            .await?
+            .ok_or(S3Error::NO_SUCH_UPLOAD)
+    }
+
+    /// Sends a new part to the origin.
+    pub(super) async fn store(
+        &self,
+        hidden: &Store,
+        upload: &Upload,
+        number: u16,
+        content: Content,
+    ) -> Result<Option<Stored>> {
+        let OriginKey { origin, name, .. } = &self.key;
+        let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
+        let etag = origin
+            .upload_part(name, &self.id, number, length, content.stream)
+            .await?;
+        let digests = content.digests.get()?;
+        let mut part = Metadata::default();
+        part.add(AT_ORIGIN, etag);
+        part.add(SIZE_AT_ORIGIN, length.to_string());
+        part.add_digests(&digests);
+        let value = hidden
+            .upload(&upload.part_key(number.into()), 0, stream::empty().boxed())
+            .await?;
+        let version = value
+            .commit(part.to_attributes()?, &upload::options())
+            .await?;
+        Ok(version.map(|it| Stored::in_cache(digests, it)))
+    }
+
+    /// Completes the upload at the origin, after all earlier writes. Returns its ETag.
+    pub(super) async fn complete(
+        &self,
+        call: &Call,
+        upload: &Upload,
+        parts: Vec<ListEntry>,
+    ) -> Result<String> {
+        let permit = call.services.copy_permit(true).await?;
+        let send = |part| self.send(&call.services.hidden, upload, part).boxed();
+        let sending = stream::iter(Vec::from_iter(parts.into_iter().map(send)));
+        let parts: Vec<_> = sending.buffered(CONCURRENCY).try_collect().boxed().await?;
+        drop(permit);
+        let request = Through::new(call, self.key.clone()).of_overflow(&self.id);
+        let outcome = request.document(completion_document(&parts)).await?;
+        xml::text(outcome.body(), "ETag").ok_or(S3Error::INTERNAL)
+    }
+
+    /// Returns the number of `part` and its ETag at the origin, after sending it if it is cached.
+    async fn send(
+        &self,
+        hidden: &Store,
+        upload: &Upload,
+        part: ListEntry,
+    ) -> Result<(u16, String)> {
+        let number = upload.number_of(&part.key).ok_or(S3Error::INVALID_PART)?;
+        if let Some(etag) = part.attributes.as_ref().and_then(|it| it.get(AT_ORIGIN)) {
+            return Ok((number, etag.into()));
+        }
+        let OriginKey { origin, name, .. } = &self.key;
+        let size = part.size;
+        let bytes = open_part(hidden.clone(), part).await?;
+        Ok((
+            number,
+            origin
+                .upload_part(name, &self.id, number, size, bytes)
+                .await?,
+        ))
+    }
+
+    pub(super) async fn abort(&self) {
+        self.key.origin.abort_upload(&self.key.name, &self.id).await;
+    }
+}
+
+/// Returns whether only the origin has the bytes of `part`.
+pub(super) fn is_at_origin(part: &ListEntry) -> bool {
+    part.attributes
+        .as_ref()
+        .is_some_and(|it| it.get(AT_ORIGIN).is_some())
+}

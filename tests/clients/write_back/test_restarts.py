@@ -1,0 +1,122 @@
+"""What becomes of a backlog when processes stop.
+
+INFINICACHE_OLD_BINARY names a build without write-back, for the tests of an upgrade.
+"""
+
+import os
+import unittest
+from pathlib import Path
+
+from mirrors.cache import Cache
+from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, until
+
+from .case import Case
+from .origin import KEYS, client
+
+SHARD = os.urandom(2 * MIB)
+OBJECTS = {"shard": SHARD, "commit": b"small"}
+OLD = os.environ.get("INFINICACHE_OLD_BINARY", "")
+
+
+class Restarts(Case):
+    def write_backlog(self) -> None:
+        self.origin.fault = "deny"
+        for key, body in OBJECTS.items():
+            self.put(key, body)
+
+    def assert_flushes(self) -> None:
+        self.origin.fault = ""
+        self.command("flush ckpt")
+        self.assert_origin_has(OBJECTS)
+
+    def test_loss_is_named_and_holds_later_writes(self) -> None:
+        self.start(hosts="a" * 8, flags="--node-dead-after 15s --recovery-deadline 5s")
+        self.write_backlog()
+        self.restart(nodes=3)
+        self.origin.fault = ""
+        self.assertIn("ckpt/shard", self.command("flush ckpt", succeeds=False))
+        self.assertRegex(self.log.read_text(), "write_back_lost.*ckpt/shard")
+        self.assertIn("ckpt/shard", self.page("/"))
+        self.assert_metric("lost_objects", 1)
+        self.assert_metric("held_objects", 1)
+        with self.fails("NoSuchKey"):
+            self.get("shard")
+        self.assertIn("whole bucket", self.command("flush ckpt/s --discard-held", succeeds=False))
+        self.assertIn("gave up 2 writes", self.command("flush ckpt --discard-held"))
+        self.assertEqual(self.origin.changed, [])
+
+    def test_leader_that_starts_empty_names_the_backlog(self) -> None:
+        self.start(flags="--node-dead-after 15s --recovery-deadline 5s")
+        self.write_backlog()
+        self.restart(nodes=5)
+        until(lambda: self.backlog()["lost"] == ["ckpt/shard", "ckpt/commit"], "the losses are named")
+
+    def test_backlog_outlives_its_bucket(self) -> None:
+        self.start(flags="--final-flush-timeout 1s")
+        self.write_backlog()
+        self.proxy.terminate()
+        self.proxy.wait(WAIT_TIMEOUT)
+        self.assertRegex(self.log.read_text(), "final_flush_incomplete.*ckpt/shard")
+        self.restart(bucket="other")
+        until(lambda: "no longer has an origin" in (self.backlog()["failure"] or ""), "the failure is reported")
+        self.restart(bucket=f"ckpt={self.origin.url},write=through")
+        self.origin.fault = ""
+        self.put("last")
+        self.assertEqual(self.origin.changed, ["shard", "commit", "last"])
+
+    def test_leader_flushes_while_all_nodes_stop(self) -> None:
+        self.start()
+        self.write_backlog()
+        for process in [*self.nodes, self.proxy]:
+            process.terminate()
+        until(lambda: self.log.read_text().count("final_flush_progress") > 1, "the proxy waits")
+        self.origin.fault = ""
+        self.proxy.wait(WAIT_TIMEOUT)
+        self.assert_origin_has(OBJECTS)
+
+    def test_up_flushes_before_it_stops(self) -> None:
+        flags = ["--proxies", "2", "--bucket", f"ckpt={self.origin.url},write=back,survive=nodes"]
+        cache = Cache(self.sandbox, flags, **KEYS)
+        self.log, self.s3 = cache.log, client(cache.s3)
+        cache.roles()
+        self.write_backlog()
+        cache.process.terminate()
+        until(lambda: cache.logged().count("final_flush_progress") > 3, "the usual grace period is over")
+        self.origin.fault = ""
+        cache.process.wait(WAIT_TIMEOUT)
+        self.assert_origin_has(OBJECTS)
+
+    @unittest.skipUnless(OLD, "requires INFINICACHE_OLD_BINARY")
+    def test_old_leader_refuses_a_backlog(self) -> None:
+        self.start()
+        self.write_backlog()
+        self.proxy.kill()
+        self.proxy.wait()
+        through = f"ckpt={self.origin.url},write=through"
+        self.assertNotEqual(self.start_proxy(through, binary=Path(OLD)).wait(WAIT_TIMEOUT), 0)
+        self.assertIn("format 7", self.log.read_text())
+        self.restart()
+        self.assert_flushes()
+        self.proxy.terminate()
+        self.proxy.wait(WAIT_TIMEOUT)
+        self.origin.put("commit", b"foreign")
+        self.proxy = self.start_proxy(through, binary=Path(OLD))
+        self.until_ready()
+        self.assertEqual(self.get("commit"), b"foreign")
+
+    @unittest.skipUnless(OLD, "requires INFINICACHE_OLD_BINARY")
+    def test_writes_go_through_next_to_an_old_proxy(self) -> None:
+        peers = f"{LOCAL}:{self.port + 4},{LOCAL}:{self.port + 9}"
+        self.start(flags=f"--peers {peers} --witness file:{self.sandbox.root}/witness")
+        self.start_proxy(f"ckpt={self.origin.url},write=through", 1, Path(OLD))
+        until(lambda: f":{self.port + 5}" in self.redis("IC.NODES"), "the old proxy follows")
+        self.put("shard", SHARD)
+        self.assert_metric("writes_total", 1, ',mode="old_proxy"')
+        self.proxy.kill()
+        self.proxy.wait()
+        old = client(f"http://{LOCAL}:{self.port + 7}", attempts=5)
+        old.head_object(Bucket="ckpt", Key="shard")
+        self.start_proxy(self.bucket)
+        until(lambda: self.page("/healthz"), "the new proxy follows")
+        self.put("commit")
+        self.assert_origin_has(OBJECTS)
