@@ -19,7 +19,7 @@ lint: tools
 test FILTER="":
     cargo test --workspace --locked -- {{FILTER}}
 
-# Second tier, or some PARTS of it: peers, e2e, simulation, fuzz
+# Second tier, or some PARTS of it: peers, e2e, python, fuzz, image, wheel, long, simulation
 test-full *PARTS: tools
     scripts/test-full {{PARTS}}
 
@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-eviction
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -71,6 +71,12 @@ measure-encryption *ARGUMENTS:
     [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
     cargo build --release --locked
     tests/measure/encryption target/release/infinicache {{ARGUMENTS}}
+
+# Compare the Python package with the Rust library, the Run:ai model streamer and s3fs
+measure-python *ARGUMENTS: tools
+    cargo build --release --locked
+    scripts/build-python --release
+    tests/measure/python target/release/infinicache {{ARGUMENTS}}
 
 # Compare an origin bucket with the caches of nginx and Varnish; needs nginx, varnishd and wrk
 measure-caches *ARGUMENTS:

@@ -13,7 +13,11 @@ export PATH=$tools/venv/bin:$tools/conda/bin:$PATH
 VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 # Features of the released `infinicache` binary.
 FEATURES=kubernetes,otlp
-export VERSION FEATURES
+MATURIN=maturin==1.17.1
+PYTEST=pytest==9.2.0
+export VERSION FEATURES MATURIN PYTEST
+# The Python package's native module uses the stable ABI, and does not link to libpython.
+export PYO3_BUILD_EXTENSION_MODULE=1
 
 step() { printf '\n== %s (%ss)\n' "$*" "$SECONDS"; }
 
@@ -27,6 +31,9 @@ as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 
 # Prints the program, which is also the image name, of docker/$1.Dockerfile.
 program_of() { if [ "$1" = cli ]; then echo infinicache; else echo "infinicache-$1"; fi; }
+
+# Prints the file name of the Python package's wheel for the architecture $1.
+wheel_of() { echo "infinicache-$VERSION-cp310-abi3-manylinux_2_34_$1.whl"; }
 
 # Prints the name that Debian and image registries have for the architecture $1.
 image_architecture() {

@@ -22,7 +22,7 @@ jobs:
       matrix:
         command:
           - .ci/run
-          - scripts/install-tools && scripts/test-full fuzz image
+          - scripts/install-tools && scripts/test-full fuzz image wheel
           - scripts/install-tools && scripts/test-full long simulation
     container:
       # Debian 12 has the Redis version that tests compare with.

@@ -24,6 +24,8 @@ jobs:
       - uses: actions/checkout@v4
       - run: scripts/release/notes "$GITHUB_REF_NAME"
       - run: scripts/release/binaries
+      - run: apt-get update && apt-get install -y python3-venv
+      - run: scripts/release/wheel
       - uses: actions/upload-artifact@v4
         with:
           name: binaries-${{ matrix.runner }}

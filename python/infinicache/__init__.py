@@ -1,0 +1,11 @@
+"""A client for the buckets of an infinicache, which exchanges bytes directly with its nodes.
+
+The modules `fsspec`, `safetensors` and `checkpoint` need other packages, and must be imported separately.
+"""
+
+from ._async_client import AsyncClient
+from ._client import Client
+from ._native import VERSION as __version__
+from ._types import ObjectInfo, Page
+
+__all__ = ["AsyncClient", "Client", "ObjectInfo", "Page", "__version__"]

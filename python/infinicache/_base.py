@@ -1,0 +1,120 @@
+"""What the blocking and the asyncio client share: their settings, and the start of each request."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from typing import Any, TypeAlias
+
+from ._buffers import Memory, as_buffer
+from ._native import Connection, Operation
+from ._types import ObjectInfo, Page, WriteOptions
+
+SCHEME = "infinicache://"
+# The number of concurrent requests of a batch.
+BATCH_WINDOW = 16
+MAX_TIMEOUT = 86400
+
+Data: TypeAlias = "Memory | list[Memory] | tuple[Memory, ...]"
+
+
+def strip_scheme(path: str) -> str:
+    """Returns `BUCKET/KEY` for that or for `infinicache://BUCKET/KEY`."""
+    if not isinstance(path, str):
+        raise TypeError(f"a path must be a str, not {type(path).__name__}")
+    if path[: len(SCHEME)].lower() == SCHEME:
+        return path[len(SCHEME) :]
+    if ":" in path.partition("/")[0]:
+        raise ValueError(f"{path!r}: expected BUCKET/KEY or {SCHEME}BUCKET/KEY")
+    return path
+
+
+def several(paths: Iterable[str]) -> Iterable[str]:
+    """Rejects a single path, whose characters would pass for paths."""
+    if isinstance(paths, str):
+        raise TypeError("expected several paths, not a str")
+    return paths
+
+
+def _offset(offset: int) -> int:
+    if not 0 <= offset < 1 << 63:
+        raise ValueError(f"invalid offset {offset}: expected 0 to 2**63 - 1")
+    return offset
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(name, "").strip() or None
+
+
+class BaseClient:
+    def __init__(
+        self,
+        servers: str | Sequence[str] | None = None,
+        *,
+        access_key_id: str | None = None,
+        secret_access_key: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        timeout: float = 60,
+    ) -> None:
+        """Creates a client, which connects on first use.
+
+        Args:
+            servers: Addresses of one cache, as a list or with commas: `HOST:PORT` of its Redis port, or the URL of
+                its S3 port. Defaults to `INFINICACHE_SERVERS`, then `AWS_ENDPOINT_URL`, then `127.0.0.1:6378`.
+            access_key_id: Defaults to `AWS_ACCESS_KEY_ID`. Without a key, requests are anonymous.
+            secret_access_key: Defaults to `AWS_SECRET_ACCESS_KEY`.
+            ca_file: CA certificates in PEM format. Defaults to `AWS_CA_BUNDLE`, then the system's.
+            timeout: Seconds for which a request may make no progress.
+        """
+        if servers is None:
+            servers = _variable("INFINICACHE_SERVERS") or _variable("AWS_ENDPOINT_URL") or "127.0.0.1:6378"
+        if isinstance(servers, str):
+            servers = servers.split(",")
+        if access_key_id is None and secret_access_key is None:
+            access_key_id = _variable("AWS_ACCESS_KEY_ID")
+            secret_access_key = _variable("AWS_SECRET_ACCESS_KEY")
+        if bool(access_key_id) != bool(secret_access_key):
+            raise ValueError("an access key needs both an ID and a secret")
+        if not 0.001 <= timeout <= MAX_TIMEOUT:
+            raise ValueError(f"invalid timeout {timeout}: expected 0.001 to {MAX_TIMEOUT} seconds")
+        addresses = tuple(it.strip() for it in servers if it.strip())
+        key = (access_key_id, secret_access_key) if access_key_id else None
+        ca_file = os.fspath(ca_file) if ca_file else _variable("AWS_CA_BUNDLE")
+        self.__setstate__((addresses, key, ca_file, round(timeout * 1000)))
+
+    def __getstate__(self) -> tuple[Any, ...]:
+        return self._settings
+
+    def __setstate__(self, settings: tuple[Any, ...]) -> None:
+        self._settings = settings
+        self._connection = Connection(*settings)
+
+    def _stat(self, path: str) -> Operation[ObjectInfo]:
+        return self._connection.stat(strip_scheme(path))
+
+    def _get(self, path: str, start: int = 0, end: int | None = None, etag: str | None = None) -> Operation[bytes]:
+        return self._connection.get(strip_scheme(path), _offset(start), None if end is None else _offset(end), etag)
+
+    def _read_into(self, path: str, buffer: Memory) -> Operation[int]:
+        return self._connection.read_into(strip_scheme(path), as_buffer(buffer))
+
+    def _read_ranges_into(
+        self, path: str, ranges: Iterable[tuple[int, Memory]], etag: str | None = None
+    ) -> Operation[ObjectInfo]:
+        buffers = [(_offset(offset), as_buffer(buffer)) for offset, buffer in ranges]
+        return self._connection.read_ranges_into(strip_scheme(path), buffers, etag)
+
+    def _put(self, path: str, data: Data, options: WriteOptions | None = None) -> Operation[str]:
+        pieces = data if isinstance(data, list | tuple) else [data]
+        return self._connection.put(strip_scheme(path), [as_buffer(it) for it in pieces], options or WriteOptions())
+
+    def _copy(self, source: str, destination: str) -> Operation[None]:
+        return self._connection.copy(strip_scheme(source), strip_scheme(destination))
+
+    def _delete(self, path: str) -> Operation[None]:
+        return self._connection.delete(strip_scheme(path))
+
+    def _list_page(self, prefix: str, delimiter: str | None, token: str | None, limit: int) -> Operation[Page]:
+        if limit < 1:
+            raise ValueError(f"invalid limit {limit}: expected at least 1")
+        return self._connection.list_page(strip_scheme(prefix), delimiter, token, limit)

@@ -1,0 +1,161 @@
+"""The blocking client."""
+
+from __future__ import annotations
+
+import builtins
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TypeVar
+
+from ._base import BATCH_WINDOW, BaseClient, Data, several
+from ._buffers import Memory
+from ._native import Operation
+from ._types import ObjectInfo, Page, WriteOptions
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+def run_batch(
+    operations: Iterable[Operation[T]], finish: Callable[[Operation[T]], R], window: int = BATCH_WINDOW
+) -> list[R]:
+    """Takes operations from a lazy iterable so that `window` run at a time, and calls `finish` on each in order.
+
+    After an exception, none is running.
+    """
+    running: deque[Operation[T]] = deque()
+    results = []
+    try:
+        for operation in operations:
+            running.append(operation)
+            if len(running) == window:
+                results.append(finish(running[0]))
+                running.popleft()
+        return results + [finish(it) for it in running]
+    finally:
+        for operation in running:
+            operation.cancel()
+
+
+def unless_missing(operation: Operation[T]) -> T | None:
+    """Waits for an operation, and returns None if its object does not exist."""
+    try:
+        return operation.wait()
+    except FileNotFoundError:
+        return None
+
+
+class Client(BaseClient):
+    """A blocking client. It can be shared between threads, inherited by forked processes, and pickled.
+
+    A path is `BUCKET/KEY` or `infinicache://BUCKET/KEY`. A buffer is a contiguous CPU tensor, or anything contiguous
+    with the buffer protocol. Do not use a buffer during a call. After a failed read, its contents are undefined.
+    """
+
+    def get(self, path: str, start: int = 0, end: int | None = None, *, etag: str | None = None) -> bytes:
+        """Returns an object, or its bytes `[start:end]`. With `etag`, fails if the object has another one."""
+        return self._get(path, start, end, etag).wait()
+
+    def get_many(self, paths: Iterable[str]) -> builtins.list[bytes | None]:
+        """Returns the objects in order, with None for each that does not exist."""
+        return run_batch(map(self._get, several(paths)), unless_missing)
+
+    def get_ranges(
+        self, path: str, ranges: Iterable[tuple[int, int]], *, etag: str | None = None
+    ) -> builtins.list[bytearray]:
+        """Returns each `(start, end)` of one version of an object. Raises EOFError if the object is too short."""
+        buffers = [(start, bytearray(end - start)) for start, end in ranges]
+        self.read_ranges_into(path, buffers, etag=etag)
+        return [buffer for _, buffer in buffers]
+
+    def read_into(self, path: str, buffer: Memory) -> int:
+        """Reads a whole object into the start of `buffer`, and returns its size. Raises ValueError unless it fits."""
+        return self._read_into(path, buffer).wait()
+
+    def read_many_into(self, buffers: Mapping[str, Memory]) -> builtins.list[int]:
+        """Runs `read_into` concurrently for each path and its buffer. All objects must exist."""
+        return run_batch((self._read_into(*it) for it in buffers.items()), Operation.wait)
+
+    def read_ranges_into(
+        self, path: str, ranges: Iterable[tuple[int, Memory]], *, etag: str | None = None
+    ) -> ObjectInfo:
+        """Fills each `(offset, buffer)` from one version of an object. Raises EOFError if the object is too short."""
+        return self._read_ranges_into(path, ranges, etag).wait()
+
+    def put(
+        self,
+        path: str,
+        data: Data,
+        *,
+        if_absent: bool = False,
+        if_match: str | None = None,
+        content_type: str | None = None,
+        metadata: dict[str, str] | None = None,
+        write_through: bool = False,
+    ) -> str:
+        """Stores a buffer, or the concatenation of a list of buffers, and returns the ETag.
+
+        `if_absent` requires that there is no such object, and `if_match` that it has this ETag. In a write-back
+        bucket, `write_through` waits until the origin has the object.
+        """
+        options = WriteOptions(if_absent, if_match, content_type, metadata, write_through)
+        return self._put(path, data, options).wait()
+
+    def put_many(self, objects: Mapping[str, Data]) -> builtins.list[str]:
+        """Stores objects concurrently, and returns their ETags. After an error, any of them may have been stored."""
+        return run_batch((self._put(*it) for it in objects.items()), Operation.wait)
+
+    def copy(self, source: str, destination: str) -> None:
+        """Copies an object within the cache."""
+        self._copy(source, destination).wait()
+
+    def delete(self, path: str) -> None:
+        """Deletes an object, if it exists."""
+        self._delete(path).wait()
+
+    def delete_many(self, paths: Iterable[str]) -> None:
+        """Deletes objects concurrently."""
+        run_batch(map(self._delete, several(paths)), Operation.wait)
+
+    def stat(self, path: str) -> ObjectInfo:
+        """Returns the attributes of an object."""
+        return self._stat(path).wait()
+
+    def stat_many(self, paths: Iterable[str]) -> builtins.list[ObjectInfo | None]:
+        """Returns the attributes of the objects in order, with None for each that does not exist."""
+        return run_batch(map(self._stat, several(paths)), unless_missing)
+
+    def list(self, prefix: str) -> Iterator[ObjectInfo]:
+        """Yields the objects in `BUCKET` or `BUCKET/PREFIX`, sorted by key."""
+        token = None
+        while True:
+            page = self.list_page(prefix, token=token)
+            yield from page.objects
+            if (token := page.next_token) is None:
+                return
+
+    def list_page(
+        self, prefix: str, *, delimiter: str | None = None, token: str | None = None, limit: int = 1000
+    ) -> Page:
+        """Returns one page of a listing. With the delimiter `/`, it lists one directory."""
+        return self._list_page(prefix, delimiter, token, limit).wait()
+
+    def buckets(self) -> builtins.list[str]:
+        """Returns the names of the buckets that the access key may use."""
+        return self._connection.buckets().wait()
+
+
+_default: Client | None = None
+
+
+def or_default(client: Client | None) -> Client:
+    """Returns `client`, or else a shared client that the environment configures."""
+    global _default
+    if client is None:
+        current = Client()
+        if _default is None or _default._settings != current._settings:
+            _default = current
+        return _default
+    if not isinstance(client, Client):
+        raise TypeError(f"expected an infinicache.Client, not {type(client).__name__}")
+    return client

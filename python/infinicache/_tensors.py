@@ -1,0 +1,202 @@
+"""Reads stored tensors, or slices of them, into tensors in memory. Knows no file format."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import math
+import mmap
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+import torch
+
+from ._buffers import check_allocated, is_plain
+from ._client import Client, run_batch
+from ._native import Operation
+from ._types import ObjectInfo
+
+# A request fills about this many bytes. Several run concurrently, so that a load uses several cores.
+REQUEST_BYTES = 128 << 20
+WINDOW = 4
+# The limit on a request's temporary memory, for bytes that cannot go directly to their tensor.
+STAGING_BYTES = 8 << 20
+ARENA_BYTES = 64 << 20
+HUGE_PAGE_BYTES = 2 << 20
+
+
+def dense_strides(shape: Sequence[int]) -> tuple[int, ...]:
+    """Returns the strides of a contiguous tensor."""
+    strides = [1]
+    for size in reversed(shape):
+        strides.append(strides[-1] * max(size, 1))
+    return tuple(reversed(strides[:-1]))
+
+
+@dataclasses.dataclass(frozen=True)
+class Stored:
+    """The place of a tensor in one version of an object. `offset` counts bytes, and `strides` elements."""
+
+    file: ObjectInfo
+    offset: int
+    dtype: torch.dtype
+    shape: tuple[int, ...]
+    strides: tuple[int, ...]
+
+    @property
+    def span(self) -> int:
+        """The number of bytes from the first element to the end of the last."""
+        last = sum((size - 1) * stride for size, stride in zip(self.shape, self.strides, strict=True))
+        return 0 if 0 in self.shape else (last + 1) * self.dtype.itemsize
+
+    def sliced(self, slices: Sequence[slice]) -> Stored:
+        """Returns the part that `tensor[slices]` would."""
+        offset = self.offset
+        shape = list(self.shape)
+        strides = list(self.strides)
+        for dimension, part in enumerate(slices):
+            indices = range(shape[dimension])[part]
+            if indices.step < 0:
+                raise ValueError(f"{part}: the step must be positive")
+            offset += indices.start * strides[dimension] * self.dtype.itemsize
+            shape[dimension] = len(indices)
+            strides[dimension] *= indices.step
+        return Stored(self.file, offset, self.dtype, tuple(shape), tuple(strides))
+
+
+@dataclasses.dataclass
+class Read:
+    """A tensor to fill, and a function to call as soon as it is full."""
+
+    name: str
+    source: Stored
+    target: torch.Tensor
+    on_done: Callable[[], None] | None = None
+    is_staged: bool = False
+
+
+def allocate(sources: Sequence[Stored]) -> list[torch.Tensor]:
+    """Returns an empty tensor for each source. Neighbours share huge pages, because page faults dominate a load."""
+    tensors: list[torch.Tensor] = []
+    group: list[tuple[int, Stored]] = []
+    length = 0
+    for number, source in enumerate(sources, 1):
+        group.append((length, source))
+        length += math.prod(source.shape) * source.dtype.itemsize
+        length += -length % 64
+        if length >= ARENA_BYTES or number == len(sources):
+            arena = _map(length)
+            tensors += [_tensor_in(arena, *it) for it in group]
+            group = []
+            length = 0
+    return tensors
+
+
+def _map(length: int) -> mmap.mmap:
+    # Linux aligns a mapping whose length is a multiple of the huge page size.
+    arena = mmap.mmap(-1, (length // HUGE_PAGE_BYTES + 1) * HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
+    # Other systems, and some kernels, have no huge pages.
+    with contextlib.suppress(AttributeError, OSError):
+        arena.madvise(mmap.MADV_HUGEPAGE, 0, length - length % HUGE_PAGE_BYTES)
+    return arena
+
+
+def _tensor_in(arena: mmap.mmap, offset: int, source: Stored) -> torch.Tensor:
+    if count := math.prod(source.shape):
+        return torch.frombuffer(arena, dtype=source.dtype, count=count, offset=offset).view(source.shape).detach()
+    return torch.empty(source.shape, dtype=source.dtype, device="cpu")
+
+
+def fill(client: Client, reads: Sequence[Read]) -> None:
+    """Fills the targets concurrently. Checks all of them before it changes any."""
+    for read in reads:
+        _prepare(read)
+    # Tied weights share memory, which only one read at a time may write to.
+    first = [it for it in reads if it.is_staged]
+    later: list[Read] = []
+    end = 0
+    for read in sorted((it for it in reads if not it.is_staged), key=lambda it: it.target.data_ptr()):
+        read.is_staged = read.target.data_ptr() < end
+        (later if read.is_staged else first).append(read)
+        end = max(end, read.target.data_ptr() + read.target.nbytes)
+    _run(client, first)
+    _run(client, later)
+
+
+def _prepare(read: Read) -> None:
+    if not isinstance(read.target, torch.Tensor):
+        raise TypeError(f"{read.name}: expected a tensor, not {type(read.target).__name__}")
+    source = read.source
+    target = read.target = read.target.detach()
+    if target.shape != source.shape:
+        raise ValueError(f"{read.name}: the stored shape is {source.shape}, but the tensor's is {tuple(target.shape)}")
+    try:
+        check_allocated(target)
+    except ValueError as error:
+        raise ValueError(f"{read.name}: {error}") from None
+    dimensions = zip(source.shape, source.strides, dense_strides(source.shape), strict=True)
+    read.is_staged = not (
+        target.is_cpu
+        and is_plain(target)
+        and target.is_contiguous()
+        and target.dtype == source.dtype
+        and all(size == 1 or stride == dense for size, stride, dense in dimensions)
+    )
+
+
+def _cost(read: Read) -> float:
+    """Returns the share of a request that a read takes."""
+    return read.source.span / (STAGING_BYTES if read.is_staged else REQUEST_BYTES)
+
+
+def _split(read: Read) -> Iterator[Read]:
+    """Halves a read along its outermost dimension until each part fits in a request."""
+    if _cost(read) <= 1:
+        yield read
+        return
+    source = read.source
+    dimension = max((it for it, size in enumerate(source.shape) if size > 1), key=lambda it: source.strides[it])
+    middle = source.shape[dimension] // 2
+    for half, on_done in (slice(middle), None), (slice(middle, None), read.on_done):
+        slices = (slice(None),) * dimension + (half,)
+        yield from _split(Read(read.name, source.sliced(slices), read.target[slices], on_done, read.is_staged))
+
+
+def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
+    request: list[Read] = []
+    cost = 0.0
+    for read in sorted(reads, key=lambda it: (it.source.file.path, it.source.offset)):
+        for part in _split(read):
+            if request and (cost + _cost(part) > 1 or part.source.file is not request[0].source.file):
+                yield request
+                request = []
+                cost = 0
+            request.append(part)
+            cost += _cost(part)
+    if request:
+        yield request
+
+
+def _run(client: Client, reads: Iterable[Read]) -> None:
+    running: dict[Operation[ObjectInfo], list[tuple[Read, torch.Tensor]]] = {}
+
+    def start(request: list[Read]) -> Operation[ObjectInfo]:
+        parts = [(it, _staging_buffer(it.source) if it.is_staged else it.target) for it in request]
+        ranges = [(read.source.offset, buffer) for read, buffer in parts if buffer.numel()]
+        file = request[0].source.file
+        operation = client._read_ranges_into(file.path, ranges, file.etag)
+        running[operation] = parts
+        return operation
+
+    def finish(operation: Operation[ObjectInfo]) -> None:
+        operation.wait()
+        for read, buffer in running.pop(operation):
+            if read.is_staged:
+                read.target.copy_(buffer.as_strided(read.source.shape, read.source.strides))
+            if read.on_done:
+                read.on_done()
+
+    run_batch(map(start, _requests(reads)), finish, WINDOW)
+
+
+def _staging_buffer(source: Stored) -> torch.Tensor:
+    return torch.empty(source.span // source.dtype.itemsize, dtype=source.dtype, device="cpu")

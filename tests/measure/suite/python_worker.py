@@ -1,0 +1,105 @@
+"""Holds tensors, and saves or loads them on request. Each line of input and output is a JSON document.
+
+    python_worker.py BYTES
+"""
+
+import json
+import os
+import re
+import sys
+import time
+import warnings
+from pathlib import Path
+from typing import Any
+
+import infinicache.checkpoint
+import infinicache.safetensors
+import s3fs
+import safetensors.torch
+import torch
+import torch.distributed.checkpoint as dcp
+from runai_model_streamer import SafetensorsStreamer
+from torch.distributed.checkpoint._fsspec_filesystem import FsspecReader, FsspecWriter
+
+# A transformer's layer of 32 MiB: attention, the feed-forward network and two norms.
+LAYER = [(1024, 1024)] * 4 + [(4096, 1024)] * 3 + [(1024,)] * 2
+Tensors = dict[str, torch.Tensor]
+
+
+def status_bytes(field: str) -> int:
+    return int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) << 10
+
+
+def random_tensor(shape: tuple[int, ...]) -> torch.Tensor:
+    words = torch.empty(*shape[:-1], shape[-1] // 4, dtype=torch.int64)
+    return words.random_().view(torch.bfloat16)
+
+
+class Work:
+    """The requests. A URL starts with infinicache:// for the package, and with s3:// for its rival."""
+
+    def __init__(self, size: int) -> None:
+        torch.manual_seed(0)
+        self.state = {f"weight{it}": random_tensor(shape) for it, shape in enumerate(LAYER * max(1, size >> 25))}
+        self.targets: Tensors = {}
+        self.buffer = bytearray()
+        self.client = infinicache.Client()
+
+    def save(self, url: str) -> None:
+        # By default, PyTorch would also sync all local disks.
+        is_s3 = url.startswith("s3:")
+        writer = FsspecWriter(url, sync_files=False) if is_s3 else infinicache.checkpoint.Writer(url)
+        dcp.save(self.state, storage_writer=writer)
+
+    def load(self, url: str) -> Tensors:
+        reader = FsspecReader(url) if url.startswith("s3:") else infinicache.checkpoint.Reader(url)
+        dcp.load(self.targets, storage_reader=reader)
+        return self.targets
+
+    def delete(self, url: str) -> None:
+        s3fs.S3FileSystem(use_listings_cache=False).rm(url.partition("://")[2], recursive=True)
+
+    def save_model(self, url: str) -> None:
+        self.client.put(url, safetensors.torch.save(self.state))
+
+    def load_model(self, url: str) -> Tensors:
+        if not url.startswith("s3:"):
+            return infinicache.safetensors.load(url)
+        with SafetensorsStreamer() as streamer:
+            streamer.stream_file(url)
+            return dict(streamer.get_tensors())
+
+    def read(self, url: str) -> None:
+        self.buffer = self.buffer or bytearray(self.client.stat(url).size)
+        self.client.read_into(url, self.buffer)
+
+    def measure(self, request: str, url: str) -> dict[str, float]:
+        """Runs a request. Returns its times, and its peak memory beyond the tensors."""
+        if request == "load":
+            self.targets = self.targets or {name: torch.empty_like(it) for name, it in self.state.items()}
+            for tensor in self.targets.values():
+                tensor.zero_()
+        # Resets the peak.
+        Path("/proc/self/clear_refs").write_text("5")
+        memory = status_bytes("VmRSS")
+        cpu = time.process_time()
+        began = time.perf_counter()
+        loaded: Any = getattr(self, request)(url)
+        result = {"seconds": time.perf_counter() - began, "cpu": time.process_time() - cpu}
+        new = sum(it.nbytes for it in loaded.values()) if request == "load_model" else 0
+        result["memory"] = status_bytes("VmHWM") - memory - new
+        if loaded is not None:
+            for name, tensor in self.state.items():
+                assert torch.equal(loaded[name].view(torch.int64), tensor.view(torch.int64)), f"{name} differs"
+        return result
+
+
+if __name__ == "__main__":
+    warnings.filterwarnings("ignore", "torch.distributed is disabled")
+    # Libraries may print, so they get the standard error.
+    replies = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)
+    work = Work(int(sys.argv[1]))
+    print("{}", file=replies, flush=True)
+    for line in sys.stdin:
+        print(json.dumps(work.measure(*json.loads(line))), file=replies, flush=True)

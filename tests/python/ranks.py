@@ -1,0 +1,44 @@
+"""Runs a function in each process of a distributed job."""
+
+import contextlib
+import functools
+import multiprocessing
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch.distributed as dist
+from harness import TIMEOUT
+
+# The ranks are new processes, but share the time that the imports take.
+CONTEXT = multiprocessing.get_context("forkserver")
+CONTEXT.set_forkserver_preload(["pytest", "s3fs", "torch._dynamo", "torch.distributed.checkpoint.state_dict"])
+
+
+def _main(rendezvous: dict[str, Any], environment: dict[str, str], work: Callable[[], None]) -> None:
+    os.environ.update(environment)
+    # In place of torchrun's variables, whose store would listen on all addresses.
+    dist.init_process_group = functools.partial(dist.init_process_group, **rendezvous)
+    work()
+
+
+@contextlib.contextmanager
+def job(size: int, function: Callable[..., None], *arguments: Any) -> Iterator[list[Any]]:
+    """Starts the ranks, and kills them at the end."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        processes = []
+        for rank in range(size):
+            rendezvous = {"init_method": f"file://{folder}/store", "rank": rank, "world_size": size}
+            work = functools.partial(function, *arguments)
+            processes.append(process := CONTEXT.Process(target=_main, args=(rendezvous, dict(os.environ), work)))
+            process.start()
+            stack.callback(process.join)
+            stack.callback(process.kill)
+        yield processes
+
+
+def wait(processes: list[Any]) -> None:
+    for process in processes:
+        process.join(TIMEOUT)
+        assert process.exitcode == 0
