@@ -143,6 +143,30 @@ spec:
           annotations:
             summary: "Pins and quotas with evict=never would not fit after the loss of nodes"
             runbook: docs/guide/alerts.md#infinicachekeptovercommitted
+        - alert: InfinicacheUnflushedLost
+          expr: >-
+            max by (namespace, infinicache_io_cache, bucket) (infinicache_proxy_write_back_lost_objects) > 0
+          for: 0m
+          labels: {severity: critical}
+          annotations:
+            summary: "Acknowledged writes to bucket {{ $labels.bucket }} were lost before their upload, and later ones are held"
+            runbook: docs/guide/alerts.md#infinicacheunflushedlost
+        - alert: InfinicacheFlushFails
+          expr: >-
+            max by (namespace, infinicache_io_cache, bucket) (infinicache_proxy_write_back_failing) > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "Writes to bucket {{ $labels.bucket }} cannot be uploaded to its origin"
+            runbook: docs/guide/alerts.md#infinicacheflushfails
+        - alert: InfinicacheBacklogOld
+          expr: >-
+            max by (namespace, infinicache_io_cache, bucket) (infinicache_proxy_write_back_backlog_age_seconds) > 1800
+          for: 0m
+          labels: {severity: warning}
+          annotations:
+            summary: "A write to bucket {{ $labels.bucket }} has been unflushed for 30 minutes"
+            runbook: docs/guide/alerts.md#infinicachebacklogold
         - alert: InfinicacheS3Errors
           expr: >-
             sum by (namespace, infinicache_io_cache) (rate(infinicache_proxy_s3_requests_total{status=~"5..",status!="501"}[5m]))

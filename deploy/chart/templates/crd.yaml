@@ -226,6 +226,11 @@ spec:
                   createBuckets:
                     description: Allows S3 clients to create and delete buckets
                     type: boolean
+                  encryptLinks:
+                    description: |-
+                      Encrypts the links between proxies, nodes, fronts and clients' libraries. By default, a cache
+                      keeps its current setting, which is true if it was created with tls
+                    type: boolean
                   mirrorClients:
                     description: >-
                       Additional clients that may connect to the mirror port only, such as the
@@ -632,6 +637,38 @@ spec:
                         rule: >-
                           self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
                           *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$') && self.matches('[1-9]')
+                    writeBack:
+                      description: >-
+                        Acknowledges writes from memory, and uploads them to the origin in the
+                        background. {} enables it
+                      properties:
+                        backlog:
+                          description: Unflushed bytes beyond which writers wait for the origin, such as 200Gi
+                          maxLength: 40
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "backlog: a size such as 512MiB, 1.5Gi or 1G"
+                            rule: >-
+                              self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                              *([kmgtp]i?b?|e[+]?[0-9]+))$')
+                        flushWait:
+                          description: >-
+                            Time that a writer waits for a flush without progress before it gets SlowDown.
+                            Defaults to 30s
+                          maxLength: 40
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "flushWait: a duration such as 90s, 1h30m or 7d, greater than 0"
+                            rule: >-
+                              self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                              *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$') && self.matches('[1-9]')
+                        survive:
+                          description: The failures that a cache's code is chosen for.
+                          enum:
+                          - Nodes
+                          - Host
+                          type: string
+                      type: object
                     writeThrough:
                       description: >-
                         Passes writes on to the origin. By default, a bucket with an origin refuses
@@ -643,6 +680,10 @@ spec:
                   x-kubernetes-validations:
                   - message: writeThrough requires an s3://, gs:// or az:// origin
                     rule: "!has(self.writeThrough) || !self.writeThrough || has(self.origin) && !self.origin.startsWith('http') && !self.origin.startsWith('hf:')"
+                  - message: writeBack requires an s3:// origin
+                    rule: "!has(self.writeBack) || has(self.origin) && self.origin.startsWith('s3:')"
+                  - message: writeBack and writeThrough are mutually exclusive
+                    rule: "!has(self.writeBack) || !has(self.writeThrough) || !self.writeThrough"
                   - message: >-
                       originProxy, originConcurrency, originTimeout, staleIfError and revalidateAfter
                       require origin
@@ -764,6 +805,13 @@ spec:
                   rule: self.data + self.parity <= 255
                 - message: "code.survive: Host requires a parity of at least 1"
                   rule: "!has(self.survive) || self.survive != 'Host' || self.parity > 0"
+              flushTimeout:
+                description: Time that the deletion of the cache waits for unflushed writes. Defaults to 1h
+                maxLength: 40
+                type: string
+                x-kubernetes-validations:
+                - message: "flushTimeout: a duration such as 90s, 1h30m or 7d, at least 0s"
+                  rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) >= duration('0s') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
               fronts:
                 description: >-
                   Fronts, which serve the clients on their own hosts. {} runs one on every host
@@ -1682,7 +1730,7 @@ spec:
               conditions:
                 description: |-
                   Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable,
-                  SurvivesHostFailure, LocalReads, Preloaded and UpdateAvailable
+                  SurvivesHostFailure, LocalReads, Preloaded, WriteBack, LinksEncrypted and UpdateAvailable
                 items:
                   properties:
                     lastTransitionTime:
@@ -1904,6 +1952,9 @@ spec:
                 type: object
               s3Endpoint:
                 description: URL for S3 clients
+                type: string
+              unflushed:
+                description: Total size of the acknowledged writes that the origins do not have yet
                 type: string
               used:
                 description: Capacity used by values, including parity

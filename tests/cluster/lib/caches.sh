@@ -29,7 +29,7 @@ new_namespace() {
 remove_namespaces() {
     for organisation in "${namespaces[@]}"; do
         # The Cache goes first, or its nodes wait for minutes to hand over their chunks.
-        in_namespace delete cache media --timeout=300s --request-timeout=0
+        in_namespace delete cache media --ignore-not-found --timeout=300s --request-timeout=0
         k delete namespace "$organisation" --wait=false
     done
     namespaces=()

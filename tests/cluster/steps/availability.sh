@@ -7,6 +7,15 @@ evict() {
 }
 is_reconciled() { ! condition_is Reconciling status True; }
 
+replace_all_pods() {
+    local old
+    mapfile -t old < <(pods_of node,proxy)
+    change_cache 'nodes: {memory: 144Mi}, proxies: {memory: 544Mi}'
+    until_true 1200 "all ${#old[@]} pods are replaced" are_gone "${old[@]}"
+    until_true 300 "the update is complete" is_reconciled
+    until_true 300 "no objects are degraded" is_repaired
+}
+
 updated() {
     local old
     new_namespace updated
@@ -16,11 +25,7 @@ updated() {
     client app put data 8 "$mib"
     start_load
 
-    mapfile -t old < <(pods_of node,proxy)
-    change_cache 'nodes: {memory: 144Mi}, proxies: {memory: 544Mi}'
-    until_true 1200 "all ${#old[@]} pods are replaced" are_gone "${old[@]}"
-    until_true 300 "the update is complete" is_reconciled
-    until_true 300 "no objects are degraded" is_repaired
+    replace_all_pods
 
     mapfile -t old < <(pods_of node)
     until_true 120 "${old[0]} is evicted" evict "${old[0]}"
@@ -31,6 +36,22 @@ updated() {
     expect "lost objects" "$(client app missing data 8 "$mib")" -eq 0
     expect "failed requests" "${load[failed]}" -eq 0
     expect "connection errors, including those that boto3 retried" "${load[connection_errors]}" -eq 0
+}
+
+switched() {
+    local nodes
+    new_namespace switched
+    start_with_fronts
+    start_app app
+    client app put data 8 "$mib"
+    start_load
+    nodes=$(processes_of node)
+    change_cache 'access: {encryptLinks: true}'
+    until_true 900 "the links are encrypted" condition_is LinksEncrypted status True
+    stop_load
+    expect "replaced nodes" "$(comm -23 <(echo "$nodes") <(processes_of node))" = ''
+    expect "lost objects" "$(client app missing data 8 "$mib")" -eq 0
+    expect "failed requests" "${load[failed]}" -eq 0
 }
 
 # Deletes leaders until one runs on the host $1.
@@ -118,12 +139,13 @@ host() {
     stop_load
     target "longest request with fronts, while the cache was unavailable for ${load[unavailable_ms]} ms" \
         "${load[longest_ms]}" $((load[unavailable_ms] + 10000)) ms
-    # Without a front, some connections lead to the dead host until Kubernetes reports it, however
-    # soon another proxy takes over.
     use_namespace host-proxies
     stop_load
-    target "longest request without fronts, while the cache was unavailable for ${load[unavailable_ms]} ms, and for some connections for ${load[disrupted_ms]} ms" \
-        "${load[longest_ms]}" $((load[disrupted_ms] + 10000)) ms
+    target "time for which new connections failed without fronts" "${load[disrupted_ms]}" 30000 ms
+    # Nothing can reset a connection that was open to the dead host, so it waits for boto3's read
+    # timeout of 60 s. The retry must then succeed.
+    target "longest request without fronts, while the cache was unavailable for ${load[unavailable_ms]} ms" \
+        "${load[longest_ms]}" 70000 ms
 
     revive
     until_true 300 "$victim is back" has_host "$victim"

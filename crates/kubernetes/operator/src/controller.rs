@@ -7,7 +7,7 @@ use infinicache_daemon::chain;
 use infinicache_host::backoff::Backoff;
 use kube::{
     Api, Client, Error, ResourceExt,
-    api::{DynamicObject, ListParams},
+    api::ListParams,
     runtime::{
         Controller,
         controller::{Action, Config},
@@ -65,7 +65,7 @@ pub async fn run<P: Proxies + Clone>(
     // A watch that fails delays all others by its backoff. If Knative is installed later, the
     // periodic reconciles notice the changes of its Services.
     let any_namespace = namespaces.first().and_then(Option::as_deref);
-    let services = objects(&reconciler.context.client, Kind::NODE, any_namespace);
+    let services = Kind::NODE.api_in(&reconciler.context.client, any_namespace);
     if with_deadline(services.list(&ListParams::default().limit(1)))
         .await
         .is_ok()
@@ -129,17 +129,10 @@ fn controller(client: &Client, namespace: Option<&str>, kinds: &[Kind]) -> Contr
         .debounce(DEBOUNCE);
     let mut controller = Controller::new(caches, all()).with_config(config);
     for kind in kinds {
-        let parts = objects(client, *kind, namespace);
+        let parts = kind.api_in(client, namespace);
         controller = controller.owns_with(parts, kind.resource(), all().labels(CACHE_LABEL));
     }
     controller
-}
-
-fn objects(client: &Client, kind: Kind, namespace: Option<&str>) -> Api<DynamicObject> {
-    match namespace {
-        Some(namespace) => kind.api(client, namespace),
-        None => Api::all_with(client.clone(), &kind.resource()),
-    }
 }
 
 /// The reconcile context, and the number of consecutive failures of each cache.

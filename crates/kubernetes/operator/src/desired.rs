@@ -31,6 +31,7 @@ mod tiers;
 use std::time::Duration;
 
 use infinicache_manifests::{Map, PodLifetime, budget};
+use infinicache_wire::LinkEncryption;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt, api::DynamicObject};
 
@@ -67,6 +68,8 @@ pub struct Desired<'a> {
     pub(crate) cache: &'a Cache,
     /// The optional features of the cluster. None are assumed until they are set.
     pub features: ClusterFeatures,
+    /// The encryption of links that proxies and fronts get now. It is off until it is set.
+    pub links: LinkEncryption,
     /// The operator's settings.
     pub settings: &'a OperatorSettings,
     /// The names of the cache's objects.
@@ -133,6 +136,9 @@ impl<'a> Desired<'a> {
                 }
             }
         }
+        if let Some(timeout) = &spec.flush_timeout {
+            units::duration("flushTimeout", timeout)?;
+        }
         let idle = spec.idle.hibernate_after.as_deref();
         let owner = cache.controller_owner_ref(&());
         let fronts = spec.fronts.as_ref();
@@ -141,6 +147,7 @@ impl<'a> Desired<'a> {
         let desired = Self {
             cache,
             features: ClusterFeatures::default(),
+            links: LinkEncryption::Off,
             front_memory: front_memory.transpose()?,
             settings,
             names: Names::of(cache),

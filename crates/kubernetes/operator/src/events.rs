@@ -14,13 +14,15 @@ use crate::{
         fronts::{KUBERNETES_TOO_OLD, LOCAL_READS},
         health::STORE_REACHABLE,
         hosts::SURVIVES_HOST,
+        links::{LINKS_ENCRYPTED, SWITCHING},
         losses::{DATA_LOST, OBJECTS_LOST, RESTARTED_EMPTY},
         preloaded::{PRELOAD_FAILED, PRELOADED},
         ready::WAKING,
+        write_back::{UNFLUSHED_LOST, WRITE_BACK},
     },
 };
 
-/// The maximum length of an event's note, in characters.
+/// The maximum length of an event's note, in bytes.
 const MAX_NOTE_LEN: usize = 1000;
 
 /// An event to publish for a cache.
@@ -43,6 +45,7 @@ impl CacheEvent {
         for it in &mut happened {
             it.is_warning &= !(is_handover && ["Loading", "NoLeader"].contains(&&*it.reason));
         }
+        let writes_back = after.conditions.iter().any(|it| it.type_ == WRITE_BACK);
         // Each loss is an event, also while the condition still reports an earlier one.
         let [before, after] = [before, after].map(|it| it.losses.clone().unwrap_or_default());
         let warning = |reason: &str, note: String| Self {
@@ -53,6 +56,10 @@ impl CacheEvent {
         if after.empty_restarts > before.empty_restarts {
             let note = "the cache restarted empty: the leader reached too few nodes to recover their values";
             happened.push(warning(RESTARTED_EMPTY, note.into()));
+            if writes_back {
+                let note = "any unflushed writes were lost with the nodes; check the origins for the latest ones";
+                happened.push(warning(UNFLUSHED_LOST, note.into()));
+            }
         }
         if after.objects > before.objects {
             let (new, total) = (after.objects - before.objects, after.objects);
@@ -66,11 +73,15 @@ impl CacheEvent {
 
     /// Returns the events for the changes between two sets of conditions.
     ///
-    /// Messages are not compared, because they contain numbers that change constantly.
+    /// Messages are not compared, because they contain numbers that change constantly. The
+    /// exception is the one that names lost objects.
     pub fn between(before: &[Condition], after: &[Condition]) -> Vec<Self> {
         let is_new = |it: &&Condition| {
             let before = before.iter().find(|before| before.type_ == it.type_);
-            before.is_none_or(|before| (&before.status, &before.reason) != (&it.status, &it.reason))
+            before.is_none_or(|before| {
+                (&before.status, &before.reason) != (&it.status, &it.reason)
+                    || it.reason == UNFLUSHED_LOST && before.message != it.message
+            })
         };
         // A healthy condition is only worth an event if it was unhealthy before.
         let is_news = |it: &&Condition| {
@@ -83,7 +94,7 @@ impl CacheEvent {
         happened
             .map(|it| Self {
                 reason: it.reason.clone(),
-                note: it.message.chars().take(MAX_NOTE_LEN).collect(),
+                note: it.message[..it.message.floor_char_boundary(MAX_NOTE_LEN)].into(),
                 is_warning: is_warning(it),
             })
             .collect()
@@ -94,8 +105,9 @@ fn is_warning(condition: &Condition) -> bool {
     match &*condition.type_ {
         "Ready" => condition.status != "True" && condition.reason != WAKING,
         "Stalled" | "Degraded" | "Full" => condition.status == "True",
-        STORE_REACHABLE | SURVIVES_HOST => condition.status == "False",
+        STORE_REACHABLE | SURVIVES_HOST | WRITE_BACK => condition.status == "False",
         LOCAL_READS => condition.reason == KUBERNETES_TOO_OLD,
+        LINKS_ENCRYPTED => condition.status == "False" && condition.reason != SWITCHING,
         PRELOADED => condition.reason == PRELOAD_FAILED,
         _ => false,
     }

@@ -97,4 +97,12 @@ impl Kind {
     pub fn api(self, client: &Client, namespace: &str) -> Api<DynamicObject> {
         Api::namespaced_with(client.clone(), namespace, &self.resource())
     }
+
+    /// Like [`Self::api`], or for all namespaces if `namespace` is `None`.
+    pub(crate) fn api_in(self, client: &Client, namespace: Option<&str>) -> Api<DynamicObject> {
+        match namespace {
+            Some(namespace) => self.api(client, namespace),
+            None => Api::all_with(client.clone(), &self.resource()),
+        }
+    }
 }

@@ -13,6 +13,7 @@
 //! - [`observed`]: the observed state, which [`observe`] reads from the API and from [`proxies`];
 //! - `preload`: the progress of declared content;
 //! - [`plan`]: computes the next steps; [`act`]: executes them;
+//! - [`finalizer`]: delays a deletion for unflushed writes;
 //! - [`status`], [`events`], [`metrics`]: reporting;
 //! - [`mod@reconcile`]: one pass of all the above, triggered by [`controller`] on changes and by
 //!   [`demand`] when a leader requests more nodes;
@@ -34,6 +35,7 @@ pub mod doorman;
 pub mod election;
 pub mod events;
 pub mod features;
+pub mod finalizer;
 pub mod install;
 pub mod kinds;
 pub mod metrics;

@@ -34,6 +34,9 @@ pub const TEMPLATE_LABEL: &str = "infinicache.io/template";
 /// The label of proxies and fronts that is `false` while they do not respond to the operator.
 pub const RESPONSIVE_LABEL: &str = "infinicache.io/responsive";
 
+/// The label of proxies and fronts with their value of `--encrypt-links`, unless it is `off`.
+pub const LINKS_LABEL: &str = "infinicache.io/encrypt-links";
+
 /// The label of the proxies whose nodes are plain pods.
 pub const PLAIN_PODS_LABEL: &str = "infinicache.io/plain-pods";
 

@@ -6,7 +6,10 @@ mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use infinicache_wire::cache_report::{CacheReport, NODE_LABEL};
+use infinicache_wire::{
+    LinkEncryption,
+    cache_report::{CacheReport, NODE_LABEL},
+};
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
@@ -14,7 +17,7 @@ use serde_json::Value;
 use self::doormen::Doormen;
 use crate::{
     kinds::Kind,
-    names::{COMPONENT, PLAIN_PODS_LABEL, RESPONSIVE_LABEL, TEMPLATE_LABEL},
+    names::{COMPONENT, LINKS_LABEL, PLAIN_PODS_LABEL, RESPONSIVE_LABEL, TEMPLATE_LABEL},
     resource::nodes::Runtime,
 };
 
@@ -76,6 +79,8 @@ pub struct ObservedPod {
     pub discovers: Runtime,
     /// The value of [`RESPONSIVE_LABEL`], which the pods of older versions lack.
     pub marked_responsive: Option<bool>,
+    /// The encryption of links that a proxy or front was started with.
+    pub links: LinkEncryption,
     /// The revision of a node's template that the pod runs.
     pub revision: String,
     /// True if the pod is ready.
@@ -102,6 +107,9 @@ impl ObservedPod {
             is_front: label(COMPONENT).is_some_and(|it| it == "front"),
             discovers: label(PLAIN_PODS_LABEL).map_or(Runtime::Knative, |_| Runtime::Pods),
             marked_responsive: label(RESPONSIVE_LABEL).map(|it| it == "true"),
+            links: label(LINKS_LABEL)
+                .and_then(|it| it.parse().ok())
+                .unwrap_or_default(),
             revision: label("serving.knative.dev/revision")
                 .or_else(|| label(TEMPLATE_LABEL))
                 .unwrap_or_default(),
@@ -213,11 +221,14 @@ impl Observed {
         pods.filter(move |pod| pod.node.as_deref() == Some(node))
     }
 
+    /// Returns the pods of the proxies and the fronts.
+    pub fn servers(&self) -> impl Iterator<Item = &ObservedPod> {
+        self.pods.iter().filter(|pod| pod.node.is_none())
+    }
+
     /// Returns the proxy pods.
     pub fn proxies(&self) -> impl Iterator<Item = &ObservedPod> {
-        self.pods
-            .iter()
-            .filter(|pod| pod.node.is_none() && !pod.is_front)
+        self.servers().filter(|pod| !pod.is_front)
     }
 
     /// Returns the pods of the fronts.

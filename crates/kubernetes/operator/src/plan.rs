@@ -7,6 +7,7 @@ mod content;
 mod door_access;
 pub mod endpoints;
 pub mod hibernation;
+pub mod links;
 mod node_pods;
 pub mod nodes;
 mod replacement;

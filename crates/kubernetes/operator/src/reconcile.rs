@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
 use kube::{
     Api, Client, Error, ResourceExt,
     api::{Patch, PatchParams},
@@ -18,15 +18,17 @@ use crate::{
     desired::{Desired, secrets::NewSecrets},
     events::{self, CacheEvent},
     features::ClusterFeatures,
+    finalizer,
     metrics::OperatorMetrics,
     observe::observe,
-    plan::ReconcilePlan,
+    plan::{ReconcilePlan, links, step::PlanStep},
     proxies::Proxies,
     resource::{Cache, status::CacheStatus},
     settings::OperatorSettings,
     status::{
         conditions::{Verdict, conditions},
         view::View,
+        write_back::UNFLUSHED_LOST,
     },
     version::Version,
 };
@@ -118,12 +120,24 @@ async fn attempt(
     let caches = Api::<Cache>::namespaced(context.client.clone(), namespace);
     // The trigger of this reconcile may predate the deletion of the cache.
     let found = caches.get_opt(name).await?;
-    let Some(cache) = found.filter(|cache| cache.metadata.deletion_timestamp.is_none()) else {
-        context.metrics.set_conditions(namespace, name, None);
-        context.leaders.record(namespace, name, None);
+    let is_deleted = |cache: &Cache| cache.metadata.deletion_timestamp.is_some();
+    let Some(cache) = found.filter(|it| !is_deleted(it) || finalizer::is_set(it)) else {
+        forget(context, namespace, name);
         let again = None;
         return Ok(Reconciled { steps: 0, again });
     };
+    let set_finalizer = async |is_needed| {
+        finalizer::set(&caches, &cache, is_needed).await?;
+        if is_deleted(&cache) {
+            forget(context, namespace, name);
+        }
+        let again = Some(SOON);
+        Ok(Reconciled { steps: 1, again })
+    };
+    if finalizer::is_overdue(&cache, Timestamp::now()) {
+        events::publish(&context.recorder, &cache, vec![finalizer::timed_out()]).await;
+        return set_finalizer(false).await;
+    }
     let mut desired = match Desired::new(&cache, &context.settings) {
         Ok(desired) => desired,
         Err(error) => {
@@ -136,10 +150,20 @@ async fn attempt(
     let knative = &context.settings.knative_namespace;
     desired.features = ClusterFeatures::detect(&context.client, &cache.spec, knative).await?;
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
+    // No proxy may write back before the finalizer is in place.
+    let is_needed = finalizer::is_needed(&cache, &observed);
+    if is_needed != finalizer::is_set(&cache) {
+        return set_finalizer(is_needed).await;
+    }
     context.leaders.record(namespace, name, Some(&observed));
+    desired.links = links::next_mode(&desired, &observed);
     let version = Version::of(&cache, &observed, &context.settings.version);
     let fresh = NewSecrets::generate().map_err(|error| Error::Service(error.into()))?;
-    let plan = ReconcilePlan::new(&desired, &version, &observed, &fresh);
+    let mut plan = ReconcilePlan::new(&desired, &version, &observed, &fresh);
+    if is_deleted(&cache) {
+        // The garbage collector may be at work. Other steps still apply, such as a corrected origin.
+        plan.steps.retain(|it| !matches!(it, PlanStep::Create(_)));
+    }
     let (done, problems) = execute_plan(context, namespace, &plan).await?;
     let view = View {
         cache: &cache,
@@ -156,6 +180,12 @@ async fn attempt(
         steps: done,
         again: Some(if done > 0 { SOON } else { LATER }),
     })
+}
+
+/// Stops exporting the conditions of a deleted cache, and polling its leader.
+fn forget(context: &Context<impl Proxies>, namespace: &str, name: &str) {
+    context.metrics.set_conditions(namespace, name, None);
+    context.leaders.record(namespace, name, None);
 }
 
 /// Executes the steps of `plan`. A rejected step does not block the following ones.
@@ -217,7 +247,10 @@ async fn update_status(
         .await;
     match patched {
         Ok(_) => {
-            events::publish(&context.recorder, cache, happened).await;
+            // A recorder counts an event with a known reason, and drops the names in its note.
+            let has_names = happened.iter().any(|it| it.reason == UNFLUSHED_LOST);
+            let fresh = has_names.then(|| events::recorder(&context.client));
+            events::publish(fresh.as_ref().unwrap_or(&context.recorder), cache, happened).await;
             Ok(())
         }
         // The cache was changed or deleted concurrently. The next reconcile handles that.
@@ -241,7 +274,7 @@ fn remove_missing(patch: &mut Value, before: &Value) {
 fn invalid(cache: &Cache, stalled: Verdict) -> CacheStatus {
     let before = cache.status.clone().unwrap_or_default();
     let generation = cache.metadata.generation;
-    let now = k8s_openapi::jiff::Timestamp::now();
+    let now = Timestamp::now();
     let is_other = |it: &&Condition| it.type_ != stalled.type_;
     let mut merged: Vec<Condition> = before.conditions.iter().filter(is_other).cloned().collect();
     merged.extend(conditions(

@@ -30,6 +30,7 @@ pub mod schema;
 pub mod status;
 pub mod tiers;
 pub mod units;
+pub mod write_back;
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -218,6 +219,13 @@ pub struct CacheSpec {
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub buckets: Option<Vec<Bucket>>,
 
+    /// Time that the deletion of the cache waits for unflushed writes. Defaults to 1h
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = schema::duration(
+        "flushTimeout", "duration(self) >= duration('0s')", "at least 0s",
+    )))]
+    pub flush_timeout: Option<String>,
+
     /// A model hub and container registries that the cache mirrors on port 9001
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16), extend(
@@ -239,4 +247,14 @@ pub struct CacheSpec {
 
     /// NetworkPolicy settings
     pub network: Network,
+}
+
+impl CacheSpec {
+    /// Returns whether a bucket acknowledges writes before its origin has them.
+    pub fn writes_back(&self) -> bool {
+        self.buckets
+            .iter()
+            .flatten()
+            .any(|it| it.write_back.is_some())
+    }
 }

@@ -13,7 +13,7 @@ use futures_util::TryStreamExt;
 use infinicache_host::backoff::Backoff;
 use infinicache_manifests::hosts::{DEAD_HOST_SECONDS, DEAD_HOST_TAINTS, ZONE_LABEL};
 use kube::{
-    Api, Client, ResourceExt,
+    Client, ResourceExt,
     api::{DynamicObject, Patch, PatchParams},
     runtime::{WatchStreamExt, watcher},
 };
@@ -52,10 +52,7 @@ pub(crate) async fn run(client: &Client, namespace: Option<&str>) {
 }
 
 async fn follow(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> {
-    let api = match namespace {
-        Some(namespace) => Kind::POD.api(client, namespace),
-        None => Api::all_with(client.clone(), &Kind::POD.resource()),
-    };
+    let api = Kind::POD.api_in(client, namespace);
     let config = watcher::Config::default().timeout(WATCH_SECONDS);
     let mut pods = pin!(watcher(api, config.labels(CACHE_LABEL)).applied_objects());
     while let Some(pod) = pods.try_next().await? {
@@ -90,7 +87,7 @@ async fn missing_zone(client: &Client, pod: &DynamicObject) -> Result<Option<Str
     let Some(host) = host.filter(|_| is_node && !labels.contains_key(ZONE_LABEL)) else {
         return Ok(None);
     };
-    let hosts = Api::<DynamicObject>::all_with(client.clone(), &Kind::HOST.resource());
+    let hosts = Kind::HOST.api_in(client, None);
     match with_deadline(hosts.get(host)).await {
         // An operator that is restricted to namespaces cannot read hosts.
         Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => Ok(None),

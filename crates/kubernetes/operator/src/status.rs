@@ -4,6 +4,7 @@
 //! - [`stalled`]: the `Stalled` condition, for problems that need user action;
 //! - [`health`]: the `Degraded`, `Full` and `StoreReachable` conditions;
 //! - [`hosts`], [`fronts`], [`preloaded`]: `SurvivesHostFailure`, `LocalReads` and `Preloaded`;
+//! - [`write_back`], [`links`]: `WriteBack` and `LinksEncrypted`;
 //! - [`losses`]: loss totals and the `DataLost` condition;
 //! - [`freshness`]: the timestamp of the status;
 //! - [`figures`]: frequently changing statistics;
@@ -16,11 +17,13 @@ pub mod freshness;
 pub mod fronts;
 pub mod health;
 pub mod hosts;
+pub mod links;
 pub mod losses;
 pub mod preloaded;
 pub mod ready;
 pub mod stalled;
 pub mod view;
+pub mod write_back;
 
 use infinicache_wire::NodeClass;
 
@@ -51,6 +54,8 @@ impl View<'_> {
                 Some(hosts::survives_host(self)),
                 fronts::local_reads(self),
                 preloaded::preloaded(self),
+                write_back::write_back(self),
+                links::links_encrypted(self),
             ])
             .flatten()
             .collect();
@@ -112,6 +117,10 @@ impl View<'_> {
     /// Returns the `Reconciling` condition. Following kstatus, it is absent when there is no work.
     fn reconciling(&self, ready: &Verdict) -> Option<Verdict> {
         let (reason, message) = match self.work {
+            _ if self.cache.metadata.deletion_timestamp.is_some() => (
+                "Flushing",
+                "the deletion waits for unflushed writes, for at most spec.flushTimeout".into(),
+            ),
             _ if ready.reason == "Creating" => ("Creating", ready.message.clone()),
             _ if self.observed.has_leftovers() => ("Creating", REMAINS.into()),
             None if rotation::started_at(self.desired, self.observed).is_some() => (

@@ -6,12 +6,13 @@ use infinicache_manifests::{
     proxy::{Configuration, ProxySettings, REDIS_PORT},
 };
 use infinicache_node::config::capacity_within;
+use infinicache_wire::LinkEncryption;
 use serde_json::{Value, json};
 
 use super::{CachePart, Desired, IDLE_WINDOW, gateway, part::fingerprint, tiers};
 use crate::{
     kinds::Kind,
-    names::{PLAIN_PODS_LABEL, RESPONSIVE_LABEL},
+    names::{LINKS_LABEL, PLAIN_PODS_LABEL, RESPONSIVE_LABEL},
     quantity,
     resource::{
         access::ServiceKind,
@@ -26,6 +27,9 @@ pub const VERSION: &str = "app.kubernetes.io/version";
 /// The pod annotation with a digest of the ServiceAccount's annotations. A workload identity is added
 /// when a pod is created, so a change needs a rolling update.
 const IDENTITY: &str = "infinicache.io/identity";
+
+/// How long the last proxy may flush when it stops: the default of `--final-flush-timeout`.
+const FINAL_FLUSH_SECONDS: u64 = 300;
 
 impl Desired<'_> {
     /// Returns the desired number of proxies.
@@ -49,6 +53,9 @@ impl Desired<'_> {
         variables.extend(access.variables);
         variables.extend(self.tiers.variables.clone());
         variables.extend(self.http_variables.clone());
+        if self.links != LinkEncryption::Off {
+            variables.insert("INFINICACHE_ENCRYPT_LINKS".into(), self.links.to_string());
+        }
         let collector = spec.proxies.otlp_endpoint.clone();
         variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
         variables
@@ -100,6 +107,10 @@ impl Desired<'_> {
         if self.runtime() == Runtime::Pods {
             spec["template"]["metadata"]["labels"][PLAIN_PODS_LABEL] = json!("true");
         }
+        if self.cache.spec.writes_back() {
+            let grace = &mut spec["template"]["spec"]["terminationGracePeriodSeconds"];
+            *grace = json!(grace.as_u64().unwrap_or(0) + FINAL_FLUSH_SECONDS);
+        }
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
             json_patch::merge(&mut spec["template"], &json!(patch));
         }
@@ -121,6 +132,9 @@ impl Desired<'_> {
         tiers::add_to_template(&self.cache.spec, &self.tiers, store_keys, template);
         self.schedule(&mut template["spec"], scheduling);
         template["metadata"]["labels"][RESPONSIVE_LABEL] = json!("true");
+        if self.links != LinkEncryption::Off {
+            template["metadata"]["labels"][LINKS_LABEL] = json!(self.links);
+        }
         let identity = &self.cache.spec.proxies.service_account_annotations;
         if !identity.is_empty() {
             let digest = format!("{:016x}", fingerprint(&json!(identity)));

@@ -38,7 +38,11 @@ fn of_group(group: &'static str, resource: &str, verbs: &'static [&'static str])
 pub fn operator() -> Vec<Rule> {
     const MANAGE: &[&str] = &["list", "create", "patch"];
     vec![
-        of_group("infinicache.io", "caches", &["get", "list", "watch"]),
+        of_group(
+            "infinicache.io",
+            "caches",
+            &["get", "list", "watch", "patch"],
+        ),
         of_group("infinicache.io", "caches/status", &["patch"]),
         rule(Kind::NODE, &["list", "watch", "create", "patch", "delete"]),
         rule(Kind::REVISION, &["list", "delete"]),

@@ -23,6 +23,9 @@ use crate::{
     },
 };
 
+/// The age up to which unflushed writes keep surplus nodes in the pool, in seconds.
+const FLUSH_SECONDS: u64 = 600;
+
 /// A node operation in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
@@ -161,12 +164,16 @@ fn remove(
         nodes.iter().partition(|it| is_unused || !it.was_ready());
     let mut steps: Vec<_> = unused.iter().map(|it| PlanStep::Delete(seen(it))).collect();
     // Only a leader can drain the others, or confirm that they are empty.
-    if observed.leader().is_none() {
+    let Some(leader) = observed.leader() else {
         return steps;
-    }
+    };
     let (staying, out): (Vec<&ObservedNode<'_>>, Vec<_>) =
         used.iter().partition(|node| node.is_in_pool());
-    let slots = desired.batch().saturating_sub(out.len());
+    let unflushed = leader.write_back.iter().filter(|it| it.objects > 0);
+    let slots = match unflushed.map(|it| it.age_seconds).max() {
+        Some(..FLUSH_SECONDS) => 0,
+        _ => desired.batch().saturating_sub(out.len()),
+    };
     let next = staying.iter().rev().take(slots);
     steps.extend(next.map(|node| PlanStep::Unlist(seen(node))));
     let empty = out.iter().filter(|node| is_released(observed, &node.name));

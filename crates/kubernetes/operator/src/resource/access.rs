@@ -36,6 +36,11 @@ pub struct CacheAccess {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 
+    /// Encrypts the links between proxies, nodes, fronts and clients' libraries. By default, a cache
+    /// keeps its current setting, which is true if it was created with tls
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encrypt_links: Option<bool>,
+
     /// Pods and address ranges that may connect. Defaults to all pods in the cache's namespace
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), extend("x-kubernetes-list-type" = "atomic"))]

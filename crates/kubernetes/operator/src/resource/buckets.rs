@@ -11,6 +11,7 @@ use super::{
     schema::{delay, lifetime, rules, size},
     tiers::PrefixPolicy,
     units::{InvalidField, without_comma},
+    write_back::WriteBack,
 };
 
 /// A bucket of the S3 gateway.
@@ -37,6 +38,10 @@ pub struct Bucket {
     /// Passes writes on to the origin. By default, a bucket with an origin refuses writes
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_through: Option<bool>,
+
+    /// Acknowledges writes from memory, and uploads them to the origin in the background. {} enables it
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_back: Option<WriteBack>,
 
     /// Allows reads without an access key
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,11 +101,21 @@ pub struct Bucket {
 }
 
 fn bucket_rules() -> Value {
-    let own = rules(&[(
-        "!has(self.writeThrough) || !self.writeThrough \
+    let own = rules(&[
+        (
+            "!has(self.writeThrough) || !self.writeThrough \
          || has(self.origin) && !self.origin.startsWith('http') && !self.origin.startsWith('hf:')",
-        "writeThrough requires an s3://, gs:// or az:// origin",
-    )]);
+            "writeThrough requires an s3://, gs:// or az:// origin",
+        ),
+        (
+            "!has(self.writeBack) || has(self.origin) && self.origin.startsWith('s3:')",
+            "writeBack requires an s3:// origin",
+        ),
+        (
+            "!has(self.writeBack) || !has(self.writeThrough) || !self.writeThrough",
+            "writeBack and writeThrough are mutually exclusive",
+        ),
+    ]);
     let both = [own, origin_rules()];
     let both = both.iter().filter_map(Value::as_array);
     both.flatten().cloned().collect()
@@ -147,6 +162,9 @@ impl Bucket {
         }
         if self.write_through == Some(true) {
             argument += ",write=through";
+        }
+        if let Some(write_back) = &self.write_back {
+            argument += &write_back.settings(&section)?;
         }
         if self.public == Some(true) {
             argument += ",public=true";

@@ -41,7 +41,7 @@ pub struct CacheStatus {
     pub observed_at: Option<String>,
 
     /// Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable,
-    /// SurvivesHostFailure, LocalReads, Preloaded and UpdateAvailable
+    /// SurvivesHostFailure, LocalReads, Preloaded, WriteBack, LinksEncrypted and UpdateAvailable
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
@@ -212,6 +212,10 @@ pub struct CacheFigures {
     /// Total size of the values that are only in the backing store
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<String>,
+
+    /// Total size of the acknowledged writes that the origins do not have yet
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unflushed: Option<String>,
 
     /// Node counts and usage of the classes other than memory
     #[serde(skip_serializing_if = "Vec::is_empty")]

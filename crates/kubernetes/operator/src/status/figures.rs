@@ -50,6 +50,12 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
         objects: Some(rounded(report.objects)),
         parked_objects: has_store.then(|| rounded(report.parked_objects)),
         parked: (has_store && has_parked_bytes).then(|| size(report.parked_bytes)),
+        unflushed: report
+            .write_back
+            .iter()
+            .map(|it| it.bytes)
+            .reduce(u64::saturating_add)
+            .map(size),
         degraded_objects: Some(rounded(damaged_objects(report))),
         losses_survivable: i32::try_from(report.losses_survivable).ok(),
         host_losses_survivable: hosts.map(|it| it.losses_survivable.into()),

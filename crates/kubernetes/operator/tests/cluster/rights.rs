@@ -140,7 +140,11 @@ async fn operator_uses_exactly_its_permissions() {
     }
     // A cache without Knative loses a node and its fronts.
     let nodes = |max| json!({ "runtime": "Pods", "min": max, "max": max });
-    world.write("plain", spec(json!({ "nodes": nodes(4), "fronts": {} })));
+    let buckets = json!([{ "name": "ckpt", "origin": "s3://ckpt", "writeBack": {} }]);
+    world.write(
+        "plain",
+        spec(json!({ "nodes": nodes(4), "fronts": {}, "buckets": buckets })),
+    );
     let is_local = || {
         world
             .condition("plain", "LocalReads")
