@@ -49,6 +49,9 @@ const LIST_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which starting proxies are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// How often a wake checks that the proxies are still scaled up.
+const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The backoff between attempts of an API request during a wake.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 
@@ -229,14 +232,15 @@ struct ClusterCache {
 impl Sleeper for ClusterCache {
     fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>> {
         Box::pin(async move {
-            while !retried(|| self.start())
-                .await
-                .context("cannot scale the proxy Deployment")?
-            {
-                time::sleep(POLL_INTERVAL).await;
-            }
             let proxies = ClusterProxies::default();
+            let mut started: Option<time::Instant> = None;
             loop {
+                // The operator may have stopped the proxies just after the last check.
+                if started.is_none_or(|it| it.elapsed() >= RESTART_INTERVAL) {
+                    let is_started = retried(|| self.start()).await;
+                    let is_started = is_started.context("cannot scale the proxy Deployment")?;
+                    started = is_started.then(time::Instant::now);
+                }
                 let probes = retried(|| self.addresses())
                     .await?
                     .into_iter()

@@ -62,7 +62,9 @@ pub fn sleep(desired: &Desired<'_>, observed: &Observed, work: Option<Work>) -> 
             Sleep::Awake
         };
     }
-    let is_idle = observed.leader().is_some_and(|it| it.is_idle_for(after));
+    // A leader that is still stopping knows nothing of the client that has just woken the cache.
+    let is_idle = observed.leader().is_some_and(|it| it.is_idle_for(after))
+        && !observed.proxies().any(|pod| pod.terminating);
     if is_idle { Sleep::Drowsy } else { Sleep::Awake }
 }
 

@@ -123,9 +123,17 @@ async fn wake(login: &str, (name, proxy_port): (&str, u16), first: &str) {
 
     let address = own_address(proxy_port);
     let started = async {
-        while replicas() != 2 {
-            time::sleep(Duration::from_millis(20)).await;
-        }
+        let scaled_up = async || {
+            while replicas() != 2 {
+                time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        scaled_up().await;
+        // The operator may stop the proxies at the moment when a client arrives.
+        world.edit(Kind::DEPLOYMENT, "media-proxy", |it| {
+            it["spec"]["replicas"] = json!(0)
+        });
+        scaled_up().await;
         start_proxy(address, proxy_port).await;
         let labels = json!({ "kubernetes.io/service-name": "media-peers" });
         let endpoints = json!([{ "addresses": [address], "conditions": { "ready": false } }]);

@@ -1,6 +1,7 @@
 //! Checks that the proxies of an idle cache are stopped, and restarted when needed.
 
 use infinicache_operator::kinds::Kind;
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::world::{World, cache_key, key};
@@ -66,6 +67,27 @@ async fn cache_wakes_if_hibernation_or_doormen_are_removed() {
         assert_eq!(replicas(&world), 2);
         assert_eq!(world.names(Kind::SLICE).is_empty(), !is_doorman_lost);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_report_of_a_stopping_leader_does_not_undo_a_wake() {
+    let world = served().await;
+    world.pools().of("media").idle = 3600;
+    for _ in 0..3 {
+        world.reconcile("media").await.unwrap();
+    }
+    assert_eq!(replicas(&world), 0);
+    for pod in world.pods("proxy") {
+        let now = json!(Timestamp::now().to_string());
+        world.edit(Kind::POD, &pod, |it| {
+            it["metadata"]["deletionTimestamp"] = now
+        });
+    }
+    world.edit(Kind::DEPLOYMENT, "media-proxy", |it| {
+        it["spec"]["replicas"] = json!(2)
+    });
+    world.reconcile("media").await.unwrap();
+    assert_eq!(replicas(&world), 2);
 }
 
 #[tokio::test(start_paused = true)]
