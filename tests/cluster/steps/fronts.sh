@@ -71,6 +71,7 @@ encrypted() {
     start_upstream $((2 * mib))
     start_with_fronts "mirrors: [$hub_mirror], access: {tls: {secretRef: {name: tls}}}"
     start_app app
+    until_true 60 "the links are encrypted" condition_is LinksEncrypted status True
     expect "the schemes in the Secrets" "$(client app schemes)" = "https https rediss"
     use_all_protocols app $((2 * mib))
 
