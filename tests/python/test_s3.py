@@ -1,10 +1,13 @@
 """The package and S3 clients see the same objects."""
 
 import random
+import subprocess
+from contextlib import closing
+from pathlib import Path
 
 import boto3
 import pytest
-from harness import MIB, Cache, Minio
+from harness import MIB, Cache, Minio, reserve_ports
 
 from infinicache import Client
 
@@ -41,3 +44,17 @@ def test_is_flushed(cache: Cache, origin: Minio, client: Client) -> None:
         assert client.stat("ckpt/pending").is_flushed is False
     cache.flush("ckpt")
     assert client.stat("ckpt/pending").is_flushed is True
+
+
+def test_https_needs_the_certificates_authority(tmp_path: Path, path: str) -> None:
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -subj /CN=a"
+    command += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    subprocess.run(command.split(), cwd=tmp_path, check=True)
+    variables = {"INFINICACHE_TLS_CERT_FILE": "cert", "INFINICACHE_TLS_KEY_FILE": "key"}
+    with closing(Cache(tmp_path, ["scratch"], INFINICACHE_TLS_PORT=reserve_ports(1)[0], **variables)) as cache:
+        url = cache.url.replace("http:", "https:")
+        client = Client(url, ca_file=tmp_path / "cert")
+        client.put(path, DATA)
+        assert client.get(path) == DATA
+        with pytest.raises(ConnectionError, match="certificate"):
+            Client(url).get(path)

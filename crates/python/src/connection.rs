@@ -13,7 +13,7 @@ use tokio::time;
 use crate::{
     memory::Exports,
     operation::Operation,
-    outcome::{Failure, Output},
+    outcome::{Failure, Output, describe},
     runtime::{ProcessLocal, runtime},
 };
 
@@ -73,7 +73,7 @@ impl Connection {
             let runtime = runtime(py)?;
             let _entered = runtime.enter();
             let client = self.options.clone().build(&self.servers);
-            client.map_err(|it| PyValueError::new_err(it.to_string()))
+            client.map_err(|it| PyValueError::new_err(describe(&it)))
         };
         self.client.lock().get_or_create(create).cloned()
     }

@@ -1,6 +1,6 @@
 //! The results and errors of operations, which become Python objects only on a Python thread.
 
-use std::time::UNIX_EPOCH;
+use std::{error::Error as _, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 use infinicache_client::{Error, ErrorKind, ObjectInfo, ObjectPage};
@@ -95,11 +95,13 @@ impl Failure {
         let arguments = |errno: Errno, text: String| (errno.raw_os_error(), text, path.to_owned());
         match self {
             Self::Library(error) => match error.kind() {
-                ErrorKind::InvalidInput => PyValueError::new_err(format!("{path:?}: {error}")),
-                ErrorKind::Unreachable => {
-                    PyConnectionError::new_err(arguments(Errno::NOTCONN, error.to_string()))
+                ErrorKind::InvalidInput => {
+                    PyValueError::new_err(format!("{path:?}: {}", describe(&error)))
                 }
-                kind => PyOSError::new_err(arguments(errno(kind), error.to_string())),
+                ErrorKind::Unreachable => {
+                    PyConnectionError::new_err(arguments(Errno::NOTCONN, describe(&error)))
+                }
+                kind => PyOSError::new_err(arguments(errno(kind), describe(&error))),
             },
             Self::Exists => PyOSError::new_err(arguments(Errno::EXIST, "the object exists".into())),
             Self::BufferTooShort { length, size } => PyValueError::new_err(format!(
@@ -113,6 +115,14 @@ impl Failure {
                 PyOSError::new_err(arguments(Errno::IO, text.into()))
             }
         }
+    }
+}
+
+/// Returns the error's message with its cause, such as an untrusted certificate.
+pub(crate) fn describe(error: &Error) -> String {
+    match error.source() {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
     }
 }
 
