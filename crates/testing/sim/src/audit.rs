@@ -232,6 +232,10 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
             // No extent may then be left. It also restores a parked value, so it is done only once.
             let merging = redis.ask(&[b"IC.LOCATE", key.as_bytes()]).await;
             if let BytesFrame::Error(error) = merging.map_err(text)? {
+                // A small node may lack the room for both forms. A delete must free the extents too.
+                if error.starts_with("OOM ") {
+                    redis.ask(&[b"DEL", key.as_bytes()]).await.map_err(text)?;
+                }
                 return Err(format!("key {key} cannot be merged: {error}"));
             }
             world.state().merged_keys.insert(key.clone());

@@ -261,7 +261,8 @@ fn handovers_and_copies_work_with_encrypted_links() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    // 9 has both a store and classes, and those above it have a gateway and replicas.
+    // 9 has both a store and classes, and those above it have a gateway and replicas. Some
+    // links of 10 are encrypted.
     for first in if is_full() { 0..14 } else { 9..11 } {
         let mut runs = (first..100).step_by(10).map(|seed| {
             let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
@@ -270,7 +271,7 @@ fn same_seed_gives_the_same_run() {
             if first >= 10 {
                 scenario = scenario.with_gateway().with_replicas(2);
             }
-            if first >= 13 {
+            if first == 10 {
                 scenario = scenario.with_link_modes([Off, Prefer]);
             }
             (seed, run(&scenario), scenario)
