@@ -2,6 +2,7 @@
 
 mod faults;
 mod rights;
+mod write_back;
 
 use std::{fs, time::UNIX_EPOCH};
 

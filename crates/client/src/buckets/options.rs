@@ -118,7 +118,8 @@ impl ObjectOptions {
         self
     }
 
-    /// Makes a write to a write-back bucket return only once the origin has the object.
+    /// Makes a write to a write-back bucket return only once the origin has the object. It first
+    /// waits for all earlier writes, which counts toward the [deadline](BucketOptions::deadline).
     pub fn write_through(mut self) -> Self {
         for headers in [&mut self.headers, &mut self.conditions] {
             headers.insert("x-infinicache-write".into(), "through".into());

@@ -5,8 +5,9 @@
 //! - `read`: a GET, a download in ranges, a HEAD or a listing;
 //! - `write`: a PUT, a multipart upload or a copy, each with or without a condition.
 //!
-//! `request` is the HTTP client.
+//! `request` is the HTTP client. `library` uses the Rust library instead.
 
+mod library;
 mod read;
 mod request;
 mod write;

@@ -46,7 +46,7 @@ const GATEWAY_SEEDS: Seeds = Seeds { short: 1, full: 30 };
 const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 16 };
 
 /// The kinds of requests in scenarios with a gateway.
-const REQUEST_KINDS: [&str; 14] = [
+const REQUEST_KINDS: [&str; 16] = [
     "put",
     "multipart",
     "copy",
@@ -54,6 +54,8 @@ const REQUEST_KINDS: [&str; 14] = [
     "if-none-match",
     "get",
     "ranged get",
+    "library get",
+    "library put",
     "head",
     "list",
     "delete",

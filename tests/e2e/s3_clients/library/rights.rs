@@ -53,6 +53,15 @@ async fn access_keys_need_no_password_and_have_only_their_grants() {
         }
     }
     assert_fails(put(&writer.bucket("lake"), "a", &value).await, Unauthorized);
+    // The refusal arrives while the body is still being sent.
+    let indirect = super::options()
+        .direct(false)
+        .build([gateway.url()])
+        .unwrap();
+    assert_fails(
+        put(&indirect.bucket("private"), "a", &vec![0; 30 * MIB].into()).await,
+        Unauthorized,
+    );
 
     // An anonymous client learns nothing about the nodes.
     let before = gateway_bytes(cluster).await;
@@ -86,4 +95,26 @@ async fn copy_of_a_range_gives_no_token_for_the_rest_of_its_source() {
     )
     .await;
     assert_eq!(gateway_bytes(&gateway.cluster).await - before, 4 * MIB);
+}
+
+#[tokio::test]
+async fn tls_client_uses_the_nodes_only_if_their_links_are_encrypted() {
+    let value = value(1, 2 * MIB);
+    for mode in ["off", "prefer"] {
+        let gateway = Gateway::start(|up| up.env("INFINICACHE_ENCRYPT_LINKS", mode)).await;
+        let cluster = &gateway.cluster;
+        let trusting = super::options().authorities(gateway.files.0.join("ca.crt"));
+        let client = trusting.build([format!("rediss://{}", cluster.tls())]);
+        let bucket = client.unwrap().bucket("scratch");
+        let round_trip = async || {
+            put(&bucket, "a", &value).await.unwrap();
+            assert_has(&bucket, "a", &value).await;
+        };
+        if mode == "off" {
+            round_trip().await;
+            assert!(gateway_bytes(cluster).await >= 2 * value.len());
+        } else {
+            until_direct(cluster, round_trip).await;
+        }
+    }
 }

@@ -4,7 +4,10 @@ use std::net::SocketAddr;
 
 use infinicache_host::simulation::range;
 
-use super::request::{Failure, Request};
+use super::{
+    library,
+    request::{Failure, Request},
+};
 use crate::{
     history::{Completion, name},
     values::{bytes_of, id_of, id_of_start, length_of},
@@ -14,7 +17,8 @@ use crate::{
 /// Reads `key` in a random way. An error describes a violation.
 pub(super) async fn run(world: &World, gateway: SocketAddr, key: u8) -> Result<Completion, String> {
     match range(0, 6) {
-        0 | 1 => get(world, gateway, key).await,
+        0 => get(world, gateway, key).await,
+        1 => library::get(world, gateway, key).await,
         2 | 3 => download(world, gateway, key).await,
         4 => head(world, gateway, key).await,
         _ => list(world, gateway, key).await,

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_host::simulation::range;
 
-use super::request::{Failure, Request};
+use super::{
+    library,
+    request::{Failure, Request},
+};
 use crate::{
     draw::chance,
     history::{BUCKET, Completion, name},
@@ -35,6 +38,7 @@ pub(super) async fn run(
             let copy = |it: String| Request::new("PUT", &target).header("x-amz-copy-source", &it);
             ("copy", source.map(copy))
         }
+        3 => return library::put(world, gateway, key, id, condition).await,
         _ => ("put", Ok(Request::new("PUT", &target).body(bytes))),
     };
     let mut last = match last {

@@ -1,0 +1,71 @@
+//! Reads and writes with the library, which exchanges large values with the nodes.
+
+use std::{net::SocketAddr, time::Duration};
+
+use infinicache_client::{Bucket, BucketOptions, Error, ErrorKind, ObjectOptions};
+
+use crate::{
+    history::{BUCKET, Completion, name},
+    values::{bytes_of, id_of},
+    world::World,
+};
+
+fn bucket(gateway: SocketAddr) -> Bucket {
+    // A retry could apply a write twice, as with any S3 client.
+    let options = BucketOptions::default().failover_wait(Duration::ZERO);
+    let client = options.build([format!("http://{gateway}")]);
+    client.expect("the address is valid").bucket(BUCKET)
+}
+
+/// Reads `key`. An error describes a violation.
+pub(super) async fn get(world: &World, gateway: SocketAddr, key: u8) -> Result<Completion, String> {
+    match bucket(gateway).get_range(&name(key), None, ..).await {
+        Ok((bytes, info)) => {
+            let id = id_of(&bytes)?;
+            world.state().etags.record(key, id, &info.etag)?;
+            world.count("library get");
+            Ok(Completion::Value(id))
+        }
+        Err(error) if error.is_miss() => Ok(Completion::Absent),
+        Err(error) => failed(&error),
+    }
+}
+
+/// Writes the value `id`, if the header `condition` holds. An error describes a violation.
+pub(super) async fn put(
+    world: &World,
+    gateway: SocketAddr,
+    key: u8,
+    id: u64,
+    condition: Option<(&'static str, String)>,
+) -> Result<Completion, String> {
+    let options = match &condition {
+        Some(("if-match", etag)) => ObjectOptions::default().if_match(etag),
+        Some(_) => ObjectOptions::default().if_absent(),
+        None => ObjectOptions::default(),
+    };
+    match bucket(gateway)
+        .put(&name(key), vec![bytes_of(id).into()], &options)
+        .await
+    {
+        Ok(etag) => {
+            world.state().etags.record(key, id, &etag)?;
+            world.count("library put");
+            Ok(Completion::Done)
+        }
+        Err(error) => match error.kind() {
+            ErrorKind::PreconditionFailed | ErrorKind::NotFound if condition.is_some() => {
+                Ok(Completion::Refused)
+            }
+            _ => failed(&error),
+        },
+    }
+}
+
+fn failed(error: &Error) -> Result<Completion, String> {
+    match error.kind() {
+        ErrorKind::OutcomeUnknown => Ok(Completion::Unknown),
+        kind if error.is_retryable() || kind == ErrorKind::NoRoom => Ok(Completion::Failed),
+        _ => Err(format!("unexpected error of the library: {error}")),
+    }
+}
