@@ -271,6 +271,16 @@ impl Metadata {
         object.filter(|it| it.size() == key.size && it.attributes().is_some())
     }
 
+    /// Returns whether `object` is an entry or cursor of a backlog, or an extent that an entry lists.
+    pub(crate) fn is_unflushed(&self, object: &Object) -> bool {
+        let heads = object.as_extent().map(|it| it.heads::<Object>());
+        // By its key, because the head of a list is dead for a moment while it is rewritten.
+        let is_entry =
+            |head: &Arc<Object>| head.is_in_backlog() && self.catalog.peek(head.key()).is_some();
+        (object.is_in_backlog() || heads.iter().flatten().flatten().any(is_entry))
+            && !fail_point("backlog_is_kept")
+    }
+
     /// Returns what readers get for `entry`. The caller must have locked its queue.
     pub(crate) fn entry_value(&self, entry: &Entry) -> Option<ObjectRef> {
         let has_value = !entry.key.is_delete && entry.state != State::Lost;

@@ -327,8 +327,13 @@ impl Through {
         let OriginKey {
             stored_key, name, ..
         } = &self.key;
-        if !write_back::wait(&self.store, stored_key, BacklogRequest::Bypass(self.reason)).await? {
-            return Ok(());
+        match write_back::wait(&self.store, stored_key, BacklogRequest::Bypass(self.reason)).await {
+            Ok(true) => {}
+            // The user of a front that only writes through need not be allowed this command.
+            Err(error) if !self.bucket.writes_back && error.code == S3Error::ACCESS_DENIED.code => {
+                return Ok(());
+            }
+            other => return other.map(drop),
         }
         let prefix = &stored_key[..stored_key.len() - name.len()];
         let source = self

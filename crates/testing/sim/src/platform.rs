@@ -274,6 +274,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     }
     if let Some(origin) = &world.writable_origin {
         options.proxy.tiers.origins.origin_source = Some(origin.clone());
+        drop(options.proxy.resolve().expect("there is no password file"));
     }
     if let Some(origin) = &world.origin {
         let tiers = &mut options.proxy.tiers;

@@ -295,7 +295,7 @@ impl Deletes {
         let lock = metadata
             .key_locks
             .try_lock(key)
-            .filter(|_| !metadata.tombstones.has(key) && !object.is_in_backlog());
+            .filter(|_| !metadata.tombstones.has(key) && !metadata.is_unflushed(object));
         let is_removed = lock.is_some() && metadata.catalog.evict_one(object);
         if is_removed {
             self.delete_in_background(object, reason);

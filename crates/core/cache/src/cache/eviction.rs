@@ -229,12 +229,7 @@ impl Eviction<'_> {
             return true;
         };
         // An entry may have listed it since it was chosen, or have been rewritten just then.
-        let current = |head: &Arc<Object>| self.metadata.catalog.peek(head.key());
-        let mut entries = heads
-            .iter()
-            .filter(|it| it.is_in_backlog())
-            .filter_map(current);
-        if entries.any(|it| self.retention.worth(&it) == Worth::Kept) {
+        if self.metadata.is_unflushed(object) {
             return true;
         }
         for head in &heads {

@@ -94,6 +94,9 @@ impl FinalFlush {
     /// Returns whether a backlog has work that does not need an operator, or may turn out to.
     fn can_progress(&self) -> bool {
         let is_recovering = self.cache.nodes().prepare_phase().is_recovering();
+        if !is_recovering && self.cache.nodes().members().all().is_empty() {
+            return false;
+        }
         self.cache.metadata().backlogs.all().iter().any(|backlog| {
             let queue = backlog.queue();
             let first = queue.entries().next();

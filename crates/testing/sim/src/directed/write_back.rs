@@ -67,11 +67,14 @@ pub(super) async fn faults(world: Arc<World>) -> Outcome {
         let mut victims = vec![0, 1, 2];
         while !victims.is_empty() {
             pause(0, 700).await;
-            if victims.remove(range(0, victims.len() as u64) as usize) == 0 {
+            if victims.remove(range(0, victims.len() as u64) as usize) > 0 {
+                kill_node(&world, &one_of(&instances(&world)));
+            } else if round == 1 {
+                // As in a rolling update.
+                writer.leader().term.cancel();
+            } else {
                 kill_proxy(&world, &writer.leader());
                 start_proxy(&world);
-            } else {
-                kill_node(&world, &one_of(&instances(&world)));
             }
         }
         writer.check_reads().await?;

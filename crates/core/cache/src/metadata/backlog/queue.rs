@@ -210,9 +210,14 @@ impl Queue {
 
     /// Returns whether the origin may show the entry `key` now.
     pub(crate) fn may_publish(&self, key: &EntryKey) -> bool {
-        self.is_in_turn(key) && !self.is_in_doubt(&key.owner) && self.doubts.len() < MAX_DOUBTS
-// Without the cursor, a new leader would publish the garbage again.
-&& self.garbage.iter().all(|it| entry_owner(it) != Some(&key.owner))
+        // Without the cursor, a new leader would publish the garbage again.
+        self.is_in_turn(key)
+            && !self.is_in_doubt(&key.owner)
+            && self.doubts.len() < MAX_DOUBTS
+            && self
+                .garbage
+                .iter()
+                .all(|it| entry_owner(it) != Some(&key.owner))
     }
 
     /// Returns whether a late request could undo the next change of an object.
