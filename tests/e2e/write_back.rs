@@ -1,6 +1,7 @@
 //! Runs boto3 against write-back buckets, with MinIO as the origin.
 //!
-//! The tests are in `tests/clients/write_back`.
+//! The tests are in `tests/clients/write_back`. Those of an upgrade run only if
+//! `INFINICACHE_OLD_BINARY` names a build without write-back.
 
 use std::{path::Path, process::Command};
 
