@@ -64,7 +64,7 @@ struct Flusher<'a> {
 
 impl Flusher<'_> {
     async fn flush(self) {
-        let limit = Arc::new(PartLimit::new(self.cache));
+        let mut limit = Arc::new(PartLimit::new(self.cache));
         let mut changes = self.backlog.changes();
         let mut transfers = JoinSet::new();
         let mut started = Vec::<Version>::new();
@@ -72,6 +72,9 @@ impl Flusher<'_> {
             changes.mark_unchanged();
             while transfers.try_join_next().is_some() {}
             let window = Vec::from_iter(self.backlog.queue().window().map(|it| it.key.clone()));
+            if window.is_empty() && !started.is_empty() {
+                limit = Arc::new(PartLimit::new(self.cache));
+            }
             for key in window.iter().filter(|it| !started.contains(&it.version)) {
                 let transfer = Transfer {
                     cache: self.cache.clone(),

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use infinicache_host::{backoff::Backoff, fail_point, random};
+use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_origin::{
     Origin, OriginError, Publication, UploadBody, UploadError, WriteCondition, completion_document,
 };
@@ -41,9 +41,20 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 /// How often a request is repeated before the transfer starts again, with the current policy.
 const MAX_RETRIES: u32 = 12;
 
+/// The number of concurrent parts with which a flush starts.
+const FIRST_PARTS: usize = 4;
+
+/// A part that is sent within this time raises the limit by one.
+const FAST_PART: Duration = Duration::from_secs(5);
+
 /// The limit on one bucket's concurrent parts.
+///
+/// It starts low, because reading many parts ahead slows down the save that is still running. And at
+/// a slow origin they would all finish late, which waiting writers take for a lack of progress.
 pub(super) struct PartLimit {
     permits: Semaphore,
+    /// The permits that may still be added.
+    spare: Semaphore,
     /// Held until the last part of an object has started, so that objects finish one after another.
     starting: Mutex<()>,
 }
@@ -52,9 +63,17 @@ impl PartLimit {
     /// Returns a limit with which the parts of all buckets use at most half of the buffers.
     pub(super) fn new(cache: &Cache) -> Self {
         let share = cache.settings().buffer_bytes / 2 / cache.metadata().backlogs.all().len();
+        let max = (share / PART_BYTES as usize).clamp(1, 32);
         Self {
-            permits: Semaphore::new((share / PART_BYTES as usize).clamp(1, 32)),
+            permits: Semaphore::new(max.min(FIRST_PARTS)),
+            spare: Semaphore::new(max.saturating_sub(FIRST_PARTS)),
             starting: Mutex::default(),
+        }
+    }
+
+    fn record_part(&self, elapsed: Duration) {
+        if elapsed < FAST_PART {
+            self.permits.add_permits(self.spare.forget_permits(1));
         }
     }
 }
@@ -178,6 +197,7 @@ impl Transfer {
         range: Range<u64>,
     ) -> Result<(u16, String), UploadError> {
         let length = range.end - range.start;
+        let began = clock::now();
         let mut failures = 0;
         loop {
             match origin
@@ -185,6 +205,7 @@ impl Transfer {
                 .await
             {
                 Ok(etag) => {
+                    self.limit.record_part(clock::now() - began);
                     self.record_progress(|it| it.sent_bytes += length);
                     return Ok((number, etag));
                 }
