@@ -189,6 +189,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LateFlush => hosts::play(world, write_back::late_request(world.clone())).await,
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
         Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,
+        Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,

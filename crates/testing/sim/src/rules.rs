@@ -48,6 +48,11 @@ pub const RULES: &[Rule] = &[
         "a new leader flushes its predecessor's backlog",
     ),
     rule(
+        "backlog_keeps_nodes",
+        Directed::IdleBacklog,
+        "a pool does not scale down while it has a recent backlog",
+    ),
+    rule(
         "backup_if_current",
         Directed::ChangedInBackup,
         "a backup is recorded only if its value is still the current value of the key",

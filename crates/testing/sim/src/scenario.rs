@@ -299,6 +299,8 @@ pub enum Directed {
     FullBacklog,
     /// One of three hosts, or the only one, dies right after a write to a write-back bucket.
     BacklogOnHosts,
+    /// A backlog waits in a pool that is otherwise idle and nearly empty.
+    IdleBacklog,
     /// A parked value is deleted while the store is full, and everything is killed.
     FullStore,
     /// S3 clients of both replicas race to create and to replace one object.
@@ -389,6 +391,7 @@ impl Directed {
         Self::LostBacklog,
         Self::FullBacklog,
         Self::BacklogOnHosts,
+        Self::IdleBacklog,
         Self::FullStore,
         Self::ConditionalWrites,
         Self::InterruptedDelete,
@@ -409,6 +412,7 @@ impl Directed {
                 | Self::LostBacklog
                 | Self::FullBacklog
                 | Self::BacklogOnHosts
+                | Self::IdleBacklog
         )
     }
 
@@ -504,6 +508,7 @@ impl Directed {
             | Self::WriteBack
             | Self::LateFlush
             | Self::FullBacklog
+            | Self::IdleBacklog
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken

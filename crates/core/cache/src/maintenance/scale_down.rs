@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{clock, task};
+use infinicache_host::{clock, fail_point, task};
 use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::info;
@@ -67,6 +67,7 @@ impl ClassSize {
         if Consolidation::can_skip(policy, &awake)
             || cache.check_open().is_err()
             || cache.backlog_age().is_some_and(|it| it < MAX_BACKLOG_AGE)
+                && !fail_point("backlog_keeps_nodes")
         {
             return;
         }

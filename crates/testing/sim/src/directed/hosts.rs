@@ -360,7 +360,7 @@ pub(super) async fn report(world: &World) -> Outcome<CacheReport> {
     serde_json::from_str(body).map_err(|it| it.to_string())
 }
 
-async fn metric(world: &World, name: &str) -> Outcome<u64> {
+pub(super) async fn metric(world: &World, name: &str) -> Outcome<u64> {
     let run = audit::leader(world).await.ok_or("there is no leader")?;
     let metrics = pages::metrics(run.admin())
         .await

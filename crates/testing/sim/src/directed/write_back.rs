@@ -1,6 +1,6 @@
 //! Scenarios in which one client writes to a write-back bucket, so that the origin knows the order.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_host::simulation::range;
@@ -8,7 +8,7 @@ use infinicache_wire::write_back::BacklogRequest;
 use parking_lot::MutexGuard;
 
 use super::{
-    hosts::{Outcome, eventually, kill_host, report, send},
+    hosts::{Outcome, eventually, kill_host, metric, report, send},
     stage::{fail_over, instances, pause, until, until_healthy},
 };
 use crate::{
@@ -34,6 +34,7 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
             ..of((6, 4, 2))
         },
         Directed::LostBacklog => of((5, 4, 1)),
+        Directed::IdleBacklog => of((5, 1, 1)),
         _ => Swarm {
             hosts: one_of(&["abc", "a"]),
             ..of((3, 1, 2))
@@ -184,6 +185,24 @@ pub(super) async fn lost_host(world: Arc<World>) -> Outcome {
     kill_host(&world, 'a');
     world.state().dead_hosts.clear();
     fail_over(&world, &writer.leader()).await;
+    writer.origin().refusal = None;
+    writer.end().await
+}
+
+/// A backlog must keep its nodes beyond `--consolidate-after`, and the cache from hibernating.
+pub(super) async fn idle(world: Arc<World>) -> Outcome {
+    let mut writer = Writer::begin(&world, ",survive=nodes").await?;
+    writer.origin().refusal = Some(403);
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        writer.put(name, LARGE).await?;
+    }
+    send(&world, &[b"FLUSHALL"]).await?;
+    pause(125_000, 126_000).await;
+    if metric(&world, "members_scaled_down_total").await? > 0
+        || report(&world).await?.is_idle_for(Duration::ZERO)
+    {
+        return Err("a cache with a backlog gives up its nodes".into());
+    }
     writer.origin().refusal = None;
     writer.end().await
 }
