@@ -37,7 +37,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
 use tokio::{net::TcpListener, sync::oneshot};
 use tracing::warn;
@@ -140,7 +140,15 @@ pub async fn run(plan: Plan) -> Result<()> {
         join_all(proxies.iter_mut().map(|it| it.stop(Duration::ZERO))).await;
     }
 
-    if !shutdown::stop_cache(&mut proxies, &plan.tiers, &mut signals).await {
+    let stopped = shutdown::stop_cache(&mut proxies, &plan.tiers, &mut signals).await;
+    let served = served.and_then(|()| {
+        ensure!(
+            !stopped.may_be_unflushed,
+            "the final flush did not finish: the origin may lack acknowledged writes"
+        );
+        Ok(())
+    });
+    if stopped.is_interrupted {
         warn!("received a second signal; stopping immediately");
         return served;
     }

@@ -31,7 +31,9 @@ fn main() -> anyhow::Result<()> {
 async fn run(options: ReplicaOptions) -> anyhow::Result<()> {
     let _traces = telemetry::init(&telemetry::filter_from_env(), &options.traces)?;
     files::raise_limit();
-    let interrupted = options.proxy.tiers.interrupted.clone();
+    let tiers = options.proxy.tiers.clone();
+    let interrupted = tiers.interrupted.clone();
     let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;
-    infinicache_proxy::replica::run(options, Box::pin(stop)).await
+    infinicache_proxy::replica::run(options, Box::pin(stop)).await?;
+    tiers.check_flushed()
 }

@@ -83,8 +83,21 @@ class Restarts(Case):
         cache.process.terminate()
         until(lambda: cache.logged().count("final_flush_progress") > 3, "the usual grace period is over")
         self.origin.fault = ""
-        cache.process.wait(WAIT_TIMEOUT)
+        self.assertEqual(cache.process.wait(WAIT_TIMEOUT), 0)
         self.assert_origin_has(OBJECTS)
+
+    def test_up_fails_if_it_gives_up_a_backlog(self) -> None:
+        for timeout, interrupts in ("1s", False), ("5m", True):
+            flags = ["--final-flush-timeout", timeout, "--bucket", f"ckpt={self.origin.url},write=back,survive=nodes"]
+            cache = Cache(self.sandbox, flags, **KEYS)
+            self.log, self.s3 = cache.log, client(cache.s3)
+            self.write_backlog()
+            cache.process.terminate()
+            if interrupts:
+                until(lambda it=cache: "final_flush_progress" in it.logged(), "the final flush runs")
+                cache.process.terminate()
+            self.assertEqual(cache.process.wait(WAIT_TIMEOUT), 1)
+            self.assertIn("final_flush_incomplete", cache.logged())
 
     @unittest.skipUnless(OLD, "requires INFINICACHE_OLD_BINARY")
     def test_old_leader_refuses_a_backlog(self) -> None:

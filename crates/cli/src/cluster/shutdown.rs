@@ -25,44 +25,60 @@ const FAILOVER: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How the proxies of a cache have stopped.
+pub(super) struct Stopped {
+    /// True if a second signal cut it short.
+    pub(super) is_interrupted: bool,
+    /// True if there is a write-back bucket, and no proxy has confirmed its flush.
+    pub(super) may_be_unflushed: bool,
+}
+
 /// Stops all proxies concurrently, so that none takes over from another.
 pub(super) async fn stop_proxies(proxies: &mut [ProxyProcess]) {
     join_all(proxies.iter_mut().map(|it| it.stop(PROXY_GRACE))).await;
 }
 
 /// Stops the proxies permanently, after the leader's final backup and flush, if any. The proxy
-/// logs its progress and what remains. Returns `false` if one of the `signals` interrupted this.
+/// logs its progress and what remains. One of the `signals` interrupts this.
 pub(super) async fn stop_cache(
     proxies: &mut [ProxyProcess],
     tiers: &TierOptions,
     signals: &mut StopSignals,
-) -> bool {
+) -> Stopped {
     let backup = tiers.store.as_ref().map(|_| tiers.final_backup_timeout);
     let flush = (!tiers.write_back.is_empty()).then_some(tiers.final_flush_timeout);
     let timeout = backup.max(flush);
+    let mut is_clean = true;
     let stopping = async {
         if let Some(timeout) = timeout {
-            back_up(proxies, timeout).await;
+            is_clean = back_up(proxies, timeout).await;
         }
         stop_proxies(proxies).await;
     };
-    tokio::select! {
-        () = stopping => return true,
-        () = signals.next() => {}
+    let is_interrupted = tokio::select! {
+        () = stopping => false,
+        () = signals.next() => true,
+    };
+    if is_interrupted && timeout.is_some() {
+        is_clean &= !join_all(proxies.iter_mut().map(interrupt))
+            .await
+            .contains(&false);
     }
-    if timeout.is_some() {
-        join_all(proxies.iter_mut().map(interrupt)).await;
+    Stopped {
+        is_interrupted,
+        may_be_unflushed: flush.is_some() && !is_clean,
     }
-    false
 }
 
 /// Stops the followers and then the leader, which makes a final backup only if it is the last proxy.
-async fn back_up(proxies: &mut [ProxyProcess], timeout: Duration) {
+/// Returns `false` if the leader has failed.
+async fn back_up(proxies: &mut [ProxyProcess], timeout: Duration) -> bool {
     if proxies.iter_mut().all(|it| it.child().is_none()) {
-        return;
+        return true;
     }
     let Ok(leader) = time::timeout(FAILOVER, find_leader(proxies)).await else {
-        return warn_unknown_loss();
+        warn_unknown_loss();
+        return false;
     };
     let followers = proxies
         .iter_mut()
@@ -72,20 +88,23 @@ async fn back_up(proxies: &mut [ProxyProcess], timeout: Duration) {
 
     let leader = &mut proxies[leader];
     let admin = leader.admin();
-    let Some(child) = leader.child() else { return };
+    let Some(child) = leader.child() else {
+        return false;
+    };
     launcher::send(child, Signal::TERM);
     tokio::select! {
         biased;
         status = child.wait() => {
-            if !status.is_ok_and(|it| it.success()) {
+            let is_success = status.is_ok_and(|it| it.success());
+            if !is_success {
                 warn_unknown_loss();
             }
-            return;
+            return is_success;
         }
         () = time::sleep(timeout.saturating_add(PROXY_GRACE)) => {}
         () = until_unresponsive(admin) => {}
     }
-    interrupt(leader).await;
+    interrupt(leader).await
 }
 
 /// Returns the index of the only proxy, or waits until one of several leads.
@@ -121,21 +140,25 @@ async fn until_unresponsive(admin: SocketAddr) {
     }
 }
 
-/// Makes a proxy report what is not backed up and exit, or kills it.
-async fn interrupt(proxy: &mut ProxyProcess) {
-    let Some(child) = proxy.child() else { return };
+/// Makes a proxy report what is not backed up and exit, or kills it. Returns `false` if it has failed.
+async fn interrupt(proxy: &mut ProxyProcess) -> bool {
+    let Some(child) = proxy.child() else {
+        return true;
+    };
     // A proxy treats SIGINT as an interruption only after another signal.
     launcher::send(child, Signal::TERM);
     launcher::send(child, Signal::INT);
-    if time::timeout(REPORT_GRACE, child.wait()).await.is_err() {
+    let exited = time::timeout(REPORT_GRACE, child.wait()).await;
+    if exited.is_err() {
         warn_unknown_loss();
     }
     proxy.stop(Duration::ZERO).await;
+    matches!(exited, Ok(Ok(status)) if status.success())
 }
 
 fn warn_unknown_loss() {
     warn!(
         event = "final_backup_skipped",
-        "no proxy reported on the final backup; values that were not backed up or flushed are lost"
+        "the leader did not stop cleanly; any values that were not backed up or flushed are lost"
     );
 }

@@ -21,13 +21,14 @@ impl Proxy {
         leash::die_with_parent()?;
         launcher::set_process_name();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
-        let interrupted = self.options.proxy.tiers.interrupted.clone();
+        let tiers = self.options.proxy.tiers.clone();
+        let interrupted = tiers.interrupted.clone();
         let ended = runtime.block_on(async {
             let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;
             infinicache_proxy::replica::run(self.options, Box::pin(stop)).await
         });
         // Do not wait for a thread that is blocked on a backing store whose volume has frozen.
         runtime.shutdown_timeout(Duration::from_secs(1));
-        ended
+        ended.and_then(|()| tiers.check_flushed())
     }
 }

@@ -155,6 +155,10 @@ pub struct TierOptions {
     #[arg(skip)]
     pub interrupted: CancellationToken,
 
+    /// Canceled if the proxy stops with a backlog that no other proxy takes over.
+    #[arg(skip)]
+    pub left_unflushed: CancellationToken,
+
     /// The last valid policies that this process read. Clones of the options share them.
     #[arg(skip)]
     pub(crate) last_policies: LastPolicies,
@@ -163,6 +167,19 @@ pub struct TierOptions {
 pub(crate) type LastPolicies = LastGood<Vec<KeyPolicy>>;
 
 impl TierOptions {
+    /// Returns the outcome of the final flush, once the proxy has stopped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if acknowledged writes have not reached their origin.
+    pub fn check_flushed(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.left_unflushed.is_cancelled(),
+            "stopped with unflushed writes"
+        );
+        Ok(())
+    }
+
     /// Returns the environment variables that pass these options to another process.
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, String)> {
         let lines = |sources: &[String]| (!sources.is_empty()).then(|| sources.join("\n"));

@@ -80,6 +80,7 @@ pub(super) fn start(
         final_flush: FinalFlush {
             cache: cache.clone(),
             timeout: options.final_flush_timeout,
+            left_unflushed: options.left_unflushed.clone(),
         },
         requested: CancellationToken::new(),
         drained: CancellationToken::new(),

@@ -20,6 +20,7 @@ const LOG_EVERY: Duration = Duration::from_secs(2);
 pub(crate) struct FinalFlush {
     pub(crate) cache: Cache,
     pub(crate) timeout: Duration,
+    pub(crate) left_unflushed: CancellationToken,
 }
 
 impl FinalFlush {
@@ -65,6 +66,7 @@ impl FinalFlush {
             .filter(|_| !self.has_successor())
         {
             for entry in backlog.queue().entries().filter(|it| !it.is_finished()) {
+                self.left_unflushed.cancel();
                 error!(
                     event = "final_flush_incomplete",
                     key = entry.key.name(),
@@ -86,7 +88,8 @@ impl FinalFlush {
                 bucket = report.bucket,
                 objects = report.objects,
                 bytes = report.bytes,
-                "flushing the backlog before stopping"
+                timeout = ?self.timeout,
+                "flushing the backlog before stopping; a second signal gives it up"
             );
         }
     }
