@@ -40,7 +40,7 @@ seeds COUNT="1000":
     TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
 # Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-eviction
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-write-back measure-encryption measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -77,6 +77,12 @@ measure-python *ARGUMENTS: tools
     cargo build --release --locked
     scripts/build-python --release
     tests/measure/python target/release/infinicache {{ARGUMENTS}}
+
+# Measure how soon a write-back bucket acknowledges a checkpoint, and how fast it flushes
+measure-write-back *ARGUMENTS: tools
+    cargo build --release --locked
+    scripts/build-python --release
+    tests/measure/write-back target/release/infinicache {{ARGUMENTS}}
 
 # Compare an origin bucket with the caches of nginx and Varnish; needs nginx, varnishd and wrk
 measure-caches *ARGUMENTS:

@@ -45,6 +45,8 @@ def load_into(
     Before any tensor changes, raises KeyError if one is not in the model and not tied to one that is, and ValueError
     if its shape differs. Other tensors of the model are not read.
     """
+    if not isinstance(tensors, Mapping):
+        raise TypeError(f"expected tensors by name, such as a state_dict(), got {type(tensors).__name__}")
     client = or_default(client)
     stored = {name: it for name, it in _find_tensors(client, path).items() if name in tensors}
     for name in tensors:

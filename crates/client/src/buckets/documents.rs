@@ -73,6 +73,14 @@ impl Outcome {
             ("", ErrorKind::Unauthorized) => {
                 "access denied: check the access key and its grants".into()
             }
+            // The reply to HEAD has no document.
+            ("", ErrorKind::Unreachable) => {
+                format!("the cache or the bucket's origin is unavailable (status {status})")
+            }
+            ("", _) if status == 400 => {
+                "bad request (status 400): check the key, and whether the port requires https://"
+                    .into()
+            }
             ("", _) => format!("the gateway replied with the status {status}"),
             (code, _) => format!("{code}: {}", self.message),
         };

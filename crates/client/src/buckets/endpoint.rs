@@ -106,7 +106,8 @@ impl Endpoint {
             };
             let Self { host, port, .. } = self;
             let text = format!(
-                "{host}:{port} did not name its S3 port ({reply:?}); use that port's http:// URL"
+                "{host}:{port} did not name its S3 port ({reply:?}); use rediss:// for a TLS port, \
+                 or the S3 port's http:// or https:// URL"
             );
             Error::new(kind, text)
         })

@@ -63,6 +63,22 @@ impl Ports {
                 "links are encrypted, but clients' connections to the proxy are not: set --tls-port"
             );
         }
+        if tls.is_none() && config.tls.tls_cert_file.is_some() {
+            warn!(
+                event = "certificate_unused",
+                "--tls-cert-file has no effect without --tls-port"
+            );
+        }
+        let access = &config.access;
+        if config.gateway.s3.s3_keys_file.is_some()
+            && access.password_file.is_none()
+            && access.acl_file.is_none()
+        {
+            warn!(
+                event = "buckets_open_to_redis",
+                "access keys protect only S3; set --password-file or --acl-file to close the Redis port too"
+            );
+        }
         let keepalive = Keepalive::after(config.tcp_keepalive);
         let mut shared = Vec::new();
         if config.listen_shared {
