@@ -131,7 +131,7 @@ async fn wake(login: &str, (name, proxy_port): (&str, u16), first: &str) {
         scaled_up().await;
         // The operator may stop the proxies at the moment when a client arrives.
         world.edit(Kind::DEPLOYMENT, "media-proxy", |it| {
-            it["spec"]["replicas"] = json!(0)
+            it["spec"]["replicas"] = json!(0);
         });
         scaled_up().await;
         start_proxy(address, proxy_port).await;

@@ -80,11 +80,11 @@ async fn idle_report_of_a_stopping_leader_does_not_undo_a_wake() {
     for pod in world.pods("proxy") {
         let now = json!(Timestamp::now().to_string());
         world.edit(Kind::POD, &pod, |it| {
-            it["metadata"]["deletionTimestamp"] = now
+            it["metadata"]["deletionTimestamp"] = now;
         });
     }
     world.edit(Kind::DEPLOYMENT, "media-proxy", |it| {
-        it["spec"]["replicas"] = json!(2)
+        it["spec"]["replicas"] = json!(2);
     });
     world.reconcile("media").await.unwrap();
     assert_eq!(replicas(&world), 2);

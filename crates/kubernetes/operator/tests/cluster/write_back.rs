@@ -42,7 +42,7 @@ async fn report(world: &World, fields: Value) {
 async fn outlasts_deletion(world: &World, minutes: i64) -> bool {
     let time = Timestamp::now() - SignedDuration::from_mins(minutes);
     world.edit_cache("media", |it| {
-        it["metadata"]["deletionTimestamp"] = json!(time.to_string())
+        it["metadata"]["deletionTimestamp"] = json!(time.to_string());
     });
     world.reconcile("media").await.unwrap();
     world.object(CACHE, "media").is_some()
