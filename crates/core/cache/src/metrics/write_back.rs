@@ -1,8 +1,13 @@
 //! Metrics of each write-back bucket.
 
-use std::{collections::BTreeMap, sync::atomic::AtomicU64};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::AtomicU64,
+    time::{Duration, Instant},
+};
 
 use infinicache_daemon::register_metrics;
+use infinicache_host::clock;
 use infinicache_wire::write_back::{BacklogReport, ThroughReason};
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -25,9 +30,19 @@ pub(crate) struct WriteBackMetrics {
     held: Gauges,
     flushed: Family<Labels, Counter>,
     writes: Family<[(&'static str, String); 2], Counter>,
-    /// The fields about writes in each bucket's report.
-    reports: Mutex<BTreeMap<String, BacklogReport>>,
+    counts: Mutex<BTreeMap<String, WriteCounts>>,
 }
+
+/// The writes of one bucket.
+#[derive(Clone, Copy, Debug, Default)]
+struct WriteCounts {
+    back: u64,
+    through: u64,
+    last_through: Option<(ThroughReason, Instant)>,
+}
+
+/// How long a report has the reason of the last write that went through.
+const REASON_LIFETIME: Duration = Duration::from_secs(3600);
 
 impl WriteBackMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
@@ -50,13 +65,13 @@ impl WriteBackMetrics {
         self.writes
             .get_or_create(&[("bucket", bucket.into()), ("mode", mode.into())])
             .inc();
-        let mut reports = self.reports.lock();
-        let report = reports.entry(bucket.into()).or_default();
-        if reason.is_some() {
-            report.written_through += 1;
-            report.through_reason = Some(mode.into());
+        let mut all = self.counts.lock();
+        let counts = all.entry(bucket.into()).or_default();
+        if let Some(reason) = reason {
+            counts.through += 1;
+            counts.last_through = Some((reason, clock::now()));
         } else {
-            report.written_back += 1;
+            counts.back += 1;
         }
     }
 
@@ -66,10 +81,17 @@ impl WriteBackMetrics {
 
     /// Returns a report that has only the name and the counters.
     pub(crate) fn counters(&self, bucket: &str) -> BacklogReport {
+        let counts = self.counts.lock().get(bucket).copied().unwrap_or_default();
+        let recent = counts
+            .last_through
+            .filter(|(_, at)| clock::now() < *at + REASON_LIFETIME);
         BacklogReport {
             bucket: bucket.into(),
+            written_back: counts.back,
+            written_through: counts.through,
+            through_reason: recent.map(|(reason, _)| reason.as_str().into()),
             flushed_bytes: self.flushed.get_or_create(&labels(bucket)).get(),
-            ..self.reports.lock().get(bucket).cloned().unwrap_or_default()
+            ..BacklogReport::default()
         }
     }
 
@@ -91,4 +113,20 @@ impl WriteBackMetrics {
 
 fn labels(bucket: &str) -> Labels {
     [("bucket", bucket.into())]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn reason_outlasts_later_writes_but_not_an_hour() {
+        let metrics = WriteBackMetrics::default();
+        metrics.count_write("ckpt", Some(ThroughReason::Hosts));
+        metrics.count_write("ckpt", None);
+        assert_eq!(metrics.counters("ckpt").through_reason.unwrap(), "hosts");
+        tokio::time::advance(REASON_LIFETIME).await;
+        let report = metrics.counters("ckpt");
+        assert_eq!((report.written_through, report.through_reason), (1, None));
+    }
 }

@@ -1,5 +1,7 @@
 //! Computes the `WriteBack` condition.
 
+use infinicache_wire::write_back::ThroughReason;
+
 use super::{conditions::Verdict, view::View};
 
 /// The condition type that reports whether writes are acknowledged from memory and reach the origins.
@@ -29,8 +31,15 @@ pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
         Some(Verdict::no(WRITE_BACK, "FlushFails", message))
     });
     let through = backlogs.iter().find_map(|it| {
-        let reason = it.through_reason.as_ref()?;
-        let message = format!("writes to {} wait for the origin: {reason}", it.bucket);
+        let reason = it.through_reason.as_deref();
+        let reason = reason.filter(|it| *it != ThroughReason::Requested.as_str())?;
+        let mut message = format!(
+            "in the last hour, writes to {} waited for the origin; reason: {reason}",
+            it.bucket
+        );
+        if reason == ThroughReason::Hosts.as_str() {
+            message += "; see the condition SurvivesHostFailure, or set writeBack.survive to Nodes";
+        }
         Some(Verdict::no(WRITE_BACK, "WritesGoThrough", message))
     });
     let working = Verdict::yes(

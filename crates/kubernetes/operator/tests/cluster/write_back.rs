@@ -133,12 +133,13 @@ async fn scale_down_waits_for_the_flush_or_ten_minutes() {
 #[tokio::test(start_paused = true)]
 async fn each_problem_is_a_condition_and_a_warning() {
     let world = with_backlog().await;
+    report(&world, json!({ "through_reason": "requested" })).await;
     assert_eq!(world.condition("media", "WriteBack").unwrap()[0], "True");
     for (fields, reason, detail) in [
         (
-            json!({ "through_reason": "one host" }),
+            json!({ "through_reason": "hosts" }),
             "WritesGoThrough",
-            "one host",
+            "writeBack.survive",
         ),
         (
             json!({ "failure": "access denied" }),
