@@ -36,9 +36,10 @@ async fn alerts_and_dashboards_use_existing_metrics() {
     let tls = Certificates::new(&scratch.0);
     let [s3, mirror, upstream] = ports();
     let hub = format!("huggingface=http://127.0.0.1:{upstream}");
+    let buckets = format!("scratch\nckpt=file://{},write=back", scratch.0.display());
     let cluster = Cluster::start(|up| {
         let up = tls.serve(up).nodes(4).code(2, 1).proxies(2);
-        up.env("INFINICACHE_BUCKETS", "scratch")
+        up.env("INFINICACHE_BUCKETS", buckets)
             .env("INFINICACHE_S3_PORT", s3)
             .env("INFINICACHE_MIRRORS", hub)
             .env("INFINICACHE_MIRROR_PORT", mirror)

@@ -8,6 +8,7 @@ use std::{
 };
 
 use infinicache::http;
+use infinicache_client::{BucketOptions, ObjectOptions};
 use redis::AsyncCommands;
 
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
     exposition::Metrics,
     outside,
     resp::Raw,
+    scratch::Scratch,
 };
 
 const PAGE: &str = include_str!("../../docs/reference/metrics.md");
@@ -94,14 +96,21 @@ async fn served_metrics_match_the_documentation() {
 #[tokio::test]
 async fn leader_serves_the_usage_of_buckets() {
     let [port] = crate::processes::ports();
+    let origin = Scratch::new("usage");
+    let bucket = format!("files=file://{},write=back", origin.0.display());
     let cluster = Cluster::start(|up| {
-        let up = up.nodes(3).code(2, 1).env("INFINICACHE_BUCKETS", "files");
+        let up = up.nodes(3).code(2, 1).env("INFINICACHE_BUCKETS", bucket);
         up.env("INFINICACHE_S3_PORT", port)
     })
     .await;
+    // The count of writes appears with the first one.
+    let client = BucketOptions::default().access_key("any", "any");
+    let client = client.build([format!("http://127.0.0.1:{port}")]).unwrap();
+    let (bucket, options) = (client.bucket("files"), ObjectOptions::default());
+    bucket.put("a", vec!["a".into()], &options).await.unwrap();
     let mut names = served(cluster.admin()).await;
-    names.retain(|it| it.contains("_collection_"));
-    assert_eq!(names.len(), 4);
+    names.retain(|it| it.contains("_collection_") || it.contains("_write_back_"));
+    assert_eq!(names.len(), 13);
     assert_eq!(names, documented(&["Usage of buckets and mirrors"]));
 }
 
