@@ -72,7 +72,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         },
         Directed::Pieces | Directed::ChangingOrigin | Directed::BusyOrigin => small((5, 2, 1)),
         Directed::Multipart | Directed::SuppliedPages => Swarm::directed((5, 2, 1), Size::Medium),
-        Directed::LostExtent => Swarm::directed((7, 2, 1), Size::Medium),
+        Directed::LostExtent => Swarm::directed((5, 2, 1), Size::Medium),
         Directed::ScaleToZero | Directed::ColdStart => small((3, 1, 2)),
         Directed::DeadHost | Directed::NoQuorum => Swarm::directed((6, 4, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),

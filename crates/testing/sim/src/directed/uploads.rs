@@ -156,7 +156,8 @@ pub(super) async fn lost_extent(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
     until_healthy(world).await;
-    let Ok(upload) = Unfinished::new(world, 4, async || {}).await else {
+    // With few parts, the two victims would rarely share one.
+    let Ok(upload) = Unfinished::new(world, 12, async || {}).await else {
         return;
     };
     if retry(world, |run| upload.clone().complete(run))
