@@ -4,7 +4,10 @@ use std::iter;
 
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser};
 use infinicache::command::Cli;
+use infinicache_mirror::MirrorSpec;
 use infinicache_proxy::replica::ReplicaOptions;
+use infinicache_s3::BucketSpec;
+use infinicache_tiers::policy::KeyPolicy;
 
 use crate::release::{self, Items};
 
@@ -112,4 +115,30 @@ fn released_command_lines_parse() {
         Some(format!("{line}: {error}"))
     });
     release::assert_none(list, "rejected", rejected);
+}
+
+/// Panics unless `parse` accepts each value of `list`, and examines the settings in it.
+fn assert_settings_parse(list: &str, parse: impl Fn(&str) -> anyhow::Result<()>) {
+    assert!(parse("huggingface,no-such-setting=1").is_err());
+    let values = release::released(list).into_iter();
+    let rejected = values.filter_map(|value| Some(format!("{value}: {:#}", parse(&value).err()?)));
+    release::assert_none(list, "rejected", rejected);
+}
+
+#[test]
+fn released_bucket_settings_parse() {
+    assert_settings_parse("buckets.txt", |value| {
+        if let Some(policy) = value.parse::<BucketSpec>()?.policy() {
+            KeyPolicy::parse(&policy)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn released_mirror_settings_parse() {
+    assert_settings_parse("mirrors.txt", |value| {
+        value.parse::<MirrorSpec>()?;
+        Ok(())
+    });
 }

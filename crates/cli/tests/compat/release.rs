@@ -6,16 +6,35 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Every release, oldest first. Each has a directory of this name.
-const VERSIONS: &[&str] = &["ef2c92a", "0.1.0", "0.2.0"];
+/// Every release, oldest first: the name of its directory, and the version that it reports.
+const VERSIONS: &[Release] = &[
+    Release {
+        name: "ef2c92a",
+        version: "0.1.0",
+    },
+    Release {
+        name: "0.1.0",
+        version: "0.1.0",
+    },
+    Release {
+        name: "0.2.0",
+        version: "0.2.0",
+    },
+    Release {
+        name: "523de487",
+        version: "0.2.0",
+    },
+];
 
-/// The lists that a release does not have. `ef2c92a` had no operator, chart or backing store, and
-/// the syntax of its values is in the command lines of 0.1.0.
-const WITHOUT: &[(&str, &str)] = &[
-    ("ef2c92a", "cache-fields.txt"),
-    ("ef2c92a", "command-lines.txt"),
-    ("ef2c92a", "helm-values.txt"),
-    ("ef2c92a", "store.txt"),
+/// The lists that begin with a later release than the first, and that release. `ef2c92a` had no
+/// operator, chart or backing store, and the syntax of earlier values is in the command lines.
+const SINCE: &[(&str, &str)] = &[
+    ("buckets.txt", "523de487"),
+    ("cache-fields.txt", "0.1.0"),
+    ("command-lines.txt", "0.1.0"),
+    ("helm-values.txt", "0.1.0"),
+    ("mirrors.txt", "523de487"),
+    ("store.txt", "0.1.0"),
 ];
 
 /// Set to a version to write its generated lists and its store before they are checked.
@@ -29,40 +48,41 @@ pub(crate) type Items = BTreeSet<String>;
 
 /// A released version.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Release(&'static str);
+pub(crate) struct Release {
+    pub(crate) name: &'static str,
+    pub(crate) version: &'static str,
+}
 
 impl Release {
     fn all() -> impl Iterator<Item = Self> {
-        VERSIONS.iter().copied().map(Self)
+        VERSIONS.iter().copied()
     }
 
     /// Returns the releases that have `list`.
     pub(crate) fn with(list: &str) -> impl Iterator<Item = Self> {
-        Self::all().filter(move |release| !WITHOUT.contains(&(release.0, list)))
+        let since = SINCE.iter().find(|(name, _)| *name == list);
+        Self::all()
+            .skip_while(move |release| since.is_some_and(|(_, first)| release.name != *first))
     }
 
     /// Returns the release that this run records, if any.
     pub(crate) fn being_recorded() -> Option<Self> {
         let version = env::var(RECORD).ok()?;
-        let release = Self::all().find(|release| release.0 == version);
+        let release = Self::all().find(|release| release.name == version);
         Some(release.unwrap_or_else(|| panic!("{RECORD}={version}: add it to VERSIONS first")))
-    }
-
-    pub(crate) fn version(self) -> &'static str {
-        self.0
     }
 
     pub(crate) fn path(self, name: &str) -> PathBuf {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat");
-        root.join(self.0).join(name)
+        root.join(self.name).join(name)
     }
 
     /// Reads a list. Panics if it is missing or empty, because that would check nothing.
     pub(crate) fn read(self, list: &str) -> Items {
         let text = fs::read_to_string(self.path(list));
-        let text = text.unwrap_or_else(|error| panic!("{}/{list}: {error}", self.0));
+        let text = text.unwrap_or_else(|error| panic!("{}/{list}: {error}", self.name));
         let items: Items = text.lines().map(str::to_owned).collect();
-        assert!(!items.is_empty(), "{}/{list} is empty", self.0);
+        assert!(!items.is_empty(), "{}/{list} is empty", self.name);
         items
     }
 
@@ -109,7 +129,7 @@ pub(crate) fn assert_nothing_newly_required(
             let subject = item.strip_suffix(REQUIRED);
             subject.is_some_and(|subject| items.contains(&parent(subject)))
         });
-        let problem = format!("required now, but not in {}", release.0);
+        let problem = format!("required now, but not in {}", release.name);
         assert_none(list, &problem, added.cloned());
     }
 }

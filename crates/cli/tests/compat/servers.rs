@@ -9,6 +9,7 @@ use std::{
 
 use axum::{Router, http::StatusCode, routing::any};
 use futures_util::future::join_all;
+use infinicache_client::BucketOptions;
 use infinicache_doorman::Lobby;
 use infinicache_operator::{
     doorman,
@@ -46,12 +47,18 @@ impl Servers {
         fs::write(&users, USERS).unwrap();
         let keys = directory.path().join("keys");
         fs::write(&keys, "key secret-only-for-tests *:write\n").unwrap();
+        let saves = directory.path().join("saves");
+        fs::create_dir(&saves).unwrap();
         let [s3, mirror] = ports().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let upstream = start_upstream().await;
         let gateway = [
             format!(
                 "--bucket=files=file://{},public=true",
                 directory.path().display()
+            ),
+            format!(
+                "--bucket=saves=file://{},write=back,survive=nodes",
+                saves.display()
             ),
             format!("--s3-port={}", s3.port()),
             format!("--s3-keys-file={}", keys.display()),
@@ -81,6 +88,9 @@ impl Servers {
         assert_eq!(status, StatusCode::OK);
         let (status, _) = request(mirror, "GET", "/api/models/acme/model").await;
         assert_eq!(status, StatusCode::FORBIDDEN);
+        let writer = BucketOptions::default().access_key("key", "secret-only-for-tests");
+        let writer = writer.build([format!("http://{s3}")]).unwrap();
+        writer.bucket("saves").delete("key").await.unwrap();
         let (leader, follower) = leader_and_follower(&replicated).await;
         let node = address(&single.status("/").await["nodes"][0]["processes"][0]["address"]);
         Self {

@@ -146,7 +146,7 @@ async fn released_stores_open_with_exactly_their_data() {
             let extra = found
                 .difference(&expected)
                 .map(|it| format!("found    {it}"));
-            let problem = format!("the store of {} differs in run {run}", release.version());
+            let problem = format!("the store of {} differs in run {run}", release.name);
             release::assert_none(LIST, &problem, missing.chain(extra));
             cache.stop().await;
         }

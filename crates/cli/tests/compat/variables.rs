@@ -33,6 +33,7 @@ async fn released_variables_without_a_flag_take_effect() {
     probes.extend(tracing().await);
     probes.extend(kubernetes().await);
     probes.extend(s3().await);
+    probes.extend(bucket_client().await);
     probes.extend(google_and_azure().await);
     let effective = probes.into_iter().filter(|(_, has_effect)| *has_effect);
     let current: Items = effective.map(|(name, _)| name.to_owned()).collect();
@@ -63,6 +64,8 @@ async fn evaluate(task: &str) -> String {
         ("log-filter", _) => telemetry::filter_from_env(),
         // Builds the client from the environment. It sends no request.
         ("store-is-valid", url) => Provider::new(url).is_ok().to_string(),
+        // This sends no request either.
+        ("bucket-client", _) => format!("{:?}", infinicache_client::BucketClient::from_env()),
         ("publish-event", url) => {
             let recorder = events::recorder(&harness::kubernetes_client(url));
             let cache = json!({
@@ -102,6 +105,19 @@ async fn logging() -> [Probe; 3] {
         ("INFINICACHE_LOG", filter == "compat=trace"),
         ("INFINICACHE_LOG_FORMAT=json", is_json(&json)),
         ("INFINICACHE_LOG_FORMAT=text", !is_json(&text)),
+    ]
+}
+
+async fn bucket_client() -> [Probe; 3] {
+    let url = "http://127.0.0.1:54321";
+    let endpoint = in_child("bucket-client", &[("AWS_ENDPOINT_URL", url)]).await;
+    let servers = in_child("bucket-client", &[("INFINICACHE_SERVERS", url)]).await;
+    let variables = [("AWS_ENDPOINT_URL", url), ("AWS_CA_BUNDLE", "compat.crt")];
+    let bundle = in_child("bucket-client", &variables).await;
+    [
+        ("AWS_CA_BUNDLE", bundle.contains("compat.crt")),
+        ("AWS_ENDPOINT_URL", endpoint.contains("54321")),
+        ("INFINICACHE_SERVERS", servers.contains("54321")),
     ]
 }
 

@@ -34,7 +34,7 @@ pub(super) async fn record(release: Release) {
     let program = program.unwrap_or_else(|_| panic!("set {RELEASED_PROGRAM} to record a store"));
     let version = harness::run(harness::command(&program).arg("--version")).await;
     let version = String::from_utf8(version.stdout).unwrap();
-    assert_eq!(version.trim(), format!("infinicache {}", release.version()));
+    assert_eq!(version.trim(), format!("infinicache {}", release.version));
 
     let store = TempDir::new().unwrap();
     let [s3] = ports().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
