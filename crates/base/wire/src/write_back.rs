@@ -159,4 +159,10 @@ pub struct BacklogReport {
     pub lost: Vec<String>,
     /// Number of later writes that wait for that decision.
     pub held_objects: u64,
+    /// Number of acknowledged writes that no longer have full parity, or no longer survive a host.
+    pub endangered_objects: u64,
+    /// What they lack: the [`ThroughReason`] `parity` if any lacks that, and otherwise `hosts`.
+    pub endangered_reason: Option<String>,
+    /// True if new writes go through, because no code survives a host on the current nodes.
+    pub lacks_hosts: bool,
 }
