@@ -143,3 +143,20 @@ pub(crate) fn assert_none(list: &str, problem: &str, failures: impl IntoIterator
         failures.join("\n  ")
     );
 }
+
+/// An operator tells the caches of an earlier release from its own only by their version.
+#[test]
+fn version_is_above_every_release() {
+    let numbers = |version: &str| -> Vec<u32> {
+        let fields = version.split(['.', '-', '+']).take(3);
+        fields.map(|field| field.parse().unwrap()).collect()
+    };
+    let current = env!("CARGO_PKG_VERSION");
+    let recording = Release::being_recorded().map(|release| release.name);
+    for Release { name, version } in Release::all() {
+        assert!(
+            numbers(current) > numbers(version) || recording == Some(name),
+            "release {name} has the version {version}: raise {current} in Cargo.toml"
+        );
+    }
+}
