@@ -4,16 +4,22 @@
 //! command, quota or expiry reaches internal objects. Reads see an object's last entry instead of
 //! the origin's version. The *cursor* records up to which entry the flush has finished.
 //!
+//! - `admission`: decides whether there is room for a write;
+//! - `risk`: judges whether the nodes keep it safe enough;
 //! - [`append`]: commits an entry, and decides whether its writer has to wait for the flush;
 //! - [`flusher`]: starts transfers, detects losses, and removes finished entries;
 //! - `transfer`: sends one entry to the origin;
+//! - `cached`: keeps its bytes cached afterwards;
 //! - `store`: writes entries, cursors and cached copies to the nodes;
 //! - [`status`]: answers writers and operators;
 //! - [`final_flush`]: delays an orderly stop.
 
+mod admission;
 pub(crate) mod append;
+mod cached;
 pub(crate) mod final_flush;
 pub(crate) mod flusher;
+mod risk;
 pub(crate) mod status;
 mod store;
 mod transfer;

@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_host::{clock, fail_point, task};
+use infinicache_host::{clock, task};
 use infinicache_membership::label;
 use infinicache_wire::{Attributes, Version, write_back::ThroughReason};
 
-use super::{status::limit, store::Head};
+use super::{admission::limit, risk::risk, store::Head};
 use crate::{
     cache::Cache,
     keys::backlog_key::EntryKey,
@@ -131,17 +131,4 @@ fn obstacle(cache: &Cache, backlog: &Backlog, size: u64) -> Option<ThroughReason
     } else {
         (!backlog.queue().has_room(size, limit)).then_some(ThroughReason::Backlog)
     }
-}
-
-/// Returns why the object with a stored key is not safe enough on the nodes.
-fn risk(cache: &Cache, backlog: &Backlog, key: &[u8]) -> Option<ThroughReason> {
-    let parity = cache.settings().code.parity().max(1);
-    let object = cache.metadata().catalog.peek(key);
-    let Some(object) = object.filter(|it| it.chunks_left() >= it.code().data() + parity) else {
-        return Some(ThroughReason::Parity);
-    };
-    let is_at_risk = backlog.options.is_none_or(|it| it.must_survive_host)
-        && (cache.holders().host_losses(&object) < Some(1) || cache.quorum_host_losses() == 0)
-        && !fail_point("risky_writes_go_through");
-    is_at_risk.then_some(ThroughReason::Hosts)
 }

@@ -5,27 +5,22 @@ use std::{slice, sync::Arc, time::Duration};
 use futures_util::{FutureExt, future::join_all};
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point, task};
-use infinicache_wire::{
-    Attributes, Version,
-    write_back::{ORIGIN_ETAG, UNFLUSHED},
-};
+use infinicache_wire::Version;
 use tokio::{task::JoinSet, time};
 use tracing::{debug, error, warn};
 
 use super::{
     append::clear_tail,
-    store::{Head, intact},
+    cached::replace_cached,
+    store::{Head, intact, is_pool_stopping},
     transfer::{PartLimit, Transfer},
 };
 use crate::{
     cache::Cache,
-    keys::backlog_key::{EntryKey, cursor_key},
-    metadata::{
-        backlog::{
-            Backlog,
-            queue::{Entry, State},
-        },
-        extent_list::ExtentList,
+    keys::backlog_key::cursor_key,
+    metadata::backlog::{
+        Backlog,
+        queue::{Entry, State},
     },
 };
 
@@ -100,14 +95,14 @@ impl Flusher<'_> {
         let cursor = cursor_key(&backlog.bucket);
         let finished = backlog.queue().finished();
         for entry in &finished {
-            self.replace_cached(entry).await?;
+            replace_cached(cache, entry).await?;
         }
         if !finished.is_empty() || backlog.queue().has_cursor() {
             let attributes = backlog.queue().cursor_after(&finished, clock::now());
             let stored = cache.metadata().catalog.peek(&cursor);
             let is_stored = stored.is_some_and(|it| it.attributes() == Some(&attributes));
             // The flush must finish while the whole pool stops. A next leader would report a false loss.
-            if !is_stored && !self.is_pool_stopping() {
+            if !is_stored && !is_pool_stopping(cache) {
                 let head = Head {
                     attributes,
                     ..Head::default()
@@ -137,56 +132,6 @@ impl Flusher<'_> {
             clear_tail(cache, &mut tail).await?;
         }
         Ok(())
-    }
-
-    /// Returns whether all members are leaving, so that none takes new chunks.
-    fn is_pool_stopping(self) -> bool {
-        let members = self.cache.nodes().members().all();
-        !members.is_empty() && members.iter().all(|it| it.must_evacuate())
-    }
-
-    /// Replaces what the cache knows about the origin's version of an object by its finished `entry`.
-    async fn replace_cached(self, entry: &Entry) -> Result<(), Error> {
-        let metadata = self.cache.metadata();
-        let owner = &entry.key.owner;
-        let Some((source, name)) = metadata.policies.origin(owner) else {
-            return Ok(());
-        };
-        metadata.backlogs.flushed.announce(owner);
-        source.invalidate_listings(name);
-        let held = self.cache.lock(slice::from_ref(owner)).await;
-        held.delete(owner).await?;
-        if let State::Published(etag) = &entry.state
-            && !self.is_pool_stopping()
-            && let Some(copy) = self.copy_of(&entry.key, etag)
-        {
-            metadata.backlogs.flushed.record(owner, &copy.attributes);
-            if let Err(error) = copy.store(&held, owner).await {
-                debug!(%error, "cannot keep a flushed object cached");
-            }
-            drop(held);
-            self.cache.writes().reservations.enforce_quotas(owner);
-        }
-        Ok(())
-    }
-
-    /// Returns a head that shares the extents of an entry, and has its version.
-    fn copy_of(self, key: &EntryKey, origin_etag: &str) -> Option<Head> {
-        let object = intact(self.cache, key)?;
-        let slices = object.extents()?.slices(0..key.size, usize::MAX);
-        let attributes = object.attributes()?.iter().filter(|it| it.0 != UNFLUSHED);
-        Some(Head {
-            list: ExtentList::compose(
-                &self.cache.metadata().extents,
-                &key.owner,
-                slices,
-                &[],
-                None,
-            ),
-            attributes: Attributes::new(attributes.chain([(ORIGIN_ETAG, origin_etag)])).ok()?,
-            version: Some(key.version),
-            ..Head::default()
-        })
     }
 
     async fn monitor(self) {

@@ -9,6 +9,7 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogReport, Pending},
 };
 
+use super::admission::limit;
 use crate::{
     cache::Cache,
     metadata::backlog::{
@@ -20,20 +21,6 @@ use crate::{
 /// The maximum number of lost objects that a reply or report names.
 const MAX_NAMES: usize = 20;
 
-/// Returns the bound on the bytes of `backlog`.
-pub(super) fn limit(cache: &Cache, backlog: &Backlog) -> u64 {
-    let kept = cache.kept();
-    let room = kept
-        .room_bytes
-        .saturating_sub(kept.reserved_bytes)
-        .saturating_sub(kept.pinned_bytes);
-    let share = room / 2 / cache.metadata().backlogs.all().len() as u64;
-    backlog
-        .options
-        .and_then(|it| it.max_bytes)
-        .map_or(share, |it| it.min(room))
-}
-
 /// A request about a stored key or prefix in a bucket.
 pub(crate) struct Inquiry<'a> {
     pub(crate) cache: &'a Cache,
@@ -42,32 +29,6 @@ pub(crate) struct Inquiry<'a> {
 }
 
 impl Inquiry<'_> {
-    /// Returns whether there is room for `size` bytes, or ever will be.
-    pub(crate) fn admit(&self, size: u64) -> BacklogReply {
-        let limit = limit(self.cache, self.backlog);
-        let is_configured = self.cache.metadata().backlog_for_writes(self.key).is_some();
-        if !is_configured || size > limit.min(self.cache.settings().max_object_bytes) {
-            return BacklogReply::Declined;
-        }
-        let queue = self.backlog.queue();
-        if queue.has_room(size, limit) {
-            return BacklogReply::Ready;
-        }
-        self.pending(&queue, self.cache.next_version(), queue.entries().len())
-    }
-
-    /// Like [`Self::admit`], but also counts the parts of the bucket's active uploads.
-    pub(crate) fn admit_part(&self, mut size: u64) -> BacklogReply {
-        self.backlog.parts.lock().retain(|key| {
-            let part = self.cache.metadata().catalog.peek(key);
-            let list = part.as_ref().and_then(|it| it.extents());
-            let active = list.filter(|it| it.upload().is_some_and(|it| it.is_active()));
-            size = size.saturating_add(active.map_or(0, |it| it.size()));
-            list.is_some()
-        });
-        self.admit(size)
-    }
-
     /// Returns whether the write with `version` is safe.
     pub(crate) fn acknowledge(&self, version: Version) -> Result<BacklogReply, Error> {
         let queue = self.backlog.queue();
@@ -114,7 +75,7 @@ impl Inquiry<'_> {
     }
 
     /// Describes a wait for the first `count` entries.
-    fn pending(&self, queue: &Queue, before: Version, count: usize) -> BacklogReply {
+    pub(super) fn pending(&self, queue: &Queue, before: Version, count: usize) -> BacklogReply {
         let entries = || queue.entries().take(count);
         BacklogReply::Pending(Pending {
             before,

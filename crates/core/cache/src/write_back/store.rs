@@ -55,3 +55,9 @@ pub(super) fn intact(cache: &Cache, key: &EntryKey) -> Option<Arc<Object>> {
         .all(|it| cache.metadata().catalog.peek(it).is_some())
         .then_some(object)
 }
+
+/// Returns whether all members are leaving, so that none takes new chunks.
+pub(super) fn is_pool_stopping(cache: &Cache) -> bool {
+    let members = cache.nodes().members().all();
+    !members.is_empty() && members.iter().all(|it| it.must_evacuate())
+}
