@@ -25,6 +25,7 @@
 //! - [`control`]: the `IC.*` commands and their replies;
 //! - [`pages`]: the commands that read objects of origins and parked values;
 //! - [`write_back`]: the backlogs of buckets that are written back;
+//! - [`give_up`]: an administrator's decision about one write of a backlog;
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
@@ -47,6 +48,7 @@ pub mod direct;
 pub mod footprint;
 pub mod frame;
 pub mod front;
+pub mod give_up;
 pub mod handshake;
 pub mod hidden_database;
 pub mod id;

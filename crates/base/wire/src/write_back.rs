@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::Version;
+use crate::{
+    give_up::{GiveUp, QueuedWrite},
+    id::Version,
+};
 
 /// The attribute of an object that its origin does not have yet.
 pub const UNFLUSHED: &str = "unflushed";
@@ -70,7 +73,7 @@ impl ThroughReason {
 }
 
 /// A request about the backlog of a key's bucket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BacklogRequest {
     /// Asks whether there is room for an object of this size.
@@ -91,6 +94,10 @@ pub enum BacklogRequest {
     SkipLost,
     /// Gives up the first write that is lost or failing, and all after it. The key is `BUCKET/`.
     DiscardHeld,
+    /// Asks for a page of the unflushed writes after this sequence number. The key is a prefix.
+    List(u64),
+    /// Gives up the writes that a preview has shown. The key is `BUCKET/`.
+    GiveUp(Box<GiveUp>),
 }
 
 /// The reply to a [`BacklogRequest`].
@@ -107,6 +114,8 @@ pub enum BacklogReply {
     Deleted(Option<Version>),
     /// This many writes were given up.
     Abandoned(u64),
+    /// The next unflushed writes, in order. An empty page is the last.
+    Writes(Vec<QueuedWrite>),
 }
 
 /// What a request is waiting for.

@@ -120,7 +120,7 @@ async fn poll(
     last: Option<&Pending>,
 ) -> Result<Option<Pending>> {
     let request = BacklogRequest::Flush(last.map(|it| it.before));
-    match with_retries(async || Ok(leader.backlog(key, request).await?)).await? {
+    match with_retries(async || Ok(leader.backlog(key, request.clone()).await?)).await? {
         BacklogReply::Ready => Ok(None),
         BacklogReply::Pending(pending) if pending.lost.is_empty() => Ok(Some(pending)),
         BacklogReply::Pending(Pending { lost, .. }) => bail!(

@@ -12,11 +12,13 @@
 //! - `cached`: keeps its bytes cached afterwards;
 //! - `store`: writes entries, cursors and cached copies to the nodes;
 //! - [`status`]: answers writers and operators;
+//! - `decisions`: gives up writes when an operator says so;
 //! - [`final_flush`]: delays an orderly stop.
 
 mod admission;
 pub(crate) mod append;
 mod cached;
+mod decisions;
 pub(crate) mod final_flush;
 pub(crate) mod flusher;
 mod risk;

@@ -85,7 +85,10 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Delete { .. }
         | ControlCommand::Backlog {
             request:
-                BacklogRequest::Delete(_) | BacklogRequest::SkipLost | BacklogRequest::DiscardHeld,
+                BacklogRequest::Delete(_)
+                | BacklogRequest::GiveUp(_)
+                | BacklogRequest::SkipLost
+                | BacklogRequest::DiscardHeld,
             ..
         }
         | ControlCommand::ReleaseWrite { .. } => Never,

@@ -71,7 +71,7 @@ pub(crate) async fn wait(store: &Store, key: &Bytes, mut request: BacklogRequest
     let mut progress = None;
     let mut progressed_at = began;
     loop {
-        let pending = match Box::pin(leader.backlog(key, request)).await? {
+        let pending = match Box::pin(leader.backlog(key, request.clone())).await? {
             BacklogReply::Pending(pending) => pending,
             reply => return Ok(reply == BacklogReply::Ready),
         };

@@ -11,18 +11,12 @@ use infinicache_wire::{
     pages::Offsets,
     write_back::{BacklogReply, BacklogRequest, UNFLUSHED},
 };
-use tracing::warn;
 
 use super::Keyspace;
 use crate::{
     cache::Cache,
-    keys::{
-        backlog_key::{EntryKey, bucket_of},
-        database::Database,
-        internal_key::InternalKey,
-    },
+    keys::{backlog_key::bucket_of, database::Database, internal_key::InternalKey},
     metadata::{
-        backlog::{Backlog, queue::Queue},
         catalog::ObjectRef,
         extent_list::ExtentList,
         extents::{Extent, Slice},
@@ -78,8 +72,10 @@ impl Keyspace {
             BacklogRequest::Flush(before) => {
                 inquiry.flush(before.unwrap_or_else(|| cache.next_version()))
             }
-            BacklogRequest::SkipLost => abandon(backlog, key, Queue::skip_lost)?,
-            BacklogRequest::DiscardHeld => abandon(backlog, key, Queue::discard_held)?,
+            BacklogRequest::List(after) => inquiry.list(after),
+            BacklogRequest::GiveUp(request) => inquiry.decide(|queue| queue.give_up(&request))?,
+            BacklogRequest::SkipLost => inquiry.decide(|queue| Some(queue.skip_lost()))?,
+            BacklogRequest::DiscardHeld => inquiry.decide(|queue| Some(queue.discard_held()))?,
         };
         // A newer leader may have more entries.
         cache.confirm_lease().await.map(|()| reply)
@@ -253,26 +249,4 @@ impl Keyspace {
 fn of_gateway(attributes: Option<&Attributes>) -> Result<Attributes, Error> {
     let marked = attributes.filter(|it| it.get(UNFLUSHED).is_some());
     marked.cloned().ok_or_else(belongs_to_origin)
-}
-
-/// Applies an operator's decision.
-fn abandon(
-    backlog: &Backlog,
-    key: &[u8],
-    decide: fn(&mut Queue) -> Vec<EntryKey>,
-) -> Result<BacklogReply, Error> {
-    if key.len() != backlog.bucket.len() + 1 {
-        return Err(Error::Refused(
-            "a decision applies to a whole bucket, not to a prefix".into(),
-        ));
-    }
-    let abandoned = backlog.change(decide);
-    for entry in &abandoned {
-        warn!(
-            event = "write_back_abandoned",
-            key = entry.name(),
-            "an operator has given up this write"
-        );
-    }
-    Ok(BacklogReply::Abandoned(abandoned.len() as u64))
 }

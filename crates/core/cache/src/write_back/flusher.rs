@@ -12,6 +12,7 @@ use tracing::{debug, error, warn};
 use super::{
     append::clear_tail,
     cached::replace_cached,
+    decisions,
     store::{Head, intact, is_pool_stopping},
     transfer::{PartLimit, Transfer},
 };
@@ -94,6 +95,7 @@ impl Flusher<'_> {
         let Self { cache, backlog } = self;
         let cursor = cursor_key(&backlog.bucket);
         let finished = backlog.queue().finished();
+        decisions::record(cache, backlog, &finished).await?;
         for entry in &finished {
             replace_cached(cache, entry).await?;
         }

@@ -1,5 +1,7 @@
 //! The unflushed writes of one bucket, and the rules for their order. It does no I/O.
 
+mod decisions;
+
 use std::{
     collections::BTreeMap,
     ops::Bound::{Included, Unbounded},
@@ -82,7 +84,7 @@ impl Entry {
 pub(crate) struct Queue {
     /// By sequence number.
     entries: BTreeMap<u64, Entry>,
-    /// The sequence number of each object's last entry.
+    /// The sequence number of each object's last entry that is not abandoned.
     latest: BTreeMap<Bytes, u64>,
     bytes: u64,
     /// The sequence number of the last entry that was removed.
@@ -93,6 +95,8 @@ pub(crate) struct Queue {
     outcomes: BTreeMap<Version, bool>,
     /// The stored keys of removed entries that may still be on the nodes.
     pub(crate) garbage: Vec<Bytes>,
+    /// The entries that were given up, and that a new leader would still flush, by sequence number.
+    unrecorded: BTreeMap<u64, EntryKey>,
 }
 
 impl Queue {
@@ -178,6 +182,9 @@ impl Queue {
             .filter(|it| !it.is_finished())
         {
             change(entry);
+            if entry.state == State::Abandoned {
+                self.hide(sequence);
+            }
         }
     }
 
@@ -282,31 +289,6 @@ impl Queue {
         let is_unused = self.is_empty() && self.garbage.is_empty() && self.doubts.is_empty();
         is_unused && std::mem::take(&mut self.finished) > 0
     }
-
-    /// Gives up the entries that are lost or rejected, and returns them.
-    pub(crate) fn skip_lost(&mut self) -> Vec<EntryKey> {
-        let entries = self.entries.values_mut();
-        abandon(entries.filter(|it| it.state == State::Lost || it.is_rejected))
-    }
-
-    /// Gives up the first lost entry, or else the first failing one, and all after it.
-    pub(crate) fn discard_held(&mut self) -> Vec<EntryKey> {
-        let lost = self.entries().position(|it| it.state == State::Lost);
-        let first = lost.or_else(|| self.entries().position(|it| it.failure.is_some()));
-        abandon(self.entries.values_mut().skip(first.unwrap_or(usize::MAX)))
-    }
-}
-
-fn abandon<'a>(entries: impl Iterator<Item = &'a mut Entry>) -> Vec<EntryKey> {
-    let abandon = |entry: &mut Entry| {
-        entry.state = State::Abandoned;
-        entry.failure = None;
-        entry.key.clone()
-    };
-    entries
-        .filter(|it| !it.is_finished())
-        .map(abandon)
-        .collect()
 }
 
 #[cfg(test)]

@@ -1,0 +1,85 @@
+//! Shows an administrator what blocks a flush, and applies and records what they give up.
+
+use std::slice;
+
+use infinicache_engine::Error;
+use infinicache_wire::write_back::BacklogReply;
+use tracing::warn;
+
+use super::{
+    status::Inquiry,
+    store::{Head, is_pool_stopping},
+};
+use crate::{
+    cache::Cache,
+    keys::backlog_key::EntryKey,
+    metadata::backlog::{
+        Backlog,
+        queue::{Entry, Queue},
+    },
+};
+
+/// The number of writes in one reply. It stays below 1 MiB with the longest keys.
+const PAGE: usize = 500;
+
+impl Inquiry<'_> {
+    /// Returns a page of the unflushed writes whose keys have this prefix.
+    pub(crate) fn list(&self, after: u64) -> BacklogReply {
+        let queue = self.backlog.queue();
+        let writes = queue
+            .writes(after)
+            .filter(|write| write.name.as_bytes().starts_with(self.key));
+        BacklogReply::Writes(writes.take(PAGE).collect())
+    }
+
+    /// Applies a decision, which returns the entries that it gives up unless it is out of date.
+    pub(crate) fn decide(
+        &self,
+        decision: impl FnOnce(&mut Queue) -> Option<Vec<EntryKey>>,
+    ) -> Result<BacklogReply, Error> {
+        if self.key.len() != self.backlog.bucket.len() + 1 {
+            let text = "a decision applies to a whole bucket, not to a prefix";
+            return Err(Error::Refused(text.into()));
+        }
+        let Some(abandoned) = self.backlog.change(decision) else {
+            let text = "the backlog or the arguments differ from those of the preview, so nothing \
+                        was given up: preview again";
+            return Err(Error::Refused(text.into()));
+        };
+        for entry in &abandoned {
+            warn!(
+                event = "write_back_abandoned",
+                key = entry.name(),
+                "an operator has given up this write"
+            );
+        }
+        Ok(BacklogReply::Abandoned(abandoned.len() as u64))
+    }
+}
+
+/// Replaces the entries that were given up on the nodes, except the `finished` ones at the front.
+///
+/// This must precede the cursor that passes the blocking write, and goes from the last entry to the
+/// first. Otherwise a new leader could find a delete that was given up with nothing left to hold it.
+pub(super) async fn record(
+    cache: &Cache,
+    backlog: &Backlog,
+    finished: &[Entry],
+) -> Result<(), Error> {
+    let finished = finished.last().map_or(0, |entry| entry.key.sequence);
+    let next = || backlog.queue().next_unrecorded(finished);
+    while let Some((original, replacement)) = next() {
+        // Stopping nodes take no chunks. The deletion alone leaves a gap, which holds later writes.
+        let is_replaced = !is_pool_stopping(cache);
+        if is_replaced {
+            Head::default().store(cache, &replacement.encode()).await?;
+        }
+        if original != replacement || !is_replaced {
+            let stored = original.encode();
+            let held = cache.lock(slice::from_ref(&stored)).await;
+            held.delete(&stored).await?;
+        }
+        backlog.queue().mark_recorded(original.sequence);
+    }
+    Ok(())
+}
