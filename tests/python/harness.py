@@ -17,6 +17,7 @@ from infinicache import Client
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = ROOT / "target/tools"
 BINARY = os.environ.get("INFINICACHE_TEST_BINARY", str(ROOT / "target/release/infinicache"))
+RELEASE_TO_RECORD = os.environ.get("INFINICACHE_COMPAT_RECORD")
 KEY_ID, SECRET = "writer", "secret-of-the-tests"
 MIB = 1 << 20
 TIMEOUT = 120
