@@ -159,6 +159,14 @@ spec:
           annotations:
             summary: "Writes to bucket {{ $labels.bucket }} cannot be uploaded to its origin"
             runbook: docs/guide/alerts.md#infinicacheflushfails
+        - alert: InfinicacheUnflushedEndangered
+          expr: >-
+            max by (namespace, infinicache_io_cache, bucket) (infinicache_proxy_write_back_endangered_objects) > 0
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: "Unflushed writes to bucket {{ $labels.bucket }} have lost their protection"
+            runbook: docs/guide/alerts.md#infinicacheunflushedendangered
         - alert: InfinicacheBacklogOld
           expr: >-
             max by (namespace, infinicache_io_cache, bucket) (infinicache_proxy_write_back_backlog_age_seconds) > 1800

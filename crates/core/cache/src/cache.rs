@@ -11,6 +11,7 @@
 //! - `reservation`: reserves space on them, evicting if necessary;
 //! - `eviction`: decides what may be evicted for a write;
 //! - `room`: waits for the pool to grow instead of evicting;
+//! - `backlog_room`: the space for unflushed writes;
 //! - `commit`: completes the chunks on the members, then updates the metadata;
 //! - `small`: stores a small value in one round trip;
 //! - `metered_source`: counts incoming bytes.
@@ -39,6 +40,7 @@
 //! - `recovered`, `recovered_internal`: adopt the objects that a new leader finds.
 
 mod attributes;
+mod backlog_room;
 mod chunk_holders;
 mod commit;
 pub(crate) mod copies;
@@ -57,7 +59,7 @@ pub(crate) mod object_reader;
 mod open;
 mod peers;
 mod pieces;
-mod placement;
+pub(crate) mod placement;
 mod placement_group;
 mod quorum_call;
 mod reconcile;

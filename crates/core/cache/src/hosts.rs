@@ -2,8 +2,12 @@
 //!
 //! - [`counts`]: the arithmetic;
 //! - [`awake`]: the members on which a new value survives a host;
+//! - [`expected`]: what a class can store once its nodes are awake;
+//! - [`protection`]: what a write-back bucket promises;
 //! - [`tolerance`]: how many hosts the stored values survive.
 
 pub(crate) mod awake;
 pub(crate) mod counts;
+pub(crate) mod expected;
+pub(crate) mod protection;
 pub(crate) mod tolerance;

@@ -8,6 +8,7 @@
 //! - [`rebalance`]: moves chunks to emptier nodes;
 //! - [`reencode`]: rewrites values when the code width changes;
 //! - [`spread`]: moves or rewrites values that would not survive a host;
+//! - [`protect`]: reports and restores the protection of unflushed writes;
 //! - `scan`: finds objects to rebalance or re-encode;
 //! - [`scale_down`]: empties surplus nodes, as decided by [`consolidation`];
 //! - [`pool_deletion`]: empties a pool whose nodes were all deleted;
@@ -19,6 +20,7 @@ pub(crate) mod consolidation;
 pub(crate) mod evacuation;
 pub(crate) mod extents;
 pub(crate) mod pool_deletion;
+pub(crate) mod protect;
 pub(crate) mod rate_limiter;
 pub(crate) mod rebalance;
 pub(crate) mod reencode;

@@ -6,7 +6,7 @@ mod origins;
 mod recovery;
 mod requests;
 mod tiers;
-mod write_back;
+pub(crate) mod write_back;
 
 use std::sync::atomic::AtomicU64;
 

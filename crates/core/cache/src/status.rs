@@ -268,10 +268,9 @@ fn hosts(cache: &Cache) -> Option<HostReport> {
         return None;
     }
     let full = cache.settings().code;
-    let code = cache
-        .writes()
-        .placement
-        .current_code(full, NodeClass::Memory)
+    let placement = &cache.writes().placement;
+    let code = placement
+        .current_code(full, NodeClass::Memory, placement.pool_survives())
         .ok()?;
     let content = match cache.holders().tolerance.get() {
         Tolerance::Unknown => return None,

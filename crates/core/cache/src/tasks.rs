@@ -123,13 +123,22 @@ impl Cache {
         }
         let (scale_down, rate) = (settings.scale_down, settings.rebalance_bytes_per_second);
         let limiter = (rate > 0).then(|| RateLimiter::new(self.metrics().clone(), rate, 1));
-        if self.writes().growth.widths().are_elastic() || self.settings().survive_host {
+        // A code that was narrowed for few hosts widens again when there are more.
+        let follows_hosts = self.settings().survive_host
+            || self
+                .metadata()
+                .policies
+                .write_back
+                .iter()
+                .any(|(_, bucket)| bucket.must_survive_host);
+        if self.writes().growth.widths().are_elastic() || follows_hosts {
             tasks.spawn(maintenance::reencode::run(
                 cache(),
                 scale_down,
                 limiter.clone(),
             ));
         }
+        tasks.spawn(maintenance::protect::run(cache()));
         tasks.spawn(maintenance::spread::run(cache(), limiter.clone()));
         tasks.spawn(maintenance::rebalance::run(cache(), queue(), limiter));
         tasks.spawn(maintenance::scale_up::run(cache()));

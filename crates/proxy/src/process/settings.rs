@@ -72,7 +72,13 @@ pub(super) fn pool(
         epoch: epoch(&clock)?,
         run: random_run_id()?,
         parity: code.parity(),
-        survive_host: config.survive_host,
+        // A backlog survives a host only if the other hosts can elect a leader.
+        survive_host: config.survive_host
+            || config
+                .tiers
+                .write_back
+                .iter()
+                .any(|(_, bucket)| bucket.must_survive_host),
         lease: config.lease,
         lifetimes: config.sessions.lifetimes()?,
         clock,

@@ -175,7 +175,14 @@ fn write_back(report: &CacheReport) -> String {
                 backlog.lost_objects, backlog.held_objects
             )
         });
-        for text in failure.chain(loss) {
+        let danger = backlog.endangered_reason.as_ref().map(|reason| {
+            let count = backlog.endangered_objects;
+            format!("Endangered writes: {count}. They lack {reason} for their promised protection.")
+        });
+        let hosts = backlog
+            .lacks_hosts
+            .then(|| "New writes go through, because they would not survive a host.".into());
+        for text in failure.chain(loss).chain(danger).chain(hosts) {
             problems += &format!(
                 "<p class=\"bad\">{}: {}</p>",
                 escape(&backlog.bucket),

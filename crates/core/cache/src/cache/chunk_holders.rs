@@ -177,8 +177,8 @@ impl ChunkHolders {
         if object.residence.is_backed_up() {
             // If its key is locked, the next round of parking does this.
             self.deletes.park(object);
-        } else if object.as_extent().is_some() {
-            // Its values are dropped next, and count as lost.
+        } else if object.as_extent().is_some() || object.is_in_backlog() {
+            // Its values are dropped next, and count as lost. A backlog counts its own writes.
             self.deletes.delete_internal(object);
         } else if is_expendable(&self.metadata, object) {
             if self.metadata.catalog.remove(object, Change::Evicted) {

@@ -175,7 +175,15 @@ impl Commits {
         };
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
         let version_matches = options.replaces.is_none() || options.replaces == version;
-        if !options.condition_holds(current.is_some()) || !version_matches {
+        // Substitutes may have changed the members since the rewrite was opened.
+        let breaks_promise = write.migrates
+            && current.as_ref().is_some_and(|ObjectRef(object)| {
+                let members = write.state().members.clone();
+                self.writes
+                    .placement
+                    .breaks_promise(object, write.code, &members)
+            });
+        if !options.condition_holds(current.is_some()) || !version_matches || breaks_promise {
             self.writes.abort(write.id);
             // An earlier attempt may have completed enough chunks to be recoverable.
             self.until_aborted_is_deleted(&write).await?;

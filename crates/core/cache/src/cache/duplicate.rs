@@ -36,7 +36,7 @@ pub(crate) async fn duplicate_value(
         return None;
     }
     let holders: Vec<MemberId> = object.members().into_iter().collect::<Option<_>>()?;
-    let members = placement.accept(Memory, &holders, code)?;
+    let members = placement.accept(Memory, &holders, code, placement.must_survive(key))?;
     let (id, key) = (writes.open().next_id_for(key), Bytes::copy_from_slice(key));
     let write = OpenWrite::new(id, key, code, Some(size), false, members.clone());
     if placement.has_more_space_elsewhere(&members, write.share(size)) {

@@ -37,7 +37,7 @@ impl Cache {
     }
 
     /// Returns the capacities of the nodes of `class`, and of those that the operator may still create.
-    fn max_capacities(&self, class: NodeClass) -> Vec<u64> {
+    pub(super) fn max_capacities(&self, class: NodeClass) -> Vec<u64> {
         let presumed = self.settings().presumed_capacity;
         let mut nodes = self.node_capacities(class, presumed);
         if class.is_memory() {

@@ -168,6 +168,12 @@ impl Writes {
         if is_optional && code.parity() < current.as_ref().map_or(full, margin).min(full) {
             return Err(Error::Unreachable("too few nodes for full parity".into()));
         }
+        if let Some(object) = &current
+            && self.placement.breaks_promise(object, code, &members)
+        {
+            let text = "too few nodes or hosts to protect an unflushed write";
+            return Err(Error::Unreachable(text.into()));
+        }
         let mut write =
             OpenWrite::new(self.open.next_id_for(&key), key, code, size, false, members);
         write.migrates = true;
@@ -197,7 +203,10 @@ impl Writes {
         proposal: &[MemberId],
     ) -> Result<(Code, Vec<Arc<Member>>), Error> {
         let full = self.placement.full_code(key, size);
-        self.placement.place_value(full, class, proposal).await
+        let survive = self.placement.must_survive(key);
+        self.placement
+            .place_value(full, class, proposal, survive)
+            .await
     }
 
     /// Registers a write whose members are chosen, and makes its initial reservation.

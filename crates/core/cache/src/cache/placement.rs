@@ -1,5 +1,7 @@
 //! Chooses the class, code and members for a write or a single chunk.
 
+mod promise;
+
 use std::{
     future::Future,
     sync::{
@@ -26,6 +28,7 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::debug;
 
+pub(crate) use self::promise::Survive;
 use super::{copies, placement_group::PlacementGroups};
 use crate::{
     capacity::{
@@ -33,7 +36,7 @@ use crate::{
         sizing::{WAKE_PERCENT, within},
         startup,
     },
-    hosts::{awake::AwakeHosts, counts::HostCounts},
+    hosts::{awake::AwakeHosts, protection::Protection},
     keys::backlog_key::backlog_of,
     metadata::Metadata,
     metadata::catalog::Object,
@@ -128,14 +131,23 @@ impl Placement {
         class: NodeClass,
         size: Option<u64>,
     ) -> Result<Code, Error> {
-        self.current_code(self.full_code(key, size), class)
+        self.current_code(self.full_code(key, size), class, self.must_survive(key))
     }
 
     /// Narrows the code `full` to the pool's width, and to the available nodes and hosts of `class`.
-    pub(crate) fn current_code(&self, full: Code, class: NodeClass) -> Result<Code, Error> {
+    pub(crate) fn current_code(
+        &self,
+        full: Code,
+        class: NodeClass,
+        survive: Survive,
+    ) -> Result<Code, Error> {
         let code = self.narrowed(self.within_width(full, class), class)?;
-        let surviving = self.required_hosts(class).and_then(|it| it.code(code));
-        Ok(surviving.unwrap_or(code))
+        Ok(match survive {
+            Survive::Host => AwakeHosts::of(&self.nodes, class)
+                .code(code)
+                .unwrap_or(code),
+            Survive::Nodes => code,
+        })
     }
 
     fn within_width(&self, full: Code, class: NodeClass) -> Code {
@@ -146,26 +158,19 @@ impl Placement {
         }
     }
 
-    /// Returns the hosts of `class`, if values must survive one of them.
-    pub(crate) fn required_hosts(&self, class: NodeClass) -> Option<AwakeHosts> {
-        self.policy
-            .survive_host
-            .then(|| AwakeHosts::of(&self.nodes, class))
-    }
-
     /// Returns the code that replaces `full` once `class` has grown on its current hosts.
     pub(crate) fn grown_code(&self, full: Code, class: NodeClass) -> Code {
-        match self.required_hosts(class).map(|it| it.all.hosts()) {
+        let hosts = || AwakeHosts::of(&self.nodes, class).all.hosts();
+        match self.policy.survive_host.then(hosts) {
             Some(hosts @ 2..) => within(full, hosts * full.parity()),
             _ => full,
         }
     }
 
     /// Returns whether a value must survive a host and could, but would not on `members`.
-    fn is_avoidable_risk(&self, members: &[Arc<Member>], code: Code) -> bool {
-        let hosts = || HostCounts::from_iter(members.iter().map(|it| it.host()));
-        self.policy.survive_host
-            && hosts().losses_leaving(code.data()) == 0
+    fn is_avoidable_risk(&self, members: &[Arc<Member>], code: Code, survive: Survive) -> bool {
+        survive == Survive::Host
+            && !Protection::on(members, code).survives_host
             && AwakeHosts::of(&self.nodes, members[0].class)
                 .code(code)
                 .is_some()
@@ -240,7 +245,7 @@ impl Placement {
             }
             members.push(member);
         }
-        (!self.is_avoidable_risk(&members, code)).then_some((code, members))
+        (!self.is_avoidable_risk(&members, code, self.must_survive(key))).then_some((code, members))
     }
 
     /// Narrows `widest` to the available nodes of `class`. Only memory waits for doubtful nodes or
@@ -273,6 +278,7 @@ impl Placement {
         class: NodeClass,
         proposal: &[MemberId],
         code: Code,
+        survive: Survive,
     ) -> Option<Vec<Arc<Member>>> {
         let mut distinct = proposal.to_vec();
         distinct.sort_unstable();
@@ -287,7 +293,7 @@ impl Placement {
             (is_usable && self.nodes.membership().is_in_view(&member)).then_some(member)
         };
         let members: Vec<_> = proposal.iter().map(usable).collect::<Option<_>>()?;
-        (!self.is_avoidable_risk(&members, code)).then_some(members)
+        (!self.is_avoidable_risk(&members, code, survive)).then_some(members)
     }
 
     /// Returns the total capacity for chunks on the members of `class`, in bytes.
@@ -307,11 +313,12 @@ impl Placement {
         full: Code,
         class: NodeClass,
         proposal: &[MemberId],
+        survive: Survive,
     ) -> Result<(Code, Vec<Arc<Member>>), Error> {
         let deadline = clock::now() + self.policy.deadline;
         let mut is_retry = false;
         loop {
-            let error = match self.try_place_value(full, class, proposal).await {
+            let error = match self.try_place_value(full, class, proposal, survive).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => error,
             };
@@ -338,6 +345,7 @@ impl Placement {
         full: Code,
         class: NodeClass,
         proposal: &[MemberId],
+        survive: Survive,
     ) -> Result<(Code, Vec<Arc<Member>>), Error> {
         let code = self.narrowed(self.within_width(full, class), class)?;
         if self.is_too_early(full, class, code) {
@@ -352,12 +360,12 @@ impl Placement {
                 "too few nodes have started for the parity".into(),
             ));
         }
-        if self.policy.survive_host
+        if survive == Survive::Host
             && let Some(placed) = self.place_across_hosts(code, class).await
         {
             return Ok(placed);
         }
-        let members = match self.accept(class, proposal, code) {
+        let members = match self.accept(class, proposal, code, survive) {
             Some(members) => members,
             None => {
                 self.place(class, code.width(), code.parity(), &[], &[])
@@ -506,7 +514,7 @@ impl Placement {
         if let Some(current) = self.groups.current(clock::now(), is_usable, has_space) {
             return Ok(current);
         }
-        let placing = self.try_place_value(copies, NodeClass::Memory, &[]);
+        let placing = self.try_place_value(copies, NodeClass::Memory, &[], self.pool_survives());
         let (code, members) = Box::pin(placing).await?;
         let now = clock::now();
         self.groups.begin(code, members.clone(), has_space, now);

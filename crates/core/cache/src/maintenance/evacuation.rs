@@ -9,11 +9,14 @@
 //! A draining member exits within seconds, so evacuation runs at nearly full speed. Recently used
 //! objects may evict others to get space, while the rest use only free space. An object whose chunk
 //! was not moved in time becomes degraded.
+//!
+//! An unflushed write always evicts. It is re-encoded if its code is too wide for the nodes or hosts
+//! that stay.
 
 use std::{slice, sync::Arc, time::Duration};
 
 use infinicache_engine::{Error, Holders};
-use infinicache_host::clock;
+use infinicache_host::{clock, fail_point};
 use infinicache_pool::Member;
 use infinicache_wire::{Reply, Request, copy::Target};
 use tokio::time;
@@ -23,7 +26,7 @@ use super::repair::{holders, rebuild_chunks, reencode, register_or_free, taken_n
 use crate::{
     cache::Cache,
     capacity::Share,
-    hosts::counts::HostCounts,
+    hosts::{counts::HostCounts, protection::Protection},
     metadata::catalog::{Object, ObjectRef},
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
@@ -36,6 +39,11 @@ const MAX_COPY_TIME: Duration = Duration::from_secs(20);
 
 /// The rate in bytes per second below which a copy is not worth waiting for.
 const MIN_COPY_RATE: u64 = 8 << 20;
+
+/// The most value bytes that the proxy re-encodes instead of letting a draining member copy its
+/// chunks: 5 s at 100 MiB/s. With more, the member could exit first, so the chunks move to crowded
+/// hosts and [`protect`](super::protect) follows.
+const MAX_REWRITE_BYTES: u64 = 500 << 20;
 
 /// Extra time for the reply to arrive.
 const MARGIN: Duration = Duration::from_secs(1);
@@ -84,7 +92,21 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         let Some(source) = source.filter(|member| member.must_evacuate()) else {
             continue;
         };
-        let target = target(cache, object, &source).await?;
+        let target = target(cache, object, &source).await;
+        if let Some(promise) = cache.writes().placement.promise(object)
+            && !fail_point("drain_keeps_protection")
+            && Box::pin(rewrite_instead(
+                cache,
+                object,
+                promise,
+                &source,
+                target.as_deref().ok(),
+            ))
+            .await?
+        {
+            return Ok(moved + object.stored_size());
+        }
+        let target = target?;
         reserve_capacity(cache, object, index, &target).await?;
         let Some(route) = move_chunk(cache, object, index, &source, target).await? else {
             break;
@@ -94,6 +116,55 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         moved += bytes;
     }
     Ok(moved)
+}
+
+/// Re-encodes an unflushed write if the chunk on `source` has no `target` that keeps its `promise`.
+/// Returns whether it did.
+///
+/// # Errors
+///
+/// Fails if the chunk should stay, because `source` is only surplus.
+async fn rewrite_instead(
+    cache: &Cache,
+    object: &Arc<Object>,
+    promise: Protection,
+    source: &Member,
+    target: Option<&Member>,
+) -> Result<bool, Error> {
+    let code = object.code();
+    let hosts = staying_hosts(&holders(cache, object));
+    let is_safe = |target: &Member| {
+        !promise.survives_host
+            || target.host() == source.host()
+            || hosts.on(target.host()) < code.parity()
+    };
+    if target.is_some_and(is_safe) {
+        return Ok(false);
+    }
+    if !source.is_draining() {
+        let text = "an unflushed write needs the surplus node";
+        return Err(Error::Unreachable(text.into()));
+    }
+    let attainable = cache.writes().placement.attainable(source.class);
+    let has_time = source.memory.used() <= MAX_REWRITE_BYTES / code.data() as u64;
+    let is_better = attainable.nodes >= promise.nodes
+        && (target.is_none() || attainable.survives_host && has_time);
+    if !is_better {
+        return Ok(false);
+    }
+    let rewritten = reencode(cache, object).await;
+    Ok(rewritten
+        .inspect_err(|error| debug!(?object, %error, "cannot re-encode an unflushed write"))
+        .is_ok())
+}
+
+/// Counts the `holders` that keep their chunks.
+fn staying_hosts(holders: &[Option<Arc<Member>>]) -> HostCounts {
+    let staying = holders
+        .iter()
+        .flatten()
+        .filter(|member| !member.must_evacuate());
+    staying.map(|member| member.host()).collect()
 }
 
 /// Moves a chunk to a member on which space is reserved for it. Returns the route, `direct` or
@@ -141,8 +212,7 @@ async fn target(
     // Look up the holders again: other chunks of the object may have just moved.
     let holders = holders(cache, object);
     let taken = taken_nodes(&holders);
-    let staying = holders.iter().flatten().filter(|it| !it.must_evacuate());
-    let hosts: HostCounts = staying.map(|it| it.host()).collect();
+    let hosts = staying_hosts(&holders);
     let parity = object.code().parity();
     if let Some(successor) = cache.nodes().availability().successor(source)
         && !taken.contains(&source.node)
@@ -161,7 +231,7 @@ async fn target(
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))
 }
 
-/// Reserves space on `target`. Evicts other objects only if `object` was used recently.
+/// Reserves space on `target`. Evicts other objects only if `object` is unflushed or was used recently.
 async fn reserve_capacity(
     cache: &Cache,
     object: &Arc<Object>,
@@ -176,7 +246,7 @@ async fn reserve_capacity(
     {
         return Ok(());
     }
-    if !object.reference_bit().is_set() {
+    if !object.reference_bit().is_set() && cache.writes().placement.promise(object).is_none() {
         let text = "no free space for a chunk of a cold object";
         return Err(Error::OutOfMemory(text.into()));
     }

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::{consolidation::ScaleDownPolicy, rate_limiter::RateLimiter, scan::Scan};
 use crate::{
-    cache::{Cache, migration::reencode_in_free_space},
+    cache::{Cache, migration::reencode_in_free_space, placement::Survive},
     capacity::sizing::{chunk_fits, within},
     hosts::awake::AwakeHosts,
     metadata::catalog::Object,
@@ -94,8 +94,7 @@ struct Codes<'a> {
     width: usize,
     /// The number of nodes that are awake or can be woken.
     nodes: usize,
-    /// The hosts, if values must survive one of them.
-    hosts: Option<AwakeHosts>,
+    hosts: AwakeHosts,
 }
 
 impl<'a> Codes<'a> {
@@ -105,7 +104,7 @@ impl<'a> Codes<'a> {
             cache,
             width: cache.writes().growth.width(),
             nodes: usable.iter().filter(|node| !node.doubtful).count(),
-            hosts: cache.writes().placement.required_hosts(NodeClass::Memory),
+            hosts: AwakeHosts::of(cache.nodes(), NodeClass::Memory),
         }
     }
 
@@ -115,8 +114,10 @@ impl<'a> Codes<'a> {
         let placement = &self.cache.writes().placement;
         let full =
             is_in_memory.then(|| placement.full_code(object.key(), Some(object.stored_size())))?;
-        let surviving = self.hosts.as_ref().and_then(|it| it.code(full));
-        Some(surviving.unwrap_or(full))
+        Some(match placement.must_survive(object.key()) {
+            Survive::Host => self.hosts.code(full).unwrap_or(full),
+            Survive::Nodes => full,
+        })
     }
 
     fn is_outdated(&self, object: &Object) -> bool {

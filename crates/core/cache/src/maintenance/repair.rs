@@ -81,6 +81,13 @@ pub(crate) async fn run(
 /// object can be stored some other way.
 fn is_too_wide(cache: &Cache, object: &Object, reencode_after: Duration) -> bool {
     let (class, width) = (cache.holders().class_of(object), object.code().width());
+    let placement = &cache.writes().placement;
+    // An unflushed write has no other copy, so it does not wait for failing nodes to return.
+    if let Some(promise) = placement.promise(object)
+        && (promise.nodes + 1..width).contains(&placement.healthy_nodes(class))
+    {
+        return true;
+    }
     let usable = cache.nodes().availability().usable_in(class).len();
     cache.nodes().shortage().fewer_for(class, width) >= reencode_after
         && usable < width
@@ -112,11 +119,18 @@ fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
 /// rebuilt in place.
 ///
 /// If its class has too few nodes for any code, the object moves to memory. A cold object that does
-/// not fit there is parked or evicted, so that it does not evict others.
+/// not fit there is parked or evicted, so that it does not evict others. An unflushed write also
+/// moves to memory if only that has enough hosts.
 pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     let (code, size) = (object.code(), object.stored_size());
     let (placement, mut class) = (&cache.writes().placement, cache.holders().class_of(object));
-    if placement.code_for(object.key(), class, Some(size)).is_err() {
+    let is_safer_in_memory = placement.promise(object).is_some_and(|promise| {
+        let suffices = |class| placement.attainable(class).shortfall(promise).is_none();
+        !suffices(class) && suffices(NodeClass::Memory)
+    });
+    if is_safer_in_memory {
+        class = NodeClass::Memory;
+    } else if placement.code_for(object.key(), class, Some(size)).is_err() {
         class = NodeClass::Memory;
         let new_code = placement.code_for(object.key(), class, Some(size))?;
         let may_stay = object.reference_bit().is_set()

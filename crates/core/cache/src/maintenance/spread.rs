@@ -1,12 +1,12 @@
 //! Surveys how many host failures the values survive, and improves those that survive none.
 //!
-//! A chunk moves off a host that has too many, if another host can take it. With `--survive-host`,
-//! a value whose code is too wide for the hosts is rewritten. Neither evicts anything.
+//! A chunk moves off a host that has too many, if another host can take it. A value that must
+//! survive a host is rewritten if its code is too wide for that. Neither evicts anything.
 
 use std::{collections::BTreeMap, slice, sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, clock, task};
+use infinicache_host::{backoff::Backoff, clock, fail_point, task};
 use infinicache_pool::{HostId, Member};
 use infinicache_wire::{MemberId, NodeClass};
 use tokio::time;
@@ -14,7 +14,7 @@ use tracing::debug;
 
 use super::{evacuation::move_chunk, rate_limiter::RateLimiter, repair::holders, scan::Scan};
 use crate::{
-    cache::{Cache, migration::reencode_in_free_space},
+    cache::{Cache, migration::reencode_in_free_space, placement::Survive},
     hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance},
     metadata::catalog::Object,
 };
@@ -106,7 +106,7 @@ async fn improve_batch(cache: &Cache, class: NodeClass, scan: &mut Scan) -> u64 
     let cost = |object: &Object| {
         let code = object.code();
         let is_possible = hosts.all.width(code.parity()) >= code.width()
-            || settings.survive_host && hosts.code(code).is_some();
+            || must_survive_host(cache, object) && hosts.code(code).is_some();
         // Repair comes first for a value that misses chunks.
         let is_due = is_possible
             && object.residence.level() == class.level()
@@ -132,10 +132,45 @@ async fn improve_one(cache: &Cache, class: NodeClass, object: &Arc<Object>) -> R
     let Some(_claim) = cache.repair_queue().claim(object) else {
         return Ok(0);
     };
-    // A holder's host may be reported late, and turn out to be a good one.
-    let located = |it: Option<Arc<Member>>| it.filter(|it| it.host().is_some());
-    let holders: Option<Vec<_>> = holders(cache, object).into_iter().map(located).collect();
-    let Some(holders) = holders else { return Ok(0) };
+    if located_holders(cache, object).is_none() || cache.holders().host_losses(object) != Some(0) {
+        return Ok(0);
+    }
+    let moved = move_crowded_chunk(cache, class, object).await?;
+    if moved > 0 || !must_survive_host(cache, object) {
+        return Ok(moved);
+    }
+    let placement = &cache.writes().placement;
+    let full = placement.full_code(object.key(), Some(object.stored_size()));
+    let would_survive = AwakeHosts::of(cache.nodes(), class).code(full).is_some();
+    if would_survive && reencode_in_free_space(cache, object, class).await? {
+        cache.metrics().maintenance().reencoded();
+        return Ok(object.footprint(0) * object.code().data() as u64);
+    }
+    Ok(0)
+}
+
+fn must_survive_host(cache: &Cache, object: &Object) -> bool {
+    cache.writes().placement.must_survive(object.key()) == Survive::Host
+        && !fail_point("protection_is_restored")
+}
+
+/// Returns the holder of each chunk, if all their hosts are known. A host may be reported late, and
+/// turn out to be a good one.
+pub(super) fn located_holders(cache: &Cache, object: &Object) -> Option<Vec<Arc<Member>>> {
+    let located = |holder: Option<Arc<Member>>| holder.filter(|member| member.host().is_some());
+    holders(cache, object).into_iter().map(located).collect()
+}
+
+/// Moves one chunk of a claimed `object` off a host that has too many, if its code suits the hosts and
+/// there is free space. Returns how many bytes that moved.
+pub(super) async fn move_crowded_chunk(
+    cache: &Cache,
+    class: NodeClass,
+    object: &Arc<Object>,
+) -> Result<u64, Error> {
+    let Some(holders) = located_holders(cache, object) else {
+        return Ok(0);
+    };
     let code = object.code();
     let chunks: HostCounts = holders.iter().map(|it| it.host()).collect();
     let Some(index) = holders
@@ -167,15 +202,6 @@ async fn improve_one(cache: &Cache, class: NodeClass, object: &Arc<Object>) -> R
             cache.metrics().maintenance().rebalanced(bytes);
         }
         return Ok(bytes);
-    }
-    let full = cache
-        .writes()
-        .placement
-        .full_code(object.key(), Some(object.stored_size()));
-    let would_survive = cache.settings().survive_host && hosts.code(full).is_some();
-    if would_survive && reencode_in_free_space(cache, object, class).await? {
-        cache.metrics().maintenance().reencoded();
-        return Ok(bytes * code.data() as u64);
     }
     Ok(0)
 }

@@ -28,6 +28,7 @@ pub(crate) struct WriteBackMetrics {
     failing: Gauges,
     lost: Gauges,
     held: Gauges,
+    endangered: Gauges,
     flushed: Family<Labels, Counter>,
     writes: Family<[(&'static str, String); 2], Counter>,
     counts: Mutex<BTreeMap<String, WriteCounts>>,
@@ -39,6 +40,29 @@ struct WriteCounts {
     back: u64,
     through: u64,
     last_through: Option<(ThroughReason, Instant)>,
+    exposure: Exposure,
+}
+
+/// What a bucket lacks of the protection that it promises, as of the last survey.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Exposure {
+    /// The number of acknowledged writes that lack some of it.
+    pub(crate) endangered: u64,
+    /// True if any of them lacks parity.
+    pub(crate) lacks_parity: bool,
+    /// True if a new write would not survive a host.
+    pub(crate) lacks_hosts: bool,
+}
+
+impl Exposure {
+    /// Returns what the endangered writes lack, if there are any.
+    pub(crate) fn reason(self) -> Option<ThroughReason> {
+        match self.endangered {
+            0 => None,
+            _ if self.lacks_parity => Some(ThroughReason::Parity),
+            _ => Some(ThroughReason::Hosts),
+        }
+    }
 }
 
 /// How long a report has the reason of the last write that went through.
@@ -54,6 +78,7 @@ impl WriteBackMetrics {
             failing: "write_back_failing", "1 while the flush fails";
             lost: "write_back_lost_objects", "Lost unflushed writes about which no operator has decided";
             held: "write_back_held_objects", "Later writes that wait for that decision";
+            endangered: "write_back_endangered_objects", "Unflushed writes that have lost full parity, or no longer survive a host";
             flushed: "write_back_flushed" in Bytes, "Size of the objects that were flushed";
             writes: "write_back_writes", "Writes by mode: back, or the reason for going through";
         }
@@ -79,7 +104,16 @@ impl WriteBackMetrics {
         self.flushed.get_or_create(&labels(bucket)).inc_by(bytes);
     }
 
-    /// Returns a report that has only the name and the counters.
+    /// Records the result of a survey, and returns the previous one.
+    pub(crate) fn replace_exposure(&self, bucket: &str, exposure: Exposure) -> Exposure {
+        let mut all = self.counts.lock();
+        std::mem::replace(
+            &mut all.entry(bucket.into()).or_default().exposure,
+            exposure,
+        )
+    }
+
+    /// Returns a report that has only the name, the counters and the exposure.
     pub(crate) fn counters(&self, bucket: &str) -> BacklogReport {
         let counts = self.counts.lock().get(bucket).copied().unwrap_or_default();
         let recent = counts
@@ -91,6 +125,12 @@ impl WriteBackMetrics {
             written_through: counts.through,
             through_reason: recent.map(|(reason, _)| reason.as_str().into()),
             flushed_bytes: self.flushed.get_or_create(&labels(bucket)).get(),
+            endangered_objects: counts.exposure.endangered,
+            endangered_reason: counts
+                .exposure
+                .reason()
+                .map(|reason| reason.as_str().into()),
+            lacks_hosts: counts.exposure.lacks_hosts,
             ..BacklogReport::default()
         }
     }
@@ -105,6 +145,7 @@ impl WriteBackMetrics {
             (&self.failing, report.failure.is_some().into()),
             (&self.lost, report.lost_objects),
             (&self.held, report.held_objects),
+            (&self.endangered, report.endangered_objects),
         ] {
             gauges.get_or_create(&labels(&report.bucket)).set(value);
         }

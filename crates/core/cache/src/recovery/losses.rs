@@ -11,7 +11,10 @@ use infinicache_membership::{label::Kind, recovered_state::RecoveredState};
 use infinicache_wire::MemberId;
 use tracing::warn;
 
-use crate::{cache::Cache, keys::tenant::Prefix};
+use crate::{
+    cache::Cache,
+    keys::{backlog_key::backlog_of, tenant::Prefix},
+};
 
 /// The possible losses of a takeover. They are counted after the backing store has been read.
 #[derive(Debug, Default)]
@@ -64,12 +67,18 @@ impl Losses {
     /// Counts the values that are missing from the catalog, and updates the metrics.
     pub(crate) fn count(self, cache: &Cache) {
         let catalog = &cache.metadata().catalog;
-        let named = self.keys.iter().filter(|key| catalog.peek(key).is_none());
+        // A backlog counts its own writes.
+        let (writes, named): (Vec<_>, Vec<_>) = self
+            .keys
+            .iter()
+            .filter(|key| catalog.peek(key).is_none())
+            .partition(|key| backlog_of(key).is_some());
         let keys = catalog.tally(&Prefix::default()).keys_with_hidden();
         let missing = self.expected.map(|it| it.saturating_sub(keys));
-        let lost = missing.unwrap_or(0).max(named.count() as u64);
+        let lost = missing.unwrap_or(0).max(named.len() as u64);
         // It is not a loss if the members are known to have been empty.
-        let restarted_empty = self.is_abandoned && (lost > 0 || missing.is_none());
+        let restarted_empty =
+            self.is_abandoned && (lost > 0 || !writes.is_empty() || missing.is_none());
         cache.metrics().lost_in_takeover(lost, restarted_empty);
         if lost > 0 || restarted_empty {
             warn!(

@@ -177,7 +177,7 @@ impl Flusher<'_> {
             }
             backlog.queue().update(key.sequence, |current| {
                 if current.key == *key && current.state == State::Unflushed {
-                    lose(current);
+                    lose(cache, current);
                 }
             });
             if !entry.is_gap() && cache.metadata().catalog.peek(&key.encode()).is_none() {
@@ -199,7 +199,7 @@ impl Flusher<'_> {
     }
 }
 
-fn lose(entry: &mut Entry) {
+fn lose(cache: &Cache, entry: &mut Entry) {
     entry.failure = None;
     // Nothing can depend on a write that was never acknowledged.
     if entry.is_through || fail_point("losses_hold_later_writes") {
@@ -207,6 +207,7 @@ fn lose(entry: &mut Entry) {
         return;
     }
     entry.state = State::Lost;
+    cache.metrics().removed("lost");
     error!(
         event = "write_back_lost",
         key = entry.key.name(),
