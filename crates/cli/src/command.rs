@@ -93,7 +93,7 @@ pub enum Command {
     Pin(pin::PinCommand),
     /// Wait until the origin of a write-back bucket has all writes so far
     ///
-    /// It deletes nothing, unless --skip-lost or --discard-held is given.
+    /// It deletes nothing, unless --confirm, --skip-lost or --discard-held is given.
     Flush(flush::Flush),
 
     /// List keys and their sizes

@@ -1,4 +1,6 @@
-//! `infinicache flush`: waits for the backlog of a write-back bucket, and decides about lost writes.
+//! `infinicache flush`: waits for the backlog of a write-back bucket, and decides about what blocks it.
+
+mod writes;
 
 use std::time::Duration;
 
@@ -8,7 +10,10 @@ use clap::Args;
 use infinicache_engine::Error;
 use infinicache_host::clock;
 use infinicache_remote::LeaderClient;
-use infinicache_wire::write_back::{BacklogReply, BacklogRequest, Pending};
+use infinicache_wire::{
+    give_up::GiveUp,
+    write_back::{BacklogReply, BacklogRequest, Pending},
+};
 use tokio::time;
 
 use crate::{
@@ -22,7 +27,14 @@ use crate::{
 const EXAMPLES: &str = "  \
   infinicache flush ckpt
   infinicache flush ckpt/step-1000/ --timeout 10m
-  infinicache flush ckpt --discard-held";
+  infinicache flush ckpt --list
+  infinicache flush ckpt/run/step-2/shard-0 --give-up --with ckpt/run/";
+
+const SKIP_LOST_WARNING: &str = "warning: --skip-lost releases all later commit files, overwrites and \
+    deletes, which can destroy the last good checkpoint; --give-up previews them";
+
+/// Clap waives `requires` if the required flag conflicts with one that is present.
+const OTHER_ACTIONS: [&str; 3] = ["list", "skip_lost", "discard_held"];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -33,12 +45,28 @@ pub struct Flush {
     #[arg(value_name = "BUCKET[/PREFIX]")]
     target: String,
 
+    /// List the unflushed writes, with what blocks and what is held, instead of waiting
+    #[arg(long, group = "action")]
+    list: bool,
+
+    /// Preview giving up the one write whose BUCKET/KEY is given
+    #[arg(long, group = "action")]
+    give_up: bool,
+
+    /// With --give-up, also give up the later writes whose keys start with this
+    #[arg(long, value_name = "BUCKET/PREFIX", requires = "give_up", conflicts_with_all = OTHER_ACTIONS)]
+    with: Vec<String>,
+
+    /// With --give-up, apply the preview that printed this token
+    #[arg(long, value_name = "TOKEN", requires = "give_up", conflicts_with_all = OTHER_ACTIONS)]
+    confirm: Option<String>,
+
     /// Give up the writes that are lost or that the origin rejects, and flush the later ones
-    #[arg(long)]
+    #[arg(long, group = "action")]
     skip_lost: bool,
 
     /// Give up the first lost write, or else the first failing one, and all later ones
-    #[arg(long, conflicts_with = "skip_lost")]
+    #[arg(long, group = "action")]
     discard_held: bool,
 
     /// Do not show progress
@@ -56,23 +84,49 @@ impl Flush {
             self.servers.is_one_default_database(),
             ExitReason::Invalid(text.into())
         );
-        let target = self.target.strip_prefix("s3://").unwrap_or(&self.target);
-        let (bucket, prefix) = target.split_once('/').unwrap_or((target, ""));
-        let key = Bytes::from(format!("{bucket}/{prefix}"));
-        let flushing = self.servers.inspect(async |proxies| {
-            self.decide(&proxies.all()[0], &key).await?;
-            self.wait(&proxies.all()[0], &key).await?;
-            exit::print(&format!("{} is flushed\n", target.escape_debug()))
-        });
+        let target = without_scheme(&self.target);
+        let flushing = self
+            .servers
+            .inspect(async |proxies| self.act(&proxies.all()[0], target).await);
         flushing.with_context(|| format!("cannot flush {target:?}"))
     }
 
-    async fn decide(&self, leader: &LeaderClient, key: &Bytes) -> Result<()> {
-        let decision = match (self.skip_lost, self.discard_held) {
-            (true, _) => BacklogRequest::SkipLost,
-            (_, true) => BacklogRequest::DiscardHeld,
-            _ => return Ok(()),
-        };
+    async fn act(&self, leader: &LeaderClient, mut target: &str) -> Result<()> {
+        let (bucket, prefix) = target.split_once('/').unwrap_or((target, ""));
+        let name = format!("{bucket}/{prefix}");
+        let mut key = Bytes::from(name.clone());
+        if self.list {
+            return exit::print(&writes::describe(&writes::list(leader, &key).await?));
+        } else if self.give_up {
+            // The write holds the whole bucket.
+            target = bucket;
+            key.truncate(bucket.len() + 1);
+            let prefixes = Vec::from_iter(
+                self.with
+                    .iter()
+                    .map(|prefix| without_scheme(prefix).to_owned()),
+            );
+            let Some(token) = self.confirm.clone() else {
+                let all = writes::list(leader, &key).await?;
+                return exit::print(&writes::preview(&all, &name, &prefixes)?);
+            };
+            let request = GiveUp {
+                name,
+                prefixes,
+                token,
+            };
+            Self::decide(leader, &key, BacklogRequest::GiveUp(request.into())).await?;
+        } else if self.skip_lost {
+            exit::notice(SKIP_LOST_WARNING);
+            Self::decide(leader, &key, BacklogRequest::SkipLost).await?;
+        } else if self.discard_held {
+            Self::decide(leader, &key, BacklogRequest::DiscardHeld).await?;
+        }
+        self.wait(leader, &key).await?;
+        exit::print(&format!("{} is flushed\n", target.escape_debug()))
+    }
+
+    async fn decide(leader: &LeaderClient, key: &Bytes, decision: BacklogRequest) -> Result<()> {
         if let BacklogReply::Abandoned(count) = leader.backlog(key, decision).await? {
             exit::print(&format!(
                 "gave up {}\n",
@@ -102,7 +156,9 @@ impl Flush {
             } else if clock::now() - progressed_at >= self.servers.timeout() {
                 let count = human::count(pending.objects as usize, "write");
                 let cause = pending.failure.as_deref().unwrap_or("no progress");
-                bail!(Error::TimedOut(format!("{count} left: {cause}").into()));
+                bail!(Error::TimedOut(
+                    format!("{count} left (see --list): {cause}").into()
+                ));
             }
             last = pending;
             time::sleep(POLL_INTERVAL).await;
@@ -124,11 +180,17 @@ async fn poll(
         BacklogReply::Ready => Ok(None),
         BacklogReply::Pending(pending) if pending.lost.is_empty() => Ok(Some(pending)),
         BacklogReply::Pending(Pending { lost, .. }) => bail!(
-            "these writes are lost: {lost:?}; later ones are held until you pass --skip-lost or \
-             --discard-held"
+            "these writes are lost: {lost:?}; later ones are held until you decide: see --list and \
+             --give-up"
         ),
-        _ => bail!(ExitReason::Invalid(
-            "the cache has no such bucket with write=back".into()
-        )),
+        _ => bail!(no_such_bucket()),
     }
+}
+
+fn no_such_bucket() -> ExitReason {
+    ExitReason::Invalid("the cache has no such bucket with write=back".into())
+}
+
+fn without_scheme(name: &str) -> &str {
+    name.strip_prefix("s3://").unwrap_or(name)
 }
