@@ -145,6 +145,16 @@ class Client(BaseClient):
         return self._connection.buckets().wait()
 
 
+def directory_pages(client: Client, directory: str) -> Iterator[Page]:
+    """Yields each page of the files and subdirectories of `directory`."""
+    token = None
+    while True:
+        page = client.list_page(f"{directory}/", delimiter="/", token=token)
+        yield page
+        if (token := page.next_token) is None:
+            return
+
+
 _default: Client | None = None
 
 

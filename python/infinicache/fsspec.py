@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import io
 import os
+from collections.abc import Iterable
 from datetime import datetime, timezone
 from typing import Any
 
 from fsspec import AbstractFileSystem
+from fsspec.compression import compr
+from fsspec.core import get_compression
 from fsspec.spec import AbstractBufferedFile
 
-from ._client import Client, or_default
+from ._client import Client, directory_pages, or_default
 from ._native import Upload
 from ._types import ObjectInfo, WriteOptions
 
@@ -27,6 +31,18 @@ def _file(info: ObjectInfo) -> dict[str, Any]:
 
 def _directory(path: str) -> dict[str, Any]:
     return {"name": path.removesuffix("/"), "type": "directory", "size": 0}
+
+
+def _tree(root: str, objects: Iterable[ObjectInfo], maxdepth: int | None) -> list[dict[str, Any]]:
+    """Returns the files among `objects` and the directories that they imply, down to `maxdepth` below `root`."""
+    files = []
+    directories: set[str] = set()
+    for info in objects:
+        *parents, name = info.path[len(root) + 1 :].split("/")
+        directories.update("/".join([root, *parents[:depth]]) for depth in range(len(parents[:maxdepth]) + 1))
+        if name and (maxdepth is None or len(parents) < maxdepth):
+            files.append(_file(info))
+    return files + [_directory(path) for path in directories if not path.endswith("/")]
 
 
 def _error(number: int, path: str) -> OSError:
@@ -97,14 +113,36 @@ class FileSystem(AbstractFileSystem):
 
     def _children(self, path: str) -> list[dict[str, Any]]:
         entries = []
-        token = None
-        while True:
-            page = self.client.list_page(f"{path}/", delimiter="/", token=token)
+        for page in directory_pages(self.client, path):
             # An empty name, such as that of a directory marker, would be the directory itself.
             entries += [_file(it) for it in page.objects if it.path != f"{path}/"]
             entries += [_directory(it) for it in page.prefixes if it != f"{path}//"]
-            if (token := page.next_token) is None:
-                return entries
+        return entries
+
+    def find(
+        self, path: str, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **options: Any
+    ) -> Any:
+        path = self._strip_protocol(path)
+        if not path or "on_error" in options or (maxdepth is not None and maxdepth <= 1):
+            return super().find(path, maxdepth, withdirs, detail, **options)
+        try:
+            page = self.client.list_page(f"{path}/")
+        except FileNotFoundError:
+            return {} if detail else []
+        if maxdepth and page.next_token:
+            # Any number of objects may lie below that depth.
+            return super().find(path, maxdepth, withdirs, detail, **options)
+        entries = _tree(path, page.objects, maxdepth)
+        while page.next_token:
+            page = self.client.list_page(f"{path}/", token=page.next_token)
+            entries += _tree(path, page.objects, maxdepth)
+        if not entries:
+            with contextlib.suppress(FileNotFoundError):
+                entries = [self.info(path)]
+        # As in `info`, a file takes precedence over a directory with its name.
+        entries.sort(key=lambda entry: (entry["name"], entry["type"] == "file"))
+        found = {entry["name"]: entry for entry in entries if withdirs or entry["type"] == "file"}
+        return found if detail else list(found)
 
     def modified(self, path: str) -> datetime:
         return datetime.fromtimestamp(self.client.stat(self._strip_protocol(path)).modified, timezone.utc)
@@ -133,9 +171,31 @@ class FileSystem(AbstractFileSystem):
             markers = self.client.stat_many(f"{it}/" for it in paths)
             self.client.delete_many(it.path for it in markers if it)
 
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: dict[str, Any] | None = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        if "r" in mode:
+            return super().open(path, mode, block_size, cache_options, compression, **options)
+        # fsspec's own wrappers for text and compression would store the file after an exception.
+        text_options = {name: options.pop(name) for name in ("encoding", "errors", "newline") if name in options}
+        compression = get_compression(self._strip_protocol(path), compression)
+        file = super().open(path, mode.replace("t", "").replace("b", "") + "b", block_size, cache_options, **options)
+        try:
+            stream: Any = _CompressedFile(file, compr[compression](file, mode=mode[0])) if compression else file
+            return stream if "b" in mode else _TextFile(stream, **text_options)
+        except BaseException:
+            file.discard()
+            raise
+
     def _open(self, path: str, mode: str = "rb", **options: Any) -> File:
-        if mode not in ("rb", "wb", "xb"):
-            raise NotImplementedError(f"unsupported mode {mode!r}: objects can only be read or replaced")
+        if mode not in ("rb", "wb", "xb", "ab"):
+            raise NotImplementedError(f"unsupported mode {mode!r}: objects can only be read, replaced or appended to")
         if mode == "xb" and self.isfile(path):
             raise _error(errno.EEXIST, path)
         return File(self, path, mode, **options)
@@ -151,12 +211,25 @@ class File(AbstractBufferedFile):
             self.details = fs.info(path)
             if self.details["type"] != "file":
                 raise _error(errno.EISDIR, path)
-        else:
-            write_options = WriteOptions(
-                if_absent=mode == "xb", content_type=options.get("content_type"), metadata=options.get("metadata")
-            )
-            self._upload = self._client._connection.upload(path, write_options)
         super().__init__(fs, path, mode, **options)
+        if mode != "rb":
+            self._upload = self._start_upload(options)
+
+    def _start_upload(self, options: dict[str, Any]) -> Upload:
+        # An append rewrites the object. The conditions keep it from dropping what another writer has added.
+        old = self._client.stat_many([self.path])[0] if self.mode == "ab" else None
+        write_options = WriteOptions(
+            if_absent=self.mode != "wb" and not old,
+            if_match=old.etag if old else None,
+            content_type=options.get("content_type", old and old.content_type),
+            metadata=options.get("metadata", old and old.metadata),
+        )
+        upload = self._client._connection.upload(self.path, write_options)
+        if old:
+            for start in range(0, old.size, self.DEFAULT_BLOCK_SIZE):
+                upload.write(self._client.get(self.path, start, start + self.DEFAULT_BLOCK_SIZE, etag=old.etag)).wait()
+            self.loc = old.size
+        return upload
 
     def _fetch_range(self, start: int, end: int) -> bytes:
         return self._client.get(self.path, start, end, etag=self.details["ETag"])
@@ -190,4 +263,48 @@ class File(AbstractBufferedFile):
         # Half a file must not replace a whole one.
         if error_type and self.writable():
             self.discard()
+        self.close()
+
+
+class _CompressedFile(io.BufferedIOBase):
+    """A file that is written through a compressor, and discarded after an exception."""
+
+    def __init__(self, file: File, compressor: Any) -> None:
+        self._file = file
+        self._compressor = compressor
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        return self._compressor.write(data)
+
+    def tell(self) -> int:
+        return self._compressor.tell()
+
+    def close(self) -> None:
+        if not self.closed:
+            super().close()
+            with self._file:
+                self._compressor.close()
+
+    def discard(self) -> None:
+        # The file stays open for the compressor's last bytes, which go nowhere.
+        self._file._upload = None
+        self.close()
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type:
+            self.discard()
+        self.close()
+
+
+class _TextFile(io.TextIOWrapper):
+    """A file that is written as text, and discarded after an exception."""
+
+    buffer: Any
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type:
+            self.buffer.discard()
         self.close()

@@ -1,6 +1,7 @@
 """fsspec's own abstract tests, and what they leave out."""
 
 import errno
+import itertools
 import pickle
 import random
 import uuid
@@ -95,3 +96,62 @@ class TestFiles(Fixtures):
         assert [it.path for it in client.list(path)] == [f"{path}-other"]
         with pytest.raises(FileNotFoundError):
             fs.ls(path)
+
+    @pytest.mark.parametrize("compression", [None, "gzip", "bz2", "xz", "zip"])
+    @pytest.mark.parametrize("mode", ["w", "wt", "wb"])
+    def test_wrapped_file_is_whole_or_discarded(self, fs: Any, path: str, mode: str, compression: str | None) -> None:
+        with fs.open(path, mode, compression=compression) as file:
+            file.write(b"whole" if "b" in mode else "whole")
+        assert fs.exists(path)
+        with pytest.raises(KeyError), fs.open(path, mode, compression=compression) as file:
+            file.write(b"half" if "b" in mode else "half")
+            raise KeyError
+        del file
+        assert fs.open(path, compression=compression).read() == b"whole"
+
+    def test_failed_open_keeps_the_old_object(self, fs: Any, path: str) -> None:
+        fs.pipe(path, b"old")
+        for option in "encoding", "compression":
+            with pytest.raises((LookupError, ValueError)):
+                fs.open(path, "w", **{option: "unknown"})
+        assert fs.cat(path) == b"old"
+
+    @pytest.mark.parametrize("bucket", ["scratch", "results", "ckpt"])
+    def test_append(self, fs: Any, client: Client, bucket: str) -> None:
+        path = f"{bucket}/appended"
+        with fs.open(path, "ab", content_type="text/csv", metadata={"run": "1"}) as file:
+            file.write(DATA)
+        with pytest.raises(KeyError), fs.open(path, "a") as file:
+            file.write("discarded")
+            raise KeyError
+        with fs.open(path, "a") as file:
+            assert file.buffer.tell() == len(DATA)
+            file.write("more")
+        assert fs.cat(path) == DATA + b"more"
+        assert (client.stat(path).content_type, client.stat(path).metadata) == ("text/csv", {"run": "1"})
+
+    def test_append_drops_no_other_write(self, fs: Any, path: str) -> None:
+        for other, number in (b"created", errno.EEXIST), (b"replaced", errno.ESTALE):
+            with pytest.raises(OSError) as caught, fs.open(path, "ab"):
+                fs.pipe(path, other)
+            assert (caught.value.errno, fs.cat(path)) == (number, other)
+
+    @pytest.mark.parametrize("page_size", [3, 1000])
+    def test_find_needs_one_listing(self, path: str, page_size: int) -> None:
+        listings = []
+
+        class Counting(Client):
+            def _list_page(self, prefix: str, delimiter: str | None, token: str | None, limit: int) -> Any:
+                if not token:
+                    listings.append(prefix)
+                return super()._list_page(prefix, delimiter, token, page_size)
+
+        fs = fsspec.filesystem("infinicache", client=Counting(), skip_instance_cache=True)
+        fs.client.put_many({path + name: b"" for name in "/ /a /b/c /b/d/e /b/d/f/g /b-1/h /empty/ -other".split()})
+        for maxdepth, withdirs in itertools.product([None, 2, 3], [False, True]):
+            listings.clear()
+            found = fs.find(path, maxdepth, withdirs, detail=True)
+            assert len(listings) == 1 or (maxdepth and page_size == 3)
+            assert found == fsspec.AbstractFileSystem.find(fs, path, maxdepth, withdirs, detail=True)
+            for root in f"{path}/a", f"{path}/empty", f"{path}/absent", "absent":
+                assert fs.find(root, maxdepth, withdirs) == fsspec.AbstractFileSystem.find(fs, root, maxdepth, withdirs)
