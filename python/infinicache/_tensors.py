@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 import math
 import mmap
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import torch
 
@@ -23,6 +23,8 @@ STAGING_BYTES = 8 << 20
 ARENA_BYTES = 64 << 20
 HUGE_PAGE_BYTES = 2 << 20
 
+_FLOAT4 = getattr(torch, "float4_e2m1fn_x2", None)
+
 
 def dense_strides(shape: Sequence[int]) -> tuple[int, ...]:
     """Returns the strides of a contiguous tensor."""
@@ -32,7 +34,7 @@ def dense_strides(shape: Sequence[int]) -> tuple[int, ...]:
     return tuple(reversed(strides[:-1]))
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class Stored:
     """The place of a tensor in one version of an object. `offset` counts bytes, and `strides` elements."""
 
@@ -65,12 +67,11 @@ class Stored:
 
 @dataclasses.dataclass
 class Read:
-    """A tensor to fill, and a function to call as soon as it is full."""
+    """A tensor to fill."""
 
     name: str
     source: Stored
     target: torch.Tensor
-    on_done: Callable[[], None] | None = None
     is_staged: bool = False
 
 
@@ -122,13 +123,24 @@ def fill(client: Client, reads: Sequence[Read]) -> None:
     _run(client, later)
 
 
+def check_shape(read: Read) -> None:
+    """Raises ValueError unless the source and the target have the same shape."""
+    if (shape := tuple(read.target.shape)) != read.source.shape:
+        raise ValueError(f"{read.name}: the stored shape is {read.source.shape}, but the tensor's is {shape}")
+
+
 def _prepare(read: Read) -> None:
     if not isinstance(read.target, torch.Tensor):
         raise TypeError(f"{read.name}: expected a tensor, not {type(read.target).__name__}")
+    check_shape(read)
+    if _FLOAT4 in (read.source.dtype, read.target.dtype):
+        if read.source.dtype != read.target.dtype:
+            raise ValueError(f"{read.name}: PyTorch cannot convert {read.source.dtype} to {read.target.dtype}")
+        # Not every PyTorch that has this dtype can copy it.
+        read.source = dataclasses.replace(read.source, dtype=torch.uint8)
+        read.target = read.target.view(torch.uint8)
     source = read.source
     target = read.target = read.target.detach()
-    if target.shape != source.shape:
-        raise ValueError(f"{read.name}: the stored shape is {source.shape}, but the tensor's is {tuple(target.shape)}")
     try:
         check_allocated(target)
     except ValueError as error:
@@ -156,9 +168,9 @@ def _split(read: Read) -> Iterator[Read]:
     source = read.source
     dimension = max((it for it, size in enumerate(source.shape) if size > 1), key=lambda it: source.strides[it])
     middle = source.shape[dimension] // 2
-    for half, on_done in (slice(middle), None), (slice(middle, None), read.on_done):
+    for half in slice(middle), slice(middle, None):
         slices = (slice(None),) * dimension + (half,)
-        yield from _split(Read(read.name, source.sliced(slices), read.target[slices], on_done, read.is_staged))
+        yield from _split(Read(read.name, source.sliced(slices), read.target[slices], read.is_staged))
 
 
 def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
@@ -192,8 +204,6 @@ def _run(client: Client, reads: Iterable[Read]) -> None:
         for read, buffer in running.pop(operation):
             if read.is_staged:
                 read.target.copy_(buffer.as_strided(read.source.shape, read.source.strides))
-            if read.on_done:
-                read.on_done()
 
     run_batch(map(start, _requests(reads)), finish, WINDOW)
 

@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
-import functools
 import io
+import math
+import operator
 import os
 import pickle
 import re
-import threading
 import uuid
 import warnings
 from collections.abc import Iterator
 from typing import Any, TypeVar
 
-from torch.distributed.checkpoint import _fsspec_filesystem
+from torch.distributed.checkpoint import default_planner, filesystem
 from torch.distributed.checkpoint.filesystem import FileSystemReader, _StorageInfo
-from torch.distributed.checkpoint.metadata import Metadata, MetadataIndex, StorageMeta
+from torch.distributed.checkpoint.metadata import Metadata, MetadataIndex
 from torch.distributed.checkpoint.planner import LoadItemType, LoadPlan, LoadPlanner, ReadItem, SavePlan, SavePlanner
 from torch.distributed.checkpoint.storage import StorageWriter, WriteResult
 from torch.futures import Future
 
+from . import _old_torch
+from ._background import Lookup
 from ._base import SCHEME, strip_scheme
 from ._client import Client, or_default, run_batch
 from ._native import Operation
-from ._tensors import Read, Stored, fill
+from ._steps import METADATA, LatestUnknownError, Steps, parse_step
+from ._tensors import Read, Stored, allocate, check_shape, fill
 from ._torch_archive import Edges, locate, serialize
 from .fsspec import FileSystem
 
-__all__ = ["Reader", "Writer"]
+__all__ = ["LatestUnknownError", "Reader", "Run", "Writer"]
 
 T = TypeVar("T")
 
@@ -37,8 +39,11 @@ _FORMAT_VERSION = "1.0.0"
 # A rank starts another file before it exceeds this size, and prepares it while the previous ones are sent.
 _FILE_BYTES = 64 << 20
 _CONCURRENT_FILES = 4
-# Seconds for which a finished save waits to learn which files it has superseded.
-_LISTING_TIMEOUT = 1
+# Seconds from the start of a save until it stops waiting for lookups. The cache gives a silent origin 2 s before it
+# serves its own copy, and a preempted job has 30 s.
+_LOOKUP_TIMEOUT = 4
+# The temporary memory of a load with a custom planner, unless one tensor is larger.
+_BATCH_BYTES = 256 << 20
 
 
 def _url(path: str | os.PathLike[str]) -> str:
@@ -51,41 +56,89 @@ def _completed(result: T) -> Future[T]:
     return future
 
 
-class _OldFiles(threading.Thread):
-    """The data files of earlier saves. They are listed in the background, so that a slow origin delays no save."""
+def _uses_defaults(planner: SavePlanner | LoadPlanner, *methods: str) -> bool:
+    """Returns whether these methods are PyTorch's defaults, which keep no state and return the state's own tensors."""
+    return all(getattr(getattr(planner, name, None), "__globals__", None) is vars(default_planner) for name in methods)
 
-    def __init__(self, client: Client, prefix: str) -> None:
-        super().__init__(daemon=True)
+
+class _Commit:
+    """The end of one save: it writes the metadata, and deletes what that supersedes.
+
+    It is created at the start of the save, so that its lookups run while the data is written.
+    """
+
+    def __init__(self, client: Client, directory: str, rank: int | None, run: Run | None) -> None:
         self._client = client
-        self._prefix = strip_scheme(prefix)
-        self._paths: list[str] | None = None
+        self._directory = directory
+        self._rank = rank
+        self._run = run
+        self._old_files = Lookup(self._list_old_files, _LOOKUP_TIMEOUT)
+        if rank is not None:
+            self._shared_metadata = Lookup(lambda: client.stat_many([f"{directory}/{METADATA}"])[0], _LOOKUP_TIMEOUT)
+        parent, _, name = directory.rpartition("/")
+        self._steps = Steps(client, parent)
+        # Without collectives, the first rank acts for all.
+        self._step = step = parse_step(name) if parent and not rank else None
+        if step is not None:
+            self._next_record = Lookup(lambda: self._steps.next_record(step), _LOOKUP_TIMEOUT)
+        if run and run.keep:
+            self._siblings = Lookup(self._steps.names, _LOOKUP_TIMEOUT)
 
-    def run(self) -> None:
-        pattern = re.compile(re.escape(self._prefix) + r"[0-9a-f_]+\.distcp")
-        with contextlib.suppress(OSError):
-            self._paths = [it.path for it in self._client.list(self._prefix) if pattern.fullmatch(it.path)]
+    def _list_old_files(self) -> list[str]:
+        prefix = f"{self._directory}/__" if self._rank is None else f"{self._directory}/__{self._rank}_"
+        pattern = re.compile(re.escape(prefix) + r"([0-9a-f_]+\.distcp|[0-9]+\.metadata)")
+        return [file.path for file in self._client.list(prefix) if pattern.fullmatch(file.path)]
 
-    def delete_except(self, names: set[str]) -> None:
-        self.join(_LISTING_TIMEOUT)
+    def finish(self, metadata: Metadata) -> None:
+        data = pickle.dumps(metadata)
+        # The record goes first. Readers check the step that it names, but could not notice that it is behind.
+        if self._step is not None:
+            self._record(self._step)
+        name = METADATA if self._rank is None else f"__{self._rank}{METADATA}"
+        self._client.put(f"{self._directory}/{name}", data)
+        if self._rank is not None:
+            self._delete_shared_metadata()
+
+        current = {place.relative_path for place in metadata.storage_data.values()}
         try:
-            if self._paths is None:
-                raise OSError("the listing failed or timed out")
-            self._client.delete_many(it for it in self._paths if it.rpartition("/")[2] not in names)
+            self._client.delete_many(path for path in self._old_files.result() if path.split("/")[-1] not in current)
+            if self._run and self._run.keep and self._step is not None:
+                self._steps.rotate(self._siblings.result(), self._step, self._run.keep)
         except OSError as error:
-            warnings.warn(f"saved, but older files {self._prefix}*.distcp may remain: {error}", stacklevel=2)
+            warnings.warn(f"saved {self._directory}, but older files may remain: {error}", stacklevel=2)
+
+    def _record(self, step: int) -> None:
+        try:
+            newest = self._next_record.result()
+        except OSError:
+            newest = None
+        # Only a run creates the record, because a writer may have no rights outside of its directory.
+        if newest is not None or self._run:
+            self._steps.record(newest or step)
+
+    def _delete_shared_metadata(self) -> None:
+        """Deletes the metadata of an earlier save with collectives, which readers would prefer to a rank's."""
+        try:
+            must_delete = self._shared_metadata.result() is not None
+        except OSError:
+            must_delete = self._rank == 0
+        if must_delete:
+            self._client.delete(f"{self._directory}/{METADATA}")
 
 
-class Writer(StorageWriter):
+class Writer(StorageWriter, _old_torch.Staging):
     """The `storage_writer` for `save` and `async_save`, for the directory `path`.
 
     Data files have new names each time, and `.metadata` is written last. So a checkpoint that is already in the
-    directory stays valid until the new one is complete. Its data files are then deleted.
+    directory stays valid until the new one is complete. Its data files are then deleted. Without collectives, each
+    rank replaces its part by itself.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, client: Client | None = None) -> None:
         self._client = or_default(client)
         self._rank: int | None = None
-        self._old_files: _OldFiles | None = None
+        self._run: Run | None = None
+        self._commit: _Commit | None = None
         self.checkpoint_id = _url(path)
         self.reset()
 
@@ -98,21 +151,28 @@ class Writer(StorageWriter):
     def validate_checkpoint_id(cls, checkpoint_id: str | os.PathLike[str]) -> bool:
         return os.fspath(checkpoint_id).lower().startswith(SCHEME)
 
-    def storage_meta(self) -> StorageMeta:
-        return StorageMeta(checkpoint_id=self.checkpoint_id, save_id=self.save_id)
+    def storage_meta(self) -> filesystem.StorageMeta:
+        return filesystem.StorageMeta(checkpoint_id=self.checkpoint_id, save_id=self.save_id)
 
     def set_up_storage_writer(self, is_coordinator: bool, *args: Any, **kwargs: Any) -> None:
         # Without collectives, each rank plans alone and writes its own metadata.
         self._rank = None if kwargs.get("use_collectives", True) else kwargs.get("rank")
+        if self._run and self._rank is not None:
+            raise ValueError("a Run requires collectives: without them, nothing shows that all ranks have finished")
+        _old_torch.check_save()
 
     def prepare_local_plan(self, plan: SavePlan) -> SavePlan:
         return plan
 
     def prepare_global_plan(self, plans: list[SavePlan]) -> list[SavePlan]:
-        prefix = "__" if self._rank is None else f"__{self._rank}_"
-        self._old_files = _OldFiles(self._client, f"{self.checkpoint_id}/{prefix}")
-        self._old_files.start()
+        self._commit = self._start_commit()
         return [dataclasses.replace(plan, storage_data=rank) for rank, plan in enumerate(plans, self._rank or 0)]
+
+    def _start_commit(self) -> _Commit:
+        directory = strip_scheme(self.checkpoint_id)
+        # A checkpoint_id may have moved the writer to where its run must delete nothing.
+        is_in_run = self._run and directory.rpartition("/")[0] == self._run.path
+        return _Commit(self._client, directory, self._rank, self._run if is_in_run else None)
 
     def write_data(self, plan: SavePlan, planner: SavePlanner) -> Future[list[WriteResult]]:
         results = []
@@ -133,21 +193,25 @@ class Writer(StorageWriter):
     def finish(self, metadata: Metadata, results: list[list[WriteResult]]) -> None:
         metadata.version = _FORMAT_VERSION
         metadata.storage_data = {it.index: it.storage_data for rank in results for it in rank}
-        metadata.storage_meta = self.storage_meta()
-        name = ".metadata" if self._rank is None else f"__{self._rank}.metadata"
-        self._client.put(f"{self.checkpoint_id}/{name}", pickle.dumps(metadata))
-        if self._old_files:
-            self._old_files.delete_except({it.relative_path for it in metadata.storage_data.values()})
-            self._old_files = None
+        if _old_torch.VERSION >= (2, 4):
+            metadata.storage_meta = self.storage_meta()
+        # Frameworks that cache their plans skip prepare_global_plan.
+        commit = self._commit or self._start_commit()
+        self._commit = None
+        commit.finish(metadata)
 
 
 def _files(plan: SavePlan, planner: SavePlanner) -> Iterator[dict[MetadataIndex, list[memoryview]]]:
     """Yields the serialized items of each file."""
     items: dict[MetadataIndex, list[memoryview]] = {}
     size = 0
+    is_default = _uses_defaults(planner, "resolve_data", "lookup_object", "transform_object")
     for item in plan.items:
         data = planner.resolve_data(item)
         pieces = [memoryview(data.getvalue())] if isinstance(data, io.BytesIO) else serialize(data)
+        if not is_default:
+            # The planner may reuse this memory for the next item, before the file is sent.
+            pieces = [memoryview(bytes(piece)) for piece in pieces]
         length = sum(map(len, pieces))
         if items and size + length > _FILE_BYTES:
             yield items
@@ -159,6 +223,19 @@ def _files(plan: SavePlan, planner: SavePlanner) -> Iterator[dict[MetadataIndex,
         yield items
 
 
+class _Streams:
+    """The part of PyTorch's `FileSystemBase` that its reader uses. Older versions of its own ignore the client."""
+
+    def __init__(self, client: Client) -> None:
+        self.fs = FileSystem(client, skip_instance_cache=True)
+
+    def concat_path(self, path: str, suffix: str) -> str:
+        return f"{path}/{suffix}"
+
+    def create_stream(self, path: str, mode: str) -> Any:
+        return self.fs.open(path, mode)
+
+
 class Reader(FileSystemReader):
     """The `storage_reader` for `load`, for the directory `path`. It reads only the parts that this rank needs.
 
@@ -166,13 +243,14 @@ class Reader(FileSystemReader):
     """
 
     def __init__(self, path: str | os.PathLike[str], *, client: Client | None = None) -> None:
+        if _old_torch.VERSION < (2, 3):
+            raise RuntimeError("Reader requires PyTorch 2.3: its base class reads only local files before that")
         super().__init__(path)
         self._client = or_default(client)
         self.path = _url(path)
         # The base class reads the metadata through this, and items that are compressed or not plain tensors.
-        files: Any = _fsspec_filesystem.FileSystem()
-        files.fs = FileSystem(self._client, skip_instance_cache=True)
-        self.fs = files
+        self.fs: Any = _Streams(self._client)
+        self._metadata_error: Exception | None = None
 
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
         super().reset()
@@ -183,23 +261,52 @@ class Reader(FileSystemReader):
     def validate_checkpoint_id(cls, checkpoint_id: str | os.PathLike[str]) -> bool:
         return Writer.validate_checkpoint_id(checkpoint_id)
 
+    def read_metadata(self, *args: Any, **kwargs: Any) -> Metadata:
+        # After any error, PyTorch asks for the rank's own metadata, which may be left from an earlier save.
+        earlier_error = self._metadata_error
+        self._metadata_error = None
+        if kwargs.get("rank") is not None:
+            if earlier_error and not isinstance(earlier_error, FileNotFoundError):
+                raise earlier_error
+            return super().read_metadata(*args, **kwargs)
+        try:
+            return super().read_metadata()
+        except Exception as error:
+            self._metadata_error = error
+            raise
+
     def read_data(self, plan: LoadPlan, planner: LoadPlanner) -> Future[None]:
         found = self._inspect(plan.items)
-        reads = []
+        tensors = []
         others = []
         for item in plan.items:
             match found.get(item.storage_index):
                 case Stored() as stored:
                     slices = [slice(at, at + size) for at, size in zip(item.storage_offsets, item.lengths, strict=True)]
-                    target = planner.resolve_tensor(item).detach()
-                    commit = functools.partial(planner.commit_tensor, item, target)
-                    reads.append(Read(item.storage_index.fqn, stored.sliced(slices), target, commit))
+                    tensors.append((item, stored.sliced(slices)))
                 case bytearray() as data:
+                    _old_torch.warn_of_dropped_values()
                     planner.load_bytes(item, io.BytesIO(data))
                 case None:
                     others.append(item)
-        fill(self._client, reads)
+        if _uses_defaults(planner, "resolve_tensor", "commit_tensor", "lookup_tensor", "transform_tensor"):
+            # This commit_tensor does nothing, so all targets can be filled at once, without a copy.
+            reads = [Read(item.storage_index.fqn, source, planner.resolve_tensor(item)) for item, source in tensors]
+            fill(self._client, reads)
+        else:
+            for batch in _batches(tensors):
+                self._read_in_pairs(batch, planner)
         return super().read_data(dataclasses.replace(plan, items=others), planner)
+
+    def _read_in_pairs(self, batch: list[tuple[ReadItem, Stored]], planner: LoadPlanner) -> None:
+        """Reads ahead, so that each `resolve_tensor` is followed directly by its `commit_tensor`."""
+        buffers = list(zip(batch, allocate([source for _, source in batch]), strict=True))
+        fill(self._client, [Read(item.storage_index.fqn, source, buffer) for (item, source), buffer in buffers])
+        for (item, source), buffer in buffers:
+            target = planner.resolve_tensor(item).detach()
+            check_shape(Read(item.storage_index.fqn, source, target))
+            target.copy_(buffer)
+            planner.commit_tensor(item, target)
 
     def _inspect(self, items: list[ReadItem]) -> dict[MetadataIndex, Stored | bytearray | None]:
         """Returns the place of each plain tensor and the bytes of each other value, with one request for each file."""
@@ -221,3 +328,56 @@ class Reader(FileSystemReader):
         infos = run_batch((self._client._read_ranges_into(*it) for it in ranges.items()), Operation.wait)
         files = dict(zip(ranges, infos, strict=True))
         return found | {index: locate(files[path], edges) for index, path, edges in archives}
+
+
+def _batches(tensors: list[tuple[ReadItem, Stored]]) -> Iterator[list[tuple[ReadItem, Stored]]]:
+    batch: list[tuple[ReadItem, Stored]] = []
+    size = 0
+    for item, source in tensors:
+        length = math.prod(source.shape) * source.dtype.itemsize
+        if batch and size + length > _BATCH_BYTES:
+            yield batch
+            batch = []
+            size = 0
+        batch.append((item, source))
+        size += length
+    yield batch
+
+
+class Run:
+    """The checkpoints of one job, in the directories `path/STEP`. Only one job at a time may save to it.
+
+    With `keep`, each save deletes the directories before the last `keep` checkpoints. If it cannot, as while the origin
+    is down, it warns and leaves them to a later save.
+    """
+
+    def __init__(self, path: str | os.PathLike[str], *, keep: int | None = None, client: Client | None = None) -> None:
+        if keep is not None and keep < 1:
+            raise ValueError(f"invalid keep {keep}: expected at least 1")
+        self.path = strip_scheme(_url(path))
+        self.keep = keep
+        self._client = or_default(client)
+
+    def latest(self) -> int | None:
+        """Returns the highest step with a complete checkpoint, or None if there certainly is none.
+
+        If the directory cannot be listed, it warns and returns the newest step that this package saved. Raises
+        LatestUnknownError if it cannot confirm that either. Like `Reader`, it unpickles `.metadata`.
+        """
+        return Steps(self._client, self.path).latest()
+
+    def writer(self, step: int) -> Writer:
+        """Returns the `storage_writer` for a step."""
+        writer = Writer(self._directory(step), client=self._client)
+        writer._run = self
+        return writer
+
+    def reader(self, step: int) -> Reader:
+        """Returns the `storage_reader` for a step."""
+        return Reader(self._directory(step), client=self._client)
+
+    def _directory(self, step: int) -> str:
+        name = f"{operator.index(step):d}"
+        if parse_step(name) is None:
+            raise ValueError(f"invalid step {step}: expected a natural number")
+        return f"{self.path}/{name}"

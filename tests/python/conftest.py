@@ -17,6 +17,8 @@ os.environ.update(
     AWS_REGION="us-east-1",
     AWS_EC2_METADATA_DISABLED="true",
     GLOO_SOCKET_IFNAME="lo",
+    HF_HUB_DISABLE_TELEMETRY="1",
+    HF_HUB_OFFLINE="1",
     OMP_NUM_THREADS="1",
     no_proxy="127.0.0.1",
     NO_PROXY="127.0.0.1",
@@ -60,3 +62,9 @@ def client(cache: Cache) -> Client:
 @pytest.fixture
 def path() -> str:
     return f"scratch/{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+def patient_saves(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes a save wait for its lookups even on a busy machine."""
+    monkeypatch.setattr("infinicache.checkpoint._LOOKUP_TIMEOUT", 60)

@@ -113,16 +113,18 @@ class Minio(Server):
 
 
 class Cache(Server):
-    """A cache with 4+2 nodes. Its Redis port has a password, which the package's clients are not given."""
+    """A cache with 4+2 nodes by default. Its Redis port has a password, which the package's clients are not given."""
 
-    def __init__(self, folder: Path, buckets: list[str], **variables: str) -> None:
+    def __init__(
+        self, folder: Path, buckets: list[str], pool: str = "--nodes 6 --data 4 --parity 2", /, **variables: str
+    ) -> None:
         port, admin_port, s3_port = reserve_ports(3)
         self.address = f"127.0.0.1:{port}"
         self.url = f"http://127.0.0.1:{s3_port}"
         self.admin_url = f"http://127.0.0.1:{admin_port}"
         (folder / "keys").write_text(f"{KEY_ID} {SECRET} *:write\nreader {SECRET} scratch:read\n")
         (folder / "password").write_text("password-of-the-tests")
-        flags = f"--port {port} --admin-port {admin_port} --s3-port {s3_port} --nodes 6 --data 4 --parity 2"
+        flags = f"--port {port} --admin-port {admin_port} --s3-port {s3_port} {pool}"
         flags += " --s3-keys-file keys --password-file password"
         command = [BINARY, "up", *flags.split(), *(f"--bucket={it}" for it in buckets)]
         super().__init__(folder, command, f"{self.admin_url}/readyz", **variables)
@@ -139,5 +141,8 @@ class Cache(Server):
         return sum(map(float, values))
 
     def flush(self, path: str) -> None:
-        command = [BINARY, "flush", path, "--server", self.address, "--password-file", "password"]
+        self.run("flush", path)
+
+    def run(self, *arguments: str) -> None:
+        command = [BINARY, *arguments, "--server", self.address, "--password-file", "password"]
         subprocess.run(command, cwd=self.folder, check=True, timeout=TIMEOUT)

@@ -38,7 +38,7 @@ def job(size: int, function: Callable[..., None], *arguments: Any) -> Iterator[l
         yield processes
 
 
-def wait(processes: list[Any]) -> None:
+def wait(processes: list[Any], timeout: float = TIMEOUT) -> None:
     for process in processes:
-        process.join(TIMEOUT)
+        process.join(timeout)
         assert process.exitcode == 0

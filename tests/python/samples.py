@@ -12,7 +12,10 @@ from infinicache._safetensors_header import DTYPES
 def assorted() -> dict[str, torch.Tensor]:
     """Returns tensors of each dtype, and of unusual shapes."""
     torch.manual_seed(0)
-    tensors = {code: (torch.rand(3, 5) * 100).to(dtype) for code, dtype in DTYPES.items()}
+    tensors = {code: (torch.rand(3, 5) * 100).to(dtype) for code, dtype in DTYPES.items() if code != "F4"}
+    if "F4" in DTYPES:
+        # PyTorch converts nothing to this dtype.
+        tensors["F4"] = tensors["U8"].clone().view(DTYPES["F4"])
     return tensors | {"scalar": torch.tensor(7), "empty": torch.empty(2, 0), "large": torch.randn(700, 1001)}
 
 

@@ -1,9 +1,11 @@
 """The checkpoint reader and writer, compared with PyTorch's."""
 
+import inspect
 import io
 import zipfile
 from typing import Any
 
+import fsspec
 import pytest
 import torch
 import torch.distributed as dist
@@ -11,8 +13,9 @@ import torch.distributed.checkpoint as dcp
 from harness import Cache, Minio, recipe
 from ranks import job, wait
 from samples import assert_same, assorted, mutations
+from torch.distributed._shard import sharded_tensor
+from torch.distributed._tensor import Shard, distribute_tensor
 from torch.distributed.checkpoint._fsspec_filesystem import FsspecReader, FsspecWriter
-from torch.distributed.tensor import Shard, distribute_tensor
 
 from infinicache import Client, ObjectInfo, checkpoint
 from infinicache._tensors import Stored
@@ -22,7 +25,9 @@ from infinicache.checkpoint import Reader, Writer
 
 def tensors() -> dict[str, Any]:
     views = {"transposed": torch.arange(600.0).view(20, 30).T, "part": torch.arange(9)[3:5]}
-    return assorted() | views
+    # Older versions of torch.save and torch.load lack these dtypes.
+    missing = ("U16", "U32", "U64") if torch.__version__ < "2.7" else ()
+    return {name: tensor for name, tensor in assorted().items() if name not in missing} | views
 
 
 def blank(state: dict[str, Any]) -> dict[str, Any]:
@@ -90,13 +95,12 @@ def test_damaged_archive_is_rejected_or_has_the_same_tensor() -> None:
 
 
 def test_directory_keeps_its_checkpoint_until_the_next_is_complete(
-    client: Client, path: str, monkeypatch: pytest.MonkeyPatch
+    client: Client, path: str, patient_saves: None
 ) -> None:
     class Interrupted(Writer):
         def finish(self, *_: Any, **__: Any) -> None:
             raise OSError("killed")
 
-    monkeypatch.setattr(checkpoint, "_LISTING_TIMEOUT", 60)
     client.put_many({f"{path}/__notes": b"", f"{path}/__0/__0_0.distcp": b""})
     writer = Writer(path)
     dcp.save({"a": torch.ones(4)}, storage_writer=writer)
@@ -142,13 +146,14 @@ def test_planner_sees_each_tensor_when_it_is_full(path: str) -> None:
     assert_same(found, {name: -it for name, it in state.items()})
 
 
-def test_write_back_needs_no_origin(cache: Cache, origin: Minio) -> None:
+def test_write_back_needs_no_origin(cache: Cache, origin: Minio, monkeypatch: pytest.MonkeyPatch) -> None:
     with origin.frozen():
         with pytest.warns(UserWarning, match="may remain"):
             dcp.save(tensors(), storage_writer=Writer("ckpt/outage"))
         assert_loads(Reader("ckpt/outage"), tensors())
     cache.flush("ckpt/outage")
-    assert_loads(FsspecReader("s3://origin/ckpt/outage", endpoint_url=origin.url), tensors())
+    monkeypatch.setitem(fsspec.config.conf, "s3", {"endpoint_url": origin.url})
+    assert_loads(FsspecReader("s3://origin/ckpt/outage"), tensors())
 
 
 def sharded(tensor: torch.Tensor, dimension: int) -> Any:
@@ -156,13 +161,23 @@ def sharded(tensor: torch.Tensor, dimension: int) -> Any:
 
 
 def save_rows(path: str) -> None:
+    checkpoint._LOOKUP_TIMEOUT = 60
     dist.init_process_group("gloo")
-    saving: Any = dcp.async_save({"large": sharded(assorted()["large"], 0)}, storage_writer=Writer(path))
+    state = {"large": sharded(assorted()["large"], 0), "ones": torch.ones(8)}
+    shard = sharded_tensor.Shard.from_tensor_and_offsets(torch.ones(2), [2 * dist.get_rank()], dist.get_rank())
+    # The package's staging must copy FSDP1's kind of sharded tensor too. That of PyTorch 2.13 refuses it.
+    if hasattr(Writer, "stage"):
+        state["ones"] = sharded_tensor.init_from_local_shards([shard], 8)
+    saving: Any = dcp.async_save(state, storage_writer=Writer(path))
+    state["large"].zero_()
+    shard.tensor.zero_()
     saving.result()
-    own = {"rank": torch.tensor(dist.get_rank())}
-    dcp.save(own, storage_writer=Writer(f"{path}/own"), use_collectives=False)
-    assert len(list(Client().list(f"{path}/own/__{dist.get_rank()}"))) == 2
-    assert_loads(Reader(f"{path}/own"), own)
+    if "use_collectives" in inspect.signature(dcp.save).parameters:
+        dcp.save({"rank": torch.tensor(-1)}, storage_writer=Writer(f"{path}/own"))
+        own = {"rank": torch.tensor(dist.get_rank())}
+        dcp.save(own, storage_writer=Writer(f"{path}/own"), use_collectives=False)
+        assert len(list(Client().list(f"{path}/own/__{dist.get_rank()}"))) == 2
+        assert_loads(Reader(f"{path}/own"), own)
     dist.destroy_process_group()
 
 
@@ -181,4 +196,4 @@ def test_resharding(path: str) -> None:
         wait(processes)
     with job(3, load_rows_and_columns, path) as processes:
         wait(processes)
-    assert_loads(FsspecReader(f"s3://{path}"), {"large": assorted()["large"]})
+    assert_loads(FsspecReader(f"s3://{path}"), {"large": assorted()["large"], "ones": torch.ones(8)})

@@ -151,12 +151,13 @@ def test_parser_agrees_with_the_reference_on_damaged_files() -> None:
             expected = reference.load(data)
         except SafetensorError:
             with pytest.raises(ValueError):
-                _safetensors_header.parse(file, data)
+                _safetensors_header.parse(file, data, _safetensors_header.Budget())
             continue
         accepted += 1
         found = {
             name: torch.frombuffer(bytearray(data[it.offset :][: it.span]), dtype=it.dtype).view(it.shape)
-            for name, it in _safetensors_header.parse(file, data).items()
+            for name, it in _safetensors_header.parse(file, data, _safetensors_header.Budget()).items()
+            if isinstance(it, _tensors.Stored)
         }
         assert_same(found, expected)
     assert 100 < accepted < 4900
