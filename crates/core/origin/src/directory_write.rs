@@ -26,6 +26,9 @@ use crate::{
 /// The number of bytes that are collected for one write.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// The number of bytes after which a file is synced. One sync of a whole large file could time out.
+const SYNC_BYTES: usize = 64 << 20;
+
 /// A condition on the file that a write replaces or deletes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum WriteCondition {
@@ -79,6 +82,7 @@ impl Writer<'_> {
                 keep_marker_above(&root, &path);
                 fs::create_dir_all(&path)?;
                 mark(&path);
+                sync_directories(&root, &path)?;
                 Ok(FileVersion::of_marker())
             };
             return self.locked(create).await;
@@ -91,15 +95,20 @@ impl Writer<'_> {
             Ok(Temporary::near(&target)?)
         });
         let mut file = creating.await?;
+        let mut unsynced = 0;
         while !body.is_finished() {
             let mut batch = Vec::new();
             while batch.len() < BATCH_BYTES && !body.is_finished() {
                 batch.extend_from_slice(&body.next().await?);
             }
-            let is_last = body.is_finished();
+            unsynced += batch.len();
+            let must_sync = body.is_finished() || unsynced >= SYNC_BYTES;
+            if must_sync {
+                unsynced = 0;
+            }
             let writing = self.blocking(move |_, _| {
                 file.file.write_all(&batch)?;
-                if is_last {
+                if must_sync {
                     file.file.sync_data()?;
                 }
                 Ok(file)
@@ -107,6 +116,7 @@ impl Writer<'_> {
             file = writing.await?;
         }
         let md5 = md5();
+        let root = self.directory.root.clone();
         let commit = move || {
             check(&path, &condition)?;
             let parent = path.parent().unwrap_or(&path);
@@ -121,8 +131,10 @@ impl Writer<'_> {
             record(&file.path)?;
             fs::rename(&file.path, &path)?;
             record(&path)?;
-            // Some file systems cannot sync a directory.
-            let _ = File::open(parent).and_then(|it| it.sync_all());
+            if md5.is_some() {
+                file.file.sync_all()?;
+            }
+            sync_directories(&root, parent)?;
             Ok(FileVersion::of_file(&path, &file.file.metadata()?))
         };
         self.locked(commit).await
@@ -139,7 +151,8 @@ impl Writer<'_> {
         let delete = move || {
             let path = root.join(&name);
             if version_at(&path)?.is_none() {
-                return Ok(());
+                // An earlier attempt may have ended before its sync.
+                return Ok(sync_directories(&root, &path)?);
             }
             check(&path, &condition)?;
             if name.ends_with('/') {
@@ -155,7 +168,7 @@ impl Writer<'_> {
                     break;
                 }
             }
-            Ok(())
+            Ok(sync_directories(&root, &path)?)
         };
         self.locked(delete).await
     }
@@ -220,6 +233,22 @@ impl Writer<'_> {
         let value = result.map_err(|()| WriteError::InvalidKey)?;
         value.ok_or(WriteError::ConditionFailed)
     }
+}
+
+/// Syncs the directories that exist from `path` up to `root`. Any of them may have been created or
+/// marked by this write, or by an earlier attempt that ended before its sync.
+fn sync_directories(root: &Path, path: &Path) -> io::Result<()> {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    let within_root = path.ancestors().take_while(|above| above.starts_with(root));
+    for directory in within_root.filter(|above| above.is_dir()) {
+        match File::open(directory).and_then(|opened| opened.sync_all()) {
+            // Some file systems cannot sync a directory, and none can without the right to read it.
+            Err(error) if matches!(error.kind(), InvalidInput | Unsupported | PermissionDenied) => {
+            }
+            result => result?,
+        }
+    }
+    Ok(())
 }
 
 /// Marks the closest existing directory above `path` if it is empty. It is an object now, and would
