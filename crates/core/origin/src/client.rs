@@ -22,6 +22,7 @@ use crate::{
     quirks::Quirks,
     rate_limit::requested_wait,
     source::{ByteStream, Request, Response, Source},
+    upload_checksum::MAX_HELD_BYTES,
 };
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -64,6 +65,8 @@ pub(crate) struct Client {
     /// When a request last gave up.
     gave_up: Mutex<Option<Instant>>,
     pub(crate) health: Health,
+    /// The memory for bodies that wait for their MD5.
+    pub(crate) held_bytes: tokio::sync::Semaphore,
 }
 
 /// The failures of one operation since it last made progress.
@@ -124,6 +127,7 @@ impl Client {
             pauses: true,
             gave_up: Mutex::default(),
             health: Health::default(),
+            held_bytes: tokio::sync::Semaphore::new(MAX_HELD_BYTES),
         }
     }
 

@@ -233,6 +233,12 @@ pub(crate) async fn buffered<E>(
         .body(bytes.freeze())
         .map_err(|_| WriteError::Unsupported)?;
     buffered.headers_mut().clone_from(&request.headers);
+    buffered.headers_mut().extend(body.trailers);
+    if let Some(source) = &request.copy_source {
+        let source = HeaderValue::from_bytes(&[b"origin/", &source[..]].concat());
+        let source = source.map_err(|_| WriteError::InvalidKey)?;
+        buffered.headers_mut().insert("x-amz-copy-source", source);
+    }
     Ok(buffered)
 }
 

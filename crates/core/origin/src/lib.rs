@@ -9,6 +9,7 @@
 //! - `config`, `options`, `template`, `hub_name`, `hosts`: what an operator configures;
 //! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
 //! - `origins`, `origin`, `origin_listing`, `origin_write`, `upload`: the operations;
+//! - `upload_checksum`, `upload_error`: what protects an upload, and what became of it;
 //! - `listing_cache`: answers listings from earlier ones;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
 //! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
@@ -23,7 +24,7 @@
 //! - [`http`]: connections and HTTP proxies.
 //!
 //! This crate knows nothing about the cache. Its errors and logs never contain keys, URLs or
-//! credentials.
+//! credentials, except that an [`UploadError`] quotes the origin's own message.
 #![forbid(unsafe_code)]
 
 mod body;
@@ -66,6 +67,8 @@ mod store;
 mod store_listing;
 mod template;
 mod upload;
+mod upload_checksum;
+mod upload_error;
 mod web;
 mod web_client;
 mod web_request;
@@ -93,7 +96,9 @@ pub use crate::{
     origins::{KeyOrigins, Origins},
     signer::s3_environment,
     template::{check_template, redact_url},
-    upload::{Publication, UploadBody, UploadError, completion_document},
+    upload::{CopySource, Publication, UploadBody, completion_document},
+    upload_checksum::{ContentMd5, multipart_etag},
+    upload_error::UploadError,
     web_client::{WebClient, WebResponse},
     web_request::{RedirectFilter, WebRequest},
     write::WriteError,

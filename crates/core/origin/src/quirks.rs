@@ -1,4 +1,4 @@
-//! What has been learned about an origin's ETags.
+//! What has been learned about an origin's ETags, and about its support for trailers.
 //!
 //! Servers behind one name may have different ETags for the same bytes, which looks like a change.
 //! If asking again does not find the expected ETag, such objects must be read in one pass.
@@ -11,7 +11,7 @@ use std::{
 use infinicache_host::clock;
 use parking_lot::Mutex;
 
-/// How long objects are read in one pass before ranges are tried again.
+/// How long objects are read in one pass before ranges are tried again. Trailers rest as long.
 const MEMORY: Duration = Duration::from_secs(600);
 
 const MAX_SUSPECTS: usize = 256;
@@ -26,6 +26,8 @@ pub(crate) struct Quirks(Mutex<Learned>);
 struct Learned {
     refuses_if_match: bool,
     has_several_etags: bool,
+    accepts_trailers: bool,
+    refused_trailer_at: Option<Instant>,
     /// When every response last had a new ETag.
     had_random_etags: Option<Instant>,
     suspects: VecDeque<Suspect>,
@@ -42,6 +44,23 @@ struct Suspect {
 }
 
 impl Quirks {
+    pub(crate) fn sends_trailers(&self) -> bool {
+        let learned = self.0.lock();
+        let is_old = |at: Instant| clock::now() >= at + MEMORY;
+        learned.accepts_trailers || learned.refused_trailer_at.is_none_or(is_old)
+    }
+
+    pub(crate) fn record_accepted_trailer(&self) {
+        self.0.lock().accepts_trailers = true;
+    }
+
+    /// Records that a request with a trailer was refused. Returns whether the trailer can be the cause.
+    pub(crate) fn record_refused_trailer(&self) -> bool {
+        let mut learned = self.0.lock();
+        learned.refused_trailer_at = Some(clock::now());
+        !learned.accepts_trailers
+    }
+
     pub(crate) fn sends_if_match(&self) -> bool {
         !self.0.lock().refuses_if_match
     }

@@ -2,7 +2,7 @@
 //!
 //! Like [all writes](crate::origin_write), each is sent once.
 
-use std::{io, time::Duration};
+use std::{io, ops::Range, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
@@ -10,48 +10,47 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use hyper::{
-    HeaderMap, Method, Response,
+    HeaderMap, Method, Response, StatusCode,
     body::Frame,
     header::{ETAG, HeaderName, HeaderValue},
 };
 use quick_xml::escape::escape;
 
 use crate::{
-    directory_write::WriteCondition, error::OriginError, forward::ForwardRequest, origin::Origin,
-    write::WriteError, xml,
+    client::Attempts,
+    directory_write::WriteCondition,
+    error::OriginError,
+    forward::ForwardRequest,
+    head::Head,
+    object::{ObjectInfo, Priority},
+    origin::Origin,
+    source::Request,
+    upload_checksum::ContentMd5,
+    upload_error::{UploadError, check},
+    xml,
 };
 
 /// The body of a request. The origin gets its last bytes only if it ends without an error.
 pub type UploadBody = BoxStream<'static, io::Result<Bytes>>;
 
-/// An error from an upload. Nothing has changed at the origin, except with [`Self::InDoubt`].
-#[derive(Debug, thiserror::Error)]
-pub enum UploadError {
-    /// The body failed.
-    #[error(transparent)]
-    Body(#[from] io::Error),
-    /// The condition does not hold, or another write of the key was in progress.
-    #[error("the object has changed at the origin")]
-    Conflict,
-    /// The multipart upload or one of its parts is gone. Start again.
-    #[error("the origin no longer has the upload")]
-    NoUpload,
-    /// The origin does not accept this particular request.
-    #[error("the origin rejects the write: {0}")]
-    Rejected(String),
-    /// The origin accepts no writes at present.
-    #[error(transparent)]
-    Refused(OriginError),
-    /// The request may have taken effect, or may still do so.
-    #[error(transparent)]
-    InDoubt(OriginError),
+/// The version of an object that the origin copies from.
+#[derive(Clone, Debug)]
+pub struct CopySource {
+    /// Its key.
+    pub key: Bytes,
+    /// Its ETag at the origin. With any other, a copy fails with [`UploadError::Conflict`].
+    pub etag: String,
 }
 
 /// A request that changes what an origin shows for a key.
 #[derive(Clone, Copy, Debug)]
 pub enum Publication<'a> {
-    /// Stores the body, which has this length, with these headers.
-    Put(u64, &'a [(&'a str, &'a str)]),
+    /// Stores the body, which has this length and MD5, in an S3 bucket with these headers.
+    Put(u64, ContentMd5, &'a [(&'a str, &'a str)]),
+    /// Stores the body, which has this length, in a directory.
+    File(u64),
+    /// Stores the bytes of another object with these headers, and without tags. The body is empty.
+    Copy(&'a CopySource, &'a [(&'a str, &'a str)]),
     /// Completes the upload with this ID. The body is a [`completion_document`] of this length.
     Complete(&'a str, u64),
     /// Deletes the object. The body is empty.
@@ -87,6 +86,30 @@ impl Origin {
         name.is_some_and(|it| it.split_terminator('/').all(is_portable))
     }
 
+    /// Like [`stat`](Self::stat), but spends no second request on telling a missing bucket from a
+    /// missing object. The write that follows does that.
+    ///
+    /// # Errors
+    ///
+    /// Any error except [`OriginError::Changed`].
+    pub async fn stat_before_write(&self, key: &[u8]) -> Result<ObjectInfo, OriginError> {
+        let request = Request {
+            name: self.naming.name(key).ok_or(OriginError::NotFound)?,
+            is_head: true,
+            ..Request::default()
+        };
+        let mut attempts = Attempts::new(Priority::Metadata);
+        let reply = self.record(self.client.send(&request, &mut attempts).await)?;
+        match reply.status {
+            StatusCode::OK => Ok(Head::parse(reply.status, &reply.headers, false)?.info),
+            StatusCode::NOT_FOUND => Err(OriginError::NotFound),
+            _ => {
+                drop(reply);
+                self.stat(key).await
+            }
+        }
+    }
+
     /// Starts a multipart upload of an object with `headers`, and returns its ID.
     ///
     /// # Errors
@@ -103,7 +126,7 @@ impl Origin {
         xml::text(response.body(), "UploadId").ok_or_else(|| lacks("UploadId"))
     }
 
-    /// Uploads a part of `length` bytes, and returns its ETag.
+    /// Uploads a part of `length` bytes with a checksum, and returns its ETag.
     ///
     /// # Errors
     ///
@@ -116,13 +139,50 @@ impl Origin {
         length: u64,
         body: UploadBody,
     ) -> Result<String, UploadError> {
-        let number = number.to_string();
-        let query = [("partNumber", &number[..]), ("uploadId", id)];
         etag(
             &self
-                .send(key, &request(Method::PUT, &query, length), body)
+                .send(key, &part_request(id, number, length), body)
                 .await?,
         )
+    }
+
+    /// Like [`Self::upload_part`], for bytes whose MD5 is known.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the origin or `body` does.
+    pub async fn upload_part_with_md5(
+        &self,
+        key: &[u8],
+        id: &str,
+        number: u16,
+        length: u64,
+        md5: ContentMd5,
+        body: UploadBody,
+    ) -> Result<String, UploadError> {
+        let mut request = part_request(id, number, length);
+        md5.add_to(&mut request.headers);
+        etag(&self.send(key, &request, body).await?)
+    }
+
+    /// Has the origin make a part of `range` of `source`, which must not be empty. Returns its ETag.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the origin does, or no longer has that version.
+    pub async fn copy_part(
+        &self,
+        key: &[u8],
+        id: &str,
+        number: u16,
+        source: &CopySource,
+        range: Range<u64>,
+    ) -> Result<String, UploadError> {
+        let range = format!("bytes={}-{}", range.start, range.end - 1);
+        let mut request = part_request(id, number, 0);
+        request.headers = header_map(&[("x-amz-copy-source-range", &range)]);
+        let request = copying(request, source)?;
+        etag_of_copy(&self.send(key, &request, stream::empty().boxed()).await?)
     }
 
     /// Tries to abort an upload. If that fails, its parts stay at the origin.
@@ -144,7 +204,7 @@ impl Origin {
         mut body: UploadBody,
     ) -> Result<String, UploadError> {
         let mut request = match publication {
-            Publication::Put(length, _) if self.is_directory() => {
+            Publication::File(length) => {
                 let writing = self.put(key, condition, length, body.map_ok(Frame::data), || None);
                 return Ok(writing.await?.etag);
             }
@@ -153,10 +213,21 @@ impl Origin {
                 self.delete(key, condition).await?;
                 return Ok(String::new());
             }
-            Publication::Put(length, headers) => ForwardRequest {
-                headers: header_map(headers),
-                ..request(Method::PUT, &[], length)
-            },
+            Publication::Put(length, md5, headers) => {
+                let mut request = request(Method::PUT, &[], length);
+                request.headers = header_map(headers);
+                md5.add_to(&mut request.headers);
+                request
+            }
+            Publication::Copy(source, headers) => {
+                let directives = [
+                    ("x-amz-metadata-directive", "REPLACE"),
+                    ("x-amz-tagging-directive", "REPLACE"),
+                ];
+                let mut request = request(Method::PUT, &[], 0);
+                request.headers = header_map(&[headers, &directives].concat());
+                copying(request, source)?
+            }
             Publication::Complete(id, length) => request(Method::POST, &[("uploadId", id)], length),
             Publication::Delete => request(Method::DELETE, &[], 0),
         };
@@ -168,6 +239,7 @@ impl Origin {
         let response = self.send(key, &request, body).await?;
         match publication {
             Publication::Delete => Ok(String::new()),
+            Publication::Copy(..) => etag_of_copy(&response),
             _ => etag(&response),
         }
     }
@@ -178,34 +250,30 @@ impl Origin {
         request: &ForwardRequest,
         body: UploadBody,
     ) -> Result<Response<String>, UploadError> {
-        let response = self.forward(key, request, body.map_ok(Frame::data)).await?;
+        let frames = body.map_ok(Frame::data).boxed();
+        let response = Box::pin(self.forward_with_checksum(key, request, frames)).await?;
         check(response.map(|it| String::from_utf8_lossy(&it).into_owned()))
     }
 }
 
-/// Returns `response` unless it reports an error, which a completion can do with any status.
-fn check(response: Response<String>) -> Result<Response<String>, UploadError> {
-    let status = response.status();
-    let mut code = xml::text(response.body(), "Code").unwrap_or_default();
-    code.retain(|it| it.is_ascii_alphanumeric());
-    code.truncate(64);
-    let text = format!("{status} {code}");
-    Err(match (status.as_u16(), &code[..]) {
-        (200..300, "") => return Ok(response),
-        (_, "NoSuchUpload" | "InvalidPart") => UploadError::NoUpload,
-        (412, _) | (_, "NoSuchKey" | "PreconditionFailed" | "ConditionalRequestConflict") => {
-            UploadError::Conflict
-        }
-        (429, _) | (_, "SlowDown") => UploadError::Refused(OriginError::Throttled(Duration::ZERO)),
-        (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => {
-            UploadError::Refused(OriginError::Denied(status))
-        }
-        (300..400 | 404 | 408, _) | (_, "RequestTimeout" | "OperationAborted") => {
-            UploadError::Refused(OriginError::Unavailable(text))
-        }
-        (400..=499 | 501, _) => UploadError::Rejected(text),
-        _ => UploadError::InDoubt(OriginError::Unavailable(text)),
-    })
+fn part_request(id: &str, number: u16, length: u64) -> ForwardRequest {
+    let number = number.to_string();
+    request(
+        Method::PUT,
+        &[("partNumber", &number), ("uploadId", id)],
+        length,
+    )
+}
+
+/// Makes `request` a copy of `source`.
+fn copying(
+    mut request: ForwardRequest,
+    source: &CopySource,
+) -> Result<ForwardRequest, UploadError> {
+    let etag = HeaderValue::try_from(&source.etag).map_err(|_| UploadError::Conflict)?;
+    request.headers.insert("x-amz-copy-source-if-match", etag);
+    request.copy_source = Some(source.key.to_vec());
+    Ok(request)
 }
 
 fn request(method: Method, query: &[(&str, &str)], length: u64) -> ForwardRequest {
@@ -231,59 +299,12 @@ fn etag(response: &Response<String>) -> Result<String, UploadError> {
     etag.ok_or_else(|| lacks("ETag"))
 }
 
+/// Takes the ETag only from a document: a server that knows no copies answers as to an empty put.
+fn etag_of_copy(response: &Response<String>) -> Result<String, UploadError> {
+    xml::text(response.body(), "ETag").ok_or_else(|| lacks("ETag"))
+}
+
 fn lacks(name: &str) -> UploadError {
     let text = format!("the origin's response has no {name}");
     UploadError::InDoubt(OriginError::InvalidResponse(text))
-}
-
-impl<E: std::error::Error + Send + Sync + 'static> From<WriteError<E>> for UploadError {
-    fn from(error: WriteError<E>) -> Self {
-        match error {
-            WriteError::Body(error) => {
-                let error: Box<dyn std::error::Error + Send + Sync> = error.into();
-                Self::Body(error.downcast().map_or_else(io::Error::other, |it| *it))
-            }
-            WriteError::IncompleteBody => Self::Body(io::ErrorKind::UnexpectedEof.into()),
-            WriteError::ConditionFailed | WriteError::Origin(OriginError::NotFound) => {
-                Self::Conflict
-            }
-            WriteError::InvalidKey | WriteError::Unsupported => Self::Rejected(error.to_string()),
-            WriteError::Origin(error @ (OriginError::Throttled(_) | OriginError::Denied(_))) => {
-                Self::Refused(error)
-            }
-            WriteError::Origin(error) => Self::InDoubt(error),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_definite_refusal_rules_out_an_effect() {
-        let error = |status: u16, code: &str| {
-            let body = format!("<Error><Code>{code}</Code></Error>");
-            check(Response::builder().status(status).body(body).unwrap()).unwrap_err()
-        };
-        assert!(matches!(
-            error(200, "InternalError"),
-            UploadError::InDoubt(_)
-        ));
-        assert!(matches!(error(504, ""), UploadError::InDoubt(_)));
-        assert!(matches!(error(503, "SlowDown"), UploadError::Refused(_)));
-        assert!(matches!(
-            error(400, "ExpiredToken"),
-            UploadError::Refused(_)
-        ));
-        assert!(matches!(
-            error(404, "NoSuchBucket"),
-            UploadError::Refused(_)
-        ));
-        assert!(matches!(error(404, "NoSuchKey"), UploadError::Conflict));
-        assert!(matches!(
-            error(400, "KeyTooLongError"),
-            UploadError::Rejected(_)
-        ));
-    }
 }

@@ -211,7 +211,12 @@ impl From<UploadError> for S3Error {
         match error {
             UploadError::Body(error) => error.into(),
             UploadError::Conflict => Self::PRECONDITION_FAILED,
-            UploadError::NoUpload => Self::NO_SUCH_UPLOAD,
+            UploadError::NoUpload(_) => Self::NO_SUCH_UPLOAD,
+            UploadError::Denied(_) => Self::ACCESS_DENIED.because(error.to_string()),
+            UploadError::Throttled(_) => Self::SLOW_DOWN.because(error.to_string()),
+            UploadError::Contended(_) | UploadError::Failed(_) => {
+                Self::UNAVAILABLE.because(error.to_string())
+            }
             UploadError::Rejected(_) => Self::INVALID_REQUEST.because(error.to_string()),
             UploadError::Refused(error) | UploadError::InDoubt(error) => error.into(),
         }

@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use infinicache_wire::{
     Attributes,
     control::{CommitReply, Located, NodeStatus, Opened, Placed, PoolStatus},
+    copied_from::CopiedRange,
     key_lease::{Renewal, Renewed},
     listing::ListPage,
     message::NodeReport,
@@ -26,6 +27,7 @@ fuzz_target!(|json: &[u8]| {
     read::<NodeStatus>(json);
     read::<NodeReport>(json);
     read::<Attributes>(json);
+    read::<Vec<CopiedRange>>(json);
     read::<WriteReply>(json);
     let _ = s3_direct::decode::<WriteRequest>(&mut json.into(), 256);
     if let Ok(attributes) = Attributes::decode(json) {

@@ -1,6 +1,10 @@
 //! Drives the backlog of each bucket: starts transfers, detects losses, and removes finished entries.
 
-use std::{slice, sync::Arc, time::Duration};
+use std::{
+    slice,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{FutureExt, future::join_all};
 use infinicache_engine::Error;
@@ -14,7 +18,7 @@ use super::{
     cached::replace_cached,
     decisions,
     store::{Head, intact, is_pool_stopping},
-    transfer::{PartLimit, Transfer},
+    transfer::{ConditionForms, PartLimit, SETTLE_TIMEOUTS, Transfer},
 };
 use crate::{
     cache::Cache,
@@ -27,9 +31,6 @@ use crate::{
 
 /// The interval between checks for losses, and between attempts while the nodes fail.
 const TICK: Duration = Duration::from_millis(500);
-
-/// For how many of its timeouts an origin is assumed to act on a request that it has not answered.
-const SETTLE_TIMEOUTS: u32 = 3;
 
 /// The minimum interval between warnings about a failing flush.
 const WARN_EVERY: Duration = Duration::from_secs(30);
@@ -61,6 +62,7 @@ struct Flusher<'a> {
 impl Flusher<'_> {
     async fn flush(self) {
         let mut limit = Arc::new(PartLimit::new(self.cache));
+        let forms = Arc::new(ConditionForms::default());
         let mut changes = self.backlog.changes();
         let mut transfers = JoinSet::new();
         let mut started = Vec::<Version>::new();
@@ -72,12 +74,7 @@ impl Flusher<'_> {
                 limit = Arc::new(PartLimit::new(self.cache));
             }
             for key in window.iter().filter(|it| !started.contains(&it.version)) {
-                let transfer = Transfer {
-                    cache: self.cache.clone(),
-                    backlog: self.backlog.clone(),
-                    limit: limit.clone(),
-                    key: key.clone(),
-                };
+                let transfer = Transfer::new(self.cache, self.backlog, &limit, &forms, key);
                 transfers.spawn(task::scoped(transfer.run()));
             }
             started = window.iter().map(|it| it.version).collect();
@@ -149,6 +146,10 @@ impl Flusher<'_> {
             let origin = cache.metadata().policies.origin(prefix.as_bytes());
             let timeout = origin.map(|it| it.0.origin().timeout()).unwrap_or_default();
             backlog.change(|it| it.settle(now, timeout * SETTLE_TIMEOUTS));
+            // That wait ends by itself, so no writer should time out during it.
+            if backlog.queue().is_settling() {
+                backlog.progress.fetch_add(1, Relaxed);
+            }
 
             let failure = |it: &Entry| Some((it.key.name(), it.failure.clone()?));
             let failure = backlog.queue().window().find_map(failure);
@@ -212,6 +213,6 @@ fn lose(cache: &Cache, entry: &mut Entry) {
         event = "write_back_lost",
         key = entry.key.name(),
         size = entry.key.size,
-        "an unflushed write is lost; later ones are held until `infinicache flush` is run with --skip-lost or --discard-held"
+        "an unflushed write is lost; later ones are held until an administrator decides: see `infinicache flush --list`"
     );
 }

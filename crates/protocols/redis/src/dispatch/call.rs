@@ -140,7 +140,8 @@ impl Call<'_> {
             Verb::Select => connection::select(keyspace, args)?.into(),
             Verb::SlowLog => slow_log::run(&state.slow_log, args)?.into(),
             Verb::Smart(_) => {
-                let (frame, flow) = smart::run(state.accounts(), keyspace, owned, args).await?;
+                let (frame, flow) =
+                    smart::run(state.accounts(), &client.account, keyspace, owned, args).await?;
                 client.is_hidden = keyspace.database().is_hidden();
                 return Ok((frame.into(), flow));
             }

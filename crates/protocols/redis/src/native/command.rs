@@ -6,9 +6,9 @@ use infinicache_cache::{ConnectionResources, Database, Keyspace};
 use infinicache_wire::control::{AnonymousAccess, CommandError, ControlCommand};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::control;
+use super::{control, copy_sources};
 use crate::{
-    acl::accounts::Accounts,
+    acl::accounts::{Account, Accounts},
     arguments::key,
     commands::strings::set_options::with_absolute_expiry,
     error_reply::ErrorReply,
@@ -18,6 +18,7 @@ use crate::{
 /// Parses and runs an `IC.*` command. `IC.LINK` hands the connection to the relay.
 pub(crate) async fn run(
     accounts: &Accounts,
+    account: &Account,
     keyspace: &mut Keyspace,
     owned: &mut ConnectionResources,
     args: &[Bytes],
@@ -38,12 +39,21 @@ pub(crate) async fn run(
         | ControlCommand::Fetch { key: name, .. } => {
             key(name)?;
         }
-        ControlCommand::Commit { write_options, .. } => {
+        ControlCommand::Commit {
+            write_options,
+            attributes,
+            ..
+        } => {
+            copy_sources::remove_unreadable(account, attributes);
             *write_options = with_absolute_expiry(*write_options, keyspace.now())?;
         }
         ControlCommand::Compose {
-            key: name, options, ..
+            key: name,
+            options,
+            attributes,
+            ..
         } => {
+            copy_sources::remove_unreadable(account, attributes);
             key(name)?;
             *options = with_absolute_expiry(*options, keyspace.now())?;
         }

@@ -91,8 +91,8 @@ pub(crate) struct Queue {
     finished: u64,
     /// The hashes of the keys for which a request may still arrive at the origin, and since when.
     doubts: BTreeMap<u64, Instant>,
-    /// Whether each recently removed entry was published.
-    outcomes: BTreeMap<Version, bool>,
+    /// The last state of each recently removed entry.
+    outcomes: BTreeMap<Version, State>,
     /// The stored keys of removed entries that may still be on the nodes.
     pub(crate) garbage: Vec<Bytes>,
     /// The entries that were given up, and that a new leader would still flush, by sequence number.
@@ -232,6 +232,17 @@ impl Queue {
         self.doubts.contains_key(&XxHash3_64::oneshot(owner)) && !fail_point("late_requests_settle")
     }
 
+    /// Returns whether only the wait for late requests keeps the next write from the origin.
+    pub(crate) fn is_settling(&self) -> bool {
+        match self.entries().next() {
+            Some(first) => {
+                first.state == State::Unflushed
+                    && (self.is_in_doubt(&first.key.owner) || self.doubts.len() >= MAX_DOUBTS)
+            }
+            None => !self.doubts.is_empty(),
+        }
+    }
+
     /// Ends the doubts that are older than `age`.
     pub(crate) fn settle(&mut self, now: Instant, age: Duration) {
         self.doubts.retain(|_, since| now < *since + age);
@@ -267,8 +278,7 @@ impl Queue {
             self.bytes -= key.size;
             self.finished = key.sequence;
             self.garbage.push(key.encode());
-            self.outcomes
-                .insert(key.version, *state != State::Abandoned);
+            self.outcomes.insert(key.version, state.clone());
             if self.outcomes.len() > MAX_OUTCOMES {
                 self.outcomes.pop_first();
             }
@@ -277,7 +287,34 @@ impl Queue {
 
     /// Returns whether a removed entry is known to have been published.
     pub(crate) fn was_published(&self, version: Version) -> bool {
-        self.outcomes.get(&version) == Some(&true)
+        matches!(self.outcomes.get(&version), Some(State::Published(_)))
+    }
+
+    /// Returns the ETag that the origin gave the entry with `version`, if that is still known.
+    pub(crate) fn published_etag(&self, version: Version) -> Option<String> {
+        let queued = self.window().find(|entry| entry.key.version == version);
+        match queued
+            .map(|entry| &entry.state)
+            .or(self.outcomes.get(&version))?
+        {
+            State::Published(etag) => Some(etag.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns whether an unfinished entry with `version` precedes `key`.
+    pub(crate) fn follows_unfinished(&self, key: &EntryKey, version: Version) -> bool {
+        self.before(key)
+            .any(|entry| entry.key.version == version && !entry.is_finished())
+    }
+
+    /// Returns the first error of the flush, with the key that it concerns.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let describe = |entry: &Entry| {
+            let error = entry.failure.as_ref()?;
+            Some(format!("{:?}: {error}", entry.key.name()))
+        };
+        self.window().find_map(describe)
     }
 
     pub(crate) fn has_cursor(&self) -> bool {

@@ -1,0 +1,127 @@
+//! Reads an entry's bytes, and counts each as progress only once.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_origin::{ContentMd5, UploadBody};
+use parking_lot::Mutex;
+
+use super::{Transfer, parts::PART_BYTES};
+use crate::{
+    cache::value_reader::ValueReader,
+    metadata::{backlog::Backlog, catalog::Object},
+    write_back::store::intact,
+};
+
+/// The size of the pieces of a held body. An origin has to take each within its timeout.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// The body of a request that can be repeated.
+pub(super) enum Content {
+    InPool(Range<u64>),
+    /// The entry's bytes from this offset on.
+    Held(u64, Vec<Bytes>),
+    Document(Bytes),
+}
+
+/// A piece of work that a transfer may have to repeat.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    /// Sending the body that starts at this offset.
+    Send(u64),
+    /// Having the part with this number accepted.
+    Part(u16),
+    /// Comparing the origin's object with the entry.
+    Compare,
+}
+
+/// The most bytes that each step of a transfer has reached. If repeated bytes were progress, writers
+/// and `infinicache flush` would wait forever for an upload that never completes.
+pub(super) struct Progress {
+    backlog: Arc<Backlog>,
+    reached: Mutex<BTreeMap<Step, u64>>,
+}
+
+impl Progress {
+    pub(super) fn new(backlog: &Arc<Backlog>) -> Arc<Self> {
+        Arc::new(Self {
+            backlog: backlog.clone(),
+            reached: Mutex::default(),
+        })
+    }
+
+    /// Records that `step` has reached `bytes`, and returns whether that is further than before.
+    pub(super) fn advance(&self, step: Step, bytes: u64) -> bool {
+        let mut reached = self.reached.lock();
+        let furthest = reached.entry(step).or_default();
+        let is_new = bytes > *furthest;
+        if is_new {
+            *furthest = bytes;
+            self.backlog.progress.fetch_add(1, Relaxed);
+        }
+        is_new
+    }
+}
+
+impl Transfer {
+    pub(super) fn object(&self) -> io::Result<Arc<Object>> {
+        intact(&self.cache, &self.key).ok_or_else(|| io::Error::other("the object is lost"))
+    }
+
+    /// Returns the bytes of `range` with their MD5. The parts of an object above 78 GiB exceed their
+    /// share of the memory, so they are read twice.
+    pub(super) async fn hash(&self, range: Range<u64>) -> io::Result<(Content, ContentMd5)> {
+        let mut body = self.read(range.clone())?;
+        if range.end - range.start > PART_BYTES {
+            return Ok((Content::InPool(range), ContentMd5::of(body).await?));
+        }
+        let mut pieces = Vec::new();
+        while let Some(piece) = body.try_next().await? {
+            // The reader may need its buffers back before it can continue.
+            pieces.extend(piece.chunks(PIECE_BYTES).map(Bytes::copy_from_slice));
+        }
+        let md5 = ContentMd5::of(body_of(pieces.clone())).await?;
+        Ok((Content::Held(range.start, pieces), md5))
+    }
+
+    /// Returns `content` as a body that reports its progress.
+    pub(super) fn body(&self, content: &Content) -> io::Result<UploadBody> {
+        let (start, body) = match content {
+            Content::InPool(range) => (range.start, self.read(range.clone())?),
+            Content::Held(start, pieces) => (*start, body_of(pieces.clone())),
+            Content::Document(document) => return Ok(body_of(vec![document.clone()])),
+        };
+        let progress = self.progress.clone();
+        let mut sent = 0;
+        // A piece counts once the next is asked for. The first is read before there is a connection.
+        let count = move |piece: &Bytes| {
+            progress.advance(Step::Send(start), sent);
+            sent += piece.len() as u64;
+        };
+        Ok(body.inspect_ok(count).boxed())
+    }
+
+    pub(super) fn read(&self, range: Range<u64>) -> io::Result<UploadBody> {
+        if range.is_empty() {
+            return Ok(stream::empty().boxed());
+        }
+        let reader = ValueReader::new(&self.cache, &self.object()?, range);
+        let next = |mut reader: ValueReader| async move {
+            let pieces = reader.next().await.map_err(io::Error::other)?;
+            io::Result::Ok(pieces.map(|pieces| (body_of(pieces), reader)))
+        };
+        Ok(stream::try_unfold(reader.map_err(io::Error::other)?, next)
+            .try_flatten()
+            .boxed())
+    }
+}
+
+fn body_of(pieces: Vec<Bytes>) -> UploadBody {
+    stream::iter(pieces).map(Ok).boxed()
+}
