@@ -30,6 +30,11 @@ mod long {
     use super::run;
 
     #[test]
+    fn full_cache() {
+        run("unittest --verbose --buffer write_back.test_full");
+    }
+
+    #[test]
     fn restarts() {
         run("unittest --verbose --buffer write_back.test_restarts");
     }

@@ -1,6 +1,6 @@
 //! Write-back buckets: their options, `IC.BACKLOG key request`, and the report of a backlog.
 //!
-//! A gateway asks for [admission](BacklogRequest::Admit), commits with the attribute [`UNFLUSHED`],
+//! A gateway [reserves room](BacklogRequest::Reserve), commits with the attribute [`UNFLUSHED`],
 //! and then asks whether it may [acknowledge](BacklogRequest::Acknowledge). The leader never makes
 //! these requests wait for an origin, so the gateway repeats them.
 
@@ -72,11 +72,54 @@ impl ThroughReason {
     }
 }
 
+/// How long the leader keeps a [`Claim`] after the last request about it.
+pub const CLAIM_LIFETIME: Duration = Duration::from_secs(15);
+
+/// A writer's claim to room in a backlog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// A random number, by which the writer keeps its place among those that wait.
+    pub id: u64,
+    /// The size of the object or part in bytes.
+    pub size: u64,
+    /// What the room is for.
+    pub purpose: Purpose,
+}
+
+/// What a [`Claim`] is for. A request that names an upload keeps its parts from being evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    /// A put, a copy or a delete.
+    Object,
+    /// A part of an upload.
+    Part(UploadId),
+    /// The completion of an upload, whose parts already have their room.
+    Completion(UploadId),
+}
+
+/// The ID of a multipart upload that the cache keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadId(pub u128);
+
+impl UploadId {
+    /// Returns the start of the keys of its parts, in the hidden database of uploads.
+    pub fn parts_prefix(self, bucket: &str) -> String {
+        format!("{bucket}/p/{:032x}/", self.0)
+    }
+}
+
 /// A request about the backlog of a key's bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BacklogRequest {
-    /// Asks whether there is room for an object of this size.
+    /// Reserves room, or else a place among the writers that wait for it.
+    Reserve(Claim),
+    /// Keeps a claim for another [`CLAIM_LIFETIME`].
+    Renew(Claim),
+    /// Ends a claim, whether or not its write was committed.
+    Release(Claim),
+    /// Asks whether there is room for an object of this size. Release 0.2 has no reservations.
     Admit(u64),
     /// Asks whether there is room for a part of this size.
     AdmitPart(u64),

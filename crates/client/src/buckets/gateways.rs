@@ -252,7 +252,10 @@ impl Checkout<'_> {
             Frame::data(piece)
         });
         let body = Body::new(frames.boxed());
-        let request = request.to_http(&connection.host, access_key.as_ref(), body, length)?;
+        let mut request = request.to_http(&connection.host, access_key.as_ref(), body, length)?;
+        // The gateway sends these while a write waits for a flush.
+        let progress = progress_at.clone();
+        hyper::ext::on_informational(&mut request, move |_| *progress.lock() = clock::now());
         let mut sending = pin!(connection.sender.send_request(request));
         let result = loop {
             let remaining = deadline.saturating_sub(clock::now() - *progress_at.lock());

@@ -18,6 +18,12 @@ use crate::error::{Error, ErrorKind};
 /// The number of parts that one writer sends concurrently.
 const CONCURRENT_PARTS: usize = 4;
 
+/// The maximum number of parts in S3.
+const MAX_PARTS: u64 = 10_000;
+
+/// The number of equal parts of an object whose size is unknown. The others still reach 5 TiB.
+const EQUAL_PARTS: usize = 8_000;
+
 /// How long a failed write waits for its parts to be freed. That continues in the background.
 const ABORT_WAIT: Duration = Duration::from_secs(2);
 
@@ -36,6 +42,7 @@ impl Bucket {
         options: &ObjectOptions,
     ) -> Result<String, Error> {
         let mut writer = self.writer(key, options);
+        writer.size = Some(pieces.iter().map(|piece| piece.len() as u64).sum());
         for piece in pieces {
             writer.write(piece).await?;
         }
@@ -48,6 +55,7 @@ impl Bucket {
             bucket: self.clone(),
             key: key.to_owned(),
             options: options.clone(),
+            size: None,
             pending: Vec::new(),
             pending_bytes: 0,
             upload_id: None,
@@ -61,13 +69,15 @@ impl Bucket {
 /// A writer of one object, which becomes visible with [`finish`](Self::finish). Dropping the writer
 /// discards what it has written.
 ///
-/// It keeps up to five parts, so that it can send them again. A part has 32 MiB, which doubles
-/// after every 1,000 parts.
+/// It keeps up to five parts, so that it can send them again. A part has 32 MiB. Beyond 250 GiB
+/// that doubles after every 100 parts, which an origin that requires equal parts refuses.
 #[must_use]
 pub struct ObjectWriter {
     bucket: Bucket,
     key: String,
     options: ObjectOptions,
+    /// The size of the object, if it is known in advance.
+    size: Option<u64>,
     /// The start of the next part.
     pending: Vec<Bytes>,
     pending_bytes: u64,
@@ -91,7 +101,8 @@ impl ObjectWriter {
         self.check_intact()?;
         self.is_broken = true;
         while !bytes.is_empty() {
-            let room = part_bytes(self.etags.len() + self.sending.len()) - self.pending_bytes;
+            let room =
+                part_bytes(self.etags.len() + self.sending.len(), self.size) - self.pending_bytes;
             if room > 0 {
                 let length = room.min(bytes.len() as u64);
                 self.pending.push(bytes.split_to(length as usize));
@@ -216,9 +227,24 @@ impl ObjectWriter {
     }
 }
 
-/// Returns the size of a part after `earlier` others. S3 allows 10,000 parts of up to 5 GiB.
-fn part_bytes(earlier: usize) -> u64 {
-    WINDOW_BYTES << (earlier / 1000).min(7)
+/// Returns the size of a part after `earlier` others, in an object of `size` bytes if that is known.
+///
+/// Some servers, such as R2, require equal parts. So they grow only when S3's limit on their number
+/// comes near, up to 4 GiB.
+fn part_bytes(earlier: usize, size: Option<u64>) -> u64 {
+    match size {
+        Some(size) => size
+            .div_ceil(MAX_PARTS)
+            .max(1)
+            .next_multiple_of(WINDOW_BYTES),
+        None => {
+            WINDOW_BYTES
+                << (earlier + 1)
+                    .saturating_sub(EQUAL_PARTS)
+                    .div_ceil(100)
+                    .min(7)
+        }
+    }
 }
 
 impl Drop for ObjectWriter {
@@ -232,5 +258,21 @@ impl fmt::Debug for ObjectWriter {
         f.debug_struct("ObjectWriter")
             .field("key", &self.key)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_equal_and_reach_the_largest_object() {
+        for (size, equal_up_to) in [(None, 250 << 30), (Some(5 << 40), 5 << 40)] {
+            let parts = || (0..10_000).map(|earlier| part_bytes(earlier, size));
+            let equal = parts().take_while(|bytes| *bytes == part_bytes(0, size));
+            assert!(equal.sum::<u64>() >= equal_up_to);
+            assert!(parts().sum::<u64>() >= 5 << 40);
+            assert!(parts().all(|bytes| bytes <= 5 << 30));
+        }
     }
 }

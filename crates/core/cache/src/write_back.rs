@@ -15,7 +15,7 @@
 //! - `decisions`: gives up writes when an operator says so;
 //! - [`final_flush`]: delays an orderly stop.
 
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod append;
 mod cached;
 mod decisions;

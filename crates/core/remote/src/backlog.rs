@@ -4,12 +4,32 @@ use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_wire::{
     control::ControlCommand,
-    write_back::{BacklogReply, BacklogRequest},
+    write_back::{BacklogReply, BacklogRequest, Claim, Purpose},
 };
 
-use crate::{error_reply::is_unknown_command, leader_client::LeaderClient};
+use crate::{
+    error_reply::{is_syntax_error, is_unknown_command, leader_too_old},
+    leader_client::LeaderClient,
+};
 
 impl LeaderClient {
+    /// Reserves room in the backlog of `key`. A leader without reservations only checks for room.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn reserve_backlog(&self, key: &Bytes, claim: Claim) -> Result<BacklogReply, Error> {
+        match self.backlog(key, BacklogRequest::Reserve(claim)).await {
+            Err(error) if is_syntax_error(&error) => {}
+            reply => return reply,
+        }
+        let request = match claim.purpose {
+            Purpose::Part(_) => BacklogRequest::AdmitPart(claim.size),
+            Purpose::Object | Purpose::Completion(_) => BacklogRequest::Admit(claim.size),
+        };
+        self.backlog(key, request).await
+    }
+
     /// Sends `request` for `key`. A leader that is too old to have backlogs declines it.
     ///
     /// # Errors
@@ -21,12 +41,19 @@ impl LeaderClient {
         request: BacklogRequest,
     ) -> Result<BacklogReply, Error> {
         let key = key.clone();
+        let is_about_single_writes = matches!(
+            request,
+            BacklogRequest::List { .. } | BacklogRequest::GiveUp { .. }
+        );
         match self
             .control()
             .query(&ControlCommand::Backlog { key, request })
             .await
         {
             Err(error) if is_unknown_command(&error) => Ok(BacklogReply::Declined),
+            Err(error) if is_about_single_writes && is_syntax_error(&error) => {
+                Err(leader_too_old("list or give up single writes"))
+            }
             reply => reply,
         }
     }

@@ -8,6 +8,7 @@
 //! This crate knows no API on top of HTTP. In reading order:
 //!
 //! - `server`: accepts connections and enforces their limits; `transport`: one connection's socket;
+//! - `heartbeat`: keeps a client waiting for a response;
 //! - `body`: the bodies of requests and responses;
 //! - `range` and `conditions`: the `Range` and `If-*` headers;
 //! - `store`: finds, writes and deletes values; `source`: the bytes of a write;
@@ -19,6 +20,7 @@
 mod body;
 mod conditions;
 mod direct_upload;
+mod heartbeat;
 mod metrics;
 mod object;
 mod range;
@@ -33,9 +35,10 @@ pub use crate::{
     body::{Body, ByteStream},
     conditions::{Conditions, Precondition, etag_matches, http_date},
     direct_upload::DirectUpload,
+    heartbeat::Heartbeat,
     metrics::HttpMetrics,
     object::Object,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
-    store::{Store, Uncommitted},
+    store::{Store, Uncommitted, UploadFailure},
 };

@@ -24,6 +24,7 @@ use tracing::{debug, warn};
 
 use crate::{
     body::{self, Body, ByteStream},
+    heartbeat::Heartbeat,
     metrics::HttpMetrics,
     transport::Transport,
 };
@@ -174,7 +175,9 @@ impl Server {
             return Ok(());
         }
         let result = {
-            let service = service_fn(|request| self.clone().respond(request, is_tls));
+            let is_interim_due = transport.is_interim_due.clone();
+            let service =
+                service_fn(|request| self.clone().respond(request, is_tls, &is_interim_due));
             let mut builder = http1::Builder::new();
             builder
                 .timer(TokioTimer::new())
@@ -202,6 +205,7 @@ impl Server {
         self: Arc<Self>,
         request: http::Request<Incoming>,
         is_tls: bool,
+        is_interim_due: &AtomicBool,
     ) -> Result<Response, Infallible> {
         use http::uri::Scheme;
         // Not counted, so that health checks do not keep a cache from hibernating.
@@ -216,7 +220,12 @@ impl Server {
         let mut request = request.map(|it| body::of_request(it, timeout, received, polled));
         let scheme = if is_tls { Scheme::HTTPS } else { Scheme::HTTP };
         request.extensions_mut().insert(scheme);
-        let mut response = self.handler.clone().handle(request).await;
+        let heartbeat = Heartbeat::attach(&mut request);
+        let handling = self.handler.clone().handle(request);
+        let mut response = match heartbeat {
+            Some(heartbeat) => heartbeat.during(handling, is_interim_due).await,
+            None => handling.await,
+        };
         // hyper sends no `100 Continue` for a body that is empty or unread. After that, some versions
         // of botocore misread the next response on the connection.
         if was_invited.is_some_and(|it| !it.load(Relaxed)) {

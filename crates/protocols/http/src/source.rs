@@ -3,7 +3,7 @@
 use std::{io, pin::pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_engine::{Budget, Source};
 use infinicache_host::clock;
 
@@ -25,6 +25,7 @@ pub(crate) struct BodySource {
     rest: Bytes,
     /// The budget that the write holds a part of.
     budget: Budget,
+    was_read: bool,
 }
 
 impl BodySource {
@@ -40,12 +41,21 @@ impl BodySource {
             head,
             rest,
             budget,
+            was_read: false,
         };
         let length = size.unwrap_or(u64::MAX).min(HEAD_BYTES as u64) as usize;
         let mut head = BytesMut::with_capacity(length);
         source.fill(&mut head, length).await?;
         source.head = head.freeze();
         Ok(source)
+    }
+
+    /// Returns the whole body, unless the write has taken some of it.
+    pub(crate) fn into_unread(self) -> Option<ByteStream> {
+        let start = [self.head, self.rest]
+            .into_iter()
+            .filter(|piece| !piece.is_empty());
+        (!self.was_read).then(|| stream::iter(start).map(Ok).chain(self.body).boxed())
     }
 
     /// Appends to `buffer` until it has `length` bytes or the body ends. Pieces are copied as they
@@ -68,6 +78,7 @@ impl BodySource {
 
 impl Source for BodySource {
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
+        self.was_read = true;
         if self.head.len() >= length {
             return Ok(self.head.split_to(length));
         } else if self.head.is_empty() && self.rest.len() >= length {
@@ -99,7 +110,6 @@ impl Source for BodySource {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
     use proptest::prelude::*;
 
     use super::*;

@@ -182,10 +182,31 @@ impl Store {
         size: impl Into<Option<u64>>,
         body: ByteStream,
     ) -> Result<Uncommitted, Error> {
+        let uploading = self.try_upload(key, size.into(), body);
+        uploading.await.map_err(|failure| failure.error)
+    }
+
+    /// Like [`upload`](Self::upload), for a caller that has another place for `body`.
+    ///
+    /// # Errors
+    ///
+    /// The failure has the body if the leader has refused to open the write.
+    pub async fn try_upload(
+        &self,
+        key: &Bytes,
+        size: Option<u64>,
+        body: ByteStream,
+    ) -> Result<Uncommitted, UploadFailure> {
         let leader = self.connect().await?;
-        let size = size.into();
         let mut source = BodySource::new(body, size, leader.budget().clone()).await?;
-        let upload = Box::pin(upload(leader, key, size, &mut source)).await?;
+        let uploaded = Box::pin(upload(leader, key, size, &mut source)).await;
+        let upload = match uploaded {
+            Ok(upload) => upload,
+            Err(error) => {
+                let body = source.into_unread();
+                return Err(UploadFailure { error, body });
+            }
+        };
         if !source.read(1).await?.is_empty() {
             let text = "the body is longer than its declared size";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
@@ -270,6 +291,23 @@ impl Store {
             attempts += 1;
         }
         Ok(())
+    }
+}
+
+/// The error of [`Store::try_upload`].
+pub struct UploadFailure {
+    /// The cause.
+    pub error: Error,
+    /// The whole body, if none of it was sent.
+    pub body: Option<ByteStream>,
+}
+
+impl<E: Into<Error>> From<E> for UploadFailure {
+    fn from(error: E) -> Self {
+        Self {
+            error: error.into(),
+            body: None,
+        }
     }
 }
 

@@ -3,6 +3,10 @@
 use std::{
     io,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -18,6 +22,8 @@ use tokio::{
     time::{self, Sleep},
 };
 
+use crate::heartbeat::INTERIM_RESPONSE;
+
 /// The first byte of a TLS handshake. No HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -31,6 +37,10 @@ pub(crate) struct Transport {
     stall_timeout: Duration,
     /// The timer of the write that is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
+    /// Makes the next flush send an interim response, for which hyper has no API.
+    pub(crate) is_interim_due: Arc<AtomicBool>,
+    /// The unsent part of that response.
+    interim: &'static [u8],
 }
 
 impl Transport {
@@ -52,6 +62,8 @@ impl Transport {
             writer: stream.writer,
             stall_timeout,
             stalled: None,
+            is_interim_due: Arc::default(),
+            interim: &[],
         })
     }
 
@@ -72,12 +84,24 @@ impl Transport {
         let _ = time::timeout(LINGER.0, discard).await;
     }
 
+    fn poll_interim(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.interim.is_empty() {
+            match ready!(Pin::new(&mut self.writer).poll_write(context, self.interim))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.interim = &self.interim[written..],
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
     fn watch<T>(
         &mut self,
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut MaybeTlsWriter>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if let Poll::Ready(result) = write(Pin::new(&mut self.writer), context) {
+        if self.poll_interim(context)?.is_ready()
+            && let Poll::Ready(result) = write(Pin::new(&mut self.writer), context)
+        {
             self.stalled = None;
             return Poll::Ready(result);
         }
@@ -122,6 +146,10 @@ impl AsyncWrite for Transport {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper has written all that it had buffered, so this lies between two responses.
+        if self.interim.is_empty() && self.is_interim_due.swap(false, Relaxed) {
+            self.interim = INTERIM_RESPONSE;
+        }
         self.watch(context, AsyncWrite::poll_flush)
     }
 

@@ -33,13 +33,22 @@ pub const MAX_LOOKUPS: usize = 48;
 /// How long a request waits for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The `write` setting of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteMode {
+    /// Nothing is written to an origin, so a key that has one is read-only.
+    CacheOnly,
+    /// A write is acknowledged once the origin has it.
+    Through,
+    /// A write may be acknowledged from the pool.
+    Back,
+}
+
 /// A bucket that exists.
 #[derive(Debug)]
 pub(crate) struct Bucket {
     pub(crate) name: String,
-    pub(crate) writes_through: bool,
-    /// True with `write=back`, which implies `writes_through`.
-    pub(crate) writes_back: bool,
+    pub(crate) mode: WriteMode,
     /// True with `etag=md5`.
     pub(crate) has_md5_etags: bool,
     pub(crate) md5s: Arc<Md5s>,
@@ -52,8 +61,7 @@ impl Bucket {
     fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            writes_through: false,
-            writes_back: false,
+            mode: WriteMode::CacheOnly,
             has_md5_etags: false,
             md5s: Md5s::new(),
             checksums: OriginChecksums::default(),
@@ -111,8 +119,11 @@ impl Buckets {
         };
         for spec in options.buckets() {
             let bucket = Bucket {
-                writes_through: spec.writes_through,
-                writes_back: spec.write_back.is_some(),
+                mode: match spec.write_back {
+                    Some(_) => WriteMode::Back,
+                    None if spec.writes_through => WriteMode::Through,
+                    None => WriteMode::CacheOnly,
+                },
                 has_md5_etags: spec.has_md5_etags,
                 is_public: spec.is_public,
                 ..Bucket::new(&spec.name)

@@ -8,6 +8,7 @@ use infinicache_wire::{
 };
 
 use crate::{
+    buckets::WriteMode,
     call::Call,
     error::Result,
     metadata::Metadata,
@@ -37,7 +38,7 @@ impl Composed {
     /// Stores the request's object, if its conditions hold.
     pub(crate) async fn store_object(mut self, call: &Call) -> Result<Outcome> {
         let options = write::options(call).await?;
-        if call.bucket.writes_back {
+        if call.bucket.mode == WriteMode::Back {
             self.metadata.add(UNFLUSHED, "");
         }
         let key = call.stored_key();
@@ -77,7 +78,7 @@ impl Composed {
             Ok(ComposeReply::ConditionFailed) => Err(write::condition_failed(call)),
             Ok(ComposeReply::SourceChanged) => Ok(Outcome::SourceChanged),
             Ok(ComposeReply::MustCopy) => Ok(Outcome::MustCopy),
-            Err(error) => Err(write::explain(store, Some(self.size), error).await),
+            Err(error) => Err(write::explain(call, Some(self.size), error).await),
         }
     }
 }

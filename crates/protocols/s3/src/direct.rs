@@ -10,15 +10,15 @@ use http::{StatusCode, header};
 use infinicache_http::{Body, ByteStream, DirectUpload, Object, Response};
 use infinicache_wire::s3_direct::{self, LOCATED, PARAMETER, WriteReply};
 use parking_lot::Mutex;
+use tokio::time;
 
 use crate::{
     auth::identity::Identity,
     call::Call,
+    destination::Destination,
     error::{Result, S3Error},
     payload::Payload,
-    response,
-    write::Destination,
-    write_back,
+    response::{self, KEEP_ALIVE_INTERVAL},
 };
 
 /// The length up to which sending a range costs less than locating it for the client.
@@ -77,19 +77,13 @@ pub(crate) async fn upload(
     body: ByteStream,
     operation: fn(Call, ByteStream) -> BoxFuture<'static, Result<Response>>,
 ) -> Result<Response> {
-    let needs_bytes =
-        S3Error::NOT_IMPLEMENTED.because("This write must have its bytes in its body");
-    let is_for_pool = match Destination::of(&call)? {
-        Destination::Cache => true,
-        // If the backlog does not admit it, the operation reads the body.
-        Destination::Bucket(key) | Destination::Directory(key) if call.bucket.writes_back => {
-            write_back::through_reason(&call, &key)?.is_none()
-        }
-        Destination::Directory(_) => call.target.query.has("uploadId"),
-        Destination::Bucket(_) => false,
+    let destination = Destination::of(&call)?;
+    let is_for_pool = match call.target.query.get("uploadId") {
+        Some(_) => Destination::of_upload(&call)?.is_pool(),
+        None => destination.is_pool() || destination.key_to_write_back(&call)?.is_some(),
     };
     if !is_for_pool || !is_allowed(&call) {
-        return Err(needs_bytes);
+        return Err(needs_bytes());
     }
     let size = call
         .target
@@ -105,18 +99,37 @@ pub(crate) async fn upload(
     let upload = PendingUpload(Arc::new(Mutex::new(Some(upload))));
     call.request.extensions.insert(upload);
     // An operation that has to see the bytes reads this body instead of taking the upload.
-    let mut running = operation(call, stream::iter([Err(needs_bytes.into())]).boxed());
+    let mut running = operation(call, stream::iter([Err(needs_bytes().into())]).boxed());
     let opened = tokio::select! {
         biased;
         result = &mut running => return result,
-        Some(opened) = replies.recv() => opened,
+        Some(opened) = replies.recv() => Some(opened),
+        () = time::sleep(KEEP_ALIVE_INTERVAL) => None,
     };
     let replies = stream::poll_fn(move |context| replies.poll_recv(context));
     let rest = stream::select(replies, running.map(last_reply).into_stream());
-    let lines = stream::iter([opened])
-        .chain(rest)
-        .map(|it| Ok(s3_direct::encode(&it)));
+    let replies = stream::iter(opened).chain(rest).boxed();
+    // Every release of the library skips spaces before a message, and takes them for progress.
+    let lines = stream::unfold(replies, async |mut replies| {
+        let piece = match time::timeout(KEEP_ALIVE_INTERVAL, replies.next()).await {
+            Ok(reply) => s3_direct::encode(&reply?),
+            Err(_) => " ".into(),
+        };
+        Some((Ok(piece), replies))
+    });
     Ok(Response::new(Body::stream(lines.boxed(), None)))
+}
+
+/// Fails if the request is a direct write, which makes its client send it again with the bytes.
+pub(crate) fn require_body(call: &Call) -> Result<()> {
+    match call.request.extensions.get::<PendingUpload>() {
+        Some(_) => Err(needs_bytes()),
+        None => Ok(()),
+    }
+}
+
+fn needs_bytes() -> S3Error {
+    S3Error::NOT_IMPLEMENTED.because("This write must have its bytes in its body")
 }
 
 /// Returns the request's direct upload, unless `payload` must be hashed.

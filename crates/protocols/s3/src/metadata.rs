@@ -10,6 +10,7 @@ use infinicache_wire::{
 use crate::{
     error::{Result, S3Error},
     etag,
+    origin_key::OriginKey,
     payload::digest::Digests,
 };
 
@@ -86,6 +87,16 @@ impl Metadata {
                 .map(|(name, value)| (name.into(), value.into()))
                 .collect(),
         )
+    }
+
+    /// Returns whether the user metadata is too large for some servers. Unlike S3, MinIO counts the
+    /// prefix of each name.
+    pub(crate) fn may_be_refused_by(&self, key: &OriginKey) -> bool {
+        let user = self
+            .iter()
+            .filter(|(name, _)| name.starts_with(USER_PREFIX));
+        let bytes: usize = user.map(|(name, value)| name.len() + value.len()).sum();
+        bytes > MAX_USER_BYTES && key.origin.supports_forwarding()
     }
 
     pub(crate) fn add(&mut self, name: &str, value: impl Into<String>) {

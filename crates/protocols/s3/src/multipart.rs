@@ -6,11 +6,13 @@
 //!
 //! - `upload`: those values; `layout`: the sizes of a completed object's parts;
 //! - `overflow`: the parts that do not fit in the backlog of a write-back bucket;
+//! - `single_part`: a put that does not fit, which the origin gets as an upload;
 //! - `parts`: starts and aborts an upload, and adds parts; `complete` and `listing`: the rest.
 
 pub(crate) mod complete;
 pub(crate) mod layout;
 pub(crate) mod listing;
-mod overflow;
+pub(crate) mod overflow;
 pub(crate) mod parts;
+pub(crate) mod single_part;
 pub(crate) mod upload;

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How long a client waits for a byte during a long operation.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of an operation. Its body is the root element of a document, or empty.
 pub(crate) type Outcome = http::Response<String>;

@@ -9,8 +9,8 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, Stream, StreamExt, TryStreamExt,
-    future::BoxFuture,
+    FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt,
+    future::{BoxFuture, try_join},
     stream::{self, BoxStream},
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
@@ -22,9 +22,10 @@ use infinicache_wire::{
     attributes::ETAG,
     write_back::{BacklogRequest, ORIGIN_ETAG, ThroughReason},
 };
+use tokio::sync::oneshot;
 
 use crate::{
-    buckets::Bucket,
+    buckets::{Bucket, WriteMode},
     call::Call,
     error::{Result, S3Error},
     etag,
@@ -37,7 +38,7 @@ use crate::{
     response::{self, Outcome},
     route::ENCRYPTION,
     staging::Staging,
-    write_back,
+    write_back::{self, Waiter},
     xml::escape,
 };
 
@@ -68,6 +69,7 @@ type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
 pub(crate) struct Through {
     key: OriginKey,
     store: Store,
+    waiter: Waiter,
     request: ForwardRequest,
     bucket: Arc<Bucket>,
     /// The key that the client has named.
@@ -95,6 +97,7 @@ impl Through {
             reason,
             key,
             store: call.services.objects.clone(),
+            waiter: Waiter::of(call),
             request: ForwardRequest {
                 method: call.request.method.clone(),
                 query: query
@@ -127,6 +130,7 @@ impl Through {
 
     /// Makes this the completion of the origin's upload `id`, with only the client's conditions.
     pub(crate) fn of_overflow(mut self, id: &str) -> Self {
+        self.request.method = Method::POST;
         self.request.query = vec![("uploadId".into(), id.into())];
         self.request.headers = only(&self.request.headers, &["if-match", "if-none-match"]);
         self.reason = ThroughReason::Backlog;
@@ -248,7 +252,22 @@ impl Through {
         mut content: Content,
         needs_md5: bool,
     ) -> Result<String> {
-        self.follow_backlog().boxed().await?;
+        let conditions = only(&self.request.headers, &["if-match", "if-none-match"]);
+        if self.bucket.mode != WriteMode::Back || !conditions.is_empty() {
+            self.follow_backlog().boxed().await?;
+            return self.write_file(content, needs_md5).await;
+        }
+        // A file appears only once its stream ends. So the client can send during the wait.
+        let (flushed, is_flushed) = oneshot::channel();
+        let end = is_flushed.map(|result| result.map(|()| Bytes::new()).map_err(io::Error::other));
+        content.stream = content.stream.chain(end.into_stream()).boxed();
+        let writing = self.clone().write_file(content, needs_md5);
+        let following = self.follow_backlog().boxed().map_ok(|()| flushed.send(()));
+        let (_, etag) = try_join(following, writing.boxed()).await?;
+        Ok(etag)
+    }
+
+    async fn write_file(self, mut content: Content, needs_md5: bool) -> Result<String> {
         let text = |name| {
             self.request
                 .headers
@@ -327,10 +346,17 @@ impl Through {
         let OriginKey {
             stored_key, name, ..
         } = &self.key;
-        match write_back::wait(&self.store, stored_key, BacklogRequest::Bypass(self.reason)).await {
+        match self
+            .waiter
+            .wait(stored_key, BacklogRequest::Bypass(self.reason))
+            .await
+        {
             Ok(true) => {}
             // The user of a front that only writes through need not be allowed this command.
-            Err(error) if !self.bucket.writes_back && error.code == S3Error::ACCESS_DENIED.code => {
+            Err(error)
+                if self.bucket.mode != WriteMode::Back
+                    && error.code == S3Error::ACCESS_DENIED.code =>
+            {
                 return Ok(());
             }
             other => return other.map(drop),

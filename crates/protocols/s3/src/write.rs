@@ -1,121 +1,31 @@
 //! Stores an object in the cache or at its bucket's origin, if the request's conditions hold.
 
 use bytes::Bytes;
-use http::{HeaderMap, header};
+use http::{HeaderMap, Method, header};
 use infinicache_engine::{Condition, Error, WriteOptions};
 use infinicache_host::{clock, fail_point};
-use infinicache_http::{Conditions, Store, etag_matches};
-use infinicache_origin::ForwardRequest;
-use infinicache_wire::{
-    Version,
-    write_back::{BacklogRequest, UNFLUSHED},
-};
+use infinicache_http::{Conditions, Store, Uncommitted, UploadFailure, etag_matches};
+use infinicache_wire::{Version, write_back::UNFLUSHED};
 
 use crate::{
+    buckets::WriteMode,
     call::Call,
+    destination::Destination,
+    direct,
     error::{Result, S3Error},
     metadata::{self, Metadata, TAGGING},
-    multipart::upload::Upload,
+    multipart::single_part,
     origin_key::OriginKey,
     payload::{
         checksum::Checksum,
         digest::{Content, Digests},
     },
+    reservation::Reservation,
     response::Outcome,
-    route::ENCRYPTION,
     through::Through,
     write_back,
     xml::Xml,
 };
-
-/// Where the writes to a key go.
-pub(crate) enum Destination {
-    /// The pool, from which a write-back bucket flushes them.
-    Cache,
-    /// An S3 origin, which gets the client's requests.
-    Bucket(OriginKey),
-    /// A directory, which gets complete files.
-    Directory(OriginKey),
-}
-
-impl Destination {
-    /// Returns the destination of the request's object. In a write-back bucket, that is the origin
-    /// until the write has been [admitted](Self::admit).
-    pub(crate) fn of(call: &Call) -> Result<Self> {
-        Self::of_key(call, &call.target.key)
-    }
-
-    /// Returns where the parts of the request's upload are kept.
-    pub(crate) fn of_upload(call: &Call) -> Result<Self> {
-        let destination = Self::of(call)?;
-        let is_own = call.bucket.writes_back
-            && call
-                .target
-                .query
-                .get("uploadId")
-                .is_some_and(Upload::is_own_id);
-        Ok(if is_own { Self::Cache } else { destination })
-    }
-
-    /// Returns the cache instead of an origin if `size` bytes can be written back, once there is room.
-    pub(crate) async fn admit(self, call: &Call, size: u64) -> Result<Self> {
-        if let Self::Bucket(key) | Self::Directory(key) = &self
-            && call.bucket.writes_back
-            && write_back::through_reason(call, key)?.is_none()
-            && write_back::wait(
-                &call.services.objects,
-                &key.stored_key,
-                BacklogRequest::Admit(size),
-            )
-            .await?
-        {
-            return Ok(Self::Cache);
-        }
-        Ok(self)
-    }
-
-    pub(crate) fn of_key(call: &Call, key: &str) -> Result<Self> {
-        let destination = match (
-            call.services.buckets.origin(&call.bucket.stored_key(key)),
-            call.bucket.writes_through,
-        ) {
-            (None, false) => Ok(Self::Cache),
-            (Some(key), true) if key.origin.supports_forwarding() => Ok(Self::Bucket(key)),
-            (Some(key), true) => Ok(Self::Directory(key)),
-            (None, true) => {
-                Err(S3Error::ACCESS_DENIED.because("The key has no origin to write to"))
-            }
-            (Some(key), false) if !key.origin.supports_writes() => Err(S3Error::ACCESS_DENIED
-                .because(
-                    "The bucket is a read-only view of an origin that does not support writes",
-                )),
-            (Some(_), false) => Err(S3Error::ACCESS_DENIED.because(
-                "The bucket is a read-only view of an origin: add write=through to its --bucket",
-            )),
-        }?;
-        check_headers(call, &destination)?;
-        Ok(destination)
-    }
-}
-
-/// Refuses the headers that ask for what `destination` would not do.
-fn check_headers(call: &Call, destination: &Destination) -> Result<()> {
-    let mut names = call.request.headers.keys();
-    let message = match (destination, call.header("x-amz-acl")) {
-        (Destination::Bucket(_), None | Some("" | "private" | ForwardRequest::OWNER_ACL)) => {
-            return Ok(());
-        }
-        // The client would publish the object with the cache's rights.
-        (Destination::Bucket(_), Some(_)) => {
-            "For an S3 origin, x-amz-acl must be private or bucket-owner-full-control"
-        }
-        _ if names.any(|it| it.as_str().starts_with(ENCRYPTION)) => {
-            "Server-side encryption requires a bucket with an S3 origin"
-        }
-        _ => return Ok(()),
-    };
-    Err(S3Error::NOT_IMPLEMENTED.because(message))
-}
 
 /// An object or part that has been stored.
 pub(crate) struct Stored {
@@ -186,62 +96,149 @@ pub(crate) fn refuse_tags(call: &Call) -> Result<()> {
 pub(crate) async fn object(
     call: &Call,
     destination: Destination,
-    content: Content,
+    mut content: Content,
     mut metadata: Metadata,
     finish: impl FnOnce(Digests) -> Result<Digests>,
 ) -> Result<Stored> {
-    match destination {
-        Destination::Cache => {
-            let store = &call.services.objects;
+    let key = match destination {
+        Destination::Bucket(key) | Destination::Directory(key) => key,
+        // The metadata of a copy is its source's, which the admission has not seen.
+        Destination::Backlog(Reservation { key, .. })
+            if call.request.method == Method::PUT && metadata.may_be_refused_by(&key) =>
+        {
+            key
+        }
+        Destination::Cache | Destination::Backlog(_) => {
             let options = options(call).await?;
             let key = call.stored_key();
-            if call.bucket.writes_back {
-                metadata.add(UNFLUSHED, "");
+            match (
+                send(call, &call.services.objects, &key, content).await?,
+                destination,
+            ) {
+                (Attempt::Sent(sent), destination) => {
+                    if matches!(destination, Destination::Backlog(_)) {
+                        metadata.add(UNFLUSHED, "");
+                    }
+                    let stored = sent.commit(call, metadata, finish, &options).await?;
+                    // The entry has the room now.
+                    drop(destination);
+                    let stored = stored.ok_or_else(|| condition_failed(call))?;
+                    write_back::until_safe(call, &key, stored.version).await?;
+                    return Ok(stored);
+                }
+                // The request of a completion cannot carry the bytes to the origin.
+                (Attempt::NoRoom(unread), Destination::Backlog(reservation))
+                    if call.request.method == Method::PUT =>
+                {
+                    direct::require_body(call)?;
+                    content = unread;
+                    reservation.key
+                }
+                (Attempt::NoRoom(_), _) => return Err(no_room(call)),
             }
-            let stored = value(store, &key, content, metadata, finish, &options);
-            let stored = stored.await?.ok_or_else(|| condition_failed(call))?;
-            write_back::until_safe(call, &key, stored.version).await?;
-            Ok(stored)
         }
-        Destination::Bucket(key) => Through::new(call, key)
-            .put_as(content, &metadata)
+    };
+    Box::pin(object_at_origin(call, key, content, &metadata)).await
+}
+
+async fn object_at_origin(
+    call: &Call,
+    key: OriginKey,
+    content: Content,
+    metadata: &Metadata,
+) -> Result<Stored> {
+    if !key.origin.supports_forwarding() {
+        let needs_md5 = call.bucket.has_md5_etags || call.is_from_java();
+        match Through::new(call, key).put_file(content, needs_md5).await {
+            Ok(etag) => Ok(Stored::at_origin(etag, HeaderMap::new())),
+            Err(error) if error == S3Error::PRECONDITION_FAILED => Err(condition_failed(call)),
+            Err(error) => Err(error),
+        }
+    } else if single_part::is_needed(call, &key, content.length).await? {
+        Ok(Stored {
+            digests: single_part::put(call, key, content, metadata).await?,
+            ..Stored::in_s3(HeaderMap::new())
+        })
+    } else {
+        let headers = Through::new(call, key).put_as(content, metadata).await?;
+        Ok(Stored::in_s3(headers))
+    }
+}
+
+/// The result of sending a value to the nodes.
+pub(crate) enum Attempt {
+    Sent(Box<Sent>),
+    /// The pool or a quota is full. The content is unread, so it can go elsewhere.
+    NoRoom(Content),
+}
+
+/// A value that is on the nodes but not visible yet.
+pub(crate) struct Sent {
+    uncommitted: Uncommitted,
+    digests: Digests,
+    length: Option<u64>,
+}
+
+/// Sends `content` to the nodes, as the next value of `key`.
+pub(crate) async fn send(
+    call: &Call,
+    store: &Store,
+    key: &Bytes,
+    mut content: Content,
+) -> Result<Attempt> {
+    let length = content.length;
+    // Before the body is read, which invites the client to send it.
+    check_size(store, length.unwrap_or(0)).await?;
+    let uploaded = match content.direct.take() {
+        Some(client) => {
+            let body = Some(content.stream);
+            let uploaded = store.upload_directly(key, client).await;
+            uploaded.map_err(|error| UploadFailure { error, body })
+        }
+        None => store.try_upload(key, length, content.stream).await,
+    };
+    match uploaded {
+        Ok(uncommitted) => Ok(Attempt::Sent(Box::new(Sent {
+            uncommitted,
+            digests: content.digests.get()?,
+            length,
+        }))),
+        Err(UploadFailure {
+            error: Error::OutOfMemory(_),
+            body: Some(stream),
+        }) => Ok(Attempt::NoRoom(Content { stream, ..content })),
+        Err(UploadFailure { error, .. }) => Err(explain(call, length, error).await),
+    }
+}
+
+impl Sent {
+    /// Stores the value with its digests as attributes. Returns `None` if `options` are not met.
+    pub(crate) async fn commit(
+        self,
+        call: &Call,
+        mut metadata: Metadata,
+        finish: impl FnOnce(Digests) -> Result<Digests>,
+        options: &WriteOptions,
+    ) -> Result<Option<Stored>> {
+        let digests = finish(self.digests)?;
+        metadata.add_digests(&digests);
+        match self
+            .uncommitted
+            .commit(metadata.to_attributes()?, options)
             .await
-            .map(Stored::in_s3),
-        Destination::Directory(key) => {
-            let needs_md5 = call.bucket.has_md5_etags || call.is_from_java();
-            match Through::new(call, key).put_file(content, needs_md5).await {
-                Ok(etag) => Ok(Stored::at_origin(etag, HeaderMap::new())),
-                Err(error) if error == S3Error::PRECONDITION_FAILED => Err(condition_failed(call)),
-                Err(error) => Err(error),
-            }
+        {
+            Ok(version) => Ok(version.map(|version| Stored::in_cache(digests, version))),
+            Err(error) => Err(explain(call, self.length, error).await),
         }
     }
 }
 
-/// Stores a value with its digests as attributes. Returns `None` if `options` are not met.
-pub(crate) async fn value(
-    store: &Store,
-    key: &Bytes,
-    content: Content,
-    mut metadata: Metadata,
-    finish: impl FnOnce(Digests) -> Result<Digests>,
-    options: &WriteOptions,
-) -> Result<Option<Stored>> {
-    // Before the body is read, which invites the client to send it.
-    check_size(store, content.length.unwrap_or(0)).await?;
-    let uploaded = match content.direct {
-        Some(client) => store.upload_directly(key, client).await,
-        None => store.upload(key, content.length, content.stream).await,
-    };
-    let uncommitted = match uploaded {
-        Ok(uncommitted) => uncommitted,
-        Err(error) => return Err(explain(store, content.length, error).await),
-    };
-    let digests = finish(content.digests.get()?)?;
-    metadata.add_digests(&digests);
-    match uncommitted.commit(metadata.to_attributes()?, options).await {
-        Ok(version) => Ok(version.map(|version| Stored::in_cache(digests, version))),
-        Err(error) => Err(explain(store, content.length, error).await),
+/// Returns the error for a write that has found no room, and can no longer go elsewhere.
+fn no_room(call: &Call) -> S3Error {
+    match call.bucket.mode {
+        // Clients retry this, and their next attempt can go through.
+        WriteMode::Back => S3Error::SLOW_DOWN.because("The cache ran out of room during the write"),
+        WriteMode::CacheOnly | WriteMode::Through => S3Error::INSUFFICIENT_STORAGE,
     }
 }
 
@@ -257,15 +254,15 @@ fn too_large(limit: u64) -> S3Error {
 }
 
 /// Converts the error of a write of `length` bytes.
-pub(crate) async fn explain(store: &Store, length: Option<u64>, error: Error) -> S3Error {
+pub(crate) async fn explain(call: &Call, length: Option<u64>, error: Error) -> S3Error {
     if matches!(error, Error::Refused(_) | Error::OutOfMemory(_))
-        && let Ok(status) = store.leader().fetch_status().await
+        && let Ok(status) = call.services.objects.leader().fetch_status().await
         && length > Some(status.max_object_bytes)
     {
         return too_large(status.max_object_bytes);
     }
     match error {
-        Error::OutOfMemory(_) => S3Error::INSUFFICIENT_STORAGE,
+        Error::OutOfMemory(_) => no_room(call),
         Error::Miss | Error::Lost { .. } => S3Error::UNAVAILABLE,
         error => error.into(),
     }

@@ -1,30 +1,36 @@
 //! The gateway's part in [write-back](infinicache_wire::write_back): it waits for room before a write,
 //! and for the origin after one that the pool cannot keep safe.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use infinicache_host::clock;
-use infinicache_http::{Object, Store};
+use infinicache_http::{Heartbeat, Object, Store};
 use infinicache_wire::{
     Version,
-    write_back::{BacklogReply, BacklogRequest, ORIGIN_ETAG, ThroughReason, UNFLUSHED},
+    write_back::{BacklogReply, BacklogRequest, ORIGIN_ETAG, Pending, ThroughReason, UNFLUSHED},
 };
 use tokio::time;
 
 use crate::{
+    buckets::WriteMode,
     call::Call,
+    direct,
     error::{Result, S3Error},
-    metadata::{STORAGE_CLASS, TAGGING},
+    metadata::{Metadata, STORAGE_CLASS, TAGGING},
     origin_key::OriginKey,
+    route::COPY_SOURCE,
 };
 
 /// The header that makes a write go through, and the metadata for clients that cannot set headers.
 const MODE: &str = "x-infinicache-write";
 const MODE_METADATA: &str = "x-amz-meta-infinicache-write";
 
-/// The limit on a wait during which the flush makes progress, unless `flush-wait` is longer.
-const MAX_WAIT: Duration = Duration::from_secs(900);
+/// How long a body is left unread. Some clients give up if they cannot send for 30 seconds.
+const MAX_UNREAD: Duration = Duration::from_secs(20);
+
+/// The size up to which a body fits in the buffers of its connection, so that it can stay unread.
+const BUFFERED_BYTES: u64 = 64 << 10;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -53,39 +59,116 @@ pub(crate) fn through_reason(call: &Call, key: &OriginKey) -> Result<Option<Thro
             TAGGING | "x-amz-expected-bucket-owner" => true,
             name => name.starts_with("x-amz-server-side-encryption"),
         });
-    Ok(if is_requested || needs_origin {
+    let may_be_refused =
+        Metadata::of(&call.request.headers).is_ok_and(|metadata| metadata.may_be_refused_by(key));
+    Ok(if is_requested || needs_origin || may_be_refused {
         Some(ThroughReason::Requested)
     } else {
         (!key.origin.is_portable_key(&key.name)).then_some(ThroughReason::Key)
     })
 }
 
-/// Repeats `request` until the leader agrees. Returns `false` if it declines.
-///
-/// # Errors
-///
-/// [`S3Error::SLOW_DOWN`] once the flush has made no progress for the bucket's `flush-wait`.
-pub(crate) async fn wait(store: &Store, key: &Bytes, mut request: BacklogRequest) -> Result<bool> {
-    let leader = store.connect().await?;
-    let began = clock::now();
-    let mut progress = None;
-    let mut progressed_at = began;
-    loop {
-        let pending = match Box::pin(leader.backlog(key, request.clone())).await? {
-            BacklogReply::Pending(pending) => pending,
-            reply => return Ok(reply == BacklogReply::Ready),
-        };
-        request = match request {
-            BacklogRequest::Bypass(_) => BacklogRequest::BypassAfter(pending.before),
-            BacklogRequest::Flush(_) => BacklogRequest::Flush(Some(pending.before)),
-            other => other,
-        };
-        let now = clock::now();
-        if progress.replace(pending.progress) != Some(pending.progress) {
-            progressed_at = now;
+/// What the client of a write does while that waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// It waits for the response, so interim responses or spaces keep it from timing out.
+    Listening,
+    /// It tries to send the body, and times out unless that is read.
+    Blocked,
+}
+
+impl Sender {
+    /// Returns the state of the client whose request writes `size` bytes.
+    pub(crate) fn of(call: &Call, size: u64) -> Self {
+        let has_body = call.header(COPY_SOURCE).is_none() && !direct::is_requested(call);
+        if has_body && size > BUFFERED_BYTES {
+            Self::Blocked
+        } else {
+            Self::Listening
         }
-        let timeout = Duration::from_millis(pending.wait_ms);
-        if now - progressed_at >= timeout || now - began >= timeout.max(MAX_WAIT) {
+    }
+}
+
+/// Waits for a backlog on behalf of a request, and keeps its client from timing out.
+#[derive(Clone)]
+pub(crate) struct Waiter {
+    store: Store,
+    heartbeat: Option<Heartbeat>,
+}
+
+impl Waiter {
+    pub(crate) fn of(call: &Call) -> Self {
+        Self {
+            store: call.services.objects.clone(),
+            heartbeat: call.request.extensions.get().cloned(),
+        }
+    }
+
+    pub(crate) fn begin(&self) -> Wait {
+        Wait {
+            heartbeat: self.heartbeat.clone(),
+            began: clock::now(),
+            progress: None,
+            progressed_at: None,
+        }
+    }
+
+    /// Repeats `request` until the leader agrees. Returns `false` if it declines.
+    ///
+    /// # Errors
+    ///
+    /// See [`Wait::pause`].
+    pub(crate) async fn wait(&self, key: &Bytes, mut request: BacklogRequest) -> Result<bool> {
+        let leader = self.store.connect().await?;
+        let mut wait = self.begin();
+        loop {
+            let pending = match Box::pin(leader.backlog(key, request.clone())).await? {
+                BacklogReply::Pending(pending) => pending,
+                reply => return Ok(reply == BacklogReply::Ready),
+            };
+            request = match request {
+                BacklogRequest::Bypass(_) => BacklogRequest::BypassAfter(pending.before),
+                BacklogRequest::Flush(_) => BacklogRequest::Flush(Some(pending.before)),
+                other => other,
+            };
+            wait.pause(&pending).await?;
+        }
+    }
+}
+
+/// One wait for a flush. Its total time has no limit, because only earlier writes are ahead of it.
+pub(crate) struct Wait {
+    heartbeat: Option<Heartbeat>,
+    began: Instant,
+    progress: Option<u64>,
+    progressed_at: Option<Instant>,
+}
+
+impl Wait {
+    /// Returns whether a write should stop waiting for room, and go to the origin.
+    pub(crate) fn should_go_through(&self, pending: &Pending, sender: Sender) -> bool {
+        let limit = MAX_UNREAD.min(Duration::from_millis(pending.wait_ms) / 3 * 2);
+        // Without entries, slow writers have the room, and no flush will free any.
+        let is_futile = pending.objects == 0;
+        let origin_works = self.progressed_at.is_some() && pending.lost.is_empty();
+        clock::now() - self.began >= limit
+            && (is_futile || sender == Sender::Blocked && origin_works)
+    }
+
+    /// Sleeps until the leader should be asked again.
+    ///
+    /// # Errors
+    ///
+    /// [`S3Error::SLOW_DOWN`] once the flush has made no progress for the bucket's `flush-wait`.
+    pub(crate) async fn pause(&mut self, pending: &Pending) -> Result<()> {
+        self.heartbeat.iter().for_each(Heartbeat::start);
+        let now = clock::now();
+        let previous = self.progress.replace(pending.progress);
+        if previous.is_some_and(|previous| previous != pending.progress) {
+            self.progressed_at = Some(now);
+        }
+        if now - self.progressed_at.unwrap_or(self.began) >= Duration::from_millis(pending.wait_ms)
+        {
             let cause = match &pending.failure {
                 _ if !pending.lost.is_empty() => {
                     "an earlier write is lost, and an operator must decide"
@@ -96,14 +179,27 @@ pub(crate) async fn wait(store: &Store, key: &Bytes, mut request: BacklogRequest
             return Err(S3Error::SLOW_DOWN
                 .because(format!("Timed out waiting for the bucket's flush: {cause}")));
         }
-        time::sleep(((now - began) / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+        time::sleep(((now - self.began) / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+        Ok(())
     }
+}
+
+/// Returns whether the request's bucket has unflushed writes.
+pub(crate) async fn has_backlog(call: &Call) -> Result<bool> {
+    if call.bucket.mode != WriteMode::Back {
+        return Ok(false);
+    }
+    let leader = call.services.objects.connect().await?;
+    let bucket = call.bucket.stored_key("");
+    let reply = Box::pin(leader.backlog(&bucket, BacklogRequest::Flush(None))).await?;
+    Ok(matches!(reply, BacklogReply::Pending(_)))
 }
 
 /// Waits until the committed `version` of a stored key may be acknowledged.
 pub(crate) async fn until_safe(call: &Call, key: &Bytes, version: Version) -> Result<()> {
     let request = BacklogRequest::Acknowledge(version);
-    let is_safe = !call.bucket.writes_back || wait(&call.services.objects, key, request).await?;
+    let is_safe =
+        call.bucket.mode != WriteMode::Back || Waiter::of(call).wait(key, request).await?;
     is_safe.then_some(()).ok_or(S3Error::UNAVAILABLE)
 }
 

@@ -180,7 +180,11 @@ impl Eviction<'_> {
             Some(upload) => {
                 upload.is_active() || by.upload.is_some_and(|it| std::ptr::eq(it, &**upload))
             }
-            None => object.size() == 0 && self.is_recent(object),
+            // A part that has gone to the origin is not read again before the completion.
+            None => {
+                object.size() == 0
+                    && (self.is_recent(object) || self.metadata.uploads.is_active(object.key()))
+            }
         }
     }
 

@@ -336,7 +336,12 @@ impl Writes {
             let of_member = |member: &Arc<Member>| Share {
                 member: member.clone(),
                 bytes: share - taken,
-                total: total.max(share) - taken,
+                total: total.max(share) - taken
+                    + if taken == 0 {
+                        write.headroom(member)
+                    } else {
+                        0
+                    },
             };
             let shares: Vec<Share> = state.members.iter().map(of_member).collect();
             if let Some(outcome) = self.reserve_while_growing(&write, &mut state, &shares) {
@@ -538,7 +543,7 @@ impl Writes {
             upload: upload.as_deref(),
             capacity: upload.as_ref().map_or(0, capacity),
             has_other_copy: shares.iter().any(|it| it.member.memory.free() < it.total)
-                && self.has_other_copy(write),
+                && (write.reserve_mode == ReserveMode::Sparing || self.has_other_copy(write)),
         };
         let catalog = &self.deletes.metadata.catalog;
         self.reservations.reserve_shares(shares, by, |victim| {

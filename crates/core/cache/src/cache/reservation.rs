@@ -10,7 +10,7 @@ use std::{
 use infinicache_engine::Error;
 use infinicache_host::clock;
 use infinicache_pool::Member;
-use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
+use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK, hidden_database::is_staged};
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::info;
@@ -24,7 +24,7 @@ use crate::{
         CapacityPlanner, InsufficientCapacity, Outlook, Share,
         backup_requests::BackupRequests,
         growth::Growth,
-        open_writes::{OpenWrite, OpenWriteState},
+        open_writes::{OpenWrite, OpenWriteState, ReserveMode},
         pressure::Pressures,
     },
     keys::{database::Database, page_key::is_page, tenant::Prefix},
@@ -189,7 +189,12 @@ impl Reservations {
         bytes: u64,
     ) -> Result<Result<(), Outlook>, Error> {
         let key = &write.key;
-        let counts = !Database::is_internal(key) || is_page(key) || write.part.is_some();
+        let counts = !Database::is_internal(key)
+            || is_page(key)
+            || write
+                .part
+                .as_ref()
+                .is_some_and(|part| !self.is_bound_for_directory(&part.key));
         for quota in self
             .metadata
             .quotas
@@ -208,6 +213,7 @@ impl Reservations {
             let by = Evictor {
                 upload: upload.as_deref(),
                 capacity: quota.max_bytes.unwrap_or(u64::MAX),
+                has_other_copy: is_page(key) || write.reserve_mode == ReserveMode::Sparing,
                 ..Evictor::of(key)
             };
             let replaced = write.part.as_ref().map_or(key, |it| &it.key);
@@ -235,6 +241,17 @@ impl Reservations {
             }
         }
         Ok(Ok(()))
+    }
+
+    /// Returns whether the part with the stored `key` is written back to a directory. It could not
+    /// continue there, so like any unflushed write it may exceed its quotas.
+    fn is_bound_for_directory(&self, key: &[u8]) -> bool {
+        let name = Database::key(key);
+        let origin = self
+            .metadata
+            .backlog_for_writes(name)
+            .and_then(|_| self.metadata.writable_origin(name));
+        origin.is_some_and(|(source, _)| source.origin().is_directory()) && !is_staged(name)
     }
 
     /// Evicts values until the stored and incoming bytes fit within `quota`, once the value of `key`

@@ -2,13 +2,43 @@
 
 use infinicache_engine::Error;
 
-use super::open::Writes;
+use super::{eviction::Evictor, open::Writes};
 use crate::capacity::{
     InsufficientCapacity, Outlook, Share,
     open_writes::{OpenWrite, OpenWriteState},
 };
 
+/// The bytes on a member that the heads of a few writes need.
+const HEADS_BYTES: u64 = 8 << 10;
+
 impl Writes {
+    /// Returns whether every memory node can take a head without evicting a recently used only copy.
+    pub(crate) fn has_room_for_heads(&self) -> bool {
+        let members = self.deletes.quorum.members.all().into_iter();
+        let full = members.filter(|member| {
+            member.class.is_memory()
+                && !member.must_evacuate()
+                && member.memory.free() < HEADS_BYTES
+        });
+        // With no bytes, this only checks that the total could be freed.
+        let shares = Vec::from_iter(full.map(|member| Share {
+            member,
+            bytes: 0,
+            total: HEADS_BYTES,
+        }));
+        let by = Evictor {
+            has_other_copy: true,
+            ..Evictor::default()
+        };
+        shares.is_empty()
+            || self.growth.may_wait(None)
+            || self.placement.has_classes()
+            || self
+                .reservations
+                .reserve_shares(&shares, by, |_| ())
+                .is_ok()
+    }
+
     /// Reserves `shares` from free space. Returns `None` if the write should evict instead.
     ///
     /// It reserves nothing unless the rest of the value fits too. So one of several concurrent

@@ -29,6 +29,7 @@ use super::growth::Admission;
 use crate::{
     keys::database::Database,
     metadata::{
+        backlog::ledger::SMALL_BYTES,
         catalog::{Object, label_attributes::label_length, object::Content},
         extents::Extent,
         quotas::Incoming,
@@ -48,6 +49,9 @@ pub(crate) enum ReserveMode {
     Arrived,
     /// Steps of this many bytes ahead, because the client sends them directly to the members.
     Ahead(u64),
+    /// All of it, without evicting a recently used only copy. Its writer can go to an origin instead,
+    /// but only before it has sent any bytes.
+    Sparing,
 }
 
 /// A part of a multipart upload, whose bytes a write stores as an extent.
@@ -247,11 +251,22 @@ impl OpenWrite {
             .is_some_and(|taker| taker.id == member)
     }
 
+    /// Returns the bytes on `member` that must remain free or evictable after this write.
+    pub(crate) fn headroom(&self, member: &Member) -> u64 {
+        // Large saves leave room for small ones. Both leave some for entries and cursors, which have
+        // no other place and would evict what the save has spared.
+        match self.reserve_mode {
+            ReserveMode::Sparing if self.size > Some(SMALL_BYTES) => member.memory.planned() / 32,
+            ReserveMode::Sparing => member.memory.planned() / 64,
+            _ => 0,
+        }
+    }
+
     /// Returns the bytes of the value to reserve space for when the write is opened.
     pub(crate) fn initial_bytes(&self) -> u64 {
         let size = self.size.unwrap_or(u64::MAX);
         match self.reserve_mode {
-            ReserveMode::Whole => size,
+            ReserveMode::Whole | ReserveMode::Sparing => size,
             ReserveMode::Arrived => 0,
             ReserveMode::Ahead(step) => size.min(step),
         }

@@ -50,6 +50,9 @@ impl Keyspace {
             key,
         };
         let reply = match request {
+            BacklogRequest::Reserve(claim) => inquiry.reserve(claim),
+            BacklogRequest::Renew(claim) => inquiry.renew(claim),
+            BacklogRequest::Release(claim) => inquiry.release(claim),
             BacklogRequest::Admit(size) => inquiry.admit(size),
             BacklogRequest::AdmitPart(size) => inquiry.admit_part(size),
             BacklogRequest::Delete(version) => self.delete_back(key, version).await?,

@@ -74,9 +74,6 @@ impl Keyspace {
         }
         let head = cache.upload_head(&part.key, list, attributes).await?;
         let outcome = head.commit(options).await?;
-        if let Some(backlog) = cache.metadata().backlogs.of(Database::key(&part.key)) {
-            backlog.parts.lock().insert(part.key);
-        }
         Ok(match outcome {
             CommitOutcome::Stored { version, .. } => CommitReply::Stored { version },
             CommitOutcome::ConditionFailed { .. } => CommitReply::ConditionFailed,

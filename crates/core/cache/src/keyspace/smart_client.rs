@@ -9,6 +9,7 @@ use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
     control::{CommitReply, Located, Opened, Placed, PoolStatus},
     front::ValueReference,
+    hidden_database::is_staged,
     pages::{Offsets, PagedReference, Wanted},
     token::Permission,
 };
@@ -20,6 +21,7 @@ use crate::{
     metadata::catalog::{ObjectRef, object::Layout},
     origin_source,
     tiers::{self, check_writable, parked},
+    write_back::admission::can_go_through,
 };
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
@@ -81,11 +83,21 @@ impl Keyspace {
         let key = Bytes::copy_from_slice(&key);
         let object = target.part_of.filter(|_| size != Some(0));
         let part = object.and_then(|object| self.new_part(&key, object));
+        let is_save = unflushed.is_some() || part.is_some() && !is_staged(target.key);
+        let owner = self
+            .keys
+            .with_database(Database::default())
+            .encode(object.unwrap_or(target.key));
+        let mode = if is_save && size.is_some() && can_go_through(cache, &owner, part.is_some()) {
+            ReserveMode::Sparing
+        } else {
+            RESERVE_MODE
+        };
         let extent = part.as_ref().map(|it| &it.extent).or(unflushed.as_ref());
         let key = extent.map_or(key, |it| it.key().clone());
         let opening = cache
             .writes()
-            .open_on(key, size, target.blind, RESERVE_MODE, proposal, part);
+            .open_on(key, size, target.blind, mode, proposal, part);
         let mut opened = opening.await?;
         owned.add_write(opened.write);
         if unflushed.is_some()

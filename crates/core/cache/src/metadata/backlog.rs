@@ -1,17 +1,20 @@
 //! The leader's record of what write-back buckets have yet to flush.
 //!
 //! - [`queue`]: the entries of one bucket;
+//! - [`ledger`]: who has its room, and who waits for some;
 //! - [`flushed`]: what is known about objects after their flush.
 
 pub(crate) mod flushed;
+pub(crate) mod ledger;
 pub(crate) mod queue;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -20,7 +23,7 @@ use infinicache_membership::recovered_state::RecoveredObject;
 use infinicache_wire::{MemberId, write_back::WriteBackOptions};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use self::{flushed::FlushedObjects, queue::Queue};
+use self::{flushed::FlushedObjects, ledger::Ledger, queue::Queue};
 use crate::keys::backlog_key::{EntryKey, backlog_of, bucket_of};
 
 /// The backlogs of the configured buckets, and any others that a previous leader has left.
@@ -40,8 +43,10 @@ pub(crate) struct Backlog {
     /// Held while an entry is committed. It has the stored key of a failed entry or of the old cursor,
     /// which must be durably deleted before a sequence number is used again.
     pub(crate) tail: tokio::sync::Mutex<Option<Bytes>>,
-    /// The stored keys of the parts that may belong to unfinished uploads.
-    pub(crate) parts: Mutex<BTreeSet<Bytes>>,
+    /// Locked before `queue`.
+    pub(crate) ledger: Mutex<Ledger>,
+    /// When a gateway of release 0.2 was last admitted. It cannot go through if the pool is full.
+    pub(crate) old_gateway_seen: Mutex<Option<Instant>>,
     /// The number of parts and entries that the origin has accepted.
     pub(crate) progress: AtomicU64,
     queue: Mutex<Queue>,
@@ -62,7 +67,8 @@ impl Backlogs {
             bucket: bucket.into(),
             options,
             tail: tokio::sync::Mutex::default(),
-            parts: Mutex::default(),
+            ledger: Mutex::default(),
+            old_gateway_seen: Mutex::default(),
             progress: AtomicU64::new(0),
             queue: Mutex::default(),
             changed: watch::Sender::new(()),

@@ -181,6 +181,9 @@ impl SharedList {
         slices: Vec<Slice>,
         upload: Option<Arc<UnfinishedUpload>>,
     ) -> Arc<Self> {
+        if let Some(upload) = &upload {
+            upload.add_part(slices.iter().map(Slice::len).sum());
+        }
         let list = Arc::new(Self {
             key: Bytes::copy_from_slice(key),
             slices: Mutex::new(slices),
@@ -202,6 +205,9 @@ impl SharedList {
 
 impl Drop for SharedList {
     fn drop(&mut self) {
+        if let Some(upload) = &self.upload {
+            upload.remove_part(self.slices.get_mut().iter().map(Slice::len).sum());
+        }
         let slices = mem::take(self.slices.get_mut()).into_iter();
         let extents = slices.map(|it| it.extent).collect();
         self.extents.release(mem::take(&mut self.key), extents);

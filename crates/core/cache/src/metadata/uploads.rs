@@ -23,47 +23,121 @@ use parking_lot::Mutex;
 /// a client that was killed must make room for its next attempt.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);
 
-/// The uploads that have parts or open writes, by the start of their parts' stored keys.
+/// The uploads that have parts or open writes. The stored key of a part is `GROUP/ID/NUMBER`, where
+/// the group stands for a bucket.
 #[derive(Debug, Default)]
-pub(crate) struct Uploads(DashMap<Bytes, Arc<UnfinishedUpload>>);
+pub(crate) struct Uploads {
+    by_prefix: DashMap<Bytes, Arc<UnfinishedUpload>>,
+    /// The size of the parts of each group's active uploads.
+    active_bytes: DashMap<Bytes, Arc<AtomicU64>>,
+}
 
 /// The state of one upload under this leader.
 #[derive(Debug)]
 pub(crate) struct UnfinishedUpload {
-    active_until: Mutex<Instant>,
+    activity: Mutex<Activity>,
+    /// Its group's sum in [`Uploads::active_bytes`].
+    group_bytes: Arc<AtomicU64>,
     /// The total size of the recently used only copies that it has evicted.
     displaced: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Activity {
+    until: Instant,
+    /// The size of its parts.
+    bytes: u64,
+    /// What it has added to its group's sum.
+    counted: u64,
 }
 
 impl Uploads {
     /// Returns the upload of the part with the stored `key`, and marks it as active.
     pub(crate) fn of_part(&self, key: &[u8]) -> Arc<UnfinishedUpload> {
-        let end = key.iter().rposition(|it| *it == b'/').unwrap_or(key.len());
+        let prefix = Bytes::copy_from_slice(parent(key));
+        let group = prefix.slice_ref(parent(&prefix));
         let new = || UnfinishedUpload {
-            active_until: Mutex::new(clock::now()),
+            activity: Mutex::new(Activity {
+                until: clock::now(),
+                bytes: 0,
+                counted: 0,
+            }),
+            group_bytes: self.active_bytes.entry(group).or_default().clone(),
             displaced: AtomicU64::new(0),
         };
-        let entry = self.0.entry(Bytes::copy_from_slice(&key[..end]));
-        let upload = entry.or_insert_with(|| Arc::new(new())).clone();
+        let upload = self
+            .by_prefix
+            .entry(prefix)
+            .or_insert_with(|| Arc::new(new()))
+            .clone();
         upload.touch();
         upload
     }
 
-    /// Forgets the inactive uploads that have neither parts nor open writes.
-    pub(crate) fn sweep(&self) {
-        self.0
-            .retain(|_, it| Arc::strong_count(it) > 1 || it.is_active());
+    /// Returns whether the part with the stored `key` belongs to an active upload.
+    pub(crate) fn is_active(&self, key: &[u8]) -> bool {
+        self.by_prefix
+            .get(parent(key))
+            .is_some_and(|upload| upload.is_active())
     }
+
+    /// Returns the size of the parts of all active uploads in the group of the stored `key`.
+    pub(crate) fn active_bytes(&self, key: &[u8]) -> u64 {
+        self.active_bytes
+            .get(parent(parent(key)))
+            .map_or(0, |sum| sum.load(Relaxed))
+    }
+
+    /// Stops counting the inactive uploads, and forgets those that have neither parts nor open writes.
+    pub(crate) fn sweep(&self) {
+        self.by_prefix.retain(|_, upload| {
+            upload.update(|_| ());
+            Arc::strong_count(upload) > 1 || upload.is_active()
+        });
+        self.active_bytes
+            .retain(|_, sum| Arc::strong_count(sum) > 1);
+    }
+}
+
+/// Returns what precedes the last slash.
+fn parent(key: &[u8]) -> &[u8] {
+    &key[..key
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .unwrap_or(key.len())]
 }
 
 impl UnfinishedUpload {
     /// Records that it has received bytes.
     pub(crate) fn touch(&self) {
-        *self.active_until.lock() = clock::now() + ACTIVE_FOR;
+        self.update(|activity| activity.until = clock::now() + ACTIVE_FOR);
+    }
+
+    pub(super) fn add_part(&self, bytes: u64) {
+        self.update(|activity| activity.bytes += bytes);
+    }
+
+    pub(super) fn remove_part(&self, bytes: u64) {
+        self.update(|activity| activity.bytes -= bytes);
+    }
+
+    /// Applies `change`, and corrects the sum of its group.
+    fn update(&self, change: impl FnOnce(&mut Activity)) {
+        let mut activity = self.activity.lock();
+        change(&mut activity);
+        let counted = if clock::now() < activity.until {
+            activity.bytes
+        } else {
+            0
+        };
+        // The addition wraps too, so that this can lower the sum.
+        self.group_bytes
+            .fetch_add(counted.wrapping_sub(activity.counted), Relaxed);
+        activity.counted = counted;
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        clock::now() < *self.active_until.lock()
+        clock::now() < self.activity.lock().until
     }
 
     /// Returns whether it may evict another recently used only copy from a pool or quota that holds
@@ -74,5 +148,28 @@ impl UnfinishedUpload {
 
     pub(crate) fn count_displaced(&self, bytes: u64) {
         self.displaced.fetch_add(bytes, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sum_of_a_bucket_follows_its_active_uploads() {
+        let uploads = Uploads::default();
+        let sum = || uploads.active_bytes(b"a/p/0/");
+        let first = uploads.of_part(b"a/p/1/00001");
+        first.add_part(5);
+        uploads.of_part(b"a/p/2/00001").add_part(7);
+        uploads.of_part(b"b/p/3/00001").add_part(100);
+        assert_eq!(sum(), 12);
+        first.activity.lock().until = clock::now();
+        uploads.sweep();
+        assert_eq!(sum(), 7);
+        first.touch();
+        assert_eq!(sum(), 12);
+        first.remove_part(5);
+        assert_eq!(sum(), 7);
     }
 }

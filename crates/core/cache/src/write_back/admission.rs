@@ -1,48 +1,190 @@
-//! Decides whether a backlog has room for a write.
+//! Decides whether a write gets room in a backlog, waits for some, or goes to the origin.
+//!
+//! The [ledger](crate::metadata::backlog::ledger) keeps writers within the bound. Whether the nodes
+//! and quotas have the space shows when the write is opened, which reserves all of it.
 
-use infinicache_wire::write_back::BacklogReply;
+use std::time::Duration;
+
+use infinicache_host::clock;
+use infinicache_wire::write_back::{BacklogReply, Claim, Purpose, UploadId};
+use parking_lot::MutexGuard;
 
 use super::status::Inquiry;
-use crate::{cache::Cache, metadata::backlog::Backlog};
+use crate::{
+    cache::Cache,
+    keys::database::Database,
+    metadata::backlog::{
+        Backlog,
+        ledger::{Ledger, Load, SMALL_BYTES},
+    },
+};
 
-/// Returns the bound on the bytes of `backlog`.
-pub(super) fn limit(cache: &Cache, backlog: &Backlog) -> u64 {
-    let kept = cache.kept();
-    let room = kept
-        .room_bytes
-        .saturating_sub(kept.reserved_bytes)
-        .saturating_sub(kept.pinned_bytes);
+/// The number of entries beyond which writers wait: 19 checkpoints of 1,024 ranks.
+const MAX_ENTRIES: u64 = 20_000;
+
+/// The memory for the labels of a write, with six copies of its entry.
+const LABELS_BYTES: u64 = 4 << 10;
+
+/// How long after its admission a gateway may take to open its write.
+const OPEN_WITHIN: Duration = Duration::from_secs(30);
+
+/// Returns the bound of `backlog`.
+pub(super) fn bound(cache: &Cache, backlog: &Backlog) -> Load {
+    let room = cache.backlog_room(backlog);
     let share = room / 2 / cache.metadata().backlogs.all().len() as u64;
-    backlog
-        .options
-        .and_then(|it| it.max_bytes)
-        .map_or(share, |it| it.min(room))
+    let (bytes, weight) = match backlog.options.and_then(|options| options.max_bytes) {
+        Some(max_bytes) => (max_bytes.min(room), room),
+        None => (share, share),
+    };
+    Load {
+        bytes,
+        weight,
+        entries: MAX_ENTRIES,
+    }
+}
+
+/// Returns whether an entry of `size` bytes keeps `backlog` within its bound.
+pub(super) fn may_append(cache: &Cache, backlog: &Backlog, size: u64) -> bool {
+    let bound = bound(cache, backlog);
+    let load = load_of_entry(cache, backlog, size);
+    ledger(cache, backlog).may_append(load, bound)
+}
+
+/// Returns whether the writer of the stored key `owner`, or of one of its parts, goes to the origin
+/// if the pool refuses the write.
+pub(crate) fn can_go_through(cache: &Cache, owner: &[u8], is_part: bool) -> bool {
+    let metadata = cache.metadata();
+    let Some(backlog) = metadata.backlog_for_writes(owner) else {
+        return false;
+    };
+    let origin = metadata.writable_origin(owner);
+    let takes_parts = origin.is_some_and(|(source, _)| !source.origin().is_directory());
+    let old_gateway_seen = *backlog.old_gateway_seen.lock();
+    (takes_parts || !is_part)
+        && old_gateway_seen.is_none_or(|seen| clock::now() >= seen + OPEN_WITHIN)
+}
+
+fn load_of_entry(cache: &Cache, backlog: &Backlog, size: u64) -> Load {
+    let mut weight = size;
+    if size <= SMALL_BYTES {
+        let prefix = format!("{}/", backlog.bucket);
+        let code = |size| {
+            cache
+                .metadata()
+                .policies
+                .code(prefix.as_bytes(), size, cache.settings().code)
+        };
+        let own = code(Some(size));
+        let large = code(None);
+        let footprint = size * own.width() as u64 / own.data() as u64 + LABELS_BYTES;
+        weight = footprint * large.data() as u64 / large.width() as u64;
+    }
+    Load {
+        bytes: size,
+        weight,
+        entries: 1,
+    }
+}
+
+/// Locks the ledger of `backlog`, and brings it up to date.
+fn ledger<'a>(cache: &Cache, backlog: &'a Backlog) -> MutexGuard<'a, Ledger> {
+    let mut ledger = backlog.ledger.lock();
+    ledger.follow(&backlog.queue(), |key| {
+        load_of_entry(cache, backlog, key.size)
+    });
+    ledger
 }
 
 impl Inquiry<'_> {
-    /// Returns whether there is room for `size` bytes, or ever will be.
-    pub(crate) fn admit(&self, size: u64) -> BacklogReply {
-        let limit = limit(self.cache, self.backlog);
-        let is_configured = self.cache.metadata().backlog_for_writes(self.key).is_some();
-        if !is_configured || size > limit.min(self.cache.settings().max_object_bytes) {
+    /// Grants `claim` in its turn, or declines it if no flush would make room.
+    pub(crate) fn reserve(&self, claim: Claim) -> BacklogReply {
+        let Self { cache, backlog, .. } = *self;
+        self.renew(claim);
+        let bound = bound(cache, backlog);
+        let load = match claim.purpose {
+            Purpose::Part(_) => Load::of_parts(claim.size),
+            Purpose::Object | Purpose::Completion(_) => load_of_entry(cache, backlog, claim.size),
+        };
+        if !self.could_hold(load, bound) || !cache.writes().has_room_for_heads() {
             return BacklogReply::Declined;
         }
-        let queue = self.backlog.queue();
-        if queue.has_room(size, limit) {
-            return BacklogReply::Ready;
+        let parts = self.active_parts();
+        let is_granted = match claim.purpose {
+            // It must not queue behind the writers that wait for the room of its parts.
+            Purpose::Completion(_) => {
+                return self.reply(ledger(cache, backlog).may_append(load, bound));
+            }
+            _ => ledger(cache, backlog).reserve(claim.id, load, parts, bound, clock::now()),
+        };
+        // Parts leave only once their uploads are complete, so uploads must not wait for each other.
+        // An object would wait for the entries anyway, and an upload may end meanwhile.
+        let is_stuck = !(parts + load).is_within(bound)
+            && (claim.purpose != Purpose::Object || backlog.queue().is_empty());
+        if is_stuck && !is_granted {
+            return BacklogReply::Declined;
         }
-        self.pending(&queue, self.cache.next_version(), queue.entries().len())
+        self.reply(is_granted)
+    }
+
+    /// Keeps `claim` from expiring, and its upload active.
+    pub(crate) fn renew(&self, claim: Claim) -> BacklogReply {
+        if let Purpose::Part(upload) | Purpose::Completion(upload) = claim.purpose {
+            self.cache
+                .metadata()
+                .uploads
+                .of_part(&self.parts_prefix(upload));
+        }
+        self.backlog.ledger.lock().renew(claim.id, clock::now());
+        BacklogReply::Ready
+    }
+
+    /// Frees the room or the place of `claim`.
+    pub(crate) fn release(&self, claim: Claim) -> BacklogReply {
+        self.backlog.ledger.lock().release(claim.id);
+        // For a part that has gone to the origin, this may be the upload's only sign of life.
+        self.renew(claim)
+    }
+
+    /// Tells a gateway without reservations whether there is room for `size` bytes, or ever will be.
+    pub(crate) fn admit(&self, size: u64) -> BacklogReply {
+        let Self { cache, backlog, .. } = *self;
+        let bound = bound(cache, backlog);
+        let load = load_of_entry(cache, backlog, size);
+        if !self.could_hold(load, bound) {
+            return BacklogReply::Declined;
+        }
+        *backlog.old_gateway_seen.lock() = Some(clock::now());
+        self.reply(ledger(cache, backlog).has_room(load, bound))
     }
 
     /// Like [`Self::admit`], but also counts the parts of the bucket's active uploads.
-    pub(crate) fn admit_part(&self, mut size: u64) -> BacklogReply {
-        self.backlog.parts.lock().retain(|key| {
-            let part = self.cache.metadata().catalog.peek(key);
-            let list = part.as_ref().and_then(|it| it.extents());
-            let active = list.filter(|it| it.upload().is_some_and(|it| it.is_active()));
-            size = size.saturating_add(active.map_or(0, |it| it.size()));
-            list.is_some()
-        });
-        self.admit(size)
+    pub(crate) fn admit_part(&self, size: u64) -> BacklogReply {
+        self.admit(size.saturating_add(self.active_parts().bytes))
+    }
+
+    /// Returns whether an empty backlog would take `load`.
+    fn could_hold(&self, load: Load, bound: Load) -> bool {
+        self.cache.metadata().backlog_for_writes(self.key).is_some()
+            && load.bytes <= self.cache.settings().max_object_bytes
+            && load.is_within(bound)
+    }
+
+    fn active_parts(&self) -> Load {
+        let any_upload = self.parts_prefix(UploadId(0));
+        Load::of_parts(self.cache.metadata().uploads.active_bytes(&any_upload))
+    }
+
+    fn parts_prefix(&self, upload: UploadId) -> Vec<u8> {
+        let prefix = upload.parts_prefix(&self.backlog.bucket);
+        Database::UPLOADS.encode(prefix.as_bytes()).into_owned()
+    }
+
+    fn reply(&self, has_room: bool) -> BacklogReply {
+        if has_room {
+            return BacklogReply::Ready;
+        }
+        // The next room comes from the window, and thousands of writers may be asking.
+        let queue = self.backlog.queue();
+        self.pending(&queue, self.cache.next_version(), queue.window().count())
     }
 }

@@ -8,7 +8,7 @@ use infinicache_host::{clock, task};
 use infinicache_membership::label;
 use infinicache_wire::{Attributes, Version, write_back::ThroughReason};
 
-use super::{admission::limit, risk::risk, store::Head};
+use super::{admission::may_append, risk::risk, store::Head};
 use crate::{
     cache::Cache,
     keys::backlog_key::EntryKey,
@@ -125,10 +125,9 @@ pub(super) async fn clear_tail(cache: &Cache, tail: &mut Option<Bytes>) -> Resul
 
 /// Returns why no write of `size` bytes can be acknowledged from the pool, wherever its chunks are.
 fn obstacle(cache: &Cache, backlog: &Backlog, size: u64) -> Option<ThroughReason> {
-    let limit = limit(cache, backlog);
     if !cache.peers_recover(label::WRITE_BACK) {
         Some(ThroughReason::OldProxy)
     } else {
-        (!backlog.queue().has_room(size, limit)).then_some(ThroughReason::Backlog)
+        (!may_append(cache, backlog, size)).then_some(ThroughReason::Backlog)
     }
 }

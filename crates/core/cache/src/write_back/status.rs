@@ -9,7 +9,7 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogReport, Pending},
 };
 
-use super::admission::limit;
+use super::admission::bound;
 use crate::{
     cache::Cache,
     metadata::backlog::{
@@ -120,7 +120,7 @@ impl Cache {
     }
 
     fn backlog_report(&self, backlog: &Backlog) -> BacklogReport {
-        let limit_bytes = limit(self, backlog);
+        let limit_bytes = bound(self, backlog).bytes;
         let queue = backlog.queue();
         let oldest = queue.entries().find(|it| !it.is_gap());
         let age_ms = oldest.map(|it| {

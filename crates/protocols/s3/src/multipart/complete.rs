@@ -12,13 +12,15 @@ use tracing::debug;
 
 use super::{
     layout::{self, Layout},
-    overflow::{self, Overflow},
-    upload::{GOES_THROUGH, MAX_PARTS, Upload, open_part},
+    overflow::Overflow,
+    upload::{MAX_PARTS, Upload, open_part},
 };
 use crate::{
     auth::identity::hex,
+    buckets::WriteMode,
     call::Call,
     compose::{Composed, Outcome},
+    destination::Destination,
     document::{Document, Record},
     error::{Result, S3Error},
     metadata::{self, Metadata},
@@ -29,8 +31,7 @@ use crate::{
     },
     response,
     through::Through,
-    write::{self, Destination},
-    write_back,
+    write, write_back,
     xml::Xml,
 };
 
@@ -66,7 +67,9 @@ pub(crate) async fn complete(call: Call, body: ByteStream) -> Result<Response> {
         let _memory = memory;
         let digests = match assemble(&call, &listed, declared).await {
             Ok(digests) => digests,
-            Err(error) if call.bucket.writes_back && error.code == S3Error::SLOW_DOWN.code => {
+            Err(error)
+                if call.bucket.mode == WriteMode::Back && error.code == S3Error::SLOW_DOWN.code =>
+            {
                 return Err(error);
             }
             Err(error) => completed(&call).await?.ok_or(error)?,
@@ -122,10 +125,7 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
         return Err(S3Error::INVALID_REQUEST.because(message));
     }
     let (expected, composite) = checksums(&upload, &parts, declared)?;
-    let mut destination = Destination::of(call)?;
-    if upload.get(GOES_THROUGH).is_none() && !parts.iter().any(overflow::is_at_origin) {
-        destination = destination.admit(call, size).await?;
-    }
+    let destination = Destination::of_completion(call, &upload, &parts).await?;
     if let Destination::Bucket(key) = destination {
         let checksum =
             composite.or(combined_digests(&parts, &expected)?.and_then(|it| it.checksum));
@@ -142,7 +142,7 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
     }
 
     let has_md5 = call.bucket.has_md5_etags;
-    let is_cache = matches!(destination, Destination::Cache);
+    let is_cache = destination.is_pool();
     let content = |expected| {
         let bytes = concatenate(hidden.clone(), parts.clone());
         Content::new(
@@ -174,6 +174,10 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
         Outcome::Stored(stored) => stored,
         Outcome::SourceChanged => return Upload::find(call).await.and(Err(S3Error::INVALID_PART)),
         Outcome::MustCopy => {
+            let _active = match &destination {
+                Destination::Directory(key) => Some(upload.keep_active(call, key)?),
+                _ => None,
+            };
             let _permit = call.services.copy_permit(!is_cache).await?;
             let content = content(expected);
             write::object(call, destination, content, metadata, |it| Ok(finish(it))).await?

@@ -6,14 +6,15 @@ use infinicache_wire::listing::MAX_LIMIT;
 
 use super::upload::{self, Upload};
 use crate::{
+    buckets::WriteMode,
     call::Call,
+    destination::Destination,
     error::Result,
     metadata,
     operations::list::Listing,
     payload::checksum::{self, Checksum},
     response,
     through::Through,
-    write::Destination,
     xml::Xml,
 };
 
@@ -66,7 +67,7 @@ pub(crate) async fn uploads(call: Call) -> Result<Response> {
     let listing = Listing::of(query, "max-uploads")?;
     let [key, id] = ["key-marker", "upload-id-marker"].map(|it| query.get(it).unwrap_or_default());
     let page = match Destination::of(&call) {
-        Ok(Destination::Bucket(bucket)) if !call.bucket.writes_back => {
+        Ok(Destination::Bucket(bucket)) if call.bucket.mode != WriteMode::Back => {
             let query = ListQuery {
                 prefix: listing.prefix.to_owned(),
                 delimiter: listing.delimiter.unwrap_or_default().to_owned(),

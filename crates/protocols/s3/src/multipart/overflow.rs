@@ -1,4 +1,4 @@
-//! Continues an upload at the origin once it has outgrown the backlog of its write-back bucket.
+//! Continues an upload at the origin once it has outgrown the backlog, a quota or the pool.
 //!
 //! A part that does not fit goes to the origin, and leaves an empty value in its place. The completion
 //! sends the other parts there too. So an upload can be larger than the pool.
@@ -27,19 +27,22 @@ const AT_ORIGIN: &str = "at-origin";
 const CONCURRENCY: usize = 4;
 
 /// The origin's counterpart of an upload in the cache.
-pub(super) struct Overflow {
+pub(crate) struct Overflow {
     key: OriginKey,
     id: String,
 }
 
 impl Overflow {
     /// Returns the counterpart of `upload`, if it has one.
-    pub(super) async fn find(call: &Call, upload: &Upload) -> Result<Option<Self>> {
+    pub(crate) async fn find(call: &Call, upload: &Upload) -> Result<Option<Self>> {
         let Some(key) = call.key_in_s3() else {
             return Ok(None);
         };
-        // No part has the number 0, and listings start after it.
-        let found = call.services.hidden.find(&upload.part_key(0), 0..0).await?;
+        let found = call
+            .services
+            .hidden
+            .find(&upload.overflow_key(), 0..0)
+            .await?;
         let id = found
             .as_ref()
             .and_then(|it| write_back::attribute(it, AT_ORIGIN));
@@ -64,7 +67,7 @@ impl Overflow {
         let value = call
             .services
             .hidden
-            .upload(&upload.part_key(0), 0, stream::empty().boxed())
+            .upload(&upload.overflow_key(), 0, stream::empty().boxed())
             .await?;
         if value
             .commit(record.to_attributes()?, &options)
@@ -113,7 +116,12 @@ impl Overflow {
         upload: &Upload,
         parts: Vec<ListEntry>,
     ) -> Result<String> {
-        let permit = call.services.copy_permit(true).await?;
+        let _active = upload.keep_active(call, &self.key)?;
+        let permit = if parts.iter().all(is_at_origin) {
+            None
+        } else {
+            Some(call.services.copy_permit(true).await?)
+        };
         let send = |part| self.send(&call.services.hidden, upload, part).boxed();
         let sending = stream::iter(Vec::from_iter(parts.into_iter().map(send)));
         let parts: Vec<_> = sending.buffered(CONCURRENCY).try_collect().boxed().await?;
@@ -151,7 +159,7 @@ impl Overflow {
 }
 
 /// Returns whether only the origin has the bytes of `part`.
-pub(super) fn is_at_origin(part: &ListEntry) -> bool {
+pub(crate) fn is_at_origin(part: &ListEntry) -> bool {
     part.attributes
         .as_ref()
         .is_some_and(|it| it.get(AT_ORIGIN).is_some())

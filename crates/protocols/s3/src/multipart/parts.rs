@@ -13,8 +13,11 @@ use super::{
     upload::{self, Upload, part_number},
 };
 use crate::{
+    buckets::WriteMode,
     call::Call,
     compose::{Composed, Outcome},
+    destination::Destination,
+    direct,
     error::{Result, S3Error},
     etag,
     metadata::Metadata,
@@ -28,8 +31,8 @@ use crate::{
     },
     response,
     through::Through,
-    write::{self, Destination, Stored},
-    write_back,
+    write::{self, Attempt, Stored},
+    write_back::{self, Waiter},
     xml::Xml,
 };
 
@@ -43,7 +46,7 @@ pub(crate) async fn create(call: Call) -> Result<Response> {
     for (name, value) in &checksum {
         metadata.add(name, *value);
     }
-    if call.bucket.writes_back && matches!(destination, Destination::Directory(_)) {
+    if call.bucket.mode == WriteMode::Back && matches!(destination, Destination::Directory(_)) {
         metadata.add(upload::GOES_THROUGH, "");
     }
     let (id, hidden) = (Upload::new_id()?, &call.services.hidden);
@@ -101,7 +104,7 @@ pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
     let upload = Upload::find(&call).await?;
     payload.expected.require(upload.algorithm())?;
     let content = put::verified(&call, payload);
-    let stored = store(&call, &upload, number, content).await?;
+    let stored = store(&call, &upload, number, content, Metadata::default()).await?;
     Ok(put::acknowledge(&stored.digests))
 }
 
@@ -134,7 +137,7 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
             Keeper::Cache(upload) => {
                 let content =
                     copy::read(object, range, upload.algorithm(), call.bucket.md5_up_to()).await?;
-                store(&call, &upload, number, content).await?
+                store(&call, &upload, number, content, Metadata::default()).await?
             }
             Keeper::Origin(origin) => {
                 let algorithm = origin.upload_algorithm().await;
@@ -174,22 +177,48 @@ fn required_part_number(call: &Call) -> Result<u16> {
     number.ok_or(S3Error::INVALID_ARGUMENT.because("A part requires partNumber and uploadId"))
 }
 
-async fn store(call: &Call, upload: &Upload, number: u16, content: Content) -> Result<Stored> {
-    let store = call.services.hidden.for_parts_of(&call.stored_key());
+/// Stores a part with the attributes `metadata`, in the pool or else at the origin.
+pub(super) async fn store(
+    call: &Call,
+    upload: &Upload,
+    number: u16,
+    mut content: Content,
+    metadata: Metadata,
+) -> Result<Stored> {
+    let hidden = &call.services.hidden;
+    let store = hidden.for_parts_of(&call.stored_key());
     let key = upload.part_key(number.into());
-    let options = upload::options();
-    let request = BacklogRequest::AdmitPart(content.length.unwrap_or(0));
-    let fits = !call.bucket.writes_back
-        || write_back::wait(&call.services.objects, &call.stored_key(), request).await?;
-    let stored = match call.key_in_s3().filter(|_| !fits) {
-        Some(origin) => {
+    let mut destination = Destination::of_part(call, upload, content.length.unwrap_or(0)).await?;
+    let stored = loop {
+        if let Destination::Bucket(origin) = destination {
+            let _active = upload.keep_active(call, &origin)?;
             let overflow = Overflow::start(call, upload, origin).boxed().await?;
-            overflow
-                .store(&call.services.hidden, upload, number, content)
+            // Only now, so that the client's next attempt finds the overflow and does not wait again.
+            direct::require_body(call)?;
+            break overflow
+                .store(hidden, upload, number, content)
                 .boxed()
-                .await?
+                .await?;
         }
-        None => write::value(&store, &key, content, Metadata::default(), Ok, &options).await?,
+        content = match write::send(call, &store, &key, content).await? {
+            Attempt::Sent(sent) => {
+                break sent.commit(call, metadata, Ok, &upload::options()).await?;
+            }
+            Attempt::NoRoom(unread) => unread,
+        };
+        destination = match destination {
+            Destination::Backlog(reservation) => Destination::origin(reservation.key),
+            // A directory takes no parts, so only the flush can make room.
+            Destination::Directory(origin) if write_back::has_backlog(call).await? => {
+                let _active = upload.keep_active(call, &origin)?;
+                let bucket = call.bucket.stored_key("");
+                Waiter::of(call)
+                    .wait(&bucket, BacklogRequest::Flush(None))
+                    .await?;
+                Destination::Directory(origin)
+            }
+            _ => return Err(S3Error::INSUFFICIENT_STORAGE),
+        };
     };
     delete_if_ended(call, key).await?;
     stored.ok_or(S3Error::INTERNAL)

@@ -3,9 +3,10 @@
 //! ```text
 //! BUCKET/u/KEY \0 ID     an empty value with the object's metadata
 //! BUCKET/p/ID/NUMBER     a part
+//! BUCKET/p/ID/00000      an empty value with the ID of its overflow at the origin
 //! ```
 //!
-//! Both start with the bucket's prefix, so its quota applies. IDs sort by their time.
+//! All start with the bucket's prefix, so its quota applies. IDs sort by their time.
 
 use std::{io, time::Duration};
 
@@ -17,6 +18,7 @@ use infinicache_wire::{
     Attributes,
     compose::{Composition, ValueVersion},
     listing::{ListEntry, ListRequest, MAX_LIMIT},
+    write_back::{Purpose, UploadId},
 };
 
 use crate::{
@@ -24,7 +26,9 @@ use crate::{
     buckets::Bucket,
     call::Call,
     error::{Result, S3Error},
+    origin_key::OriginKey,
     payload::checksum::{self, Algorithm},
+    reservation::Reservation,
     target::Query,
 };
 
@@ -39,7 +43,7 @@ const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const NOT_TEXT: u8 = 0x80;
 
 /// The attribute of an upload that is not written back.
-pub(super) const GOES_THROUGH: &str = "through";
+pub(crate) const GOES_THROUGH: &str = "through";
 
 /// The attribute with the size of a part that only the origin has.
 pub(super) const SIZE_AT_ORIGIN: &str = "size-at-origin";
@@ -47,6 +51,8 @@ pub(super) const SIZE_AT_ORIGIN: &str = "size-at-origin";
 /// An upload that exists.
 pub(crate) struct Upload {
     pub(crate) id: String,
+    /// The same ID, for requests to the leader.
+    pub(crate) wire_id: UploadId,
     /// The headers of the request that started it.
     pub(crate) attributes: Option<Attributes>,
     key: Bytes,
@@ -79,7 +85,9 @@ impl Upload {
         }
         let key = stored_key(&call.bucket, &call.target.key, id);
         let value = call.services.hidden.find(&key, 0..0).await?;
+        let wire_id = UploadId(u128::from_str_radix(id, 16).map_err(|_| S3Error::NO_SUCH_UPLOAD)?);
         Ok(Self {
+            wire_id,
             id: id.to_owned(),
             attributes: value
                 .ok_or(S3Error::NO_SUCH_UPLOAD)?
@@ -87,7 +95,7 @@ impl Upload {
                 .attributes
                 .clone(),
             key,
-            parts: call.bucket.stored_key(&format!("p/{id}/")),
+            parts: wire_id.parts_prefix(&call.bucket.name).into(),
         })
     }
 
@@ -104,6 +112,18 @@ impl Upload {
         [&self.parts, format!("{number:05}").as_bytes()]
             .concat()
             .into()
+    }
+
+    /// Returns the key of the record of its [overflow](super::overflow). It sorts before the parts, so
+    /// it is deleted with them but not listed.
+    pub(super) fn overflow_key(&self) -> Bytes {
+        [&self.parts[..], b"00000"].concat().into()
+    }
+
+    /// Keeps the cached parts from being evicted until the result is dropped. The leader would take
+    /// the upload for abandoned while its bytes go to the origin `key`.
+    pub(super) fn keep_active(&self, call: &Call, key: &OriginKey) -> Result<Reservation> {
+        Reservation::new(call, key.clone(), 0, Purpose::Part(self.wire_id))
     }
 
     /// The inverse of [`Self::part_key`].

@@ -9,8 +9,10 @@ use infinicache_wire::compose::{Composition, ValueVersion};
 
 use super::{get, tags};
 use crate::{
+    buckets::WriteMode,
     call::Call,
     compose::{Composed, Outcome},
+    destination::Destination,
     error::{Result, S3Error},
     etag,
     keys::Access,
@@ -25,8 +27,7 @@ use crate::{
     route::COPY_SOURCE,
     target::Target,
     through::Through,
-    write::{self, Destination},
-    write_back,
+    write, write_back,
 };
 
 /// The object that a request copies, before it is looked up.
@@ -116,7 +117,7 @@ pub(crate) async fn read(
 pub(crate) async fn object(call: Call) -> Result<Response> {
     let mut destination = Destination::of(&call)?;
     let source = Source::of(&call).await?;
-    if call.bucket.writes_back {
+    if call.bucket.mode == WriteMode::Back {
         let object = source.find(&call).await?;
         // Only the origin can copy tags.
         if write_back::attribute(&object, "x-amz-tagging-count").is_none() {
@@ -153,8 +154,8 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     };
     let stored = Checksum::stored(attributes);
     let etag = metadata::etag(attributes, object.located().version);
-    let is_local = (source.origin.is_none() || write_back::is_written_back(&object))
-        && matches!(destination, Destination::Cache);
+    let is_local =
+        (source.origin.is_none() || write_back::is_written_back(&object)) && destination.is_pool();
     // An origin's ETag may only look like an MD5, so that is computed again.
     let needs_md5 = match etag::to_md5(&etag) {
         Some(_) => !is_local,

@@ -6,13 +6,13 @@ use infinicache_http::{ByteStream, Response, etag_matches};
 
 use crate::{
     call::Call,
+    destination::Destination,
     document::{Document, Record},
     error::{Result, S3Error},
     metadata,
     response::{self, Outcome},
     target::{check_key, check_version},
     through::Through,
-    write::Destination,
     write_back,
     xml::Xml,
 };
@@ -32,18 +32,16 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
 /// Deletes `key`, unless it exists with another ETag than `if_match`.
 async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
     let (store, stored_key) = (&call.services.objects, call.bucket.stored_key(key));
-    let wanted = match (
-        Destination::of_key(call, key)?.admit(call, 0).await?,
-        if_match,
-    ) {
+    let destination = Destination::of_key(call, key)?.admit(call, 0).await?;
+    let wanted = match (&destination, if_match) {
         (Destination::Bucket(origin) | Destination::Directory(origin), _) => {
-            return Through::new(call, origin).delete(if_match).await;
+            return Through::new(call, origin.clone()).delete(if_match).await;
         }
-        (Destination::Cache, None | Some("*")) if call.bucket.writes_back => {
+        (Destination::Backlog(_), None | Some("*")) => {
             return write_back::delete(call, &stored_key, None).await.map(drop);
         }
         (Destination::Cache, None | Some("*")) => return Ok(store.delete(&[stored_key]).await?),
-        (Destination::Cache, Some(wanted)) => wanted,
+        (_, Some(wanted)) => wanted,
     };
     let Some(object) = call.services.find(&call.bucket, key, 0..0).await? else {
         return Ok(());
@@ -53,7 +51,7 @@ async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
         object.located().version,
     );
     let is_deleted = etag_matches(wanted, &metadata::etag(attributes, version))
-        && if call.bucket.writes_back {
+        && if matches!(destination, Destination::Backlog(_)) {
             write_back::delete(call, &stored_key, Some(version)).await?
         } else {
             store.leader().delete_version(&stored_key, version).await?

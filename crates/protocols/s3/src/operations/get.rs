@@ -13,7 +13,7 @@ use infinicache_http::{
 use super::origin_checksum;
 use crate::{
     auth::identity::Identity,
-    buckets::Bucket,
+    buckets::{Bucket, WriteMode},
     call::{Call, Services},
     direct,
     error::{Result, S3Error},
@@ -187,7 +187,7 @@ fn head(
     for (name, value) in metadata::sent_headers(attributes) {
         response::set(&mut response, name, value);
     }
-    if call.bucket.writes_back {
+    if call.bucket.mode == WriteMode::Back {
         let (flushed, status) = if write_back::is_unflushed(object) {
             ("false", "PENDING")
         } else {

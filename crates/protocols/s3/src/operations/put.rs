@@ -5,16 +5,18 @@ use infinicache_http::{ByteStream, Response};
 
 use crate::{
     call::Call,
+    destination::Destination,
     direct,
     error::{Result, S3Error},
     metadata::Metadata,
+    multipart::single_part,
     payload::{
         Payload,
         digest::{Content, Digests, MAX_UPLOAD_BYTES},
     },
     response,
     through::Through,
-    write::{self, Destination},
+    write,
 };
 
 /// Answers PutObject.
@@ -23,8 +25,12 @@ pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
     let destination = destination
         .admit(&call, payload.length.unwrap_or(0))
         .await?;
-    if let Destination::Bucket(origin) = destination {
-        return Through::new(&call, origin).put(payload.verified(0)).await;
+    if let Destination::Bucket(origin) = &destination
+        && !Box::pin(single_part::is_needed(&call, origin, payload.length)).await?
+    {
+        return Through::new(&call, origin.clone())
+            .put(payload.verified(0))
+            .await;
     }
     let metadata = write::metadata(&call)?;
     let content = verified(&call, payload);

@@ -8,12 +8,13 @@ use infinicache_wire::write_back::BacklogRequest;
 use percent_encoding::utf8_percent_encode;
 
 use crate::{
+    buckets::WriteMode,
     call::Call,
+    destination::Destination,
     error::{Result, S3Error},
     origin_key::OriginKey,
     response,
     through::Through,
-    write::Destination,
     write_back,
     xml::Xml,
 };
@@ -21,7 +22,7 @@ use crate::{
 /// Answers GetObjectTagging. Other objects have no tags, but tools ask for them before a copy.
 pub(crate) async fn get(call: Call) -> Result<Response> {
     // The origin may have another version, or one that is deleted.
-    let is_flushed = !call.bucket.writes_back
+    let is_flushed = call.bucket.mode != WriteMode::Back
         || call
             .find(0..0)
             .await?
@@ -53,13 +54,10 @@ pub(crate) async fn attributes(call: Call) -> Result<Response> {
     let message = "GetObjectAttributes requires a bucket with an S3 origin: use HeadObject";
     let key = call.key_in_s3();
     let key = key.ok_or(S3Error::NOT_IMPLEMENTED.because(message))?;
-    if call.bucket.writes_back {
-        write_back::wait(
-            &call.services.objects,
-            &key.stored_key,
-            BacklogRequest::Flush(None),
-        )
-        .await?;
+    if call.bucket.mode == WriteMode::Back {
+        write_back::Waiter::of(&call)
+            .wait(&key.stored_key, BacklogRequest::Flush(None))
+            .await?;
     }
     Through::new(&call, key).about("attributes").send().await
 }

@@ -18,9 +18,6 @@ use crate::keys::backlog_key::{EntryKey, entry_owner};
 /// The number of entries at the front that are uploaded concurrently.
 const WINDOW: usize = 32;
 
-/// The number of entries beyond which writers wait.
-const MAX_ENTRIES: usize = 20_000;
-
 /// The number of keys in doubt at which the flush pauses. With a window more, they fit in a cursor.
 const MAX_DOUBTS: usize = 128;
 
@@ -162,12 +159,6 @@ impl Queue {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    /// Returns whether an entry of `size` bytes keeps the queue within its bounds.
-    pub(crate) fn has_room(&self, size: u64, limit: u64) -> bool {
-        self.bytes.saturating_add(size) <= limit && self.entries.len() < MAX_ENTRIES
-            || fail_point("backlog_is_bounded")
     }
 
     pub(crate) fn get(&self, sequence: u64) -> Option<&Entry> {

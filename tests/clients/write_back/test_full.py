@@ -1,0 +1,134 @@
+"""A full backlog, quota or pool makes a save slower, but does not fail it."""
+
+import io
+import random
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import boto3
+from botocore.config import Config
+from mirrors.system import MIB
+
+from .case import Case
+from .origin import KEYS, Relay
+
+BYTES = random.Random(1).randbytes(25 * MIB)
+
+
+class Saves(Case):
+    def upload(self, key: str, body: bytes) -> None:
+        self.s3.upload_fileobj(io.BytesIO(body), "ckpt", key)
+
+    def save_together(self, save: Callable[[str, bytes], Any], objects: dict[str, bytes]) -> None:
+        with ThreadPoolExecutor(10) as threads:
+            list(threads.map(save, objects, objects.values()))
+
+    def assert_flushes(self, objects: dict[str, bytes]) -> None:
+        self.command("flush ckpt")
+        self.assert_origin_has(objects)
+
+
+class Full(Saves):
+    def test_ranks_send_more_than_the_pool_holds(self) -> None:
+        self.start()
+        puts = {f"put-{rank}": BYTES[rank : 8 * MIB] for rank in range(10)}
+        uploads = {f"upload-{rank}": BYTES[rank : 18 * MIB] for rank in range(4)}
+        self.save_together(self.put, puts)
+        self.save_together(self.upload, uploads)
+        self.assert_flushes(puts | uploads)
+
+    def test_upload_exceeds_its_quota(self) -> None:
+        self.start(",survive=nodes,backlog=28MiB,quota=10MiB")
+        self.upload("a", BYTES)
+        self.assert_flushes({"a": BYTES})
+
+    def test_upload_to_a_directory_exceeds_its_quota_and_the_bound(self) -> None:
+        files = self.sandbox.directory()
+        self.origin.url = f"file://{files}"
+        self.start(",survive=nodes,quota=10MiB")
+        self.upload("a", BYTES)
+        self.assertTrue((files / "a").read_bytes() == BYTES)
+
+    def test_saves_spare_the_only_copies_of_a_neighbour(self) -> None:
+        self.start()
+        for number in range(16):
+            self.s3.put_object(Bucket="scratch", Key=str(number), Body=BYTES[: 4 * MIB])
+        before = self.s3.list_objects_v2(Bucket="scratch")["Contents"]
+        self.assertGreater(len(before), 12)
+        objects = {f"small-{number}": BYTES[number:200_000] for number in range(30)} | {"put": BYTES[: 12 * MIB]}
+        self.save_together(self.put, objects)
+        self.upload("upload", BYTES[: 12 * MIB])
+        self.assert_flushes(objects | {"upload": BYTES[: 12 * MIB]})
+        self.assertEqual(self.s3.list_objects_v2(Bucket="scratch")["Contents"], before)
+
+    def test_small_writes_enter_a_full_backlog(self) -> None:
+        self.start(",survive=nodes,backlog=4MiB,flush-wait=1s")
+        self.origin.fault = "deny"
+        self.put("shard", BYTES[: 4 * MIB])
+        self.put("commit")
+        self.s3.delete_object(Bucket="ckpt", Key="old")
+        self.assert_metric("writes_total", 3, ',mode="back"')
+        with self.fails("SlowDown"):
+            self.put("next", BYTES[:MIB])
+
+    def test_small_objects_count_with_their_parity(self) -> None:
+        self.start(",survive=nodes,flush-wait=1s")
+        self.origin.fault = "deny"
+        with self.fails("SlowDown"):
+            for number in range(1000):
+                self.put(str(number), BYTES[:30_000])
+        # Three copies take twice the memory of the code 4+2.
+        self.assertAlmostEqual(self.backlog()["bytes"] / self.backlog()["limit_bytes"], 0.45, delta=0.05)
+
+    def test_metadata_that_the_origin_refuses_is_not_acknowledged(self) -> None:
+        self.start()
+        metadata = {"a": "x" * 2045}
+        self.s3.put_object(Bucket="scratch", Key="source", Body=b"a", Metadata=metadata)
+        with self.fails("MetadataTooLarge"):
+            self.put("put", Metadata=metadata)
+        with self.fails("MetadataTooLarge"):
+            self.s3.copy_object(Bucket="ckpt", Key="copy", CopySource="scratch/source")
+        self.put("fits", Metadata={"a": "x" * 2036})
+        self.assert_flushes({"fits": b"small"})
+
+
+class SlowFlush(Saves):
+    def test_clients_wait_longer_than_their_timeout(self) -> None:
+        is_released = threading.Event()
+
+        class Slow(Relay):
+            def do_PUT(self) -> None:
+                if "/slow-" in self.path:
+                    is_released.wait(1)
+                self.relay()
+
+        self.origin.RequestHandlerClass = Slow
+        self.start(",survive=nodes,backlog=13MiB,flush-wait=12s")
+        # These make the flush progress for over a minute, but free next to no room.
+        earlier = {f"slow-{number}": b"small" for number in range(90)} | {"shard": BYTES[: 12 * MIB]}
+        for key, body in earlier.items():
+            self.put(key, body)
+        session = boto3.Session(KEYS["AWS_ACCESS_KEY_ID"], KEYS["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
+        config = Config(connect_timeout=25, read_timeout=25, retries={"total_max_attempts": 1}, proxies={})
+        self.s3 = session.client("s3", endpoint_url=self.s3.meta.endpoint_url, config=config)
+        later = dict.fromkeys(["put", "upload", "copy"], earlier["shard"]) | {"huge": BYTES, "tagged": b"small"}
+        with ThreadPoolExecutor(5) as threads:
+            saves = [
+                threads.submit(self.put, "put", later["put"], Metadata={"step": "7"}, IfNoneMatch="*"),
+                threads.submit(self.put, "huge", BYTES),
+                threads.submit(self.put, "tagged", Tagging="a=b"),
+                threads.submit(self.upload, "upload", later["upload"]),
+                threads.submit(self.s3.copy_object, Bucket="ckpt", Key="copy", CopySource="ckpt/shard"),
+            ]
+            # By then a silent gateway would have lost its clients.
+            time.sleep(38)
+            self.assertNotIn("shard", self.origin.changed)
+            is_released.set()
+            for save in saves:
+                save.result()
+        self.assert_flushes(earlier | later)
+        self.assertEqual(self.origin.changed[: len(earlier)], list(earlier))
+        self.assertEqual(self.origin.get("put")["Metadata"], {"step": "7"})
