@@ -1841,6 +1841,13 @@ spec:
                         default: false
                         description: True if the leader started empty
                         type: boolean
+                      unflushed:
+                        default: 0
+                        description: >-
+                          Number of those values that are still in a backlog, where the next leader finds
+                          them again
+                        format: int64
+                        type: integer
                     type: object
                 type: object
               lossesSurvivable:

@@ -29,7 +29,7 @@ use infinicache_wire::NodeClass;
 
 use self::{conditions::Verdict, ready::REMAINS, view::View};
 use crate::{
-    desired::http::{MIRROR, S3},
+    desired::http::{MIRROR, NamedPort, S3},
     kinds::Kind,
     plan::{hibernation::Sleep, nodes::Work, rotation},
     resource::{
@@ -62,8 +62,11 @@ impl View<'_> {
         let before = self.cache.status.clone().unwrap_or_default();
         let generation = self.cache.metadata.generation;
         let names = &self.desired.names;
-        // The proxies of another version do not get the buckets and mirrors of the spec.
-        let has_http = self.version.is_rendered() && !self.desired.http_ports().is_empty();
+        let has_http = self
+            .desired
+            .http_ports()
+            .into_iter()
+            .any(|port| self.serves(port));
         let service = self.observed.part(Kind::SERVICE, &names.cache);
         let address = service.and_then(|it| it.data["spec"]["clusterIP"].as_str());
         let host_endpoint = address.and_then(|it| self.desired.url_at(it, MIRROR));
@@ -75,9 +78,9 @@ impl View<'_> {
             binding: Some(SecretName {
                 name: names.cache.clone(),
             }),
-            s3_endpoint: self.desired.url(S3).filter(|_| has_http),
-            mirror_endpoint: self.desired.url(MIRROR).filter(|_| has_http),
-            mirror_host_endpoint: host_endpoint.filter(|_| has_http),
+            s3_endpoint: self.desired.url(S3).filter(|_| self.serves(S3)),
+            mirror_endpoint: self.desired.url(MIRROR).filter(|_| self.serves(MIRROR)),
+            mirror_host_endpoint: host_endpoint.filter(|_| self.serves(MIRROR)),
             client_environment: has_http.then(|| SecretName {
                 name: names.client_environment(),
             }),
@@ -94,6 +97,21 @@ impl View<'_> {
             Sleep::Awake | Sleep::Asleep => figures::throttled(status, &before, now),
         };
         freshness::stamped(status, &before, now)
+    }
+
+    /// Returns whether the proxies have a port of the spec. Those of another version keep the buckets
+    /// and mirrors that they had, but get no new ones.
+    fn serves(&self, (name, _): NamedPort) -> bool {
+        let proxies = self
+            .observed
+            .part(Kind::DEPLOYMENT, &self.desired.names.proxy());
+        let containers =
+            proxies.and_then(|live| live.data["spec"]["template"]["spec"]["containers"].as_array());
+        let ports = containers
+            .into_iter()
+            .flatten()
+            .filter_map(|container| container["ports"].as_array());
+        self.version.is_rendered() || ports.flatten().any(|port| port["name"] == name)
     }
 
     fn running(&self) -> &str {

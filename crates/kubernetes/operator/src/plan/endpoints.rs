@@ -37,7 +37,7 @@ pub fn fronts_serve(desired: &Desired<'_>, observed: &Observed) -> bool {
     desired.cache.spec.fronts.is_some() && observed.fronts().any(serves)
 }
 
-/// Returns whether all current and future proxies have the label. Those of version 0.2 lack it.
+/// Returns whether all current and future proxies have the label. Older versions may lack it.
 fn proxies_have_label(desired: &Desired<'_>, observed: &Observed) -> bool {
     let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
     let template = proxies.map(|it| &it.data["spec"]["template"]);

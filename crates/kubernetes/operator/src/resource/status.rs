@@ -164,6 +164,8 @@ pub struct CountedTerm {
     pub objects: i64,
     /// True if the leader started empty
     pub restarted_empty: bool,
+    /// Number of those values that are still in a backlog, where the next leader finds them again
+    pub unflushed: i64,
 }
 
 /// Proxy counts and the current leader.

@@ -6,7 +6,12 @@ use infinicache_wire::{
     control::{NodeState, NodeStatus},
 };
 
-use super::{conditions::Verdict, figures::damaged_objects, view::View};
+use super::{
+    conditions::Verdict,
+    figures::damaged_objects,
+    view::View,
+    write_back::{UNFLUSHED_ENDANGERED, endangered},
+};
 use crate::{
     observed::nodes::{ObservedNode, START_SECONDS},
     plan::{hibernation::Sleep, supply::wanted_nodes},
@@ -87,6 +92,9 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
         let message = "another node failure would lose data; repair is in progress";
         return Verdict::yes(DEGRADED, "Endangered", message);
     }
+    if let Some(message) = endangered(&report.write_back) {
+        return Verdict::yes(DEGRADED, UNFLUSHED_ENDANGERED, message);
+    }
     // A proxy without members does not retry failed wakes, so their state may be long outdated.
     if !lost.is_empty() && report.nodes.iter().any(|node| node.member.is_some()) {
         let message = format!("lost nodes: {}", lost.join(", "));
@@ -99,6 +107,15 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
     if damaged_objects(report) > 0 {
         let message = "some values are missing chunks; repair is in progress";
         return Verdict::yes(DEGRADED, "ObjectsDegraded", message);
+    }
+    if report
+        .write_back
+        .iter()
+        .any(|backlog| backlog.lost_objects > 0)
+    {
+        let message = "unflushed writes are lost; see the condition WriteBack";
+        // Events with the same reason are merged, which would drop the names of the lost writes.
+        return Verdict::yes(DEGRADED, "BacklogHeld", message);
     }
     Verdict::no(DEGRADED, "AllWhole", "all values are fully redundant")
 }

@@ -49,15 +49,39 @@ fn count(view: &View<'_>, losses: &mut Losses) {
     if !matches!(report.closed, None | Some(ClosedReason::NoNode)) {
         return;
     }
-    let term = CountedTerm {
+    let unflushed: u64 = report
+        .write_back
+        .iter()
+        .map(|backlog| backlog.lost_objects)
+        .sum();
+    let mut term = CountedTerm {
         leader: format!("{pod}/{}", report.epoch),
-        objects: i64::try_from(report.lost_objects).unwrap_or(i64::MAX),
+        // 0.2.0 proxies count lost writes only in their backlogs.
+        objects: i64::try_from(report.lost_objects.max(unflushed)).unwrap_or(i64::MAX),
         restarted_empty: report.restarted_empty,
+        unflushed: i64::try_from(unflushed).unwrap_or(i64::MAX),
     };
+    let last = losses.term.take().unwrap_or_default();
     // 0.1.0 proxies report no epoch, so only a lower count reveals a new term in the same pod.
-    let counted = losses.term.take();
-    let counted = counted.filter(|it| it.leader == term.leader && it.objects <= term.objects);
-    let counted = counted.unwrap_or_default();
+    let is_same_term =
+        last.leader == term.leader && (report.epoch > 0 || last.objects <= term.objects);
+    let counted = if is_same_term {
+        term.objects = term.objects.max(last.objects);
+        last
+    } else if last.unflushed > 0
+        && term.objects == 0
+        && !term.restarted_empty
+        && report.has_backlog()
+    {
+        // The new leader may have yet to find those writes.
+        losses.term = Some(last);
+        return;
+    } else {
+        CountedTerm {
+            objects: last.unflushed.min(term.unflushed),
+            ..CountedTerm::default()
+        }
+    };
     let now = Some(seconds(observed.at).to_string());
     if term.objects > counted.objects {
         losses.objects = losses

@@ -1,6 +1,6 @@
 //! Computes the `WriteBack` condition.
 
-use infinicache_wire::write_back::ThroughReason;
+use infinicache_wire::write_back::{BacklogReport, ThroughReason};
 
 use super::{conditions::Verdict, view::View};
 
@@ -9,6 +9,26 @@ pub const WRITE_BACK: &str = "WriteBack";
 
 /// The reason for acknowledged objects that were lost before their upload.
 pub const UNFLUSHED_LOST: &str = "UnflushedLost";
+
+/// The reason for acknowledged objects that have less protection than their bucket promises.
+pub(super) const UNFLUSHED_ENDANGERED: &str = "UnflushedEndangered";
+
+/// The reason for writes that are safe, but wait for the origin.
+pub const WRITES_GO_THROUGH: &str = "WritesGoThrough";
+
+/// The advice for writes that would not survive a host.
+const ADD_HOSTS: &str = "run nodes on more hosts, or set writeBack.survive to Nodes";
+
+/// Describes the first backlog with endangered writes. It omits their number, which keeps changing.
+pub(super) fn endangered(backlogs: &[BacklogReport]) -> Option<String> {
+    backlogs.iter().find_map(|backlog| {
+        Some(format!(
+            "unflushed writes to {} lack {} for their promised protection",
+            backlog.bucket,
+            backlog.endangered_reason.as_ref()?
+        ))
+    })
+}
 
 pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
     let leader = view.observed.leader();
@@ -21,8 +41,8 @@ pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
     if lost > 0 {
         let names: Vec<_> = backlogs.iter().flat_map(|it| &it.lost).collect();
         let message = format!(
-            "later writes are held until `infinicache flush BUCKET` runs with --skip-lost or \
-             --discard-held; objects lost before their upload: {lost}, including {names:?}"
+            "later writes are held until the lost ones are given up: see \
+             `infinicache flush BUCKET --list`; objects lost before their upload: {lost}, including {names:?}"
         );
         return Some(Verdict::no(WRITE_BACK, UNFLUSHED_LOST, message));
     }
@@ -30,6 +50,18 @@ pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
         let message = format!("{} cannot be flushed: {}", it.bucket, it.failure.as_ref()?);
         Some(Verdict::no(WRITE_BACK, "FlushFails", message))
     });
+    let endangered =
+        endangered(backlogs).map(|message| Verdict::no(WRITE_BACK, UNFLUSHED_ENDANGERED, message));
+    let lacks_hosts = backlogs
+        .iter()
+        .find(|backlog| backlog.lacks_hosts)
+        .map(|backlog| {
+            let message = format!(
+                "writes to {} wait for the origin: {ADD_HOSTS}",
+                backlog.bucket
+            );
+            Verdict::no(WRITE_BACK, WRITES_GO_THROUGH, message)
+        });
     let through = backlogs.iter().find_map(|it| {
         let reason = it.through_reason.as_deref();
         let reason = reason.filter(|it| *it != ThroughReason::Requested.as_str())?;
@@ -38,14 +70,20 @@ pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
             it.bucket
         );
         if reason == ThroughReason::Hosts.as_str() {
-            message += "; see the condition SurvivesHostFailure, or set writeBack.survive to Nodes";
+            message = format!("{message}; {ADD_HOSTS}");
         }
-        Some(Verdict::no(WRITE_BACK, "WritesGoThrough", message))
+        Some(Verdict::no(WRITE_BACK, WRITES_GO_THROUGH, message))
     });
     let working = Verdict::yes(
         WRITE_BACK,
         "WritingBack",
         "writes are acknowledged from memory",
     );
-    Some(failing.or(through).unwrap_or(working))
+    Some(
+        failing
+            .or(endangered)
+            .or(lacks_hosts)
+            .or(through)
+            .unwrap_or(working),
+    )
 }

@@ -13,6 +13,7 @@
 //! - `plain_pods`: nodes without Knative; `hosts`: spreading, zones and host failures;
 //! - `fronts`: the pods behind the client Service; `preload`: declared content;
 //! - `write_back`: unflushed writes; `links`: switching encryption on and off;
+//! - `upgrade`: a new operator with the caches of the last release;
 //! - `convergence`: convergence from random states, with injected faults;
 //! - `hibernation`, `doorman`: stopping and restarting the proxies of an idle cache;
 //! - `availability`: leader election and dead doormen; `store_keys`: store credential rotation;
@@ -49,4 +50,5 @@ mod store_keys;
 mod trouble;
 mod truth;
 mod units;
+mod upgrade;
 mod write_back;

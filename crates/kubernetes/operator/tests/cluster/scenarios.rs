@@ -16,6 +16,7 @@ use tokio::time;
 use crate::{
     buckets::buckets_and_mirrors_get_ports_and_a_stable_key,
     plain_pods::plain_pods_grow_update_shrink_and_stop,
+    upgrade::operator_upgrade_restarts_nothing_and_keeps_features,
     world::{World, cache_key, key},
 };
 
@@ -54,6 +55,7 @@ scenarios![
     deleting_a_cache_deletes_only_its_objects,
     recreated_cache_starts_empty,
     plain_pods_grow_update_shrink_and_stop,
+    operator_upgrade_restarts_nothing_and_keeps_features,
 ];
 
 /// Returns the spec of a small cache that tolerates one node failure, merged with `more`.

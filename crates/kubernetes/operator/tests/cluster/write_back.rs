@@ -142,6 +142,16 @@ async fn each_problem_is_a_condition_and_a_warning() {
             "writeBack.survive",
         ),
         (
+            json!({ "endangered_reason": "parity" }),
+            "UnflushedEndangered",
+            "parity",
+        ),
+        (
+            json!({ "lacks_hosts": true }),
+            "WritesGoThrough",
+            "writeBack.survive",
+        ),
+        (
             json!({ "failure": "access denied" }),
             "FlushFails",
             "access denied",
@@ -168,6 +178,48 @@ async fn each_problem_is_a_condition_and_a_warning() {
         assert!(
             world.api.state().store.objects.values().any(names_it),
             "{detail}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_write_counts_once_although_each_leader_finds_it() {
+    // Proxies of 0.2.0 do not count lost writes as lost objects.
+    for counts_writes in [1, 0] {
+        let world = with_backlog().await;
+        for (epoch, values, writes, undecided, total) in [
+            (1, 0, 4, 4, 4),
+            // The next leader has not examined its backlog yet.
+            (2, 0, 0, 0, 4),
+            (2, 0, 4, 4, 4),
+            (2, 0, 5, 5, 5),
+            (2, 0, 5, 0, 5),
+            (3, 2, 0, 0, 7),
+        ] {
+            let lost = values + writes * counts_writes;
+            world.report("media", json!({ "epoch": epoch, "lost_objects": lost }));
+            report(&world, json!({ "lost_objects": undecided })).await;
+            assert_eq!(world.status("media")["losses"]["objects"], total);
+            assert_eq!(world.condition("media", "DataLost").unwrap()[0], "True");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn endangered_or_lost_write_degrades_the_cache_while_the_flush_fails() {
+    let world = with_backlog().await;
+    for (mut fields, reason) in [
+        (
+            json!({ "endangered_reason": "hosts" }),
+            "UnflushedEndangered",
+        ),
+        (json!({ "lost_objects": 1 }), "BacklogHeld"),
+    ] {
+        fields["failure"] = json!("down");
+        report(&world, fields).await;
+        assert_eq!(
+            world.condition("media", "Degraded").unwrap()[..2],
+            ["True", reason]
         );
     }
 }
