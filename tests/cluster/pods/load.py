@@ -1,6 +1,7 @@
 """Usage: load.py [--probe]
 
 Writes and checks objects in the bucket `data` with boto3's default settings, until /files/stop exists.
+One more client has shorter timeouts.
 Prints `started`, and at the end a line with a name and a number for each result.
 """
 
@@ -13,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
 from content import content
 from s3 import connect, read
 
@@ -22,13 +23,17 @@ STOP = Path("/files/stop")
 TIMEOUT_SECONDS = 2400
 SIZES = (1_000, 10_000, 100_000, 1_000_000)
 COUNTERS = ("requests", "failed", "connection_errors", "missing", "wrong")
+DURATIONS = ("longest", "longest_without_timeout", "longest_after_timeout")
+# The settings that docs/guide/s3.md advises.
+ADVISED = Config(connect_timeout=2, read_timeout=30, retries={"mode": "standard", "max_attempts": 10})
+DEFAULT_TIMEOUT_SECONDS = 60
 
 
 class Worker:
     """A client that overwrites its own keys, one of each size, and reads each before it does."""
 
-    def __init__(self, name: str, reconnects: bool) -> None:
-        self.client = connect()
+    def __init__(self, name: str, reconnects: bool, config: Config | None = None) -> None:
+        self.client = connect(config)
         self.client.meta.events.register("response-received.s3", self.record_attempt)
         self.reconnects = reconnects
         self.sizes = {f"load/{name}/{size}": size for size in SIZES}
@@ -37,7 +42,10 @@ class Worker:
         # A write that has failed may still take effect.
         self.in_doubt: dict[str, set[int]] = {key: set() for key in self.sizes}
         self.counts = dict.fromkeys(COUNTERS, 0)
-        self.longest = 0.0
+        self.longest = dict.fromkeys(DURATIONS, 0.0)
+        self.attempt_began = time.monotonic()
+        # When the current request first had a timeout.
+        self.timed_out_at: float | None = None
         for key in self.sizes:
             self.write(key)
 
@@ -46,8 +54,13 @@ class Worker:
         print(f"{time.strftime('%T')} {counter}: {detail}", file=sys.stderr)
 
     def record_attempt(self, exception: Exception | None, **_: object) -> None:
+        now = time.monotonic()
         if exception:
             self.record("connection_errors", exception)
+            # botocore reports a timeout while it sends as a closed connection.
+            if now - self.attempt_began >= DEFAULT_TIMEOUT_SECONDS:
+                self.timed_out_at = self.timed_out_at or now
+        self.attempt_began = now
 
     def value(self, key: str, version: int) -> bytes:
         return content(f"{key}@{version}", self.sizes[key])
@@ -67,13 +80,19 @@ class Worker:
             self.record("wrong", key)
 
     def measure(self, request: Callable[[str], None], key: str) -> None:
-        begin = time.monotonic()
+        begin = self.attempt_began = time.monotonic()
+        self.timed_out_at = None
         try:
             request(key)
         except (BotoCoreError, ClientError) as error:
             self.record("failed", error)
+            # A timeout within the body of a response ends no attempt, and is not retried.
+            if isinstance(error, ReadTimeoutError):
+                self.timed_out_at = self.timed_out_at or time.monotonic()
         self.counts["requests"] += 1
-        self.longest = max(self.longest, time.monotonic() - begin)
+        kind = "longest_after_timeout" if self.timed_out_at else "longest_without_timeout"
+        for name, since in (("longest", begin), (kind, self.timed_out_at or begin)):
+            self.longest[name] = max(self.longest[name], time.monotonic() - since)
 
     def run(self) -> None:
         keys = itertools.cycle(self.sizes)
@@ -125,6 +144,8 @@ def main() -> None:
     STOP.unlink(missing_ok=True)
     # Only new connections notice an endpoint that refuses them.
     workers = [Worker(str(it), reconnects=it == 0) for it in range(4)]
+    advised = Worker("advised", reconnects=False, config=ADVISED)
+    workers.append(advised)
     probe = Probe() if "--probe" in sys.argv else None
     with ThreadPoolExecutor(len(workers)) as pool:
         runs = [pool.submit(it.run) for it in workers]
@@ -133,7 +154,8 @@ def main() -> None:
         for run in runs:
             run.result()
     results |= {name: sum(it.counts[name] for it in workers) for name in COUNTERS}
-    results["longest_ms"] = round(1000 * max(it.longest for it in workers))
+    results |= {f"{name}_ms": round(1000 * max(worker.longest[name] for worker in workers[:-1])) for name in DURATIONS}
+    results["longest_advised_ms"] = round(1000 * advised.longest["longest"])
     for name, value in results.items():
         print(name, value)
 

@@ -142,10 +142,14 @@ host() {
     use_namespace host-proxies
     stop_load
     target "time for which new connections failed without fronts" "${load[disrupted_ms]}" 30000 ms
-    # Nothing can reset a connection that was open to the dead host, so it waits for boto3's read
-    # timeout of 60 s. The retry must then succeed.
-    target "longest request without fronts, while the cache was unavailable for ${load[unavailable_ms]} ms" \
-        "${load[longest_ms]}" 70000 ms
+    # Nothing can reset a connection that was open to the dead host, so one attempt may last until
+    # boto3's read timeout of 60 s. Apart from that, a request gets 10 s more than the outage.
+    target "longest request without fronts" "${load[longest_ms]}" 70000 ms
+    target "longest request without fronts that had no timeout, while new connections failed for ${load[disrupted_ms]} ms" \
+        "${load[longest_without_timeout_ms]}" $((load[disrupted_ms] + 10000)) ms
+    target "longest time from a request's first timeout to its end" "${load[longest_after_timeout_ms]}" 10000 ms
+    target "longest request without fronts of a client with the timeouts that the guide advises" \
+        "${load[longest_advised_ms]}" 40000 ms
 
     revive
     until_true 300 "$victim is back" has_host "$victim"

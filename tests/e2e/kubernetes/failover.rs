@@ -1,7 +1,10 @@
 //! Tests replicas on a cluster whose API server, hosts or scheduler fail.
 
+use std::time::Duration;
+
 use infinicache_wire::cache_report::CacheReport;
 use rustix::process::Signal;
+use tokio::time;
 
 use super::{
     api::Outage,
@@ -9,7 +12,7 @@ use super::{
     proxies::Proxy,
 };
 use crate::{
-    cluster::until,
+    cluster::{WAIT_TIMEOUT, until},
     processes::{kill, ports},
     values::Value,
 };
@@ -88,12 +91,64 @@ async fn until_losses_are_counted(leader: &Proxy) -> CacheReport {
     .await
 }
 
+/// What a starting cache does with writes while it has too few nodes for their parity.
+#[derive(Clone, Copy, PartialEq)]
+enum Writes {
+    /// This is the default.
+    RefusedForAMinute,
+    AcceptedImmediately,
+}
+
+impl Writes {
+    fn variables(self) -> Vec<(&'static str, &'static str)> {
+        match self {
+            Self::RefusedForAMinute => Vec::new(),
+            Self::AcceptedImmediately => vec![("INFINICACHE_SCALE_UP_WAIT", "0s")],
+        }
+    }
+
+    /// Asserts that `leader` behaves like this, and returns once it accepts writes.
+    async fn check(self, leader: &Proxy) {
+        let mut client = leader.connect().await;
+        let mut reply = client.ask("SET short-0 1").await;
+        if self == Self::RefusedForAMinute {
+            assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+            assert_eq!(client.ask("EXISTS short-0").await, ":0");
+            leader.until_readiness(200).await;
+            let deadline = time::Instant::now() + Duration::from_secs(60) + WAIT_TIMEOUT;
+            while reply.starts_with("-TRYAGAIN") && time::Instant::now() < deadline {
+                time::sleep(Duration::from_millis(100)).await;
+                reply = client.ask("SET short-0 1").await;
+            }
+        }
+        assert_eq!(reply, "+OK");
+    }
+}
+
+mod long {
+    use super::{Writes, lose_most_nodes, open_with_two_nodes};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn default_cache_opens_with_the_schedulable_nodes() {
+        open_with_two_nodes(Writes::RefusedForAMinute).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn default_cache_accepts_writes_again_after_losing_most_nodes() {
+        lose_most_nodes(Writes::RefusedForAMinute).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cache_opens_with_the_schedulable_nodes() {
+    open_with_two_nodes(Writes::AcceptedImmediately).await;
+}
+
+async fn open_with_two_nodes(writes: Writes) {
     let platform = Platform::without_proxy(2).await;
     (2..6).for_each(|number| platform.serve_unschedulable(&node(number)));
-    // Otherwise writes would wait a minute for a third node, which their parity needs.
-    let [leader, follower] = Proxy::pair(&platform, &[("INFINICACHE_SCALE_UP_WAIT", "0s")]).await;
+    let [leader, follower] = Proxy::pair(&platform, &writes.variables()).await;
+    writes.check(&leader).await;
     fill(&follower).await;
     assert_filled(&leader).await;
     assert!(!leader.report().await.restarted_empty);
@@ -162,12 +217,13 @@ async fn values_survive_losing_leader_and_two_of_three_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn losing_most_nodes_keeps_readiness_and_is_reported() {
+    lose_most_nodes(Writes::AcceptedImmediately).await;
+}
+
+async fn lose_most_nodes(writes: Writes) {
     let platform = Platform::without_proxy(6).await;
-    let variables = [
-        ("INFINICACHE_FAILOVER_WAIT", "2s"),
-        // The cache restarts with one node, and would refuse writes without parity for a minute.
-        ("INFINICACHE_SCALE_UP_WAIT", "0s"),
-    ];
+    let mut variables = writes.variables();
+    variables.push(("INFINICACHE_FAILOVER_WAIT", "2s"));
     let mut proxies = Proxy::pair(&platform, &variables).await;
     fill_for(&mut proxies).await;
     let [leader, follower] = &proxies;
@@ -183,7 +239,7 @@ async fn losing_most_nodes_keeps_readiness_and_is_reported() {
     let metrics = follower.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 10.0);
     follower.until_readiness(200).await;
-    assert_eq!(follower.connect().await.ask("SET new 1").await, "+OK");
+    writes.check(follower).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

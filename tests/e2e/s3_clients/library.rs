@@ -79,14 +79,16 @@ async fn gateway_bytes(cluster: &Cluster) -> usize {
     total("s3_sent") + total("s3_received")
 }
 
-/// Repeats `transfer` until its bytes bypass the gateway. They do not while a node is slow.
-async fn until_direct<T>(cluster: &Cluster, transfer: impl AsyncFn() -> T) -> T {
-    until("the bytes bypass the gateway", async || {
-        let before = gateway_bytes(cluster).await;
-        let result = transfer().await;
-        (gateway_bytes(cluster).await - before < MIB / 4).then_some(result)
-    })
-    .await
+/// Runs `transfer` once, and asserts that its bytes bypass the gateway.
+async fn assert_direct<T>(cluster: &Cluster, transfer: impl AsyncFnOnce() -> T) -> T {
+    let before = gateway_bytes(cluster).await;
+    let result = transfer().await;
+    let passed = gateway_bytes(cluster).await - before;
+    assert!(
+        passed < MIB / 4,
+        "{passed} bytes passed through the gateway"
+    );
+    result
 }
 
 /// Reads ranges that overlap, are out of order, and exceed the object.
@@ -123,7 +125,7 @@ async fn objects_are_those_of_boto3_and_bypass_the_gateway() {
                 .await
                 .unwrap()
         };
-        let etag = until_direct(cluster, write).await;
+        let etag = assert_direct(cluster, write).await;
         let code = "s3.download_file('scratch', 'ours', 'file')
             s3.upload_file('file', 'scratch', 'theirs')
             it = s3.head_object(Bucket='scratch', Key='ours')
@@ -140,8 +142,8 @@ async fn objects_are_those_of_boto3_and_bypass_the_gateway() {
         assert_eq!(info.metadata["step"], "7");
         assert_eq!(info.content_type.unwrap(), "a/b");
         for key in ["ours", "theirs"] {
-            until_direct(cluster, async || assert_has(&bucket, key, &value).await).await;
-            until_direct(cluster, async || assert_ranges(&bucket, key, &value).await).await;
+            assert_direct(cluster, async || assert_has(&bucket, key, &value).await).await;
+            assert_direct(cluster, async || assert_ranges(&bucket, key, &value).await).await;
         }
     }
 }

@@ -1,4 +1,5 @@
-//! These tests also pass in a container that forbids `vmsplice`. An end-to-end test requires it.
+//! These tests also pass in a container that forbids `vmsplice`. Elsewhere, a fallback to copying
+//! fails them.
 
 use std::{
     io::{ErrorKind, IoSlice, Read},
@@ -10,7 +11,7 @@ use bytes::Bytes;
 
 use crate::{
     registry::register,
-    splice::{break_pipe, is_refused, write},
+    splice::{break_pipe, is_refused, kernel_splices, write},
 };
 
 /// Returns a sender that does not block, and its receiver.
@@ -55,14 +56,14 @@ fn bytes_arrive_in_order_through_a_full_socket() {
     let large = register(pattern(9_000_001), 0);
     let other = pattern(200_000);
     let parts: [&[u8]; 6] = [b"head", &large, &other, &large[77..500_000], b"", b"tail"];
-    assert!((9_000_000..9_500_000).contains(&transfer(&parts)) || is_refused());
+    assert!((9_000_000..9_500_000).contains(&transfer(&parts)) || !kernel_splices());
 }
 
 #[test]
 fn first_send_is_copied_and_so_is_a_buffer_with_other_references() {
     let unit = register(pattern(150_000), 1);
     assert!(crate::registry::share(&unit).is_none());
-    assert!(transfer(&[&unit]) > 0 || is_refused());
+    assert!(transfer(&[&unit]) > 0 || !kernel_splices());
     let other = pattern(150_000);
     assert_eq!(transfer(&[&register(other.clone(), 0)]), 0);
     drop(other);
@@ -76,7 +77,7 @@ fn reuse_of_freed_memory_does_not_change_bytes_in_flight() {
     let shared = AtomicU64::new(0);
     let unit = register(pattern(LENGTH), 0);
     let written = write(&sender, &[IoSlice::new(&unit)], &shared).unwrap();
-    assert!(shared.load(Relaxed) > 0 || is_refused());
+    assert!(shared.load(Relaxed) > 0 || !kernel_splices());
     drop((unit, sender));
     let reused = Vec::from_iter((0..16).map(|_| vec![0xff_u8; LENGTH]));
     let mut received = Vec::new();
@@ -93,7 +94,7 @@ fn broken_connection_leaves_nothing_for_the_next_one() {
     let inner = [IoSlice::new(&unit[100_000..])];
     let error = write(&sender, &inner, &AtomicU64::new(0)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::BrokenPipe);
-    assert!(transfer(&[&unit]) > 0 || is_refused());
+    assert!(transfer(&[&unit]) > 0 || !kernel_splices());
 }
 
 #[test]

@@ -344,6 +344,22 @@ mod tests {
         })]
 
         #[test]
+        fn stored_listing_answers_until_a_write_changes_it(
+            mut names in collection::btree_set("[ab/]{1,4}", 0..14),
+            page_size in 1..5_usize,
+            written in "[ab/]{1,4}",
+            asked in queries(),
+        ) {
+            let mut cache = ListingCache::default();
+            remember(&mut cache, &names, query("", "", "", page_size), usize::MAX);
+            if !written.starts_with(&asked.prefix) {
+                cache.invalidate(written.as_bytes());
+                names.insert(written);
+            }
+            prop_assert_eq!(cache.page(&asked, HOUR, Instant::now()), Some(list(&names, &asked)));
+        }
+
+        #[test]
         fn answer_is_a_start_of_the_origins(
             mut names in collection::btree_set("[ab/]{1,4}", 0..14),
             earlier in collection::vec((queries(), 1..6_usize), 1..8),
@@ -352,7 +368,8 @@ mod tests {
         ) {
             let mut cache = ListingCache::default();
             for (query, pages) in earlier {
-                remember(&mut cache, &names, query, pages);
+                remember(&mut cache, &names, query.clone(), pages);
+                prop_assert!(cache.page(&query, HOUR, Instant::now()).is_some(), "{query:?}");
             }
             cache.invalidate(written.as_bytes());
             if !names.remove(&written) {

@@ -5,8 +5,8 @@ use std::fs;
 use infinicache_client::{BucketOptions, ErrorKind::Unauthorized, ListOptions};
 
 use super::{
-    Gateway, KEY_ID, MIB, assert_fails, assert_has, boto3, connect, gateway_bytes, put,
-    until_direct, value,
+    Gateway, KEY_ID, MIB, assert_direct, assert_fails, assert_has, boto3, connect, gateway_bytes,
+    put, value,
 };
 use crate::{cluster::until, s3_clients::gateway::READER_SECRET, scratch::Scratch};
 
@@ -69,7 +69,7 @@ async fn access_keys_need_no_password_and_have_only_their_grants() {
     assert!(gateway_bytes(cluster).await - before >= MIB);
 
     let bucket = writer.bucket("scratch");
-    until_direct(cluster, async || assert_has(&bucket, "a", &value).await).await;
+    assert_direct(cluster, async || assert_has(&bucket, "a", &value).await).await;
     fs::write(gateway.files.0.join("keys"), "other secret *:read").unwrap();
     let error = until("the key is revoked", async || bucket.get("a").await.err()).await;
     assert_eq!(error.kind(), Unauthorized);
@@ -114,7 +114,7 @@ async fn tls_client_uses_the_nodes_only_if_their_links_are_encrypted() {
             round_trip().await;
             assert!(gateway_bytes(cluster).await >= 2 * value.len());
         } else {
-            until_direct(cluster, round_trip).await;
+            assert_direct(cluster, round_trip).await;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use infinicache_client::{ListOptions, ObjectOptions};
 use rustix::process::Signal;
 
-use super::{Gateway, LARGE, MIB, assert_has, boto3, connect, put, until_direct, value};
+use super::{Gateway, LARGE, MIB, assert_direct, assert_has, boto3, connect, put, value};
 use crate::cluster::until;
 
 async fn start(backlog: &str) -> Gateway {
@@ -34,8 +34,8 @@ async fn objects_go_to_the_nodes_first_and_keep_their_etags() {
     let mut etags = Vec::new();
     gateway.minio.signal(Signal::STOP);
     for (key, value) in &objects {
-        etags.push(until_direct(cluster, async || put(&bucket, key, value).await.unwrap()).await);
-        until_direct(cluster, async || assert_has(&bucket, key, value).await).await;
+        etags.push(assert_direct(cluster, async || put(&bucket, key, value).await.unwrap()).await);
+        assert_direct(cluster, async || assert_has(&bucket, key, value).await).await;
         assert_eq!(bucket.stat(key).await.unwrap().is_flushed, Some(false));
     }
     gateway.minio.signal(Signal::CONT);
