@@ -320,7 +320,7 @@ pub(crate) fn silence(timeout: Duration) -> OriginError {
     OriginError::Unavailable(format!("no response within {timeout:?}"))
 }
 
-fn is_temporary(status: StatusCode) -> bool {
+pub(crate) fn is_temporary(status: StatusCode) -> bool {
     matches!(status.as_u16(), 408 | 500 | 502..=504 | 506..=599)
 }
 

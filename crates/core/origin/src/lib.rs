@@ -16,6 +16,7 @@
 //! - `client`, `health`, `limiter`, `rate_limit`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
 //! - `hub`, [`headers`]: the files and listings of a Hugging Face repository, on top of `web`;
+//! - [`link`], [`json`]: download links and documents, which the mirrors share;
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
 //! - `forward`, `directory_write`: the writes of each kind;
@@ -45,7 +46,9 @@ mod hosts;
 pub mod http;
 mod hub;
 mod hub_name;
+pub mod json;
 mod limiter;
+pub mod link;
 mod list_document;
 mod listing;
 mod listing_cache;

@@ -3,6 +3,10 @@
 use std::{
     collections::VecDeque,
     fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
@@ -22,6 +26,7 @@ use crate::{
     error::OriginError,
     hosts::HostPattern,
     http::HttpPool,
+    link::{DownloadLink, Handling, RangeRequests},
     secrets::{self, SecretFile},
     source::{Request, Response, Source},
     template::WebLocation,
@@ -36,8 +41,10 @@ pub(crate) fn too_many_redirects() -> OriginError {
     ))
 }
 
-/// How many redirect targets are remembered, and for how long.
-const MAX_LINKS: usize = 256;
+/// How many objects have a link. That is one for each of 1,024 ranks that read through one process.
+const MAX_LINKS: usize = 1024;
+
+/// How long a link is used before its server checks the credentials again.
 const LINK_TTL: Duration = Duration::from_secs(300);
 
 /// The last second that an HTTP date can express.
@@ -49,12 +56,20 @@ pub(crate) struct WebServer {
     redirect_hosts: Vec<HostPattern>,
     token_file: Option<SecretFile>,
     headers_file: Option<SecretFile>,
-    /// Where objects were last found after redirects, oldest first. Hubs limit the requests for
-    /// such links much more strictly than the downloads.
-    links: Mutex<VecDeque<(String, Instant, Target)>>,
+    /// The links of the objects that are being read, oldest first.
+    links: Mutex<VecDeque<ObjectLink>>,
+    expects_link: Arc<AtomicBool>,
 }
 
-#[derive(Clone)]
+struct ObjectLink {
+    name: String,
+    /// The headers with which the link is requested. Their files can change.
+    credentials: HeaderMap,
+    expires_at: Instant,
+    link: Arc<DownloadLink<Target>>,
+}
+
+#[derive(Clone, PartialEq)]
 pub(crate) struct Target {
     pub(crate) url: Url,
     /// Whether no redirect so far has left the origin's own server.
@@ -62,6 +77,13 @@ pub(crate) struct Target {
 }
 
 impl Target {
+    fn own(url: Url) -> Self {
+        Self {
+            url,
+            gets_credentials: true,
+        }
+    }
+
     /// Returns the target of a redirect, if it is on the server of `own` or on one of `hosts`.
     pub(crate) fn follow(
         &self,
@@ -110,6 +132,7 @@ impl WebServer {
             token_file: SecretFile::new("origin-token-file", settings.token_file.as_ref()),
             headers_file: SecretFile::new("origin-headers-file", settings.headers_file.as_ref()),
             links: Mutex::default(),
+            expects_link: Arc::default(),
         };
         if let Some(file) = &server.headers_file {
             secrets::add_headers(&file.read_at_start()?, &mut HeaderMap::new())?;
@@ -173,10 +196,18 @@ impl WebServer {
         request: &Request,
         final_header: Option<&str>,
     ) -> Result<(Response, Option<Target>), OriginError> {
-        let mut target = Target {
-            url,
-            gets_credentials: true,
-        };
+        self.fetch_from(Target::own(url), request, final_header, |_| true)
+            .await
+    }
+
+    /// Like [`Self::fetch`], but also returns a redirect whose target fails `should_follow`.
+    async fn fetch_from(
+        &self,
+        mut target: Target,
+        request: &Request,
+        final_header: Option<&str>,
+        should_follow: fn(&Target) -> bool,
+    ) -> Result<(Response, Option<Target>), OriginError> {
         for redirects in 0..=MAX_REDIRECTS {
             let response = self.send_to(&target, request).await?;
             let is_followed = matches!(response.status().as_u16(), 301..=303 | 307 | 308)
@@ -185,6 +216,9 @@ impl WebServer {
                 return Ok((response, (redirects > 0).then_some(target)));
             };
             target = self.follow(&target, location.as_bytes())?;
+            if !should_follow(&target) {
+                return Ok((response, Some(target)));
+            }
         }
         Err(too_many_redirects())
     }
@@ -194,64 +228,135 @@ impl WebServer {
         from.follow(location, &self.location.start, &self.redirect_hosts)
     }
 
-    fn link(&self, name: &str) -> Option<Target> {
-        let links = self.links.lock();
-        let (_, at, target) = links.iter().find(|it| it.0 == name)?;
-        (clock::now() < *at + LINK_TTL).then(|| target.clone())
+    /// Records that the server redirects downloads, which saves the request that would find it out.
+    pub(crate) fn expect_links(&self) {
+        self.expects_link.store(true, Relaxed);
     }
 
-    fn set_link(&self, name: &str, target: Option<Target>) {
+    /// Forgets all links, because the server has refused the credentials that got them.
+    pub(crate) fn forget_links(&self) {
+        self.links.lock().clear();
+    }
+
+    /// Returns the link of the object `name` for the current credentials.
+    async fn link(&self, name: &str) -> Result<Arc<DownloadLink<Target>>, OriginError> {
+        let credentials = self.credentials().await?;
+        let now = clock::now();
         let mut links = self.links.lock();
-        links.retain(|it| it.0 != name);
-        links.extend(target.map(|it| (name.to_owned(), clock::now(), it)));
+        if let Some(at) = links.iter().rposition(|known| known.name == name) {
+            if now < links[at].expires_at && links[at].credentials == credentials {
+                return Ok(links[at].link.clone());
+            }
+            links.remove(at);
+        }
+        let link = Arc::new(DownloadLink::new(self.expects_link.clone()));
+        links.push_back(ObjectLink {
+            name: name.to_owned(),
+            credentials,
+            expires_at: now + LINK_TTL,
+            link: link.clone(),
+        });
         if links.len() > MAX_LINKS {
             links.pop_front();
         }
+        Ok(link)
     }
-}
 
-/// Forgets an object's link when it is dropped, which also covers a request that times out.
-struct UnconfirmedLink<'a>(&'a WebServer, Option<&'a str>);
-
-impl UnconfirmedLink<'_> {
-    fn confirm(&mut self) {
-        self.1 = None;
-    }
-}
-
-impl Drop for UnconfirmedLink<'_> {
-    fn drop(&mut self) {
-        if let Some(name) = self.1 {
-            self.0.set_link(name, None);
+    /// Sends `request` for an object that has `size` bytes, if that is known.
+    pub(crate) async fn download(
+        &self,
+        request: &Request,
+        size: Option<u64>,
+    ) -> Result<Response, OriginError> {
+        let name = &request.name;
+        let requests = ObjectRequests {
+            server: self,
+            url: self.location.url(name)?,
+            request,
+            size,
+        };
+        // An old link may lead to an old version, so it cannot tell which one is current. It may
+        // also be signed for one method.
+        if request.is_versioned && !request.is_recheck && !request.is_head {
+            return self.link(name).await?.open(&requests).await;
         }
+        let (response, target) = requests.send_and_follow().await?;
+        let has_bytes = response.status().is_success() && !request.is_head;
+        // The object may have a new version, or the credentials may have lost their access.
+        if has_bytes || matches!(response.status().as_u16(), 401 | 403 | 404 | 410) {
+            self.links.lock().retain(|known| known.name != *name);
+        }
+        if has_bytes && target.is_some_and(|target| !target.gets_credentials) {
+            self.expect_links();
+        }
+        Ok(response)
+    }
+}
+
+/// The ways to send one request.
+struct ObjectRequests<'a> {
+    server: &'a WebServer,
+    url: Url,
+    request: &'a Request,
+    size: Option<u64>,
+}
+
+#[async_trait]
+impl RangeRequests for ObjectRequests<'_> {
+    type Response = Response;
+    type Link = Target;
+
+    async fn send_to_server(
+        &self,
+        with_range: bool,
+    ) -> Result<Handling<Response, Target>, OriginError> {
+        let mut request = self.request.clone();
+        if !with_range {
+            request.range = None;
+        }
+        let start = Target::own(self.url.clone());
+        let fetching = self
+            .server
+            .fetch_from(start, &request, None, |next| next.gets_credentials);
+        Ok(match fetching.await? {
+            (_, Some(target)) if !target.gets_credentials => Handling::Links(target),
+            (response, target) => Handling::Responds(response, target),
+        })
+    }
+
+    async fn send_and_follow(&self) -> Result<(Response, Option<Target>), OriginError> {
+        self.server
+            .fetch(self.url.clone(), self.request, None)
+            .await
+    }
+
+    async fn send_to_link(&self, link: &Target, _: bool) -> Result<Response, OriginError> {
+        let fetching = self
+            .server
+            .fetch_from(link.clone(), self.request, None, |_| true);
+        Ok(fetching.await?.0)
+    }
+
+    fn is_whole(&self) -> bool {
+        let size = self.size.unwrap_or(u64::MAX);
+        let range = self.request.range.as_ref();
+        range.is_none_or(|range| range.start == 0 && range.end >= size)
+    }
+
+    fn status(response: &Response) -> StatusCode {
+        response.status()
+    }
+
+    /// The caller checks the version and the range, as it does for every kind of origin.
+    fn has_range(&self, response: &Response) -> bool {
+        response.status().is_success()
     }
 }
 
 #[async_trait]
 impl Source for WebServer {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
-        let name = &request.name;
-        // An old link may lead to an old version, so it cannot tell which one is current.
-        if request.is_versioned
-            && !request.is_recheck
-            && let Some(target) = self.link(name)
-        {
-            let mut link = UnconfirmedLink(self, Some(name));
-            // Servers report an expired link with many different statuses.
-            if let Ok(response) = self.send_to(&target, request).await
-                && (response.status().is_success()
-                    || response.status() == StatusCode::TOO_MANY_REQUESTS)
-            {
-                link.confirm();
-                return Ok(response);
-            }
-        }
-        let (response, link) = self.fetch(self.location.url(name)?, request, None).await?;
-        // A link may be signed for one method.
-        if response.status().is_success() && !request.is_head {
-            self.set_link(name, link);
-        }
-        Ok(response)
+        self.download(request, None).await
     }
 }
 

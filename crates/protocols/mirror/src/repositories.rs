@@ -62,21 +62,26 @@ impl Pattern {
         let name = [if is_short { "library/" } else { "" }, name]
             .concat()
             .to_ascii_lowercase();
-        let mut pieces = self.text.split('*');
-        let Some(mut rest) = name.strip_prefix(pieces.next().unwrap_or_default()) else {
+        matches_wildcards(&self.text, &name)
+    }
+}
+
+/// Returns whether `name` matches `pattern`, in which `*` stands for any text, including slashes.
+pub(crate) fn matches_wildcards(pattern: &str, name: &str) -> bool {
+    let mut pieces = pattern.split('*');
+    let Some(mut rest) = name.strip_prefix(pieces.next().unwrap_or_default()) else {
+        return false;
+    };
+    let Some(last) = pieces.next_back() else {
+        return rest.is_empty();
+    };
+    for piece in pieces {
+        let Some((_, after)) = rest.split_once(piece) else {
             return false;
         };
-        let Some(last) = pieces.next_back() else {
-            return rest.is_empty();
-        };
-        for piece in pieces {
-            let Some((_, after)) = rest.split_once(piece) else {
-                return false;
-            };
-            rest = after;
-        }
-        rest.ends_with(last)
+        rest = after;
     }
+    rest.ends_with(last)
 }
 
 #[cfg(test)]

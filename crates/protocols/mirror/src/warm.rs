@@ -9,7 +9,7 @@ mod gguf;
 mod item;
 mod pinned;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use http::{
     HeaderMap, HeaderValue,
@@ -17,14 +17,13 @@ use http::{
 };
 use infinicache_host::{backoff::Backoff, text::unquote};
 use infinicache_http::Store;
-use infinicache_origin::OriginOptions;
-use serde_json::Value;
+use infinicache_origin::{OriginOptions, json::Json};
 use tokio::time;
 
 use self::{
     artifact::Kind,
-    client::{Client, next_bytes},
-    item::array,
+    client::{Client, next_bytes, parse},
+    item::Items,
 };
 pub use self::{
     artifact::{Artifact, InvalidArtifact},
@@ -40,10 +39,14 @@ use crate::{
         request::{MANIFEST_TYPES, accepting},
         route::Resource,
     },
+    repositories::matches_wildcards,
 };
 
 /// The maximum number of pages of a listing, and of manifests of an image.
 const MAX_DOCUMENTS: usize = 1000;
+
+/// The maximum length of a file's name, which triples when it is encoded. No URL can be longer.
+const MAX_NAME_BYTES: usize = 64 << 10;
 
 /// How often a download is checked for having been stored. The delays add up to about 20 s.
 const CHECKS: u32 = 26;
@@ -65,9 +68,9 @@ pub struct Warmer {
     logins: Logins,
 }
 
-fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> HeaderMap {
+fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> Arc<HeaderMap> {
     headers.extend(login.cloned().map(|it| (AUTHORIZATION, it)));
-    headers
+    Arc::new(headers)
 }
 
 impl Warmer {
@@ -142,6 +145,7 @@ impl Warmer {
             return Ok(files);
         };
         let blobs = gguf::list_blobs(&self.client, name, &files).await;
+        drop(files);
         // A hub that has refused a manifest has thereby withdrawn its earlier responses.
         let mut items = self.list_files(info, wanted).await?;
         items.extend(blobs);
@@ -155,33 +159,39 @@ impl Warmer {
         let mut refs = info.with(Operation::Refs, "");
         refs.revision = None;
         let _ = self.client.get_json(&refs.path(), &headers).await;
-        let commit = description["sha"].as_str();
-        let at = info.at(commit.ok_or(WarmError::Invalid("the hub names no commit"))?);
+        let commit = parse(&description)?.get("sha").string();
+        let commit = commit.filter(|sha| sha.len() <= MAX_NAME_BYTES);
+        drop(description);
+        let at = info.at(&commit.ok_or(WarmError::Invalid("the hub names no commit"))?);
         let tree = at.with(Operation::Tree, "").path();
-        let (mut next, mut items) = (
-            Some(format!("{tree}?recursive=true&expand=false")),
-            Vec::new(),
-        );
+        let mut next = Some(format!("{tree}?recursive=true&expand=false"));
+        let mut items = Items::default();
+        let below = format!("{wanted}/*");
         for _ in 0..MAX_DOCUMENTS {
             let Some(target) = next else {
-                if items.is_empty() {
-                    return Err(WarmError::NoMatch("no file matches".into()));
-                }
-                return Ok(items);
+                return items.finish("no file matches".into());
             };
             let page;
             (page, next) = self.client.get_json(&target, &headers).await?;
-            for entry in array(&page).iter().filter(|it| it["type"] == "file") {
-                let name = entry["path"].as_str().unwrap_or_default();
-                let rest = name.strip_prefix(wanted);
-                if rest.is_some_and(|it| wanted.is_empty() || it.is_empty() || it.starts_with('/'))
+            for entry in parse(&page)?.items() {
+                if !entry.get("type").is_string("file") {
+                    continue;
+                }
+                let name = entry
+                    .get("path")
+                    .string()
+                    .filter(|path| path.len() <= MAX_NAME_BYTES);
+                let name = name.ok_or(WarmError::Invalid("the hub lists an invalid file name"))?;
+                if wanted.is_empty()
+                    || matches_wildcards(wanted, &name)
+                    || matches_wildcards(&below, &name)
                 {
                     items.push(Item {
-                        name: name.into(),
-                        size: entry["size"].as_u64().unwrap_or(0),
-                        target: at.with(Operation::File, name).path(),
+                        size: entry.get("size").as_u64().unwrap_or(0),
+                        target: at.with(Operation::File, &name).path(),
+                        name,
                         headers: headers.clone(),
-                    });
+                    })?;
                 }
             }
         }
@@ -198,35 +208,44 @@ impl Warmer {
             accepting(&MANIFEST_TYPES.join(", ")),
             self.logins.registry.as_ref(),
         );
-        let (mut manifests, mut seen, mut items) = (vec![first], BTreeSet::new(), Vec::new());
-        let mut new_digest = |entry: &Value| {
-            let text = entry["digest"].as_str()?;
-            Digest::parse(text).filter(|_| seen.insert(text.to_owned()))
+        let mut manifests = vec![first];
+        let mut seen = BTreeSet::new();
+        let mut items = Items::default();
+        let mut new_digest = |entry: Json<'_>| {
+            let text = entry.get("digest").string()?;
+            let digest = Digest::parse(&text)?;
+            seen.insert(text).then_some(digest)
         };
         for _ in 0..MAX_DOCUMENTS {
             let Some(manifest) = manifests.pop() else {
-                if items.is_empty() {
-                    let text = format!("the image has nothing for {platform}: use --platform");
-                    return Err(WarmError::NoMatch(text));
-                }
-                return Ok(items);
+                return items.finish(format!(
+                    "the image has nothing for {platform}: use --platform"
+                ));
             };
-            let (document, _) = self.client.get_json(&target(&manifest), &headers).await?;
-            let children = array(&document["manifests"])
-                .iter()
-                .filter(|it| is_for(&it["platform"], platform));
+            let (body, _) = self.client.get_json(&target(&manifest), &headers).await?;
+            let document = parse(&body)?;
+            let children = document.get("manifests").items();
+            let children = children.filter(|child| is_for(child.get("platform"), platform));
             manifests.extend(children.filter_map(&mut new_digest).map(Resource::Manifest));
-            // Layers with URLs are not in the registry.
-            let blobs = array(&document["layers"])
-                .iter()
-                .chain([&document["config"]]);
-            for entry in blobs.filter(|it| array(&it["urls"]).is_empty()) {
-                items.extend(new_digest(entry).map(|digest| Item {
-                    name: digest.to_text(),
-                    size: entry["size"].as_u64().unwrap_or(0),
-                    target: target(&Resource::Blob(digest)),
-                    headers: headers.clone(),
-                }));
+            if manifests.len() > MAX_DOCUMENTS {
+                break;
+            }
+            for entry in document
+                .get("layers")
+                .items()
+                .chain([document.get("config")])
+            {
+                // Layers with URLs are not in the registry.
+                if entry.get("urls").items().next().is_none()
+                    && let Some(digest) = new_digest(entry)
+                {
+                    items.push(Item {
+                        name: digest.to_text(),
+                        size: entry.get("size").as_u64().unwrap_or(0),
+                        target: target(&Resource::Blob(digest)),
+                        headers: headers.clone(),
+                    })?;
+                }
             }
         }
         Err(WarmError::Invalid("the image has too many manifests"))
@@ -238,7 +257,7 @@ impl Warmer {
     ///
     /// Fails if the mirror does, or if the cache does not keep the item.
     pub async fn fetch(&self, item: &Item, on_bytes: impl Fn(usize)) -> Result<(), WarmError> {
-        let mut headers = item.headers.clone();
+        let mut headers = HeaderMap::clone(&item.headers);
         for check in 0..=CHECKS {
             let mut response = self.client.get(&item.target, &headers).await?;
             while let Some(piece) = next_bytes(&mut response).await? {
@@ -261,12 +280,14 @@ impl Warmer {
 }
 
 /// Returns whether an entry of an index with the platform `stated` is one that is `wanted`.
-fn is_for(stated: &Value, wanted: &str) -> bool {
+fn is_for(stated: Json<'_>, wanted: &str) -> bool {
     let wanted = unquote(wanted).trim_end_matches('/').to_ascii_lowercase();
     // These are the names that `uname -m` prints.
     let wanted = wanted
         .replace("x86_64", "amd64")
         .replace("aarch64", "arm64");
     let mut fields = wanted.split('/').zip(["os", "architecture", "variant"]);
-    wanted == "all" || stated.is_null() || fields.all(|(value, name)| stated[name] == value)
+    wanted == "all"
+        || stated.is_null()
+        || fields.all(|(value, name)| stated.get(name).is_string(value))
 }

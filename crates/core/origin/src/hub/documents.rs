@@ -1,9 +1,8 @@
 //! Parses the responses of a hub.
 
 use hyper::{HeaderMap, StatusCode};
-use serde_json::Value;
 
-use crate::{error::OriginError, head::Head, listing::ListedObject};
+use crate::{error::OriginError, head::Head, json::Json, listing::ListedObject};
 
 /// The header with the size of a file, in a redirect to a download host.
 pub(super) const LINKED_SIZE: &str = "x-linked-size";
@@ -53,34 +52,39 @@ pub(super) fn check_access(status: StatusCode, headers: &HeaderMap) -> Result<()
 
 /// Returns the commit in the description of a revision.
 pub(super) fn parse_commit(body: &[u8]) -> Result<String, OriginError> {
-    let document: Value = serde_json::from_slice(body).unwrap_or_default();
-    let commit = document["sha"].as_str().filter(|it| is_hash(it));
-    Ok(commit
-        .ok_or_else(|| missing("the revision's commit"))?
-        .into())
+    let commit = Json::parse(body).unwrap_or_default().get("sha").string();
+    commit
+        .filter(|text| is_hash(text))
+        .ok_or_else(|| missing("the revision's commit"))
 }
 
-/// Returns the entries in a page of a listing. The keys of directories end with `/`.
-pub(super) fn parse_entries(body: &[u8]) -> Result<Vec<ListedObject>, OriginError> {
-    let parse = |entry: &Value| {
-        let path = entry["path"].as_str()?;
-        let (key, size) = match entry["type"].as_str()? {
-            "directory" => (format!("{path}/"), 0),
-            _ => (path.to_owned(), entry["size"].as_u64()?),
-        };
-        // The `oid` of a large file is that of its pointer. A gated repository masks the other.
-        let hash = entry["lfs"]["oid"].as_str().or(entry["oid"].as_str());
-        Some(ListedObject {
-            key,
-            size,
-            etag: hash.and_then(etag_of),
-            last_modified: None,
-            storage_class: None,
-        })
+/// Returns the entries in a page of a listing, one at a time so that the caller can limit them. The
+/// keys of directories end with `/`.
+pub(super) fn parse_entries(
+    body: &[u8],
+) -> impl Iterator<Item = Result<ListedObject, OriginError>> {
+    let page = Json::parse(body).unwrap_or_default();
+    let damage = (!page.is_array()).then_some(None);
+    let entries = page.items().map(parse_entry).chain(damage);
+    entries.map(|entry| entry.ok_or_else(|| missing("a valid listing")))
+}
+
+fn parse_entry(entry: Json<'_>) -> Option<ListedObject> {
+    let path = entry.get("path").string()?;
+    let (key, size) = match &*entry.get("type").string()? {
+        "directory" => ([&path, "/"].concat(), 0),
+        _ => (path, entry.get("size").as_u64()?),
     };
-    let entries = serde_json::from_slice::<Vec<Value>>(body).ok();
-    let entries = entries.and_then(|it| it.iter().map(parse).collect());
-    entries.ok_or_else(|| missing("a valid listing"))
+    // The `oid` of a large file is that of its pointer. A gated repository masks the other.
+    let hash = entry.get("lfs").get("oid").string();
+    let hash = hash.or_else(|| entry.get("oid").string());
+    Some(ListedObject {
+        key,
+        size,
+        etag: hash.as_deref().and_then(etag_of),
+        last_modified: None,
+        storage_class: None,
+    })
 }
 
 /// Returns whether `text` is a SHA-1 or a SHA-256.
@@ -124,8 +128,9 @@ pub fn check_hub_input(bytes: &[u8]) {
         let url = url::Url::parse(&format!("http://hub/{path}")).unwrap();
         assert_eq!(url.path(), format!("/{path}"));
     }
-    let listed = parse_entries(bytes).unwrap_or_default();
-    for etag in listed.into_iter().filter_map(|it| it.etag).chain(etag) {
+    crate::json::check_against_tree(bytes);
+    let listed = parse_entries(bytes).flatten();
+    for etag in listed.filter_map(|entry| entry.etag).chain(etag) {
         assert!(etag.bytes().all(|it| it.is_ascii_graphic()));
     }
 }
@@ -139,7 +144,10 @@ mod tests {
     #[test]
     fn damaged_listing_is_an_error_and_not_a_shorter_one() {
         for body in ["<html>", "{}", "[1]", r#"[{"type":"file","path":"a"}]"#] {
-            assert!(parse_entries(body.as_bytes()).is_err(), "{body}");
+            assert!(
+                parse_entries(body.as_bytes()).any(|entry| entry.is_err()),
+                "{body}"
+            );
         }
     }
 

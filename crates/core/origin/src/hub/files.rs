@@ -64,6 +64,7 @@ impl HubFiles {
             &settings,
             pool,
         )?);
+        server.expect_links();
         let api = format!("{hub}/api/{repository}");
         let tree = HubTree::new(server.clone(), &api, &name.revision)?;
         let files = Self {
@@ -110,7 +111,7 @@ impl HubFiles {
             is_versioned: true,
             ..Request::default()
         };
-        let mut response = self.server.send(&download).await?;
+        let mut response = self.server.download(&download, file.size).await?;
         if response.status().is_success() {
             let sent = Head::parse(response.status(), response.headers(), true)?.info;
             if sent.size.zip(file.size).is_some_and(|(a, b)| a != b) {
@@ -144,7 +145,11 @@ impl Source for HubFiles {
         };
         let url = self.at_revision.url(&request.name)?;
         let (response, _) = self.server.fetch(url, &head, Some(LINKED_SIZE)).await?;
-        check_access(response.status(), response.headers())?;
+        let access = check_access(response.status(), response.headers());
+        if access.is_err() || response.status() == StatusCode::FORBIDDEN {
+            self.server.forget_links();
+        }
+        access?;
         if !response.status().is_success() && !response.status().is_redirection() {
             return Ok(response);
         }

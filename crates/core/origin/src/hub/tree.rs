@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use hyper::{StatusCode, header::LINK};
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use url::Url;
 
 use super::documents::{check_access, is_hash, missing, parse_commit, parse_entries};
@@ -28,11 +28,25 @@ const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 /// The maximum number of the hub's pages for one directory.
 const MAX_PAGES: usize = 2000;
 
+/// The maximum size of the names in one directory, and in all that are kept.
+const MAX_NAME_BYTES: usize = 32 << 20;
+
+/// The number of directories that are read concurrently. Each takes up to about 80 MiB: a response,
+/// the names, and 200 bytes for each entry.
+const CONCURRENT_READS: usize = 4;
+
 /// The maximum number of directories that are kept.
 const MAX_KEPT: usize = 64;
 
-/// The sorted entries of a directory, which concurrent listings read once.
-type Entries = Arc<OnceCell<Vec<ListedObject>>>;
+/// A directory, which concurrent listings read once.
+type Entries = Arc<OnceCell<Directory>>;
+
+#[derive(Default)]
+struct Directory {
+    /// The entries, sorted once all are read.
+    entries: Vec<ListedObject>,
+    name_bytes: usize,
+}
 
 /// The directories of one revision.
 pub(crate) struct HubTree {
@@ -43,6 +57,7 @@ pub(crate) struct HubTree {
     trees: WebLocation,
     /// The directories by the URL of their first page, oldest first.
     kept: Mutex<VecDeque<(Url, Entries)>>,
+    read_permits: Semaphore,
 }
 
 impl HubTree {
@@ -58,6 +73,7 @@ impl HubTree {
             revision_url: parse_url(&format!("{api}/revision/{revision}?expand=sha"))?,
             trees: WebLocation::below(&format!("{api}/tree"))?,
             kept: Mutex::default(),
+            read_permits: Semaphore::new(CONCURRENT_READS),
         })
     }
 
@@ -76,9 +92,10 @@ impl HubTree {
         let is_recursive = query.delimiter != "/";
         url.set_query(Some(&format!("recursive={is_recursive}&expand=false")));
         let entries = self.entries(&url);
-        let entries = entries.get_or_try_init(|| self.read(client, url)).await?;
+        let directory = entries.get_or_try_init(|| self.read(client, url)).await?;
+        self.shrink();
         let mut page = PageBuilder::new(query);
-        for entry in entries {
+        for entry in &directory.entries {
             if page.is_complete() {
                 break;
             } else if !page.wants(&entry.key) {
@@ -107,8 +124,7 @@ impl HubTree {
         if let Some((_, entries)) = kept.iter().find(|it| it.0 == *url) {
             return entries.clone();
         }
-        let length = |it: &(Url, Entries)| it.1.get().map_or(0, Vec::len);
-        while kept.len() >= MAX_KEPT || kept.iter().map(length).sum::<usize>() > MAX_OBJECTS {
+        if kept.len() >= MAX_KEPT {
             kept.pop_front();
         }
         let entries = Entries::default();
@@ -116,29 +132,53 @@ impl HubTree {
         entries
     }
 
-    async fn read(&self, client: &Client, mut url: Url) -> Result<Vec<ListedObject>, OriginError> {
-        let mut entries = Vec::new();
-        for _ in 0..MAX_PAGES {
+    /// Drops the oldest directories until the rest are within the limits of a single one.
+    fn shrink(&self) {
+        let mut kept = self.kept.lock();
+        let mut count = 0;
+        let mut name_bytes = 0;
+        let last_dropped = kept.iter().rposition(|(_, entries)| {
+            if let Some(directory) = entries.get() {
+                count += directory.entries.len();
+                name_bytes += directory.name_bytes;
+            }
+            count > MAX_OBJECTS || name_bytes > MAX_NAME_BYTES
+        });
+        if let Some(last) = last_dropped {
+            kept.drain(..=last);
+        }
+    }
+
+    async fn read(&self, client: &Client, mut url: Url) -> Result<Directory, OriginError> {
+        // The time limit of the listing covers this wait.
+        let _permit = self.read_permits.acquire().await;
+        let mut directory = Directory::default();
+        'pages: for _ in 0..MAX_PAGES {
             let (reply, body) = self.get(client, &url).await?;
             let code = reply.headers.get("x-error-code");
-            if entries.is_empty() && code.is_some_and(|it| it == "EntryNotFound") {
-                return Ok(entries);
+            if directory.entries.is_empty() && code.is_some_and(|it| it == "EntryNotFound") {
+                return Ok(directory);
             }
-            entries.extend(parse_entries(&body)?);
-            if entries.len() > MAX_OBJECTS {
-                break;
+            for entry in parse_entries(&body) {
+                let entry = entry?;
+                directory.name_bytes += entry.key.len();
+                if directory.entries.len() == MAX_OBJECTS || directory.name_bytes > MAX_NAME_BYTES {
+                    break 'pages;
+                }
+                directory.entries.push(entry);
             }
             let mut links = reply.headers.get_all(LINK).into_iter();
             let Some(next) = links.find_map(|it| next_link(it.to_str().ok()?)) else {
-                entries.sort_by(|a, b| a.key.cmp(&b.key));
-                return Ok(entries);
+                directory.entries.sort_by(|a, b| a.key.cmp(&b.key));
+                return Ok(directory);
             };
             // Only the cursor is used: a hub behind a proxy may not know its own address.
             let (_, query) = next.split_once('?').ok_or_else(|| missing("a cursor"))?;
             url.set_query(Some(query));
         }
         Err(OriginError::InvalidResponse(format!(
-            "the directory has more than {MAX_OBJECTS} entries or {MAX_PAGES} pages: list a subdirectory"
+            "the directory has more than {MAX_OBJECTS} entries, {MAX_PAGES} pages or {} MiB of names: list a subdirectory",
+            MAX_NAME_BYTES >> 20
         )))
     }
 
@@ -149,7 +189,8 @@ impl HubTree {
         let mut attempts = Attempts::new(Priority::Metadata);
         loop {
             let mut reply = client.retry(&send, &mut attempts).await?;
-            check_access(reply.status, &reply.headers)?;
+            check_access(reply.status, &reply.headers)
+                .inspect_err(|_| self.server.forget_links())?;
             if !matches!(reply.status, StatusCode::OK | StatusCode::NOT_FOUND) {
                 return Err(OriginError::from_status(reply.status));
             }

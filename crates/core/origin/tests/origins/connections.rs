@@ -276,7 +276,8 @@ async fn signed_link_is_forgotten_when_its_server_is_silent() {
     let failing = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let first = failing.local_addr().unwrap().to_string();
     let hub = serve(move |number, _| {
-        let host = if number == 0 { &first } else { &good };
+        // The first request shows that the server has links, and the second gets one.
+        let host = if number < 2 { &first } else { &good };
         reply(302, &format!("location: http://{host}/b\r\n"), b"")
     });
     let hub = hub.await;

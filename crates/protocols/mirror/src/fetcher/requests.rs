@@ -1,8 +1,4 @@
 //! Gets the response that has a range of a file, from the upstream or from its download host.
-//!
-//! An upstream may sign its link for the `Range` that it was asked with, and limits requests for
-//! links more strictly than downloads. So a link is requested without a range, and is used for all
-//! ranges until it expires.
 
 use std::{
     ops::Range,
@@ -13,12 +9,16 @@ use std::{
     time::Instant,
 };
 
+use async_trait::async_trait;
 use http::{
     HeaderMap, HeaderValue, Method, StatusCode,
     header::{ACCEPT, RANGE},
 };
 use infinicache_host::clock;
-use infinicache_origin::{OriginError, Priority, WebRequest, WebResponse};
+use infinicache_origin::{
+    OriginError, Priority, WebRequest, WebResponse,
+    link::{DownloadLink, Handling, RangeRequests},
+};
 use parking_lot::Mutex;
 use url::Url;
 
@@ -41,13 +41,6 @@ pub(crate) struct Location {
     pub(crate) path: String,
     pub(crate) headers: HeaderMap,
     pub(crate) size: u64,
-}
-
-/// What the upstream itself does with a request for a file.
-enum Handling {
-    Responds(Box<WebResponse>),
-    /// It redirects to this URL of another server.
-    Links(Url),
 }
 
 /// Counts the downloads of one file whose first bytes the upstream owes to this process.
@@ -77,12 +70,8 @@ fn is_short(range: &Range<u64>, size: u64) -> bool {
 pub(super) struct Requests {
     pub(super) upstream: Arc<Upstream>,
     pub(super) location: Location,
-    /// True if the upstream last answered a request for a part of any file with a link.
-    expects_link: Arc<AtomicBool>,
-    /// A link that was requested without a range.
-    link: Mutex<Option<Url>>,
-    /// True if the download host serves a range only by a link that was requested for it.
-    needs_link_per_range: AtomicBool,
+    /// It is not shared with other clients, who need their own permission.
+    link: DownloadLink<Url>,
     has_received: AtomicBool,
     last_progress: Mutex<Instant>,
 }
@@ -96,9 +85,7 @@ impl Requests {
         Self {
             upstream,
             location,
-            expects_link,
-            link: Mutex::default(),
-            needs_link_per_range: AtomicBool::new(false),
+            link: DownloadLink::new(expects_link),
             has_received: AtomicBool::new(false),
             last_progress: Mutex::new(clock::now()),
         }
@@ -137,12 +124,18 @@ impl Requests {
             let header = HeaderValue::try_from(text).map(|it| (RANGE, it));
             request.headers.extend(header);
         }
-        let is_short = is_short(range, self.location.size);
-        let response = match self.use_kept_link(range, &request).await? {
-            Some(response) => response,
-            None if is_part => self.request_part(request, whole, is_short).await?,
-            None => self.request_all(whole).await?,
+        let requests = RequestsForRange {
+            file: self,
+            range,
+            request,
+            whole,
         };
+        let mut response = self.link.open(&requests).await?;
+        if is_part && refuses_range(response.status()) {
+            // It counts toward the limit that the next request needs.
+            drop(response);
+            response = self.send(requests.whole, false).await?;
+        }
         match response.status() {
             status if status.is_success() => {}
             _ if response.link().is_some() => return Ok(None),
@@ -178,111 +171,6 @@ impl Requests {
         response.offset().filter(|at| is_file && *at <= range.start)
     }
 
-    /// Returns `None` if there is no link, or if it no longer works.
-    async fn use_kept_link(
-        &self,
-        range: &Range<u64>,
-        request: &WebRequest,
-    ) -> Result<Option<WebResponse>, OriginError> {
-        let Some(url) = self.link.lock().clone() else {
-            return Ok(None);
-        };
-        let request = WebRequest {
-            max_retries: Some(0),
-            ..request.clone()
-        };
-        match self.follow(url.clone(), request).await {
-            Ok(response) if self.offset_of(&response, range).is_some() => Ok(Some(response)),
-            // A new link would only use up the upstream's limit too.
-            Err(error @ OriginError::Throttled(_)) => Err(error),
-            // Servers report an expired link in many different ways.
-            _ => {
-                self.link.lock().take_if(|it| *it == url);
-                Ok(None)
-            }
-        }
-    }
-
-    async fn request_all(&self, whole: WebRequest) -> Result<WebResponse, OriginError> {
-        let response = self.send(whole, false).await?;
-        if response.status().is_success() {
-            *self.link.lock() = response.link().cloned();
-        }
-        Ok(response)
-    }
-
-    /// Sends `request`, which differs from `whole` by its range.
-    async fn request_part(
-        &self,
-        request: WebRequest,
-        whole: WebRequest,
-        is_short: bool,
-    ) -> Result<WebResponse, OriginError> {
-        let mut was_link_refused = false;
-        if !self.needs_link_per_range.load(Relaxed) {
-            // Without the range, an upstream that has the file itself would start to send all of it.
-            if !self.expects_link.load(Relaxed)
-                && let Handling::Responds(response) =
-                    self.send_to_upstream(request.clone(), is_short).await?
-            {
-                return self.unless_range_is_refused(*response, whole).await;
-            }
-            match self.send_to_upstream(whole.clone(), is_short).await? {
-                Handling::Responds(response) if !response.status().is_success() => {
-                    return Ok(*response);
-                }
-                Handling::Responds(_) => self.expects_link.store(false, Relaxed),
-                Handling::Links(url) => {
-                    self.expects_link.store(true, Relaxed);
-                    match self.follow(url.clone(), request.clone()).await {
-                        Ok(response) if response.status().is_success() => {
-                            *self.link.lock() = Some(url);
-                            return Ok(response);
-                        }
-                        Err(error) if error.is_transient() => return Err(error),
-                        _ => was_link_refused = true,
-                    }
-                }
-            }
-        }
-        // This is what a client without a mirror does.
-        let response = self.send(request, is_short).await?;
-        if was_link_refused && response.status().is_success() {
-            self.needs_link_per_range.store(true, Relaxed);
-        }
-        self.unless_range_is_refused(response, whole).await
-    }
-
-    /// Returns `response`, or the one to `whole` if its server supports no ranges.
-    async fn unless_range_is_refused(
-        &self,
-        response: WebResponse,
-        whole: WebRequest,
-    ) -> Result<WebResponse, OriginError> {
-        if !refuses_range(response.status()) {
-            return Ok(response);
-        }
-        // It counts toward the limit that the next request needs.
-        drop(response);
-        self.send(whole, false).await
-    }
-
-    /// Sends `request` to the upstream, and follows only the redirects that stay there.
-    async fn send_to_upstream(
-        &self,
-        mut request: WebRequest,
-        is_short: bool,
-    ) -> Result<Handling, OriginError> {
-        request.returns_links = true;
-        let response = self.send(request, is_short).await?;
-        let Some(url) = response.link().cloned() else {
-            return Ok(Handling::Responds(Box::new(response)));
-        };
-        let _ = response.bytes(MAX_REDIRECT_BYTES).await;
-        self.record_progress();
-        Ok(Handling::Links(url))
-    }
-
     /// Sends `request` to the upstream with the client's credentials. It does not wait for a rate
     /// limit, because other clients may be waiting for the same page.
     async fn send(&self, request: WebRequest, is_short: bool) -> Result<WebResponse, OriginError> {
@@ -296,11 +184,76 @@ impl Requests {
         };
         Box::pin(upstream.send(client, caller, request)).await
     }
+}
 
-    /// Sends `request` to a download host, without credentials.
-    async fn follow(&self, url: Url, request: WebRequest) -> Result<WebResponse, OriginError> {
-        let request = WebRequest { url, ..request };
-        Box::pin(self.upstream.follow(&self.location.caller, request)).await
+/// One client's requests for one range.
+struct RequestsForRange<'a> {
+    file: &'a Requests,
+    range: &'a Range<u64>,
+    request: WebRequest,
+    /// `request` without its range.
+    whole: WebRequest,
+}
+
+impl RequestsForRange<'_> {
+    async fn send(&self, request: WebRequest) -> Result<WebResponse, OriginError> {
+        let is_short = is_short(self.range, self.file.location.size);
+        self.file.send(request, is_short).await
+    }
+}
+
+#[async_trait]
+impl RangeRequests for RequestsForRange<'_> {
+    type Response = WebResponse;
+    type Link = Url;
+
+    async fn send_to_server(
+        &self,
+        with_range: bool,
+    ) -> Result<Handling<WebResponse, Url>, OriginError> {
+        let mut request = if with_range {
+            self.request.clone()
+        } else {
+            self.whole.clone()
+        };
+        request.returns_links = true;
+        let response = self.send(request).await?;
+        let Some(url) = response.link().cloned() else {
+            return Ok(Handling::Responds(response, None));
+        };
+        let _ = response.bytes(MAX_REDIRECT_BYTES).await;
+        self.file.record_progress();
+        Ok(Handling::Links(url))
+    }
+
+    async fn send_and_follow(&self) -> Result<(WebResponse, Option<Url>), OriginError> {
+        let response = self.send(self.request.clone()).await?;
+        let link = response.link().cloned();
+        Ok((response, link))
+    }
+
+    async fn send_to_link(&self, link: &Url, is_new: bool) -> Result<WebResponse, OriginError> {
+        let mut request = self.request.clone();
+        request.url = link.clone();
+        if !is_new {
+            request.max_retries = Some(0);
+        }
+        let Requests {
+            upstream, location, ..
+        } = self.file;
+        upstream.follow(&location.caller, request).await
+    }
+
+    fn is_whole(&self) -> bool {
+        *self.range == (0..self.file.location.size)
+    }
+
+    fn status(response: &WebResponse) -> StatusCode {
+        response.status()
+    }
+
+    fn has_range(&self, response: &WebResponse) -> bool {
+        self.file.offset_of(response, self.range).is_some()
     }
 }
 

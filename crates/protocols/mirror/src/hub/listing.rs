@@ -3,10 +3,14 @@
 //! A listing is no permission: everyone can list a gated repository. So this only ever tells that a
 //! file is absent, never that it may be read.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    fmt::{Display, Write},
+};
 
+use bytes::Bytes;
 use http::HeaderValue;
-use serde_json::{Value, json};
+use infinicache_origin::json::Json;
 use url::form_urlencoded;
 
 use super::route::{Operation, Route, is_commit};
@@ -23,6 +27,8 @@ const MAX_PAGES: usize = 1000;
 
 /// A description that names more files than this may have left some out.
 const MAX_SIBLINGS: usize = 10_000;
+
+const NOT_FOUND: &str = r#"{"error":"Entry not found"}"#;
 
 /// A request for a hub's API, or for the metadata of a file.
 pub(super) struct Request<'a> {
@@ -74,34 +80,29 @@ pub(super) async fn derive<Q: MetadataRequest>(
         listing.as_ref().map(|it| it.at_ms),
     ];
     let at_ms = times.into_iter().flatten().min()?;
-    let description = info.and_then(|it| serde_json::from_slice::<Value>(&it.body).ok());
+    let description = info.as_ref().and_then(|info| Json::parse(&info.body));
 
     let file = route.file();
-    let paths = match &listing {
-        Some(listing) => Some(Vec::from_iter(listing.entries.iter().map(path_of))),
-        None => description.as_ref().and_then(siblings),
-    };
-    let is_absent = |is_match: &dyn Fn(&str) -> bool| {
-        paths
-            .as_ref()
-            .is_some_and(|it| !it.iter().any(|it| is_match(it)))
+    let is_absent = |is_match: &dyn Fn(&str) -> bool| match &listing {
+        Some(listing) => !listing.entries().any(|entry| is_match(&path_of(entry))),
+        None => description
+            .and_then(siblings)
+            .is_some_and(|paths| !paths.iter().any(|path| is_match(path))),
     };
     let (status, document) = match route.operation {
-        Operation::File if is_absent(&|it| it == file) => {
-            (404, json!({ "error": "Entry not found" }))
-        }
+        Operation::File if is_absent(&|it| it == file) => (404, NOT_FOUND.to_owned()),
         Operation::Tree
             if !file.is_empty() && is_absent(&|it| it == file || below(it, &file).is_some()) =>
         {
-            (404, json!({ "error": "Entry not found" }))
+            (404, NOT_FOUND.to_owned())
         }
         // Only the hub understands its cursors.
         Operation::Tree if parameter("cursor").is_none() => {
             (200, listing?.tree(&file, is_set("recursive"))?)
         }
-        Operation::PathsInfo => (200, listing?.paths_info(&wanted_paths(form?)?)),
+        Operation::PathsInfo => (200, listing?.paths_info(&wanted_paths(form?)?)?),
         Operation::Info if is_set("blobs") => (200, listing?.with_sizes(description?)?),
-        Operation::Info => (200, description?),
+        Operation::Info => (200, description?.to_string()),
         _ => return None,
     };
     let mut headers = vec![
@@ -120,7 +121,7 @@ pub(super) async fn derive<Q: MetadataRequest>(
             .into_iter()
             .map(|it| (it.0.into(), it.1.into()))
             .collect(),
-        body: document.to_string().into(),
+        body: document.into(),
         at_ms,
         ..MetadataResponse::default()
     })
@@ -128,22 +129,34 @@ pub(super) async fn derive<Q: MetadataRequest>(
 
 /// Returns whether the description of a repository says that everyone may read all of it.
 pub(super) fn is_open(info: &MetadataResponse) -> bool {
-    let description: Value = serde_json::from_slice(&info.body).unwrap_or_default();
+    let description = Json::parse(&info.body).unwrap_or_default();
     info.status == 200
-        && description["private"] == false
-        && description["gated"] == false
-        && description["disabled"] != true
+        && description.get("private").as_bool() == Some(false)
+        && description.get("gated").as_bool() == Some(false)
+        && description.get("disabled").as_bool() != Some(true)
 }
 
-fn siblings(description: &Value) -> Option<Vec<&str>> {
-    let files = description["siblings"]
-        .as_array()
-        .filter(|it| (1..MAX_SIBLINGS).contains(&it.len()))?;
-    files.iter().map(|it| it["rfilename"].as_str()).collect()
+fn siblings(description: Json<'_>) -> Option<Vec<String>> {
+    let files = description.get("siblings").items().take(MAX_SIBLINGS);
+    let paths: Option<Vec<_>> = files.map(|file| file.get("rfilename").string()).collect();
+    paths.filter(|paths| (1..MAX_SIBLINGS).contains(&paths.len()))
 }
 
-fn path_of(entry: &Value) -> &str {
-    entry["path"].as_str().unwrap_or_default()
+fn path_of(entry: Json<'_>) -> String {
+    entry.get("path").string().unwrap_or_default()
+}
+
+/// Returns a JSON array, or `None` if it is longer than a response of the hub may be.
+fn array(items: impl Iterator<Item = impl Display>) -> Option<String> {
+    let mut text = String::from("[");
+    for (index, item) in items.enumerate() {
+        let separator = if index == 0 { "" } else { "," };
+        write!(text, "{separator}{item}").ok()?;
+        if text.len() > MAX_BODY_BYTES {
+            return None;
+        }
+    }
+    Some(text + "]")
 }
 
 /// Returns the part of `path` below `directory`, which is empty for the root.
@@ -160,15 +173,17 @@ fn wanted_paths((content_type, body): (&HeaderValue, &[u8])) -> Option<BTreeSet<
         let pairs = form_urlencoded::parse(body).filter(|it| it.0 == "paths");
         return Some(pairs.map(|it| it.1.into_owned()).collect());
     }
-    match serde_json::from_slice::<Value>(body).ok()?.get("paths")? {
-        Value::Array(paths) => paths.iter().map(|it| it.as_str().map(Into::into)).collect(),
-        path => Some([path.as_str()?.into()].into()),
+    let paths = Json::parse(body)?.get("paths");
+    if paths.is_array() {
+        return paths.items().map(Json::string).collect();
     }
+    Some([paths.string()?].into())
 }
 
 /// All files and directories of a commit.
 struct Listing {
-    entries: Vec<Value>,
+    /// Each is a JSON array.
+    pages: Vec<Bytes>,
     /// The time of its oldest page, in Unix milliseconds.
     at_ms: u64,
 }
@@ -184,7 +199,7 @@ impl Listing {
         let mut next_page = new_request(tree.clone(), Some(QUERY));
         let (mut listing, mut bytes) = (
             Self {
-                entries: Vec::new(),
+                pages: Vec::new(),
                 at_ms: u64::MAX,
             },
             0,
@@ -192,12 +207,10 @@ impl Listing {
         for _ in 0..MAX_PAGES {
             let page = stored.get(&next_page).await.filter(|it| it.status == 200)?;
             bytes += page.body.len();
-            if bytes > MAX_BODY_BYTES {
+            if bytes > MAX_BODY_BYTES || !Json::parse(&page.body)?.is_array() {
                 break;
             }
-            listing
-                .entries
-                .extend(serde_json::from_slice::<Vec<Value>>(&page.body).ok()?);
+            listing.pages.push(page.body.clone());
             listing.at_ms = listing.at_ms.min(page.at_ms);
             let Some(next) = &page.next else {
                 return Some(listing);
@@ -207,34 +220,54 @@ impl Listing {
         None
     }
 
-    /// Returns the entries of a directory in one page, or `None` if it is a file.
-    fn tree(self, directory: &str, is_recursive: bool) -> Option<Value> {
-        let is_listed = |it: &Value| {
-            below(path_of(it), directory).is_some_and(|it| is_recursive || !it.contains('/'))
-        };
-        let entries = Vec::from_iter(self.entries.into_iter().filter(is_listed));
-        (directory.is_empty() || !entries.is_empty()).then(|| entries.into())
+    fn entries(&self) -> impl Iterator<Item = Json<'_>> {
+        let pages = self.pages.iter().filter_map(|page| Json::parse(page));
+        pages.flat_map(Json::items)
     }
 
-    fn paths_info(self, paths: &BTreeSet<String>) -> Value {
-        self.entries
-            .into_iter()
-            .filter(|it| paths.contains(path_of(it)))
-            .collect()
+    /// Returns the entries of a directory in one page, or `None` if it is a file.
+    fn tree(&self, directory: &str, is_recursive: bool) -> Option<String> {
+        let is_listed = |entry: &Json<'_>| {
+            below(&path_of(*entry), directory)
+                .is_some_and(|rest| is_recursive || !rest.contains('/'))
+        };
+        let mut entries = self.entries().filter(is_listed).peekable();
+        if !directory.is_empty() && entries.peek().is_none() {
+            return None;
+        }
+        array(entries)
+    }
+
+    fn paths_info(&self, paths: &BTreeSet<String>) -> Option<String> {
+        array(
+            self.entries()
+                .filter(|entry| paths.contains(&path_of(*entry))),
+        )
     }
 
     /// Returns `description` with the size and the hashes of each file.
-    fn with_sizes(self, mut description: Value) -> Option<Value> {
-        let files = self.entries.iter().filter(|it| it["type"] == "file").map(|entry| {
-            let mut file = json!({ "rfilename": entry["path"], "blobId": entry["oid"], "size": entry["size"] });
-            if let Some(lfs) = entry.get("lfs") {
-                file["lfs"] = json!({ "sha256": lfs["oid"], "size": lfs["size"], "pointerSize": lfs["pointerSize"] });
+    fn with_sizes(&self, description: Json<'_>) -> Option<String> {
+        description.fields().next()?;
+        let files = self
+            .entries()
+            .filter(|entry| entry.get("type").is_string("file"));
+        let mut text = format!(r#"{{"siblings":{}"#, array(files.map(sibling))?);
+        for (name, value) in description.fields() {
+            if !name.is_string("siblings") {
+                write!(text, ",{name}:{value}").ok()?;
             }
-            file
-        });
-        description
-            .as_object_mut()?
-            .insert("siblings".into(), files.collect());
-        Some(description)
+        }
+        Some(text + "}")
     }
+}
+
+/// Converts a file of a listing to one of a description.
+fn sibling(entry: Json<'_>) -> String {
+    let [path, oid, size, lfs] = ["path", "oid", "size", "lfs"].map(|name| entry.get(name));
+    let fields = format!(r#""rfilename":{path},"blobId":{oid},"size":{size}"#);
+    if lfs.is_null() {
+        return format!("{{{fields}}}");
+    }
+    let [oid, size, pointer] = ["oid", "size", "pointerSize"].map(|name| lfs.get(name));
+    format!(r#"{{{fields},"lfs":{{"sha256":{oid},"size":{size},"pointerSize":{pointer}}}}}"#)
 }

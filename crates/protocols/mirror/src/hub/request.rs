@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderName, HeaderValue, Method, header::CONTENT_TYPE};
-use serde_json::Value;
+use infinicache_origin::json::Json;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
@@ -158,14 +158,10 @@ impl HubRequest {
         if metadata.status != 200 || is_text && !is_markup {
             return Ok(metadata);
         }
-        let document = serde_json::from_slice(&metadata.body);
-        let document: Value =
-            document.map_err(|_| MirrorError::invalid("the hub's answer is not JSON"))?;
+        let document = Json::parse(&metadata.body)
+            .ok_or_else(|| MirrorError::invalid("the hub's answer is not JSON"))?;
         if self.route.operation == Operation::Info {
-            metadata.version = document["sha"]
-                .as_str()
-                .filter(|it| is_commit(it))
-                .map(Into::into);
+            metadata.version = document.get("sha").string().filter(|sha| is_commit(sha));
         }
         metadata.body = xet::remove_fields(&metadata.body);
         Ok(metadata)

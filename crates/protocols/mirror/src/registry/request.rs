@@ -12,9 +12,9 @@ use http::{
     header::{ACCEPT, RANGE},
 };
 use infinicache_host::clock;
+use infinicache_origin::json::Json;
 use infinicache_origin::{OriginError, WebRequest, WebResponse};
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
 use super::route::Resource;
 use crate::{
@@ -228,7 +228,7 @@ async fn describe_manifest(
 
 /// Fails unless `body` is JSON with a field of some kind of manifest.
 pub(crate) fn check_manifest(body: &[u8]) -> Result<(), MirrorError> {
-    let document = serde_json::from_slice::<Value>(body).unwrap_or_default();
+    let document = Json::parse(body).unwrap_or_default();
     let fields = [
         "schemaVersion",
         "mediaType",
@@ -236,7 +236,10 @@ pub(crate) fn check_manifest(body: &[u8]) -> Result<(), MirrorError> {
         "manifests",
         "ggufFile",
     ];
-    if fields.iter().any(|it| document.get(it).is_some()) {
+    if document
+        .fields()
+        .any(|(name, _)| fields.iter().any(|field| name.is_string(field)))
+    {
         return Ok(());
     }
     Err(MirrorError::invalid("the origin's answer is no manifest"))

@@ -27,7 +27,7 @@ pub(super) enum Kind {
     Repository {
         /// The request for the revision's description.
         info: Route,
-        /// The file or directory to fetch, or an empty text for all.
+        /// The file or directory to fetch, or an empty text for all. `*` stands for any text.
         path: String,
     },
     Image {

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use infinicache_host::{clock, text::unquote};
 use infinicache_http::{ByteStream, Handler};
 use infinicache_origin::http::{HttpPool, RequestBody};
-use serde_json::Value;
+use infinicache_origin::json::Json;
 use url::Url;
 
 use crate::{headers::next_link, mirror::Mirror, response::MAX_BODY_BYTES};
@@ -18,6 +18,9 @@ use crate::{headers::next_link, mirror::Mirror, response::MAX_BODY_BYTES};
 /// How long the mirror may be silent. It reports a silent upstream itself, after an
 /// `origin-timeout` that may be minutes.
 const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The maximum size of a response whose error message is shown.
+const MAX_ERROR_BYTES: usize = 16 << 10;
 
 /// The reason why something was not warmed.
 #[derive(Debug, thiserror::Error)]
@@ -132,12 +135,16 @@ impl Client {
         if response.status().is_success() {
             return Ok(response);
         }
-        let document = read_json(&mut response).await.unwrap_or_default();
+        let body = read_body(&mut response, MAX_ERROR_BYTES)
+            .await
+            .unwrap_or_default();
+        let error = Json::parse(&body).and_then(|json| json.get("errors").items().next());
+        let stated = error.and_then(|error| error.get("message").string());
         let header = response
             .headers()
             .get("x-error-message")
             .and_then(|it| it.to_str().ok());
-        let message = header.or(document["errors"][0]["message"].as_str());
+        let message = header.or(stated.as_deref());
         let message = message.map(|it| format!(": {}", it.escape_debug()));
         Err(WarmError::Status(
             response.status(),
@@ -145,12 +152,12 @@ impl Client {
         ))
     }
 
-    /// Returns a JSON document, and the path and query of its next page.
+    /// Returns a document for [`parse`], and the path and query of its next page.
     pub(super) async fn get_json(
         &self,
         target: &str,
         headers: &HeaderMap,
-    ) -> Result<(Value, Option<String>), WarmError> {
+    ) -> Result<(Vec<u8>, Option<String>), WarmError> {
         let mut response = self.get(target, headers).await?;
         let link = response
             .headers()
@@ -159,7 +166,7 @@ impl Client {
         // Behind an ingress, the link's path may or may not have the ingress's prefix.
         let path = target.split_once('?').map_or(target, |it| it.0);
         let next = link.and_then(|it| Some(format!("{path}?{}", it.split_once('?')?.1)));
-        Ok((read_json(&mut response).await?, next))
+        Ok((read_body(&mut response, MAX_BODY_BYTES).await?, next))
     }
 }
 
@@ -171,15 +178,24 @@ pub(super) async fn next_bytes(
     piece.ok_or_else(silence)?.map_err(broken)
 }
 
-async fn read_json(response: &mut Response<ByteStream>) -> Result<Value, WarmError> {
+async fn read_body(
+    response: &mut Response<ByteStream>,
+    limit: usize,
+) -> Result<Vec<u8>, WarmError> {
     let mut body = Vec::new();
-    while body.len() <= MAX_BODY_BYTES
-        && let Some(piece) = next_bytes(response).await?
-    {
+    while let Some(piece) = next_bytes(response).await? {
+        if body.len() + piece.len() > limit {
+            return Err(WarmError::Invalid("the response is too long"));
+        }
         body.extend_from_slice(&piece);
     }
-    serde_json::from_slice(&body)
-        .map_err(|_| WarmError::Invalid("the answer is not JSON: is this a mirror port?"))
+    Ok(body)
+}
+
+pub(super) fn parse(body: &[u8]) -> Result<Json<'_>, WarmError> {
+    Json::parse(body).ok_or(WarmError::Invalid(
+        "the answer is not JSON: is this a mirror port?",
+    ))
 }
 
 #[cfg(test)]

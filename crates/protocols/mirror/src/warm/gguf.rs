@@ -2,7 +2,7 @@
 //!
 //! The requests are anonymous, because only public responses outlast an outage.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use http::{
     HeaderMap, HeaderValue,
@@ -10,13 +10,16 @@ use http::{
 };
 
 use super::{
-    client::Client,
-    item::{Item, array},
+    client::{Client, parse},
+    item::Item,
 };
 use crate::{digest::Digest, registry::route::is_tag};
 
 /// The maximum number of tags besides `latest`.
 const MAX_TAGS: usize = 64;
+
+/// The maximum number of layers of a manifest. A model has a few, and one for each shard.
+const MAX_LAYERS: usize = 1024;
 
 /// A blob up to this size is a template or a configuration, which is no file of the repository.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -55,20 +58,24 @@ pub(super) async fn list_blobs(client: &Client, name: &str, files: &[Item]) -> V
         let Ok((manifest, _)) = client.get_json(&target, &agent("ollama")).await else {
             continue;
         };
-        let entries = array(&manifest["layers"]).iter();
-        for entry in entries.chain([&manifest["config"]]) {
-            let digest = entry["digest"].as_str().and_then(Digest::parse);
+        let manifest = parse(&manifest).unwrap_or_default();
+        let layers = manifest.get("layers").items().take(MAX_LAYERS);
+        for entry in Vec::from_iter(layers.chain([manifest.get("config")])) {
+            let digest = entry
+                .get("digest")
+                .string()
+                .and_then(|text| Digest::parse(&text));
             let digest = digest.map(|it| it.to_text());
             let Some(digest) = digest.filter(|it| seen.insert(it.clone())) else {
                 continue;
             };
             let target = format!("{base}/blobs/{digest}");
-            match entry["size"].as_u64().unwrap_or(0) {
+            match entry.get("size").as_u64().unwrap_or(0) {
                 size @ ..=SMALL_BYTES => blobs.push(Item {
                     name: digest,
                     size,
                     target,
-                    headers: HeaderMap::new(),
+                    headers: Arc::default(),
                 }),
                 // It shares the pages of that file, so only its description is missing.
                 size if files.iter().any(|it| it.size == size) => {

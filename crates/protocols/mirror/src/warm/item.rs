@@ -1,7 +1,13 @@
 //! An entry of a listing or a manifest.
 
+use std::sync::Arc;
+
 use http::HeaderMap;
-use serde_json::Value;
+
+use super::client::WarmError;
+
+/// The maximum memory for the items of one model or image. It is enough for about 400,000 files.
+const MAX_BYTES: usize = 128 << 20;
 
 /// A file or a blob to download.
 #[derive(Debug)]
@@ -11,10 +17,33 @@ pub struct Item {
     /// The size in bytes.
     pub size: u64,
     pub(super) target: String,
-    pub(super) headers: HeaderMap,
+    pub(super) headers: Arc<HeaderMap>,
 }
 
-/// Returns the entries of a JSON array, or none for another value.
-pub(super) fn array(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+/// A list of items whose memory is limited.
+#[derive(Default)]
+pub(super) struct Items {
+    list: Vec<Item>,
+    bytes: usize,
+}
+
+impl Items {
+    pub(super) fn push(&mut self, item: Item) -> Result<(), WarmError> {
+        self.bytes += size_of::<Item>() + item.name.capacity() + item.target.capacity();
+        if self.bytes > MAX_BYTES {
+            return Err(WarmError::Invalid(
+                "its list of files takes more than 128 MiB: name a directory or a pattern",
+            ));
+        }
+        self.list.push(item);
+        Ok(())
+    }
+
+    /// Returns the items, or fails with the message `if_empty`.
+    pub(super) fn finish(self, if_empty: String) -> Result<Vec<Item>, WarmError> {
+        if self.list.is_empty() {
+            return Err(WarmError::NoMatch(if_empty));
+        }
+        Ok(self.list)
+    }
 }
