@@ -110,3 +110,20 @@ fn hub_origin() {
 fn warm() {
     run("test_warm");
 }
+
+#[test]
+fn partial_sources() {
+    run("test_partial_sources");
+}
+
+#[test]
+fn links() {
+    run("test_hub_limits.Links");
+}
+
+mod long {
+    #[test]
+    fn documents() {
+        super::run("test_hub_limits.Documents");
+    }
+}

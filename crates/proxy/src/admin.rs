@@ -98,6 +98,7 @@ impl Admin {
             slow_commands: self.slow_log.report(SLOW_COMMANDS),
             idle_seconds: self.redis_metrics.idle_time().as_secs(),
             preload: self.preloads.report(),
+            pin_failures: self.preloads.pin_failures(),
             seconds_since_wake: self.nodes.list().seconds_since_wake(),
             ..self.cache.report()
         }

@@ -7,10 +7,11 @@
 //! It also adds the sources of `--preload-pinned` to the list, and loads those of `--preload`.
 
 mod content;
+mod failures;
 mod preloads;
 mod unpinned;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Result, ensure};
 use futures_util::future::join;
@@ -122,6 +123,7 @@ impl PinKeeper {
             // An outdated list must not replace a newer one.
             if self.cache.pins_version() == version {
                 self.cache.set_pinned(pinned(&pins));
+                self.preloads.record_pins(&pins);
                 return Ok(pins);
             }
         }
@@ -194,13 +196,13 @@ impl PinKeeper {
             // An entry that is too large for the list must not hold up the next pins.
             let saved = self.save(&pin).await;
             is_complete &= saved.is_ok();
-            progress.finish(error.or(saved.err()).as_ref().map(content::without_key));
+            progress.finish(error.or(saved.err()).map(|error| format!("{error:#}")));
         }
         Ok(is_complete)
     }
 
     async fn refresh(&self, pin: &mut Pin, progress: &Progress<'_>) -> Result<()> {
-        let content = Content::list(
+        let (content, mut failures) = Content::list(
             &self.sources,
             &self.cache,
             &self.store,
@@ -213,10 +215,17 @@ impl PinKeeper {
         progress.update(cached, bytes);
         self.check_room(pin, &content).await?;
         pin.is_accepted = true;
-        pin.objects = content.objects.len() as u64;
-        pin.bytes = bytes;
+        let objects = content.objects.len() as u64;
+        if failures.names().is_empty() {
+            pin.objects = objects;
+            pin.bytes = bytes;
+        } else {
+            // What could not be checked may be cached, and keeps its room.
+            pin.objects = pin.objects.max(objects);
+            pin.bytes = pin.bytes.max(bytes);
+        }
         pin.cached_bytes = cached;
-        pin.files = content.files();
+        pin.files = with_unchecked(content.files(), &pin.files, failures.names().len());
         if pin.state.error().is_none() && pin.cached_bytes < bytes {
             pin.state = PinState::Fetching;
         }
@@ -231,13 +240,19 @@ impl PinKeeper {
                 let _ = self.save(pin).await;
             }
         };
-        tokio::select! {
+        let fetched = tokio::select! {
             biased;
-            fetched = content.fetch_missing() => fetched?,
-            () = reporting => {}
-        }
-        pin.cached_bytes = bytes;
-        Ok(())
+            fetched = content.fetch_missing(None, &mut failures) => fetched,
+            never = reporting => never,
+        };
+        let result = fetched.and_then(|()| failures.check());
+        pin.cached_bytes = if result.is_ok() {
+            bytes
+        } else {
+            content.cached_bytes()
+        };
+        progress.update(pin.cached_bytes, bytes);
+        result
     }
 
     /// Fails with [`NoRoom`] if the `content` of `pin` does not fit beside the other pins.
@@ -281,6 +296,15 @@ impl PinKeeper {
         };
         Ok(Box::pin(self.store.connect().await?.change_pins(update)).await?)
     }
+}
+
+/// Returns the keys of the `current` files, and those of `previous` that may belong to the `failed`
+/// files whose lookup gave none. A file has up to two keys.
+fn with_unchecked(current: Vec<String>, previous: &[String], failed: usize) -> Vec<String> {
+    let known = BTreeSet::from_iter(&current);
+    let unchecked = previous.iter().filter(|key| !known.contains(key));
+    let unchecked = Vec::from_iter(unchecked.take(2 * failed).cloned());
+    current.into_iter().chain(unchecked).collect()
 }
 
 fn pinned(pins: &[Pin]) -> Pinned {

@@ -54,6 +54,9 @@ pub struct CacheReport {
     /// The progress of the content that the proxy is configured to load.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preload: Vec<PreloadReport>,
+    /// The error of each client's pin that is incomplete, by the pin's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pin_failures: BTreeMap<String, String>,
     /// Reads that found a value, since the proxy started.
     pub hits: u64,
     /// Reads that found no value, since the proxy started.

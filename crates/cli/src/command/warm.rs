@@ -3,7 +3,7 @@
 
 mod mirrored;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -26,6 +26,7 @@ const EXAMPLES: &str = "  \
   infinicache warm models/llama/
   infinicache warm --pin models/llama/
   infinicache warm web/config.json web/model.safetensors
+  infinicache warm --pin 'hf://openai-community/gpt2/*.safetensors'
   infinicache warm hf://openai-community/gpt2 oci://docker.io/library/redis:8";
 
 #[derive(Args)]
@@ -87,11 +88,20 @@ impl Warm {
                 pin::leader(&self.servers, proxies)?,
                 &self.mirrored.platform,
             );
+            let mut result = Ok(());
             for name in names {
                 let added = pin::add(leader, name, platform, self.quiet).await;
-                count += added.with_context(|| format!("cannot cache {}", name.escape_debug()))?;
+                match added.with_context(|| format!("cannot cache {}", name.escape_debug())) {
+                    Ok(objects) => count += objects,
+                    // The last error is reported by the caller.
+                    Err(error) => {
+                        if let Err(earlier) = mem::replace(&mut result, Err(error)) {
+                            exit::notice(format_args!("{earlier:#}"));
+                        }
+                    }
+                }
             }
-            Ok(())
+            result
         })?;
         Ok(count)
     }

@@ -12,6 +12,7 @@ mod extent_batch;
 mod key_leases;
 mod listing;
 mod origin_listing;
+mod prefix_listing;
 mod remote_pages;
 pub(crate) mod smart_client;
 mod watch;

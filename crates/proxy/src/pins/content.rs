@@ -1,20 +1,27 @@
 //! Lists and fetches the objects of one pin or preloaded source, from an origin or through a mirror.
 
-use std::time::Duration;
+use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::BoxFuture,
+    stream::{FuturesOrdered, FuturesUnordered},
+};
 use infinicache_cache::{Cache, Database, OriginOptions};
 use infinicache_daemon::units::format_size;
-use infinicache_http::Store;
+use infinicache_engine::Error;
+use infinicache_http::{Object, Store};
 use infinicache_mirror::{
     MirrorOptions,
     warm::{Artifact, Item, WarmError, Warmer},
 };
 use infinicache_origin::KeyOrigins;
-use infinicache_wire::{HiddenDatabase, pins::PinState};
+use infinicache_wire::{HiddenDatabase, pins::PinState, write_back::UNFLUSHED};
 use tokio::time;
+
+use super::failures::{Failures, NoObject};
 
 /// The number of objects that are looked up concurrently.
 const LOOKUPS: usize = 8;
@@ -38,12 +45,16 @@ pub(super) struct Content<'a> {
     /// `None` for a prefix.
     warmer: Option<Warmer>,
     pub(super) objects: Vec<PinnedObject>,
+    /// False if the origin has given no listing, so that only unflushed objects are known.
+    pub(super) is_listed: bool,
 }
 
 /// One object, as it was when it was listed.
 pub(super) struct PinnedObject {
     size: u64,
     name: Name,
+    /// True if it is in a backlog, which keeps all of it on the nodes.
+    is_unflushed: bool,
 }
 
 enum Name {
@@ -52,21 +63,19 @@ enum Name {
     File(Item, Vec<String>),
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("the origin has no such object")]
-struct NoObject;
-
 /// The reason why content does not fit.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NoRoom(pub(super) String);
 
-/// The context of an error, which names its object.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot fetch {0}")]
-struct CannotFetch(String);
-
 impl Name {
+    fn text(&self) -> Cow<'_, str> {
+        match self {
+            Self::Key(key) => String::from_utf8_lossy(key),
+            Self::File(item, _) => Cow::from(&item.name),
+        }
+    }
+
     /// Returns the database and the keys that may have the object's pages.
     fn keys(&self) -> (Database, Vec<&[u8]>) {
         match self {
@@ -79,15 +88,14 @@ impl Name {
     }
 }
 
-/// Returns the message of `error` for the admin port, which requires no login and shows no keys.
-pub(super) fn without_key(error: &anyhow::Error) -> String {
-    let causes = error.chain().skip(error.is::<CannotFetch>().into());
-    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
-}
-
 /// Returns whether `name` is that of a model or an image, as opposed to a prefix.
 pub(super) fn is_mirrored(name: &str) -> bool {
     Artifact::has_scheme(name)
+}
+
+fn is_unflushed(object: &Object) -> bool {
+    let attributes = object.located().attributes.as_ref();
+    attributes.is_some_and(|attributes| attributes.get(UNFLUSHED).is_some())
 }
 
 /// Returns the state of a pin whose listing or fetch has failed.
@@ -107,18 +115,21 @@ pub(super) fn classify(error: &anyhow::Error) -> PinState {
 }
 
 impl<'a> Content<'a> {
+    /// Returns the objects that can be read, and the others. Fails unless there is one of the former.
     pub(super) async fn list(
         sources: &Sources,
         cache: &'a Cache,
         store: &'a Store,
         name: &str,
         platform: &str,
-    ) -> Result<Self> {
+    ) -> Result<(Self, Failures)> {
+        let mut failures = Failures::default();
         let mut content = Self {
             cache,
             store,
             warmer: None,
             objects: Vec::new(),
+            is_listed: true,
         };
         let names = if is_mirrored(name) {
             ensure!(sources.mirrors.is_enabled(), "the proxies have no --mirror");
@@ -128,9 +139,20 @@ impl<'a> Content<'a> {
             Vec::from_iter(items.into_iter().map(|it| Name::File(it, Vec::new())))
         } else {
             let control = store.connect().await?.control();
-            // The prefix of a web server is a complete key.
-            let listed = control.list_origin(name.as_bytes()).await?;
-            let listed = listed.unwrap_or_else(|| vec![(String::new(), 0)]);
+            let listed = match control.list_origin(name.as_bytes()).await {
+                // The prefix of a web server is a complete key.
+                Ok(listed) => listed.unwrap_or_else(|| vec![(String::new(), 0)]),
+                Err(error) => {
+                    // What is written during an outage must be pinned by the time it is flushed.
+                    let unflushed = cache.list_unflushed(name.as_bytes());
+                    if unflushed.is_empty() || matches!(error, Error::Refused(_)) {
+                        return Err(error.into());
+                    }
+                    content.is_listed = false;
+                    failures.record::<()>(&format!("the listing of {name}"), Err(error.into()));
+                    unflushed
+                }
+            };
             let key = |(rest, _)| Bytes::from(format!("{name}{rest}"));
             // The policy of a longer prefix can make a key an ordinary value.
             let policies = cache.policies();
@@ -140,14 +162,29 @@ impl<'a> Content<'a> {
                 .filter(|it| policies.origin_of(it).is_some());
             Vec::from_iter(keys.map(Name::Key))
         };
-        let lookups = Vec::from_iter(names.into_iter().map(|it| content.look_up(it)));
-        let found: Vec<_> = stream::iter(lookups)
-            .buffered(LOOKUPS)
-            .try_collect()
-            .await?;
-        content.objects = found.into_iter().flatten().collect();
+        content.objects = content.look_up_all(names, &mut failures).await;
+        if content.objects.is_empty() || failures.should_stop() {
+            failures.check()?;
+        }
         ensure!(!content.objects.is_empty(), NoObject);
-        Ok(content)
+        Ok((content, failures))
+    }
+
+    async fn look_up_all(&self, names: Vec<Name>, failures: &mut Failures) -> Vec<PinnedObject> {
+        let mut names = names.into_iter();
+        let mut lookups = FuturesOrdered::new();
+        let mut objects = Vec::new();
+        while !failures.should_stop() {
+            for name in names.by_ref().take(LOOKUPS - lookups.len()) {
+                lookups
+                    .push_back(async move { (name.text().into_owned(), self.look_up(name).await) });
+            }
+            let Some((name, result)) = lookups.next().await else {
+                break;
+            };
+            objects.extend(failures.record(&name, result).flatten());
+        }
+        objects
     }
 
     /// Returns the total size.
@@ -185,6 +222,9 @@ impl<'a> Content<'a> {
     }
 
     fn cached_bytes_of(&self, object: &PinnedObject) -> u64 {
+        if object.is_unflushed {
+            return object.size;
+        }
         let (database, keys) = object.name.keys();
         let ranges = keys
             .iter()
@@ -218,40 +258,51 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Fetches what is not on the nodes. Fails unless the cache has all of the content in the end.
-    pub(super) async fn fetch_missing(&self) -> Result<()> {
-        let missing = self
-            .objects
-            .iter()
-            .filter(|it| self.cached_bytes_of(it) < it.size);
-        let fetches = Vec::from_iter(missing.map(|it| self.fetch(it)));
-        stream::iter(fetches)
-            .buffer_unordered(FETCHES)
-            .try_collect::<()>()
-            .await?;
+    /// Fetches what is not on the nodes, of all objects or `only` some. Fails unless each of them is
+    /// in the cache or in `failures` in the end.
+    pub(super) async fn fetch_missing(
+        &self,
+        only: Option<&BTreeSet<String>>,
+        failures: &mut Failures,
+    ) -> Result<()> {
+        let mut wanted = Vec::from_iter(&self.objects);
+        wanted.retain(|object| {
+            !object.is_unflushed && only.is_none_or(|names| names.contains(&*object.name.text()))
+        });
+        let mut missing = wanted.clone();
+        missing.retain(|object| self.cached_bytes_of(object) < object.size);
+        let mut missing = missing.into_iter();
+        let mut fetches = FuturesUnordered::new();
+        loop {
+            for object in missing.by_ref().take(FETCHES - fetches.len()) {
+                fetches.push(async move { (object, self.fetch(object).await) });
+            }
+            let Some((object, result)) = fetches.next().await else {
+                break;
+            };
+            failures.record(&object.name.text(), result);
+            if failures.should_stop() {
+                return failures.check();
+            }
+        }
+        wanted.retain(|object| !failures.names().contains(&*object.name.text()));
         // Parked pages count, or a load that takes longer than `--park-after` would never end.
         let is_present = |object: &PinnedObject| {
             let (database, keys) = object.name.keys();
             object.size == 0 || keys.iter().any(|it| self.cache.has_all_pages(database, it))
         };
-        ensure!(
-            self.objects.iter().all(is_present),
-            "a part of it was evicted or lost while the rest was fetched"
-        );
+        if !wanted.into_iter().all(is_present) {
+            failures.check()?;
+            bail!("a part of it was evicted or lost while the rest was fetched");
+        }
         Ok(())
     }
 
     fn fetch<'b>(&'b self, object: &'b PinnedObject) -> BoxFuture<'b, Result<()>> {
         let fetching = async move {
             match &object.name {
-                Name::File(item, _) => {
-                    let fetched = self.warmer().fetch(item, |_| ()).await;
-                    fetched.with_context(|| CannotFetch(format!("{:?}", item.name)))
-                }
-                Name::Key(key) => {
-                    let fetched = self.fetch_pages(key).await;
-                    fetched.with_context(|| CannotFetch(key.escape_ascii().to_string()))
-                }
+                Name::File(item, _) => Ok(self.warmer().fetch(item, |_| ()).await?),
+                Name::Key(key) => self.fetch_pages(key).await,
             }
         };
         fetching.boxed()
@@ -280,14 +331,20 @@ impl<'a> Content<'a> {
     fn look_up(&self, name: Name) -> BoxFuture<'_, Result<Option<PinnedObject>>> {
         let looking = async move {
             Ok(match name {
-                Name::Key(key) => self.store.find(&key, 0..0).await?.map(|it| PinnedObject {
-                    size: it.located().size,
-                    name: Name::Key(key),
-                }),
+                Name::Key(key) => self
+                    .store
+                    .find(&key, 0..0)
+                    .await?
+                    .map(|found| PinnedObject {
+                        size: found.located().size,
+                        is_unflushed: is_unflushed(&found),
+                        name: Name::Key(key),
+                    }),
                 Name::File(item, _) => {
                     let keys = self.warmer().keys_of(&item).await?;
                     Some(PinnedObject {
                         size: item.size,
+                        is_unflushed: false,
                         name: Name::File(item, keys),
                     })
                 }

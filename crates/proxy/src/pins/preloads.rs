@@ -1,6 +1,6 @@
 //! The sources of `--preload` and `--preload-pinned`, and their progress in this term.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use infinicache_cache::TierOptions;
 use infinicache_wire::{
@@ -24,6 +24,8 @@ pub fn is_declared_pin(pin: &Pin) -> bool {
 pub(crate) struct Preloads {
     pub(super) platform: String,
     reports: Arc<Mutex<Vec<PreloadReport>>>,
+    /// The errors of the pins that have no report, because clients have added them.
+    pin_failures: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 /// A handle to the report of one source. It does nothing for a pin that is not configured.
@@ -47,11 +49,25 @@ impl Preloads {
         Self {
             platform: options.preload_platform.clone(),
             reports: Arc::new(reports.into()),
+            pin_failures: Arc::default(),
         }
     }
 
     pub(crate) fn report(&self) -> Vec<PreloadReport> {
         self.reports.lock().clone()
+    }
+
+    pub(crate) fn pin_failures(&self) -> BTreeMap<String, String> {
+        self.pin_failures.lock().clone()
+    }
+
+    /// Takes the errors of the clients' pins from the current list.
+    pub(super) fn record_pins(&self, pins: &[Pin]) {
+        let failures = pins
+            .iter()
+            .filter(|pin| pin.is_accepted && !self.of_pin(&pin.name).is_configured())
+            .filter_map(|pin| Some((pin.name.clone(), pin.state.error()?.to_owned())));
+        *self.pin_failures.lock() = failures.collect();
     }
 
     /// Returns the progress of the pin called `name`.

@@ -1,5 +1,7 @@
 //! Loads the sources of `--preload`, once in each term.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use infinicache_daemon::units::format_size;
@@ -7,11 +9,7 @@ use infinicache_origin::redact_url;
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
 
-use super::{
-    POLL_INTERVAL, PinKeeper, RETRY,
-    content::{self, Content},
-    preloads::Progress,
-};
+use super::{POLL_INTERVAL, PinKeeper, RETRY, content::Content, preloads::Progress};
 
 /// The number of sources that are loaded concurrently.
 const CONCURRENCY: usize = 2;
@@ -30,14 +28,15 @@ impl PinKeeper {
     async fn until_loaded(&self, name: &str, progress: &Progress<'_>, permits: &Semaphore) {
         let source = redact_url(name);
         let mut logged = String::new();
+        let mut remaining = None;
         for failures in 0.. {
             while self.cache.check_open().is_err() {
                 time::sleep(POLL_INTERVAL).await;
             }
             let permit = permits.acquire().await;
-            let result = Box::pin(self.load_once(name, progress)).await;
+            let result = Box::pin(self.load_once(name, progress, &mut remaining)).await;
             drop(permit);
-            progress.finish(result.as_ref().err().map(content::without_key));
+            progress.finish(result.as_ref().err().map(|error| format!("{error:#}")));
             let Err(error) = result else { break };
             let reason = format!("{error:#}");
             if reason != logged {
@@ -52,9 +51,16 @@ impl PinKeeper {
         info!(event = "preloaded", source, "preloaded a source");
     }
 
-    async fn load_once(&self, name: &str, progress: &Progress<'_>) -> Result<()> {
+    /// Loads the objects in `remaining`, or all. Leaves there those that fail, so that their retries do
+    /// not fetch the others again after each eviction.
+    async fn load_once(
+        &self,
+        name: &str,
+        progress: &Progress<'_>,
+        remaining: &mut Option<BTreeSet<String>>,
+    ) -> Result<()> {
         let platform = &self.preloads.platform;
-        let content =
+        let (content, mut failures) =
             Content::list(&self.sources, &self.cache, &self.store, name, platform).await?;
         let bytes = content.bytes();
         progress.update(content.cached_bytes(), bytes);
@@ -77,8 +83,13 @@ impl PinKeeper {
         };
         tokio::select! {
             biased;
-            fetched = content.fetch_missing() => fetched,
-            never = reporting => never,
+            fetched = content.fetch_missing(remaining.as_ref(), &mut failures) => fetched?,
+            () = reporting => {}
         }
+        if content.is_listed {
+            *remaining = Some(failures.names().clone());
+        }
+        progress.update(content.cached_bytes(), bytes);
+        failures.check()
     }
 }

@@ -35,6 +35,7 @@ pub fn leader_page(report: &CacheReport) -> Response {
         ("Buckets and mirrors", collections(report)),
         ("Write-back", write_back(report)),
         ("Never evicted", kept(report)),
+        ("Incomplete pins and preloads", incomplete(report)),
         ("Redundancy", redundancy(report)),
         ("Backing store", backing_store(report)),
         ("Nodes", nodes(report)),
@@ -231,6 +232,20 @@ fn kept(report: &CacheReport) -> String {
         ("room after node failures", format_size(kept.room_bytes)),
     ]);
     format!("{warning}{totals}")
+}
+
+fn incomplete(report: &CacheReport) -> String {
+    let preloads = report.preload.iter();
+    let preloads =
+        preloads.filter_map(|preload| Some((&preload.source, preload.failure.as_ref()?)));
+    let line = |(name, failure): (&String, &String)| {
+        format!(
+            "<p class=\"warn\">{}: {}</p>",
+            escape(name),
+            escape(failure)
+        )
+    };
+    preloads.chain(&report.pin_failures).map(line).collect()
 }
 
 fn redundancy(report: &CacheReport) -> String {

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use infinicache_engine::Error;
-use infinicache_origin::{ListQuery, ListedObject};
+use infinicache_origin::ListQuery;
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes, Version,
@@ -19,27 +18,6 @@ use super::Keyspace;
 use crate::{origin_attributes, origin_source::listing::Listed, tiers::revalidation};
 
 impl Keyspace {
-    /// Lists the objects whose keys start with `prefix` at its origin. Returns the rest of each key
-    /// and its size, or `None` if the origin has no listing.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the prefix has no origin, or if the origin does.
-    pub async fn list_origin(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, Error> {
-        let stored = self.keys.encode(prefix);
-        let origin = self.cache.metadata().policies.origin(&stored);
-        let no_origin = || {
-            Error::Refused(
-                "no policy gives this prefix an origin; for a bucket, write NAME/ or NAME/PREFIX"
-                    .into(),
-            )
-        };
-        let (source, name) = origin.ok_or_else(no_origin)?;
-        let rest = |it: ListedObject| Some((it.key.get(name.len()..)?.to_owned(), it.size));
-        let objects = source.list(name).await?;
-        Ok(objects.map(|it| it.into_iter().filter_map(rest).collect()))
-    }
-
     /// Returns a page from the origin of the prefix, or `None` if it has none that can be listed.
     pub(super) async fn list_origin_page(
         &self,
