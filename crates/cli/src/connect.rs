@@ -149,7 +149,12 @@ impl Servers {
         Ok(options.connect(urls).await?)
     }
 
-    async fn proxies(&self) -> Result<ProxySet> {
+    /// Connects for the requests that the client library does not offer.
+    ///
+    /// # Errors
+    ///
+    /// If no cache can be reached, or the files cannot be read.
+    pub async fn proxies(&self) -> Result<ProxySet> {
         let (addresses, authorities) = (self.addresses().collect(), self.ca_file.clone());
         let options = self.proxy_options()?;
         Ok(ProxySet::connect(addresses, options, authorities, BUDGET).await?)
@@ -266,6 +271,13 @@ impl Servers {
     /// Returns whether the flags select database 0 of a single cache.
     pub fn is_one_default_database(&self) -> bool {
         self.addresses.len() == 1 && self.addresses().all(|it| it.database() == 0)
+    }
+
+    /// Returns the database that the flags select in the first cache.
+    pub fn first_database(&self) -> u32 {
+        self.addresses()
+            .next()
+            .map_or(0, |address| address.database())
     }
 
     /// Returns the addresses with `--db` applied.

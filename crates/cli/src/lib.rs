@@ -17,6 +17,7 @@
 //! - [`temporary`]: a temporary cache for benchmarks;
 //! - [`connect`]: connects the other commands to a cache;
 //! - [`key`] and [`listing`]: keys as arguments and output, and the keys under a prefix;
+//! - [`origins`]: which of those have an origin;
 //! - [`transfer`] and [`directory`]: uploads and downloads of one file, and of a whole tree;
 //! - [`pipe`] and [`destination`]: the input and output files of a transfer;
 //! - `doctor`: diagnoses a cache on a cluster (feature `kubernetes`);
@@ -43,6 +44,7 @@ pub mod kubeconfig;
 pub mod launcher;
 pub mod leash;
 pub mod listing;
+pub mod origins;
 pub mod pipe;
 mod port;
 pub mod progress;

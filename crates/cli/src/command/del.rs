@@ -11,6 +11,7 @@ use crate::{
     human,
     key::{Key, escape},
     listing::{self, BATCH},
+    origins::warn_of_origin,
 };
 
 const EXAMPLES: &str = "  \
@@ -110,6 +111,7 @@ impl Del {
         if self.quiet {
             return Ok(());
         }
+        warn_of_origin(&self.servers, prefix, "only cached copies were deleted").await;
         exit::print(&format!("deleted {}\n", human::count(deleted, "key")))
     }
 

@@ -13,7 +13,7 @@ use infinicache_daemon::ByteSize;
 use crate::{
     connect::Servers,
     destination::Destination,
-    directory::{batch::Concurrency, download},
+    directory::{batch::Concurrency, download, files},
     exit::{self, ExitReason},
     key::Key,
     progress::Progress,
@@ -96,7 +96,8 @@ impl Get {
         let output = output.filter(|path| *path != "-").ok_or_else(missing)?;
         let prefix = self.key.to_directory_prefix();
         let get = async |client: &Client| {
-            download::run(client, &prefix, output, self.concurrency, self.quiet).await
+            let files = files::list(&self.servers, client, prefix.as_ref()).await?;
+            download::run(client, &prefix, files, output, self.concurrency, self.quiet).await
         };
         let what = || format!("cannot get {prefix} from {}", self.servers);
         self.servers

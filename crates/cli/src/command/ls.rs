@@ -12,6 +12,7 @@ use crate::{
     exit, human,
     key::{Key, escape},
     listing::{self, BATCH, Entry},
+    origins::warn_of_origin,
 };
 
 const EXAMPLES: &str = "  \
@@ -51,6 +52,11 @@ impl Ls {
     async fn list(&self, client: &Client) -> Result<()> {
         let prefix = self.prefix.clone().unwrap_or_default();
         let keys = listing::sorted_keys(client, prefix.as_ref()).await?;
+        if self.prefix.is_some() {
+            let consequence =
+                "only its cached keys are listed; an S3 client lists all objects of a bucket";
+            warn_of_origin(&self.servers, &prefix, consequence).await;
+        }
         let (mut count, mut total) = (0, 0);
         for batch in keys.chunks(BATCH) {
             let mut text = String::new();

@@ -8,17 +8,17 @@ use infinicache_client::Client;
 
 use super::{
     batch::{Batch, Concurrency, with_retries},
+    files::Files,
     target::{SafePath, TargetDirectory},
 };
 use crate::{
     exit::ExitReason,
     key::{Key, escape},
-    listing::{self, BATCH},
     progress::Progress,
     transfer,
 };
 
-/// Downloads all keys under `prefix` into `directory`, and reports each one that fails.
+/// Downloads the `files` under `prefix` into `directory`, and reports each one that fails.
 ///
 /// # Errors
 ///
@@ -26,11 +26,13 @@ use crate::{
 pub async fn run(
     client: &Client,
     prefix: &Key,
+    files: Files,
     directory: &Path,
     concurrency: Concurrency,
     quiet: bool,
 ) -> Result<()> {
-    let (keys, size) = files(client, prefix.as_ref()).await?;
+    let size = files.values().flatten().sum();
+    let keys = Vec::from_iter(files.into_keys());
     ensure!(!keys.is_empty(), ExitReason::NoSuchKey);
     let target = TargetDirectory::open(directory)?;
     let progress = Progress::new(format!("get {prefix}"), Some(size), quiet);
@@ -59,22 +61,6 @@ pub async fn run(
         .await?;
     progress.finish();
     Ok(())
-}
-
-/// Returns the sorted keys to download and their total size in bytes.
-async fn files(client: &Client, prefix: &[u8]) -> Result<(Vec<Bytes>, u64)> {
-    let (mut keys, mut total) = (Vec::new(), 0);
-    for batch in listing::sorted_keys(client, prefix).await?.chunks(BATCH) {
-        for entry in listing::entries(client, batch).await? {
-            let size = entry.metadata.map(|metadata| metadata.size);
-            // S3 tools mark a directory with an empty value whose key ends in a slash.
-            if size != Some(0) || !entry.key.ends_with(b"/") {
-                total += size.unwrap_or(0);
-                keys.push(entry.key);
-            }
-        }
-    }
-    Ok((keys, total))
 }
 
 /// Returns whether one of the `sorted` keys starts with `key` and a slash.

@@ -32,7 +32,7 @@ fn contents(root: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files.map(|file| read(file.into_path())).collect()
 }
 
-fn names(root: &Path) -> Vec<String> {
+pub(crate) fn names(root: &Path) -> Vec<String> {
     let paths = contents(root).into_keys();
     paths.map(|path| path.display().to_string()).collect()
 }

@@ -1,0 +1,109 @@
+//! Finds all files of a directory: the cache's own values, and the objects of origins.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use infinicache_client::Client;
+use infinicache_engine::Error;
+use infinicache_remote::{LeaderClient, ProxySet};
+use infinicache_wire::{control::Located, listing::ListRequest, write_back::UNFLUSHED};
+
+use super::batch::with_retries;
+use crate::{
+    connect::Servers,
+    key::Key,
+    listing::{self, BATCH},
+    origins::{Origins, Source},
+};
+
+/// The size of each key, or `None` if the user may not read it.
+pub type Files = BTreeMap<Bytes, Option<u64>>;
+
+/// Returns the files under `prefix`, including those that are not cached or not flushed.
+///
+/// # Errors
+///
+/// If some of them cannot be listed: the rest would look complete.
+pub async fn list(servers: &Servers, client: &Client, prefix: &[u8]) -> Result<Files> {
+    let mut keys = listing::sorted_keys(client, prefix).await?;
+    let proxies = servers.proxies().await?;
+    let origins = Origins::load(servers, &proxies).await?;
+    keys.retain(|key| origins.policy_of(key).1 == Source::Cache);
+    let mut files = look_up_values(&proxies, &keys).await?;
+    for part in origins.within(prefix) {
+        let what = || format!("cannot list the origin of {}", Key::from_bytes(part));
+        let objects = list_origin(proxies.owner(part), &origins, part).await;
+        files.extend(objects.with_context(what)?);
+    }
+    // S3 tools mark a directory with an empty value whose key ends in a slash.
+    files.retain(|key, size| *size != Some(0) || !key.ends_with(b"/"));
+    Ok(files)
+}
+
+async fn list_origin(leader: &LeaderClient, origins: &Origins, prefix: &[u8]) -> Result<Files> {
+    let policy = origins.policy_of(prefix);
+    ensure!(
+        policy.1 == Source::Store,
+        "a web server has no listing: get each key by its name"
+    );
+    let mut request = ListRequest {
+        prefix: Bytes::copy_from_slice(prefix),
+        ..ListRequest::default()
+    };
+    let mut files = Files::new();
+    loop {
+        let page = with_retries(async || Ok(leader.list_keys(&request).await?)).await?;
+        for entry in page.entries {
+            // The policy of a longer prefix hides this origin's objects.
+            if origins.policy_of(&entry.key) == policy {
+                files.insert(entry.key, Some(entry.size));
+            }
+        }
+        request.after = page.next;
+        if request.after.is_none() {
+            return Ok(files);
+        }
+    }
+}
+
+/// Returns those of `keys` that still exist.
+async fn look_up_values(proxies: &ProxySet, keys: &[Bytes]) -> Result<Files> {
+    let mut files = Files::new();
+    for (index, leader) in proxies.all().iter().enumerate() {
+        let owned = Vec::from_iter(
+            keys.iter()
+                .filter(|key| proxies.owner_index(key) == index)
+                .cloned(),
+        );
+        for batch in owned.chunks(BATCH) {
+            let replies =
+                with_retries(async || Ok(leader.peek_many(batch.to_vec()).await?)).await?;
+            for (key, reply) in batch.iter().zip(replies) {
+                let size = match reply {
+                    // Only this reveals an origin to a user who does not see the policies.
+                    Ok(Some(value)) if has_origin(value.located()) => {
+                        bail!(Error::Refused(format!(
+                            "{} has an origin, and listing that requires a user with all keys and INFO",
+                            Key::from_bytes(&key[..])
+                        )))
+                    }
+                    Ok(Some(value)) => Some(value.located().size),
+                    Ok(None) => continue,
+                    // Its download reports that.
+                    Err(Error::Refused(_)) => None,
+                    Err(error) => return Err(error.into()),
+                };
+                files.insert(key.clone(), size);
+            }
+        }
+    }
+    Ok(files)
+}
+
+fn has_origin(value: &Located) -> bool {
+    let record = value.record.as_ref();
+    let attributes = value.attributes.as_ref();
+    record.is_some_and(|record| record.source().is_external())
+        || attributes.is_some_and(|attributes| attributes.get(UNFLUSHED).is_some())
+}
