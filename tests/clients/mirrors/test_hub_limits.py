@@ -51,9 +51,8 @@ class Links(Case):
             self.hub.main.requests.clear()
             self.assert_same(fetch(self.cache.s3, f"/{bucket}/{KEY}").body, self.files[KEY])
             self.assertEqual([request for request in self.hub.downloads.requests if request.status == 403], [])
-            # The leader and the gateway each need a link.
-            links = [request for request in self.hub.main.requests if request.method == "GET"]
-            self.assertLessEqual(len(links), 2 if bucket == "hub" else 3, links)
+            # The leader and the gateway each find the version, and get a link.
+            self.assertLessEqual(len(self.hub.main.requests), 4, self.hub.main.requests)
 
     def test_a_link_serves_only_the_token_that_got_it(self) -> None:
         commit = self.hub.add("acme/model", self.files, access="gated", readers=["alice"]).refs["main"]

@@ -16,10 +16,11 @@ use async_trait::async_trait;
 use hyper::StatusCode;
 use infinicache_host::clock;
 use parking_lot::Mutex;
+use tokio::sync::MutexGuard;
 
 use crate::error::OriginError;
 
-/// How long a download waits for another one's request for the link, which may have a lower
+/// How long a download waits for another one's request, which may have a lower
 /// priority or a dead connection.
 const SHARED_REQUEST_WAIT: Duration = Duration::from_secs(2);
 
@@ -145,11 +146,7 @@ impl<L: Clone + PartialEq> DownloadLink<L> {
         &self,
         requests: &R,
     ) -> Result<Handling<R::Response, L>, OriginError> {
-        let permit = self.requesting.try_lock();
-        if permit.is_err() {
-            // Without the lock, those who have waited for a failure do not fail one after another.
-            drop(clock::within(SHARED_REQUEST_WAIT, self.requesting.lock()).await);
-        }
+        let _permit = lead_or_wait(&self.requesting).await;
         if let Some(link) = self.kept() {
             return Ok(Handling::Links(link));
         }
@@ -226,6 +223,16 @@ impl<L: PartialEq> Drop for Attempt<'_, L> {
             self.kept.lock().take_if(|kept| kept == self.link);
         }
     }
+}
+
+/// Returns the lock of a request that concurrent downloads share, or waits for its holder to finish.
+pub(crate) async fn lead_or_wait(lock: &tokio::sync::Mutex<()>) -> Option<MutexGuard<'_, ()>> {
+    let permit = lock.try_lock().ok();
+    if permit.is_none() {
+        // Without the lock, those who have waited for a failure do not fail one after another.
+        drop(clock::within(SHARED_REQUEST_WAIT, lock.lock()).await);
+    }
+    permit
 }
 
 fn is_throttled<R: RangeRequests>(result: &Result<R::Response, OriginError>) -> bool {

@@ -4,7 +4,11 @@
 //! cannot mix two versions. Its ETag is the hash that the hub lists. A download host has another
 //! ETag, so conditions are evaluated here.
 
-use std::{collections::VecDeque, fmt, sync::Arc};
+use std::{
+    collections::VecDeque,
+    fmt,
+    sync::{Arc, Weak},
+};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
@@ -24,6 +28,7 @@ use crate::{
     head::Head,
     http::HttpPool,
     hub_name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
+    link::lead_or_wait,
     source::{Request, Response, Source, empty_response},
     template::{WebLocation, parse_endpoint},
     web::WebServer,
@@ -40,6 +45,8 @@ pub(crate) struct HubFiles {
     at_revision: WebLocation,
     /// The resolved files by path, oldest first.
     versions: Mutex<VecDeque<(String, ResolvedFile)>>,
+    /// A lock for each path that is being resolved.
+    resolving: Mutex<Vec<(String, Weak<tokio::sync::Mutex<()>>)>>,
 }
 
 impl HubFiles {
@@ -72,6 +79,7 @@ impl HubFiles {
             at_revision: WebLocation::below(&format!("{resolve}/{}", name.revision))?,
             revision: name.revision,
             versions: Mutex::default(),
+            resolving: Mutex::default(),
         };
         Ok((files, tree))
     }
@@ -84,6 +92,19 @@ impl HubFiles {
         };
         let of_file = versions.iter().filter(|it| it.0 == request.name);
         of_file.map(|it| &it.1).find(is_wanted).cloned()
+    }
+
+    fn lock_of(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut resolving = self.resolving.lock();
+        resolving.retain(|(_, lock)| lock.strong_count() > 0);
+        let known = resolving.iter().find(|(path, _)| path == name);
+        known
+            .and_then(|(_, lock)| lock.upgrade())
+            .unwrap_or_else(|| {
+                let lock = Arc::default();
+                resolving.push((name.to_owned(), Arc::downgrade(&lock)));
+                lock
+            })
     }
 
     fn remember(&self, name: &str, version: &ResolvedFile) {
@@ -131,7 +152,14 @@ impl HubFiles {
 #[async_trait]
 impl Source for HubFiles {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        // The pages of a file are requested together, and need only one of them to resolve it.
+        let lock = self.lock_of(&request.name);
+        let mut permit = None;
+        if request.is_versioned && self.remembered(request).is_none() {
+            permit = lead_or_wait(&lock).await;
+        }
         if let Some(version) = self.remembered(request) {
+            drop(permit.take());
             let response = self.read(request, &version).await?;
             // The commit may have been deleted, or the repository closed.
             if !matches!(response.status().as_u16(), 401 | 403 | 404 | 410) {
@@ -155,6 +183,7 @@ impl Source for HubFiles {
         }
         let version = ResolvedFile::parse(response.status(), response.headers())?;
         self.remember(&request.name, &version);
+        drop(permit);
         self.read(request, &version).await
     }
 }
