@@ -73,6 +73,8 @@ class Preload(Case):
         (directory / "later").touch()
         reports = [self.until_source(it) for it in [*sources, "files/later"]]
         self.assertEqual([it["loaded_bytes"] for it in reports[:2]], [self.size] * 2)
+        # Everyone may read the model card of a gated repository.
+        reports.append(self.until_source("hf://acme/gated", "loaded_bytes"))
         self.assertEqual(self.pinned_bytes(), sum(it["total_bytes"] for it in reports if it["pinned"]))
         self.assertNotIn("hidden", self.cache.logged())
 
