@@ -26,6 +26,12 @@ fail() {
     exit 1
 }
 
+# Fails in a shallow clone.
+require_history() {
+    [ "$(git rev-parse --is-shallow-repository)" = false ] ||
+        fail "this needs a git clone with its whole history: run git fetch --unshallow, or check out with fetch-depth: 0"
+}
+
 # Runs a command as root.
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 
