@@ -24,7 +24,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(50);
 impl Origin {
     /// Returns whether the origin has a listing. A web server has none.
     pub fn has_listing(&self) -> bool {
-        !matches!(self.backend, Backend::Other | Backend::Simulated(_))
+        !matches!(self.backend, Backend::Other)
     }
 
     /// Returns the objects whose keys start with `prefix`, or `None` for a web server.
@@ -122,7 +122,13 @@ impl Origin {
             }
             Backend::Directory(directory) => self.walk(directory, names).await?,
             Backend::Hub(tree) => tree.page(&self.client, &self.naming, names).await?,
-            Backend::Other | Backend::Simulated(_) => ObjectPage::default(),
+            Backend::Simulated(source) => {
+                let objects = source.list(&names.prefix).await?;
+                let mut page = PageBuilder::new(names);
+                objects.into_iter().for_each(|object| page.add(object));
+                page.finish()
+            }
+            Backend::Other => ObjectPage::default(),
         };
         let keys = page.objects.iter_mut().map(|it| &mut it.key);
         for name in keys.chain(&mut page.prefixes).chain(&mut page.next) {
@@ -148,6 +154,7 @@ impl Origin {
                 let page = tree.page(&self.client, &self.naming, query(prefix));
                 page.await?.objects
             }
+            (Backend::Simulated(source), Some(prefix)) => source.list(&prefix).await?,
             _ => Vec::new(),
         };
         if objects.len() > MAX_OBJECTS {

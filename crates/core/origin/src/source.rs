@@ -14,7 +14,7 @@ use hyper::{
     header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG},
 };
 
-use crate::{error::OriginError, web_request::Prepared};
+use crate::{error::OriginError, listing::ListedObject, web_request::Prepared};
 
 /// The body of a response. [`OriginError::Unavailable`] means that the connection broke.
 pub type ByteStream = BoxStream<'static, Result<Bytes, OriginError>>;
@@ -31,6 +31,16 @@ pub trait Source: Debug + Send + Sync {
     ///
     /// [`OriginError::Unavailable`] is retried. Other errors are final.
     async fn send(&self, request: &Request) -> Result<Response, OriginError>;
+
+    /// Returns the objects whose names start with `prefix`, in byte order. Only a source that stands in
+    /// for an S3 origin is asked.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Unavailable`] if the connection broke.
+    async fn list(&self, _prefix: &str) -> Result<Vec<ListedObject>, OriginError> {
+        Err(OriginError::Denied(StatusCode::FORBIDDEN))
+    }
 
     /// Answers a write of the object `name`. Only a source that stands in for an S3 origin gets any.
     ///

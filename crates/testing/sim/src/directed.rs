@@ -42,6 +42,10 @@ mod write_back;
 
 use std::sync::Arc;
 
+pub(crate) use self::{
+    hosts::{Outcome, eventually, kill_host, report, send},
+    stage::pause,
+};
 use crate::{
     scenario::Directed,
     swarm::{Size, Swarm},
@@ -187,6 +191,13 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BusyOrigin => origins::busy(world).await,
         Directed::WriteBack => hosts::play(world, write_back::faults(world.clone())).await,
         Directed::LateFlush => hosts::play(world, write_back::late_request(world.clone())).await,
+        Directed::DoubtfulOverwrite => {
+            hosts::play(world, write_back::doubtful_overwrite(world.clone())).await
+        }
+        Directed::ReplacedSource => {
+            hosts::play(world, write_back::replaced_source(world.clone())).await
+        }
+        Directed::GivenUpWrite => hosts::play(world, write_back::given_up(world.clone())).await,
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
         Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,
         Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,

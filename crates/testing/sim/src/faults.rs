@@ -55,19 +55,29 @@ pub(crate) async fn inject(world: &Arc<World>) {
     set_stall_rates(world.swarm.stalls);
     while now() < world.fault_phase() {
         pause(50, world.swarm.pause).await;
-        match world.swarm.strikes.pick() {
-            FaultKind::Links => sever_links(world),
-            FaultKind::Split => split(world),
-            FaultKind::Run => inject_proxy_fault(world),
-            FaultKind::Nodes => inject_node_faults(world).await,
-            FaultKind::Idle => idle(world).await,
-        }
+        strike(world).await;
+    }
+}
+
+/// Injects one random fault.
+pub(crate) async fn strike(world: &Arc<World>) {
+    match world.swarm.strikes.pick() {
+        FaultKind::Links => sever_links(world),
+        FaultKind::Split => split(world),
+        FaultKind::Run => inject_proxy_fault(world),
+        FaultKind::Nodes => inject_node_faults(world).await,
+        FaultKind::Idle => idle(world).await,
     }
 }
 
 /// Ends all faults and waits until the pool is healthy. A timeout is a violation.
 pub(crate) async fn settle(world: &Arc<World>) {
     heal(world);
+    until_healthy(world).await;
+}
+
+/// Waits until the pool is healthy. A timeout is a violation.
+pub(crate) async fn until_healthy(world: &Arc<World>) {
     let mut why = None;
     let settling = async {
         loop {
@@ -354,7 +364,7 @@ fn replace(world: &Arc<World>, name: usize, old: Instance) {
 }
 
 /// Stops all faults and thaws every process. Without replicas, keeps only the newest proxy.
-fn heal(world: &Arc<World>) {
+pub(crate) fn heal(world: &Arc<World>) {
     info!("fault phase ended");
     world.is_calm.store(true, Relaxed);
     set_stall_rates(Stalls::default());

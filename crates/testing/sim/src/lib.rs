@@ -9,11 +9,12 @@
 //! - `scenario` describes what to simulate, and `rules` lists the protocol rules.
 //! - `world` holds the processes, and `platform` starts them as Kubernetes would.
 //! - `witness`, `bucket` and `origin` simulate the witness, the backing store and an origin.
-//! - `writable_origin` checks what a write-back bucket flushes.
+//! - `writable_origin` is the origin of buckets that are written.
 //! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
 //! - `clients` sends commands, and `faults` injects faults.
 //! - `values` generates the bytes of values, and `attributes` writes and checks their attributes.
 //! - `s3` sends commands as S3 requests, and `mirror` makes the page requests of a mirror.
+//! - `saves` has the random scenarios of write-back and write-through, with their own checks.
 //! - `directed` has scripted scenarios for specific histories.
 //! - `history` checks the replies, and `etags` the ETags in them.
 //! - `successor` checks what a new leader would recover at any moment.
@@ -39,6 +40,7 @@ mod platform;
 mod redis;
 mod rules;
 mod s3;
+mod saves;
 mod scenario;
 mod successor;
 mod swarm;
@@ -55,7 +57,7 @@ use tokio::task::JoinHandle;
 use self::{history::Millis, log::Log, swarm::Swarm, world::World};
 pub use self::{
     rules::{RULES, Rule},
-    scenario::{Directed, Faults, Scenario},
+    scenario::{Directed, Faults, Saves, Scenario},
 };
 
 /// The result of one simulation run.
@@ -123,6 +125,7 @@ fn play(scenario: &Scenario) -> Outcome {
         scenario.left_out.iter().cloned(),
         async || {
             let swarm = match scenario.directed {
+                None if scenario.saves.is_some() => saves::swarm(scenario.faults),
                 None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
                 None if scenario.has_gateway => Swarm::draw(scenario.faults).with_gateway(),
                 None => Swarm::draw(scenario.faults),
@@ -148,6 +151,7 @@ fn play(scenario: &Scenario) -> Outcome {
             tracing::info!(?swarm, "simulation started");
             let world = World::new(scenario, swarm, log.clone());
             match scenario.directed {
+                None if let Some(plan) = &world.plan => saves::play(&world, plan.clone()).await,
                 None => {
                     let clients = clients::start(&world);
                     faults::inject(&world).await;
@@ -164,8 +168,8 @@ fn play(scenario: &Scenario) -> Outcome {
             if world.is_sound() {
                 audit::final_audit(&world).await;
             }
-            if world.is_sound() && scenario.directed.is_none() && scenario.faults == Faults::Within
-            {
+            let has_commands = scenario.directed.is_none() && scenario.saves.is_none();
+            if world.is_sound() && has_commands && scenario.faults == Faults::Within {
                 audit::check_surplus_proxy(&world).await;
             }
             (log, history::now())

@@ -17,9 +17,17 @@ use tracing::{
 };
 
 use crate::{
-    history::{History, key_of, now},
+    history::{History, Millis, key_of, now},
     scenario::{Faults, Scenario},
 };
+
+/// A log event that decides which unflushed writes must still reach the origin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Report {
+    Lost(String),
+    GivenUp(String),
+    NewLeader,
+}
 
 /// A tracing subscriber that records log events. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -35,6 +43,7 @@ struct Inner {
     spans: AtomicU64,
     lines: Mutex<Vec<String>>,
     history: Mutex<History>,
+    reports: Mutex<Vec<(Millis, Report)>>,
     /// Process names of the proxies that know of a newer leader.
     fenced: Mutex<BTreeSet<String>>,
     /// Proxies whose members all became unresponsive, and that have had no members since.
@@ -54,6 +63,7 @@ impl Log {
             spans: AtomicU64::new(0),
             lines: Mutex::default(),
             history: Mutex::default(),
+            reports: Mutex::default(),
             fenced: Mutex::default(),
             log_readers: Mutex::default(),
             memberless: Mutex::default(),
@@ -62,6 +72,10 @@ impl Log {
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.0.history.lock().expect("a history does not panic")
+    }
+
+    pub(crate) fn reports(&self) -> MutexGuard<'_, Vec<(Millis, Report)>> {
+        self.0.reports.lock().expect("lock is not poisoned")
     }
 
     pub(crate) fn take(&self) -> Vec<String> {
@@ -85,7 +99,10 @@ impl Log {
     /// Records what an event means for clients. Events are identified by their `event` field.
     fn interpret(&self, line: &Line) {
         let mut history = self.history();
+        let report = |report| self.reports().push((now(), report));
         match line.field("event") {
+            "write_back_lost" => report(Report::Lost(line.field("key").into())),
+            "write_back_abandoned" => report(Report::GivenUp(line.field("key").into())),
             "value_removed" => {
                 let reason = line.field("reason");
                 // A removal that a client requested is covered by the reply to that client.
@@ -118,6 +135,7 @@ impl Log {
             // remains of uncommitted writes. Beyond it, values held only by unreachable members are
             // never seen, so the proxy cannot count them and any value may be missing.
             "cache_open" => {
+                report(Report::NewLeader);
                 let epoch = line.field("epoch").parse().unwrap_or(0);
                 let has_members = line.field("members") != "0";
                 history.opened(run_of_process(), epoch, has_members, now());

@@ -246,10 +246,11 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     let origin = world.writable_origin.as_ref().map_or(String::new(), |it| {
         format!("=s3://origin,write=back{}", it.state().settings)
     });
-    let gateway_flags = [
-        format!("--bucket={BUCKET}{origin}"),
-        format!("--s3-port={S3}"),
-    ];
+    let mut gateway_flags = match &world.plan {
+        Some(plan) => plan.flags(),
+        None => vec![format!("--bucket={BUCKET}{origin}")],
+    };
+    gateway_flags.push(format!("--s3-port={S3}"));
     let gateway_flags = gateway_flags.into_iter().filter(|_| world.has_gateway);
     let flags = flags.into_iter().chain(replica_flags).chain(gateway_flags);
     let mut options = ProxyFlags::parse_from(flags).options;

@@ -93,6 +93,11 @@ pub const RULES: &[Rule] = &[
         "a log writer whose batch number is taken reads that batch to check whether it is its own",
     ),
     rule(
+        "copies_are_conditional",
+        Directed::ReplacedSource,
+        "the origin copies only the version of the source that the client has copied",
+    ),
+    rule(
         "cover_of_one_version",
         Directed::CommittedAgain,
         "a write that commits on a second attempt never counts as overwriting the old value in place",
@@ -101,6 +106,11 @@ pub const RULES: &[Rule] = &[
         "covered_in_place",
         Directed::Covered,
         "a write overwrites a value in place only if each holder has the same chunk index of both",
+    ),
+    rule(
+        "decisions_are_recorded",
+        Directed::GivenUpWrite,
+        "the nodes record what was given up with a write before the flush passes that write",
     ),
     rule(
         "declared_pages_only",
@@ -126,6 +136,11 @@ pub const RULES: &[Rule] = &[
         "distinct_indexes",
         Directed::Changes,
         "recovery counts only chunks with distinct indexes toward a value",
+    ),
+    rule(
+        "doubtful_writes_are_compared",
+        Directed::DoubtfulOverwrite,
+        "a write without a reply counts as flushed only if the origin has its bytes",
     ),
     rule(
         "earlier_tombstones",

@@ -18,8 +18,10 @@ use infinicache_engine::Error;
 use infinicache_remote::LeaderClient;
 use infinicache_wire::{HiddenDatabase, listing::ListRequest};
 
-use self::request::Request;
-pub(crate) use self::{request::Failure, write::Upload};
+pub(crate) use self::{
+    request::{Failure, Request, Response},
+    write::{Upload, completion_document},
+};
 use crate::{
     draw::chance,
     history::{BUCKET, Completion, Invocation, name},

@@ -25,6 +25,8 @@ pub struct Scenario {
     pub has_gateway: bool,
     /// The modes of `--encrypt-links` between which new proxies alternate. Fronts use the first.
     pub link_modes: [LinkEncryption; 2],
+    /// What fails, if the clients save to buckets with an origin instead of sending commands.
+    pub saves: Option<Saves>,
     /// The script to run instead of random commands and faults.
     pub directed: Option<Directed>,
     /// Names of the rules to disable through their fail points.
@@ -47,6 +49,7 @@ impl Scenario {
             has_attributes: false,
             has_gateway: false,
             link_modes: [LinkEncryption::Off; 2],
+            saves: None,
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -113,6 +116,15 @@ impl Scenario {
         }
     }
 
+    /// Replaces the clients by many writers of write-back and write-through buckets.
+    #[must_use]
+    pub fn with_saves(self, saves: Saves) -> Self {
+        Self {
+            saves: Some(saves),
+            ..self.with_gateway()
+        }
+    }
+
     /// Makes new proxies alternate between two adjacent modes, of which the weaker is first.
     #[must_use]
     pub fn with_link_modes(self, link_modes: [LinkEncryption; 2]) -> Self {
@@ -161,6 +173,17 @@ pub enum Faults {
     Often,
     /// Any faults.
     Beyond,
+}
+
+/// What fails while many writers save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Saves {
+    /// Nothing, so every write must succeed, however full the cache is.
+    Healthy,
+    /// The origin refuses, stalls, loses replies and gets requests late.
+    FailingOrigin,
+    /// Links, nodes, hosts and proxies fail too, with the scenario's [`Faults`].
+    FailingPool,
 }
 
 /// A scripted scenario. The scripts are in the `directed` module.
@@ -293,6 +316,12 @@ pub enum Directed {
     WriteBack,
     /// A request of a flush reaches the origin long after it was sent.
     LateFlush,
+    /// The leader is killed after an administrator has given up a write and a later delete.
+    GivenUpWrite,
+    /// The flush of an overwrite gets no reply, and has no effect.
+    DoubtfulOverwrite,
+    /// The source of an unflushed copy is replaced at the origin.
+    ReplacedSource,
     /// More nodes die than an unflushed object has parity.
     LostBacklog,
     /// A backlog reaches its bound, and the only proxy gets SIGTERM.
@@ -388,6 +417,9 @@ impl Directed {
         Self::BusyOrigin,
         Self::WriteBack,
         Self::LateFlush,
+        Self::GivenUpWrite,
+        Self::DoubtfulOverwrite,
+        Self::ReplacedSource,
         Self::LostBacklog,
         Self::FullBacklog,
         Self::BacklogOnHosts,
@@ -409,6 +441,9 @@ impl Directed {
             self,
             Self::WriteBack
                 | Self::LateFlush
+                | Self::GivenUpWrite
+                | Self::DoubtfulOverwrite
+                | Self::ReplacedSource
                 | Self::LostBacklog
                 | Self::FullBacklog
                 | Self::BacklogOnHosts
@@ -507,6 +542,9 @@ impl Directed {
             | Self::NoQuorum
             | Self::WriteBack
             | Self::LateFlush
+            | Self::GivenUpWrite
+            | Self::DoubtfulOverwrite
+            | Self::ReplacedSource
             | Self::FullBacklog
             | Self::IdleBacklog
             | Self::Uncommitted => Faults::Within,

@@ -117,6 +117,8 @@ pub(crate) enum Size {
     Medium,
     /// May have several stripes.
     Large,
+    /// Is just large enough for the widest code.
+    Shard,
 }
 
 /// The kind of the next fault.

@@ -19,7 +19,8 @@ pub(crate) fn length_of(id: u64) -> usize {
     let length = match id & 3 {
         0 => 8 + mixed % 3_000,
         1 => 5_000 + mixed % 60_000,
-        _ => 400_000 + mixed % 1_000_000,
+        2 => 400_000 + mixed % 1_000_000,
+        _ => 120_000 + mixed % 130_000,
     };
     length as usize
 }
@@ -49,6 +50,15 @@ pub(crate) fn id_of_start(start: &[u8]) -> Result<u64, String> {
             start.len()
         )),
     }
+}
+
+/// Returns the ID of the value that has `bytes` at `offset`, which is that of a stamp.
+pub(crate) fn id_of_range(offset: usize, bytes: &[u8]) -> Result<u64, String> {
+    let id = bytes
+        .first_chunk()
+        .map(|stamp| u64::from_le_bytes(*stamp) % (1 << ID_BITS));
+    id.filter(|id| bytes_of(*id).get(offset..offset + bytes.len()) == Some(bytes))
+        .ok_or_else(|| format!("read bytes at {offset} that no client wrote, with ID {id:?}"))
 }
 
 /// Returns the ID of a value, or an error if no client wrote these bytes.

@@ -19,8 +19,9 @@ use crate::{
     draw::chance,
     etags::Etags,
     history::{BUCKET, History, Millis, name},
-    log::Log,
+    log::{Log, Report},
     origin::SimulatedOrigin,
+    saves::Plan,
     scenario::{Directed, Faults, Scenario},
     swarm::Swarm,
     witness::SimulatedWitness,
@@ -125,6 +126,8 @@ pub(crate) struct World {
     pub(crate) bucket: Option<SimulatedBucket>,
     pub(crate) origin: Option<Arc<SimulatedOrigin>>,
     pub(crate) writable_origin: Option<Arc<WritableOrigin>>,
+    /// The configuration of a scenario with saves.
+    pub(crate) plan: Option<Plan>,
     /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
     log: Log,
@@ -140,6 +143,8 @@ impl World {
             survives_host: scenario.survives_host,
             ..WorldState::default()
         };
+        let writes_back =
+            scenario.saves.is_some() || scenario.directed.is_some_and(Directed::writes_back);
         Arc::new(Self {
             faults,
             directed: scenario.directed,
@@ -151,10 +156,8 @@ impl World {
                 Some(Directed::BusyOrigin) => Some(Arc::new(SimulatedOrigin::reliable())),
                 _ => None,
             },
-            writable_origin: scenario
-                .directed
-                .filter(|it| it.writes_back())
-                .map(|_| Arc::default()),
+            writable_origin: writes_back.then(|| Arc::new(WritableOrigin::new())),
+            plan: scenario.saves.map(Plan::draw),
             swarm,
             replicas: scenario.replicas,
             has_attributes: scenario.has_attributes,
@@ -197,6 +200,11 @@ impl World {
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.log.history()
+    }
+
+    /// Returns what the proxies have logged about their backlogs, and when.
+    pub(crate) fn reports(&self) -> Vec<(Millis, Report)> {
+        self.log.reports().clone()
     }
 
     /// Returns whether a proxy knows of a newer leader.

@@ -1,48 +1,152 @@
-//! A simulated S3 origin that accepts writes, and checks that they take effect in the expected order.
+//! A simulated S3 origin that accepts writes, and fails in the ways of a real one.
+//!
+//! `objects` is the correct server. This module adds the network and the faults.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+mod objects;
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use infinicache_host::simulation::range;
+use http::Method;
+use infinicache_host::simulation::{Process, range};
 use infinicache_origin::{
-    OriginError, StatusCode,
+    ListedObject, OriginError, StatusCode,
     source::{Request, Response, Source, empty_response},
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
+use tracing::info;
 
-/// An object's name, and its bytes unless it is deleted. The first byte identifies them.
+pub(crate) use self::objects::content_md5;
+use self::objects::{Objects, Reply, error};
+use crate::{
+    draw::chance,
+    history::{Millis, now},
+};
+
+/// The end of the names that the origin's policy protects from all writes.
+pub(crate) const FORBIDDEN: &str = "forbidden";
+
+/// An object's name, and its bytes unless it is deleted.
 pub(crate) type Change = (String, Option<Bytes>);
 
-/// The origin of a write-back bucket.
-#[derive(Debug, Default)]
-pub(crate) struct WritableOrigin(Mutex<OriginState>);
+/// A change that has taken effect.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) at: Millis,
+    pub(crate) change: Change,
+    /// True if it completed a multipart upload.
+    pub(crate) is_completion: bool,
+}
+
+/// What goes wrong with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OriginFault {
+    /// Reads, listings and writes cannot connect.
+    Down,
+    /// A write gets this status and error code, and has no effect.
+    Refuses(u16, &'static str),
+    /// A request gets no response for this long, and has no effect.
+    Stalls(Millis),
+    /// The connection of a write breaks, and it takes effect up to this much later.
+    Late(Millis),
+    /// A write takes effect, and then its connection breaks.
+    LosesReplies,
+    /// A completion takes effect, but a load balancer answers it with 504.
+    LosesCompletions,
+}
+
+/// The origin of all buckets. Clones share the same state.
+#[derive(Clone, Debug)]
+pub(crate) struct WritableOrigin {
+    process: Process,
+    state: Arc<Mutex<OriginState>>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct OriginState {
-    /// The settings of the bucket besides `write=back`, each after a comma.
+    /// The settings of a script's bucket besides `write=back`, each after a comma.
     pub(crate) settings: &'static str,
-    /// The changes that have yet to arrive, in the only order that is allowed.
+    /// A script's changes that have yet to arrive, in the only order that is allowed.
     pub(crate) expected: VecDeque<Change>,
+    /// The last change that a script did not expect.
     pub(crate) violation: Option<String>,
     /// The status with which all writes fail.
     pub(crate) refusal: Option<u16>,
     /// True if the next write gets stuck in the network.
     pub(crate) delays_next: bool,
     pub(crate) delayed: Option<(String, http::Request<Bytes>)>,
-    objects: BTreeMap<String, Bytes>,
-    /// The only part of each upload, by ID.
-    uploads: Vec<Option<Bytes>>,
+    /// The current fault, and the percentage of requests that it affects.
+    pub(crate) fault: Option<(OriginFault, u64)>,
+    /// The number of requests that will still arrive because of [`OriginFault::Late`].
+    pub(crate) late_requests: usize,
+    /// How fast each write is received, or 0 for no limit.
+    pub(crate) bytes_per_ms: u64,
+    pub(crate) arrivals: Vec<Arrival>,
+    pub(crate) objects: Objects,
 }
 
 impl WritableOrigin {
+    pub(crate) fn new() -> Self {
+        Self {
+            process: Process::new("origin".into(), [10, 0, 8, 2].into(), 0),
+            state: Arc::default(),
+        }
+    }
+
     pub(crate) fn state(&self) -> MutexGuard<'_, OriginState> {
-        self.0.lock()
+        self.state.lock()
+    }
+
+    /// Simulates the way to the origin, and returns the fault of a request that gets there.
+    async fn connect(&self) -> Result<Option<OriginFault>, OriginError> {
+        travel().await;
+        let fault = self.state().fault.filter(|(_, percent)| chance(*percent));
+        match fault.map(|(fault, _)| fault) {
+            Some(OriginFault::Down) => Err(OriginError::Unavailable("connection refused".into())),
+            Some(OriginFault::Stalls(millis)) => {
+                sleep(Duration::from_millis(millis)).await;
+                Err(reset())
+            }
+            fault => Ok(fault),
+        }
+    }
+
+    async fn receive(
+        self,
+        name: String,
+        request: http::Request<Bytes>,
+    ) -> Result<Reply, OriginError> {
+        let fault = self.connect().await?;
+        if std::mem::take(&mut self.state().delays_next) {
+            self.state().delayed = Some((name, request));
+            sleep(Duration::from_secs(2)).await;
+            return Err(reset());
+        }
+        let refusal = self
+            .state()
+            .refusal
+            .map(|status| OriginFault::Refuses(status, ""));
+        let reply = match refusal.or(fault) {
+            Some(OriginFault::Refuses(status, code)) => error(status, code),
+            Some(OriginFault::Late(millis)) => {
+                self.state().late_requests += 1;
+                infinicache_host::task::spawn(async move {
+                    sleep(Duration::from_millis(range(0, millis))).await;
+                    self.state().apply(&name, &request);
+                    self.state().late_requests -= 1;
+                });
+                return Err(reset());
+            }
+            _ => self.state().apply(&name, &request),
+        };
+        travel().await;
+        match fault {
+            Some(OriginFault::LosesReplies) => Err(reset()),
+            Some(OriginFault::LosesCompletions) if is_completion(&request) => Ok(error(504, "")),
+            _ => Ok(reply),
+        }
     }
 }
 
@@ -54,56 +158,37 @@ impl OriginState {
         }
     }
 
-    /// Returns the status and the document of the response.
-    fn apply(&mut self, name: &str, request: &http::Request<Bytes>) -> (u16, String) {
-        let query = request.uri().query().unwrap_or_default();
-        let upload = query
-            .split('&')
-            .find_map(|it| it.strip_prefix("uploadId=")?.parse::<usize>().ok());
-        let body = request.body().clone();
-        let value = match (request.method().as_str(), upload) {
-            (_, Some(id)) if self.uploads[id].is_none() => {
-                return (404, "<Code>NoSuchUpload</Code>".into());
-            }
-            ("POST", None) => {
-                self.uploads.push(Some(body));
-                return (
-                    200,
-                    format!("<UploadId>{}</UploadId>", self.uploads.len() - 1),
-                );
-            }
-            ("POST", Some(id)) => self.uploads[id].clone(),
-            (method, Some(id)) => {
-                self.uploads[id] = (method == "PUT").then_some(body);
-                return (200, "<ETag>part</ETag>".into());
-            }
-            (method, None) => (method == "PUT").then_some(body),
-        };
-        let current = self.objects.get(name);
-        let header = |name| request.headers().get(name);
-        if header("if-none-match").is_some() && current.is_some()
-            || header("if-match").is_some_and(|it| *it != etag(current))
-        {
-            return (412, String::new());
+    fn apply(&mut self, name: &str, request: &http::Request<Bytes>) -> Reply {
+        if name.ends_with(FORBIDDEN) {
+            return error(403, "AccessDenied");
         }
-        let is_expected = |it: &mut Change| it.0 == name && it.1 == value;
-        if current != value.as_ref() && self.expected.pop_front_if(is_expected).is_none() {
+        let before = self.objects.bytes(name);
+        let reply = self.objects.write(name, request);
+        let status = reply.status();
+        info!(%status, "{} {name} {}", request.method(), request.uri());
+        let change = (name.to_owned(), self.objects.bytes(name));
+        let has_changed = change.1 != before;
+        if has_changed && self.expected.pop_front_if(|next| *next == change).is_none() {
             self.violation = Some(format!("{name} changed out of order at the origin"));
         }
-        match value {
-            Some(value) => self.objects.insert(name.into(), value),
-            None => self.objects.remove(name),
-        };
-        upload.into_iter().for_each(|id| self.uploads[id] = None);
-        (
-            200,
-            format!("<ETag>{}</ETag>", etag(self.objects.get(name))),
-        )
+        let is_completion = is_completion(request) && status.is_success();
+        if has_changed || is_completion {
+            self.arrivals.push(Arrival {
+                at: now(),
+                change,
+                is_completion,
+            });
+        }
+        reply
     }
 }
 
-fn etag(value: Option<&Bytes>) -> String {
-    format!("\"{:032x}-1\"", value.map_or(0, |it| it[0]))
+fn is_completion(request: &http::Request<Bytes>) -> bool {
+    request.method() == Method::POST && !request.body().is_empty()
+}
+
+fn reset() -> OriginError {
+    OriginError::Unavailable("connection reset".into())
 }
 
 async fn travel() {
@@ -113,36 +198,28 @@ async fn travel() {
 #[async_trait]
 impl Source for WritableOrigin {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        self.connect().await?;
+        let response = self.state().objects.read(request);
         travel().await;
-        let value = self.state().objects.get(&request.name).cloned();
-        travel().await;
-        let Some(value) = value else {
-            return Ok(empty_response(StatusCode::NOT_FOUND));
-        };
-        Ok(
-            request.respond(&etag(Some(&value)), value.len() as u64, |range| {
-                stream::iter([Ok(value.slice(range.start as usize..range.end as usize))]).boxed()
-            }),
-        )
+        Ok(response.unwrap_or_else(|| empty_response(StatusCode::NOT_FOUND)))
     }
 
-    async fn write(
-        &self,
-        name: &str,
-        request: http::Request<Bytes>,
-    ) -> Result<http::Response<Bytes>, OriginError> {
+    async fn list(&self, prefix: &str) -> Result<Vec<ListedObject>, OriginError> {
+        self.connect().await?;
+        let objects = self.state().objects.list(prefix);
         travel().await;
-        if std::mem::take(&mut self.state().delays_next) {
-            self.state().delayed = Some((name.into(), request));
-            sleep(Duration::from_secs(2)).await;
-            return Err(OriginError::Unavailable("connection reset".into()));
+        Ok(objects)
+    }
+
+    async fn write(&self, name: &str, request: http::Request<Bytes>) -> Result<Reply, OriginError> {
+        let rate = self.state().bytes_per_ms;
+        if let Some(millis) = (request.body().len() as u64).checked_div(rate) {
+            sleep(Duration::from_millis(millis)).await;
         }
-        let refusal = self.state().refusal.map(|it| (it, String::new()));
-        let (status, document) = refusal.unwrap_or_else(|| self.state().apply(name, &request));
-        travel().await;
-        Ok(http::Response::builder()
-            .status(status)
-            .body(document.into())
-            .expect("a valid status"))
+        // A request that has left takes effect even if its sender dies.
+        let receiving = self
+            .process
+            .spawn(self.clone().receive(name.into(), request));
+        receiving.await.map_err(|_| reset())?
     }
 }

@@ -3,6 +3,7 @@
 use std::slice;
 
 use infinicache_engine::Error;
+use infinicache_host::fail_point;
 use infinicache_wire::write_back::BacklogReply;
 use tracing::warn;
 
@@ -68,7 +69,9 @@ pub(super) async fn record(
 ) -> Result<(), Error> {
     let finished = finished.last().map_or(0, |entry| entry.key.sequence);
     let next = || backlog.queue().next_unrecorded(finished);
-    while let Some((original, replacement)) = next() {
+    while let Some((original, replacement)) = next()
+        && !fail_point("decisions_are_recorded")
+    {
         // Stopping nodes take no chunks. The deletion alone leaves a gap, which holds later writes.
         let is_replaced = !is_pool_stopping(cache);
         if is_replaced {

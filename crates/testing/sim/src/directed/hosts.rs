@@ -25,7 +25,7 @@ use crate::{
     world::World,
 };
 
-pub(super) type Outcome<T = ()> = Result<T, String>;
+pub(crate) type Outcome<T = ()> = Result<T, String>;
 
 /// The hosts of the nodes, and the widest code within 10+2 that survives one of them.
 const LAYOUTS: [(&str, &str); 5] = [
@@ -247,7 +247,7 @@ pub(super) async fn slow_start(world: Arc<World>) -> Outcome {
     Ok(())
 }
 
-pub(super) fn kill_host(world: &World, host: char) {
+pub(crate) fn kill_host(world: &World, host: char) {
     world.state().dead_hosts.insert(host);
     for node in instances(world) {
         if world.swarm.host(node.name) == Some(host) {
@@ -272,7 +272,7 @@ fn value(key: u8) -> Vec<u8> {
 }
 
 /// Repeats `step` until it succeeds, or returns its last error after a timeout.
-pub(super) async fn eventually<T, F: Future<Output = Outcome<T>>>(
+pub(crate) async fn eventually<T, F: Future<Output = Outcome<T>>>(
     step: impl Fn() -> F,
 ) -> Outcome<T> {
     let mut last = "no reply".to_owned();
@@ -289,7 +289,7 @@ pub(super) async fn eventually<T, F: Future<Output = Outcome<T>>>(
 }
 
 /// Sends a command to the leader until the reply is no error.
-pub(super) async fn send(world: &World, words: &[&[u8]]) -> Outcome<BytesFrame> {
+pub(crate) async fn send(world: &World, words: &[&[u8]]) -> Outcome<BytesFrame> {
     eventually(|| async {
         let run = audit::leader(world).await.ok_or("there is no leader")?;
         let mut redis = Redis::connect(run.redis())
@@ -349,7 +349,7 @@ async fn check_spread(world: &World, key: u8) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn report(world: &World) -> Outcome<CacheReport> {
+pub(crate) async fn report(world: &World) -> Outcome<CacheReport> {
     let run = audit::leader(world).await.ok_or("there is no leader")?;
     let (_, page) = pages::get(run.admin(), "/report")
         .await

@@ -35,7 +35,7 @@ pub(super) fn set(key: u8) -> Invocation {
     }
 }
 
-pub(super) async fn pause(from: Millis, to: Millis) {
+pub(crate) async fn pause(from: Millis, to: Millis) {
     sleep(Duration::from_millis(range(from, to))).await;
 }
 

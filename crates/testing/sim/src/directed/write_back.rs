@@ -16,10 +16,11 @@ use crate::{
     history::BUCKET,
     platform::{self, kill_node, kill_proxy, leader_client, start_proxy},
     s3::{self, Failure, Upload},
+    saves::{give_up, queued_writes},
     scenario::Directed,
     swarm::{Size, Swarm},
     world::{Run, World},
-    writable_origin::OriginState,
+    writable_origin::{FORBIDDEN, OriginState},
 };
 
 /// The sizes of an object that is flushed with one request, and of one that is flushed in parts.
@@ -116,6 +117,33 @@ pub(super) async fn late_request(world: Arc<World>) -> Outcome {
     writer.end().await
 }
 
+/// A write without a reply must be sent again, although the origin has an object of its size.
+pub(super) async fn doubtful_overwrite(world: Arc<World>) -> Outcome {
+    let mut writer = Writer::begin(&world, ",survive=nodes").await?;
+    writer.put("a", SMALL).await?;
+    writer.until_flushed().await?;
+    writer.origin().delays_next = true;
+    writer.put("a", SMALL).await?;
+    writer.end().await
+}
+
+/// A copy must have the acknowledged bytes, although someone else replaces its source at the origin.
+pub(super) async fn replaced_source(world: Arc<World>) -> Outcome {
+    let mut writer = Writer::begin(&world, ",survive=nodes").await?;
+    writer.put("source", LARGE).await?;
+    writer.until_flushed().await?;
+    writer.origin().refusal = Some(429);
+    let value = writer.objects.remove("source").flatten();
+    writer.expect_value("copy", value);
+    writer.repeat(|at| s3::copy(at, "source", "copy")).await?;
+    writer
+        .origin()
+        .objects
+        .insert("source", vec![0; LARGE].into());
+    writer.origin().refusal = None;
+    writer.end().await
+}
+
 /// A lost write must be named by every leader, and hold later ones until an operator decides.
 pub(super) async fn loss(world: Arc<World>) -> Outcome {
     let mut writer = Writer::begin(&world, ",survive=nodes").await?;
@@ -151,6 +179,37 @@ pub(super) async fn loss(world: Arc<World>) -> Outcome {
         .backlog(&bucket, decision)
         .await
         .map_err(|it| it.to_string())?;
+    writer.end().await
+}
+
+/// A delete that is given up with a forbidden write must not return with the next leader.
+pub(super) async fn given_up(world: Arc<World>) -> Outcome {
+    let mut writer = Writer::begin(&world, ",survive=nodes").await?;
+    writer.put("last-good", LARGE).await?;
+    writer.until_flushed().await?;
+    writer.origin().refusal = Some(429);
+    writer
+        .repeat(|at| s3::put(at, FORBIDDEN, vec![0; SMALL]))
+        .await?;
+    // This write keeps the cursor from passing the delete.
+    writer.put("log", SMALL).await?;
+    writer.repeat(|at| s3::delete_key(at, "last-good")).await?;
+    let decide = || async {
+        let leader = leader_client(&writer.leader());
+        let writes = queued_writes(&leader, BUCKET).await?;
+        let prefixes = vec![format!("{BUCKET}/last-")];
+        if let Some(decision) = give_up(&writes, &format!("{BUCKET}/{FORBIDDEN}"), prefixes) {
+            let decided = leader.backlog(&format!("{BUCKET}/").into(), decision).await;
+            decided.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    };
+    eventually(decide).await?;
+    pause(0, one_of(&[60, 1_000])).await;
+    fail_over(&world, &writer.leader()).await;
+    // If the leader died too soon, the forbidden write is back and still holds the delete.
+    eventually(decide).await?;
+    writer.origin().refusal = None;
     writer.end().await
 }
 

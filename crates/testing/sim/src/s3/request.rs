@@ -1,4 +1,4 @@
-//! Sends one request about the bucket, on its own simulated connection.
+//! Sends one request about a bucket, on its own simulated connection.
 
 use std::{future::pending, net::SocketAddr};
 
@@ -13,15 +13,15 @@ use tracing::info;
 use crate::history::{BUCKET, Completion};
 
 /// A request that has not been sent.
-pub(super) struct Request {
+pub(crate) struct Request {
     head: Builder,
     body: Bytes,
 }
 
 /// A successful response.
-pub(super) struct Response {
+pub(crate) struct Response {
     headers: HeaderMap,
-    pub(super) body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 /// The reason why a request has not succeeded.
@@ -37,28 +37,32 @@ pub(crate) enum Failure {
 
 impl Request {
     /// Creates a request. `target` is a key, a query, or both.
-    pub(super) fn new(method: &str, target: &str) -> Self {
+    pub(crate) fn new(method: &str, target: &str) -> Self {
+        Self::in_bucket(method, BUCKET, target)
+    }
+
+    pub(crate) fn in_bucket(method: &str, bucket: &str, target: &str) -> Self {
         let head = http::Request::builder()
             .method(method)
-            .uri(format!("/{BUCKET}/{target}"));
+            .uri(format!("/{bucket}/{target}"));
         Self {
             head: head.header("host", "localhost"),
             body: Bytes::new(),
         }
     }
 
-    pub(super) fn header(self, name: &str, value: &str) -> Self {
+    pub(crate) fn header(self, name: &str, value: &str) -> Self {
         let head = self.head.header(name, value);
         Self { head, ..self }
     }
 
-    pub(super) fn body(self, body: impl Into<Bytes>) -> Self {
+    pub(crate) fn body(self, body: impl Into<Bytes>) -> Self {
         let body = body.into();
         let request = self.header("content-length", &body.len().to_string());
         Self { body, ..request }
     }
 
-    pub(super) async fn send(self, gateway: SocketAddr) -> Result<Response, Failure> {
+    pub(crate) async fn send(self, gateway: SocketAddr) -> Result<Response, Failure> {
         let request = self.head.body(Full::new(self.body));
         let request = request.expect("the request is valid");
         let line = format!("{} {}", request.method(), request.uri());
@@ -74,7 +78,14 @@ impl Request {
             // A slow operation has the status 200 even if it fails.
             let is_xml = response.header("content-type") == "application/xml";
             match is_xml.then(|| response.elements("Code").pop()).flatten() {
-                Some(code) => Err(Failure::Error(code)),
+                Some(code) => {
+                    info!(
+                        code,
+                        reason = response.elements("Message").concat(),
+                        "{line} has failed"
+                    );
+                    Err(Failure::Error(code))
+                }
                 None if head.status.is_success() => Ok(response),
                 None => Err(Failure::Error(head.status.as_str().into())),
             }
@@ -92,13 +103,13 @@ impl Request {
 
 impl Response {
     /// Returns a header, which is empty if it is missing.
-    pub(super) fn header(&self, name: &str) -> &str {
+    pub(crate) fn header(&self, name: &str) -> &str {
         let value = self.headers.get(name).and_then(|it| it.to_str().ok());
         value.unwrap_or_default()
     }
 
     /// Returns the texts of the XML elements called `name`.
-    pub(super) fn elements(&self, name: &str) -> Vec<String> {
+    pub(crate) fn elements(&self, name: &str) -> Vec<String> {
         let document = String::from_utf8_lossy(&self.body);
         let (start, end) = (format!("<{name}>"), format!("</{name}>"));
         let texts = document.split(&start).skip(1);
@@ -107,7 +118,7 @@ impl Response {
     }
 
     /// Returns the ETag in the headers, or else in the document.
-    pub(super) fn etag(&self) -> String {
+    pub(crate) fn etag(&self) -> String {
         match self.header("etag") {
             "" => self.elements("ETag").pop().unwrap_or_default(),
             etag => etag.to_owned(),
@@ -117,13 +128,13 @@ impl Response {
 
 impl Failure {
     /// Returns whether the response has one of the error `codes`.
-    pub(super) fn is(&self, codes: &[&str]) -> bool {
+    pub(crate) fn is(&self, codes: &[&str]) -> bool {
         matches!(self, Self::Error(code) if codes.contains(&code.as_str()))
     }
 
     /// Returns the outcome of a request that may have changed its key, or an error if no fault
     /// explains the response.
-    pub(super) fn of_change(&self) -> Result<Completion, String> {
+    pub(crate) fn of_change(&self) -> Result<Completion, String> {
         match self {
             Self::NotSent => Ok(Completion::Failed),
             Self::Broken => Ok(Completion::Unknown),
@@ -137,7 +148,7 @@ impl Failure {
     }
 
     /// Returns the outcome of a request that cannot have changed its key.
-    pub(super) fn without_change(&self) -> Result<Completion, String> {
+    pub(crate) fn without_change(&self) -> Result<Completion, String> {
         self.of_change().map(|_| Completion::Failed)
     }
 }

@@ -176,14 +176,19 @@ impl Upload {
     }
 
     fn completion(&self, etags: &[String]) -> Request {
-        let mut parts = String::new();
-        for (number, etag) in (1..).zip(etags) {
-            let _ = write!(
-                parts,
-                "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
-            );
-        }
-        let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-        Request::new("POST", &format!("{}?uploadId={}", self.key, self.id)).body(document)
+        Request::new("POST", &format!("{}?uploadId={}", self.key, self.id))
+            .body(completion_document(etags))
     }
+}
+
+/// Returns the document that completes an upload from the parts with `etags`.
+pub(crate) fn completion_document(etags: &[String]) -> String {
+    let mut parts = String::new();
+    for (number, etag) in (1..).zip(etags) {
+        let _ = write!(
+            parts,
+            "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
+        );
+    }
+    format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>")
 }

@@ -1,0 +1,139 @@
+//! What shares the pool with the saves, and must not suffer from them.
+
+use std::sync::Arc;
+
+use infinicache_wire::pins::{Pin, PinState};
+
+use super::{
+    Job,
+    client::{cache_key, request},
+    ledger::{Effect, bucket_of},
+    plan::{KEPT, MODELS, Pressure, SCRATCH},
+};
+use crate::{
+    directed::{Outcome, eventually, pause},
+    draw::chance,
+    history::BUCKET,
+    scenario::{Faults, Saves},
+    swarm::Size,
+    values::bytes_of,
+    writable_origin::OriginFault,
+};
+
+/// The values that were stored before the saves began, by key.
+pub(super) struct Neighbours(Vec<(String, u64)>);
+
+impl Neighbours {
+    /// Stores values in the cache buckets, and pins a model and a prefix of the write-back bucket.
+    pub(super) async fn store(job: &Job) -> Outcome<Self> {
+        let mut values = Vec::new();
+        for bucket in [KEPT, SCRATCH] {
+            for size in [Size::Small, Size::Medium] {
+                let id = job.new_value(size);
+                let key = format!("{bucket}/value-{id}");
+                eventually(|| async {
+                    let put = job.send(request("PUT", &key).body(bytes_of(id))).await;
+                    put.map_err(|failure| format!("cannot store {key}: {failure:?}"))
+                })
+                .await?;
+                values.push((key, id));
+            }
+        }
+        let pins = [MODELS, BUCKET].map(|bucket| Pin {
+            name: cache_key(&format!("{bucket}/pinned/")),
+            ..Pin::default()
+        });
+        let model = format!("{MODELS}/pinned/weights");
+        values.push((model.clone(), job.store_at_origin(&model, Size::Medium)));
+        job.store_at_origin(&format!("{BUCKET}/pinned/config"), Size::Small);
+        eventually(|| async {
+            let leader = job.leader().await?;
+            let changed = leader.change_pins(|list| *list = pins.to_vec()).await;
+            changed.map_err(|error| format!("cannot pin: {error}"))
+        })
+        .await?;
+        until_pinned(job).await?;
+        Ok(Self(values))
+    }
+
+    /// Checks that the values, and a checkpoint under a pin, are readable while the origin is down.
+    pub(super) async fn check(mut self, job: &Job) -> Outcome {
+        let world = &job.world;
+        // Only the write-back buckets are promised to survive a host.
+        if world.faults != Faults::Within || job.state().has_lost_host {
+            return Ok(());
+        }
+        // A value may be evicted for other values, for a backlog that may take the whole pool, or
+        // because the pool has lost nodes. It may not for what the origin has.
+        let plan = &job.plan;
+        if plan.pressure == Pressure::Fill
+            || plan.backlog == Some("1GiB")
+            || plan.saves == Saves::FailingPool
+        {
+            self.0.retain(|(key, _)| bucket_of(key) != SCRATCH);
+        }
+        let best = format!("{BUCKET}/pinned/best");
+        let id = job.new_value(Size::Medium);
+        let written = job.write(&best, Effect::Put(id), false).await;
+        let etag = written.map_err(|failure| format!("cannot write {best}: {failure:?}"))?;
+        self.0.push((best.clone(), id));
+        job.until_flushed().await?;
+        until_pinned(job).await?;
+
+        job.set_origin_fault(Some((OriginFault::Down, 100)));
+        if chance(50) {
+            job.fail_over().await?;
+        }
+        // Beyond the `ttl`.
+        pause(5_500, 6_000).await;
+        for (key, id) in &self.0 {
+            let read = job.send(request("GET", key)).await;
+            let response =
+                read.map_err(|failure| format!("{key} is not readable in an outage: {failure:?}"))?;
+            if response.body != bytes_of(*id) || *key == best && response.etag() != etag {
+                return Err(format!("{key} has other bytes or another ETag"));
+            }
+        }
+        world.count("read in an outage");
+        job.set_origin_fault(None);
+        Ok(())
+    }
+}
+
+async fn until_pinned(job: &Job) -> Outcome {
+    eventually(|| async {
+        let pins = job
+            .leader()
+            .await?
+            .pins()
+            .await
+            .map_err(|error| error.to_string())?;
+        if pins.len() == 2 && pins.iter().all(|pin| pin.state == PinState::Cached) {
+            return Ok(());
+        }
+        Err(format!("the pins are incomplete: {pins:?}"))
+    })
+    .await
+}
+
+/// Fills the pool until the faults end, which also makes it grow.
+pub(super) async fn press(job: Arc<Job>) {
+    for index in 0.. {
+        match job.plan.pressure {
+            _ if !job.is_running() => return,
+            Pressure::None => return,
+            Pressure::Scan => {
+                let key = format!("{MODELS}/data-{index}");
+                job.store_at_origin(&key, Size::Shard);
+                job.read(&key).await;
+            }
+            Pressure::Fill => {
+                let bytes = bytes_of(job.new_value(Size::Shard));
+                let _ = job
+                    .send(request("PUT", &format!("{SCRATCH}/fill-{index}")).body(bytes))
+                    .await;
+            }
+        }
+        pause(1, 800).await;
+    }
+}

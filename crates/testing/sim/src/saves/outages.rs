@@ -1,0 +1,76 @@
+//! The faults of the origin, and those of the pool, which include the death of a host.
+
+use std::sync::Arc;
+
+use infinicache_host::simulation::set_stall_rates;
+use tracing::info;
+
+use super::Job;
+use crate::{
+    directed::{kill_host, pause},
+    draw::{chance, one_of},
+    faults,
+    history::Millis,
+    platform,
+    scenario::Faults,
+};
+
+/// Alternates between faults and good times, until it is cancelled.
+pub(super) async fn of_origin(job: Arc<Job>) {
+    loop {
+        pause(0, 4_000).await;
+        job.set_origin_fault(Some((
+            job.plan.origin_faults.pick(),
+            one_of(&[20, 100, 100]),
+        )));
+        pause(200, one_of(&[2_000, 8_000, 30_000])).await;
+        job.set_origin_fault(None);
+    }
+}
+
+/// Injects faults until it is cancelled.
+pub(super) async fn of_pool(job: Arc<Job>, duration: Millis) {
+    let world = &job.world;
+    set_stall_rates(world.swarm.stalls);
+    let strikes = async {
+        loop {
+            pause(50, world.swarm.pause).await;
+            until_repaired(&job).await;
+            faults::strike(world).await;
+        }
+    };
+    if !job.plan.survives_host || chance(40) {
+        return strikes.await;
+    }
+    // The host dies late, so that the backlog has been re-encoded, repaired and moved by then.
+    let has_strikes = chance(50);
+    tokio::select! {
+        biased;
+        () = pause(duration / 3, duration * 4 / 5) => {}
+        () = strikes, if has_strikes => {}
+    }
+    until_repaired(&job).await;
+    let host = one_of(&['a', 'b', 'c']);
+    info!(%host, "a host dies");
+    world.count("dead host");
+    job.state().has_lost_host = true;
+    kill_host(world, host);
+    if chance(30)
+        && let Some(leader) = world.leader()
+    {
+        platform::switch_run_off(world, &leader);
+        platform::start_proxy(world);
+    }
+}
+
+/// Waits until another fault is within the tolerance, if the scenario has to stay within it.
+async fn until_repaired(job: &Job) {
+    let world = &job.world;
+    while world.faults == Faults::Within {
+        let is_impaired = world.state().impaired > 0;
+        if !is_impaired && faults::health_problem(world).await.is_none() {
+            return;
+        }
+        pause(200, 600).await;
+    }
+}
