@@ -19,7 +19,7 @@ lint: tools
 test FILTER="":
     cargo test --workspace --locked -- {{FILTER}}
 
-# Second tier, or some PARTS of it: peers, e2e, python, fuzz, image, wheel, long, simulation
+# Second tier, or some PARTS of it: peers, e2e, python, fuzz, image, wheel, long, simulation, upgrade
 test-full *PARTS: tools
     scripts/test-full {{PARTS}}
 
@@ -35,9 +35,13 @@ check-install *CARGO_ARGUMENTS:
 deny:
     cargo deny --workspace check
 
-# Simulate COUNT seeds of each scenario
-seeds COUNT="1000":
-    TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
+# Simulate COUNT new seeds of each scenario, or those from SIMULATION_SEED on; FILTERS select tests
+seeds COUNT="1000" *FILTERS:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    export SIMULATION_SEED=${SIMULATION_SEED:-$((RANDOM << 30 | RANDOM << 15))} SIMULATION_COUNT={{COUNT}}
+    echo "SIMULATION_SEED=$SIMULATION_SEED SIMULATION_COUNT=$SIMULATION_COUNT"
+    TEST_TIMEOUT=0 cargo test -p infinicache-sim --profile simulation --test seeds -- --include-ignored --skip same_seed {{FILTERS}}
 
 # Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
 measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-write-back measure-encryption measure-eviction

@@ -10,13 +10,46 @@ permissions:
   contents: read
 
 jobs:
+  # Each run draws new seeds, and prints the first. Together the jobs run every scenario.
   seeds:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        arguments:
+          - 2000 --skip saves_ --skip s3_and_mirrors --skip surviving_a_host --skip link_encryption
+          - 1000 s3_and_mirrors surviving_a_host link_encryption
+          - 1000 saves_
     steps:
       - uses: actions/checkout@v4
       - uses: taiki-e/install-action@just
-      - run: just seeds 2000
+      - run: just seeds ${{ matrix.arguments }}
+
+  # The tests that `cargo test` ignores, those that skip without an old release, and real processes
+  # under faults with a new seed.
+  skipped:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [upgrade, peers simulation, "e2e -- faults::"]
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$PWD"
+      - run: echo "INFINICACHE_E2E_SEED=$GITHUB_RUN_ID" | tee -a "$GITHUB_ENV"
+      - run: scripts/install-tools
+      - run: scripts/test-full ${{ matrix.parts }}
 
   # Upgrades last week's build to this one, one proxy at a time.
   rolling-update:
