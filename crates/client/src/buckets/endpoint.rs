@@ -12,6 +12,7 @@ use tokio::{
     time,
 };
 
+use super::options::BucketOptions;
 use crate::error::{Error, ErrorKind};
 
 /// The timeout for opening a TCP connection, including name resolution.
@@ -73,10 +74,16 @@ impl Endpoint {
         tls: Option<&TlsClient>,
         timeout: Duration,
     ) -> Result<(Halves, String), Error> {
+        // TCP also gives up on a gateway that leaves a body unread while the write waits for a flush.
+        let keepalive = if timeout > BucketOptions::default().deadline {
+            Keepalive::after(timeout / 2)
+        } else {
+            Keepalive::INTERNAL
+        };
         let connecting = async {
             let port = *self.s3_port.get_or_try_init(|| self.ask_port(tls)).await?;
             let halves = self
-                .dial(port, tls)
+                .dial(port, tls, keepalive)
                 .await
                 .map_err(|it| self.error(port, it))?;
             Ok((halves, format!("{}:{port}", self.host)))
@@ -88,7 +95,7 @@ impl Endpoint {
     async fn ask_port(&self, tls: Option<&TlsClient>) -> Result<u16, Error> {
         let mut reply = String::new();
         let asking = async {
-            let (reader, mut writer) = self.dial(self.port, tls).await?;
+            let (reader, mut writer) = self.dial(self.port, tls, Keepalive::INTERNAL).await?;
             writer
                 .write_all(format!("{PORT_COMMAND}\r\n").as_bytes())
                 .await?;
@@ -113,9 +120,14 @@ impl Endpoint {
         })
     }
 
-    async fn dial(&self, port: u16, tls: Option<&TlsClient>) -> io::Result<Halves> {
+    async fn dial(
+        &self,
+        port: u16,
+        tls: Option<&TlsClient>,
+        keepalive: Keepalive,
+    ) -> io::Result<Halves> {
         let address = format!("{}:{port}", self.host);
-        let connecting = infinicache_socket::connect(&address, Keepalive::INTERNAL, |_| Ok(()));
+        let connecting = infinicache_socket::connect(&address, keepalive, |_| Ok(()));
         let stream = time::timeout(CONNECT_TIMEOUT, connecting).await??;
         match tls.filter(|_| self.is_tls) {
             Some(tls) => tls.connect(stream, &self.host).await,

@@ -18,6 +18,9 @@ use crate::error::{Error, ErrorKind};
 /// The region in signatures. The gateway accepts any.
 const REGION: &str = "us-east-1";
 
+/// The name by which a gateway knows that interim responses keep this client waiting.
+const USER_AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
+
 /// The body of a request.
 pub(super) type Body = StreamBody<BoxStream<'static, io::Result<Frame<Bytes>>>>;
 
@@ -86,6 +89,7 @@ impl Request {
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request = http::Request::builder()
             .method(&self.method)
+            .header("user-agent", USER_AGENT)
             .uri([&self.path, separator, &query].concat());
         let mut canonical = CanonicalRequest::new(self.method.as_str(), &self.path, &query);
         for (name, value) in headers {

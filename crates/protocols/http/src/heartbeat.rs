@@ -22,8 +22,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The headers that reveal an HTTP proxy. Not every proxy forwards an interim response correctly.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "via", "x-forwarded-for"];
 
-/// The clients that are written in Go, whose older releases fail after five interim responses.
-const GO_AGENTS: [&str; 4] = ["Go-http-client", "aws-sdk-go", "minio-go", "rclone"];
+/// The clients that are known to skip any number of interim responses. Others take one for the final
+/// response, or limit their number.
+const AGENTS: [&str; 4] = ["Botocore/", "botocore/", "aws-cli/", "infinicache/"];
 
 /// The extension of a request with which its handler asks for interim responses.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +45,8 @@ impl Heartbeat {
         let agent = headers
             .get(USER_AGENT)
             .and_then(|agent| agent.to_str().ok());
-        let is_go = agent.is_some_and(|agent| GO_AGENTS.iter().any(|name| agent.contains(name)));
-        if is_go || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
+        let is_known = agent.is_some_and(|agent| AGENTS.iter().any(|name| agent.contains(name)));
+        if !is_known || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
             return None;
         }
         let heartbeat = Self::default();
@@ -76,16 +77,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxies_and_go_clients_get_no_interim_responses() {
-        for (name, value, expected) in [
-            ("user-agent", "Boto3/1.40.0", true),
-            ("user-agent", "aws-sdk-go-v2/1.30.0", false),
-            ("x-forwarded-for", "192.0.2.1", false),
+    fn only_known_clients_without_a_proxy_get_interim_responses() {
+        for (agent, expected) in [
+            ("Boto3/1.40.0 Botocore/1.40.0", true),
+            ("aws-sdk-go-v2/1.30.0", false),
+            ("", false),
         ] {
-            let mut request = Request::put("/").header(name, value).body(()).unwrap();
-            assert_eq!(Heartbeat::attach(&mut request).is_some(), expected);
-            *request.version_mut() = Version::HTTP_10;
-            assert!(Heartbeat::attach(&mut request).is_none());
+            let request = || Request::put("/").header(USER_AGENT, agent);
+            let gets_them = |request: http::request::Builder| {
+                Heartbeat::attach(&mut request.body(()).unwrap()).is_some()
+            };
+            assert_eq!(gets_them(request()), expected);
+            assert!(!gets_them(request().header("via", "1.1 ingress")));
+            assert!(!gets_them(request().version(Version::HTTP_10)));
         }
     }
 }
