@@ -4,7 +4,7 @@
 pub const PINS_KEY: &str = ".pins";
 
 /// What follows a bucket's name and slash in [`HiddenDatabase::Uploads`], in the key of bytes that
-/// were written to its origin and are about to become pages.
+/// were written to its origin and are about to become the cached object.
 pub const STAGED: &str = "staged/";
 
 /// Returns whether a key in [`HiddenDatabase::Uploads`] has [`STAGED`] bytes.

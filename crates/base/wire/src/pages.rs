@@ -292,6 +292,47 @@ pub enum FetchRequest {
     },
     /// Deletes the pages of a declared object, if its record still has this ID.
     Discard(Version),
+    /// Caches an object that the sender has written to its origin. An older leader refuses it.
+    Adopt(Adoption),
+}
+
+/// The parts in the [hidden database](crate::HiddenDatabase::Uploads) that have bytes of an origin's
+/// object. The object takes over their extents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Adoption {
+    /// The version that a lookup has found with the ETag of the write.
+    pub version: Version,
+    /// The start of the parts' keys.
+    pub prefix: Vec<u8>,
+    /// The parts to use, and where their bytes belong.
+    pub runs: Vec<PartRun>,
+}
+
+/// Parts that follow each other both in the object and in the order of their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartRun {
+    /// The counter of the first part's version.
+    pub first: u64,
+    /// The offset of that part in the object.
+    pub offset: u64,
+    /// The number of parts.
+    pub count: usize,
+    /// The [digest](Self::digest) of their versions.
+    pub digest: u64,
+}
+
+impl PartRun {
+    /// The number of runs that always fit in one argument of a command.
+    pub const MAX: usize = 500;
+
+    /// Returns a number that changes if a part is replaced, added or removed.
+    pub fn digest(versions: impl Iterator<Item = Version>) -> u64 {
+        versions.fold(0, |digest: u64, version| {
+            (digest ^ version.counter)
+                .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+                .rotate_left(32)
+        })
+    }
 }
 
 /// The reply to [`FetchRequest::Declare`].

@@ -3,6 +3,7 @@
 //! An operation whose result is already known completes on its first poll, without a task switch
 //! or an allocation.
 
+mod adoption;
 mod backlog;
 mod backlog_listing;
 mod compose;

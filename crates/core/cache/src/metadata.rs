@@ -7,14 +7,16 @@
 //! - [`extent_list`] and [`extents`]: values whose bytes are in several objects, or are shared;
 //! - [`uploads`]: what unfinished multipart uploads may evict;
 //! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
+//! - [`written`], [`written_label`] and `cached_ranges`: those that are also in the extents of a write;
 //! - [`backlog`]: the writes that origins do not have yet;
-//! - [`probation`]: decides which pages stay;
+//! - [`probation`] and [`recent_writes`]: decide which pages and written extents stay;
 //! - [`tombstones`]: deleted values that a new leader could still recover;
 //! - [`read_leases`]: keeps objects alive during remote reads;
 //! - [`quotas`]: size limits for tenants, policies and the whole cache;
 //! - [`removals`]: the newest versions that were removed.
 
 pub(crate) mod backlog;
+mod cached_ranges;
 pub(crate) mod catalog;
 pub(crate) mod extent_list;
 pub(crate) mod extents;
@@ -26,9 +28,12 @@ pub(crate) mod origin_records;
 pub(crate) mod probation;
 pub(crate) mod quotas;
 pub(crate) mod read_leases;
+pub(crate) mod recent_writes;
 pub(crate) mod removals;
 pub(crate) mod tombstones;
 pub(crate) mod uploads;
+pub(crate) mod written;
+pub(crate) mod written_label;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::{
@@ -41,12 +46,11 @@ use infinicache_engine::Error;
 use infinicache_host::{fail_point, random};
 use infinicache_pool::PoolClock;
 use infinicache_tiers::Log;
-use infinicache_wire::{Attributes, hidden_database::PINS_KEY, write_back::ORIGIN_ETAG};
+use infinicache_wire::{Attributes, attributes::ETAG, hidden_database::PINS_KEY};
 
 use self::{
     backlog::{
         Backlog, Backlogs,
-        flushed::Flushed,
         queue::{Entry, State},
     },
     catalog::{Catalog, Object, ObjectRef, Tally, retention::is_pin_list},
@@ -57,8 +61,10 @@ use self::{
     probation::Probation,
     quotas::{QuotaOwner, Quotas},
     read_leases::ReadLeases,
+    recent_writes::RecentWrites,
     tombstones::Tombstones,
     uploads::Uploads,
+    written::WritePath,
 };
 use crate::{
     keys::backlog_key::EntryKey,
@@ -67,7 +73,8 @@ use crate::{
         namespace::Namespace,
         tenant::{PerTenant, Prefix},
     },
-    origin_source::OriginSource,
+    origin_attributes,
+    origin_source::{self, OriginSource},
     policies::Policies,
 };
 
@@ -84,6 +91,7 @@ pub(crate) struct Metadata {
     pub(crate) backlogs: Backlogs,
     pub(crate) origin_records: OriginRecords,
     pub(crate) probation: Probation,
+    pub(crate) recent_writes: RecentWrites,
     /// The limit on the bytes of the chunks that are never evicted.
     pub(crate) max_kept_footprint: AtomicU64,
     pub(crate) tombstones: Arc<Tombstones>,
@@ -122,6 +130,7 @@ impl Metadata {
             backlogs: Backlogs::new(&policies.write_back),
             origin_records: OriginRecords::default(),
             probation: Probation::default(),
+            recent_writes: RecentWrites::default(),
             max_kept_footprint: AtomicU64::new(u64::MAX),
             tombstones,
             read_leases: ReadLeases::default(),
@@ -188,9 +197,9 @@ impl Metadata {
         footprint <= self.max_kept_footprint.load(Relaxed)
     }
 
-    /// Returns whether `object` is a page, and the leader has yet to read its predecessor's pins.
+    /// Returns whether `object` has bytes of an origin, and the leader has yet to read its predecessor's pins.
     pub(crate) fn may_be_pinned(&self, object: &Object) -> bool {
-        object.is_page() && self.has_unread_pins()
+        object.has_origin_bytes() && self.has_unread_pins()
     }
 
     /// Returns whether a stored key is pinned, or the leader has yet to read its predecessor's pins.
@@ -219,12 +228,6 @@ impl Metadata {
     pub(crate) fn take_unused_extents(&self) -> Vec<Bytes> {
         // While a head has a tombstone, the next leader may still find it and need its extents.
         self.extents.take_unused(|key| self.tombstones.has(key))
-    }
-
-    /// Returns whether any page of `record` is on the nodes or in the backing store.
-    pub(crate) fn has_pages(&self, record: &OriginRecord) -> bool {
-        let mut pages = record.page_keys();
-        pages.any(|key| self.catalog.peek(&key).is_some())
     }
 
     /// Rebuilds the records of the pages among `objects`, given as stored keys and lengths.
@@ -303,21 +306,25 @@ impl Metadata {
         self.unflushed(key).unwrap_or_else(|| self.peek(key))
     }
 
-    /// Returns the record of `object`, if that is the cached copy of a flushed write.
-    pub(crate) fn flushed(&self, object: &Object) -> Option<Arc<Flushed>> {
-        let attributes = object
-            .attributes()
-            .filter(|it| it.get(ORIGIN_ETAG).is_some())?;
-        self.policies.origin(object.key())?;
-        self.backlogs.flushed.record(object.key(), attributes)
+    /// Remembers beyond the life of `origin` that it was written through a write-back bucket.
+    pub(crate) fn remember_write(&self, origin: &OriginRecord) {
+        if let Some(written) = &origin.written
+            && let Some(etag) = origin_source::etag(&origin.record)
+            && self.backlogs.of(&origin.key).is_some()
+        {
+            self.backlogs
+                .flushed
+                .record(&origin.key, etag, written.path.clone());
+        }
     }
 
-    /// Gives the `attributes` that an origin has for a stored key the ETag that their writer got.
+    /// Gives the `attributes` that an origin lists for a stored key the ETag that their writer got.
     pub(crate) fn as_written(&self, key: &[u8], attributes: Attributes) -> Attributes {
-        let backlog = self.backlogs.of(key);
-        backlog
-            .and_then(|_| self.backlogs.flushed.as_written(key, &attributes))
-            .unwrap_or(attributes)
+        let etag = attributes.get(ETAG).unwrap_or_default();
+        match self.backlogs.flushed.path(key, etag) {
+            Some(WritePath::Back(etag)) => origin_attributes::with_writers_etag(&etag, &attributes),
+            Some(WritePath::Through) | None => attributes,
+        }
     }
 
     /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.

@@ -8,6 +8,7 @@ use infinicache_wire::{
     Attributes,
     attributes::{ETAG, LAST_MODIFIED},
     pages::Record,
+    write_back::ORIGIN_ETAG,
 };
 
 /// Returns the attributes of the version that `info` describes. Those that exceed the limit are
@@ -40,6 +41,44 @@ pub(crate) fn of_listed(object: &ListedObject) -> Attributes {
         ("x-amz-storage-class", object.storage_class.as_deref()),
     ];
     fitting(pairs.into_iter())
+}
+
+/// Returns `first`, and as many of the other `attributes` as fit.
+pub(crate) fn with(first: &[(&str, &str)], attributes: &Attributes) -> Attributes {
+    let is_other = |(name, _): &(&str, &str)| first.iter().all(|(own, _)| own != name);
+    let all = first
+        .iter()
+        .copied()
+        .chain(attributes.iter().filter(is_other));
+    fitting(all.map(|(name, value)| (name, Some(value))))
+}
+
+/// Returns the `attributes` that have none of these `names`.
+pub(crate) fn without(names: &[&str], attributes: &Attributes) -> Attributes {
+    Attributes::new(attributes.iter().filter(|(name, _)| !names.contains(name))).unwrap_or_default()
+}
+
+/// Returns an origin's `attributes` with the ETag that the cache gave to their writer.
+pub(crate) fn with_writers_etag(etag: &str, attributes: &Attributes) -> Attributes {
+    let origin_etag = attributes.get(ETAG).unwrap_or_default();
+    with(&[(ETAG, etag), (ORIGIN_ETAG, origin_etag)], attributes)
+}
+
+/// Returns whether an object store still has the metadata that was `written`. A store adds defaults,
+/// and rewrites dates, white space and text that is not ASCII, so those are not compared.
+pub(crate) fn has_metadata(stored: &Attributes, written: &Attributes) -> bool {
+    let is_added_by_users =
+        |name: &str| name.starts_with("x-amz-meta-") || name == "x-amz-tagging-count";
+    let is_kept = |(name, value): (&str, &str)| {
+        let is_compared =
+            is_added_by_users(name) || name.starts_with("content-") || name == "cache-control";
+        let words = stored.get(name).unwrap_or_default().split_whitespace();
+        !is_compared || !value.is_ascii() || words.eq(value.split_whitespace())
+    };
+    written.iter().all(is_kept)
+        && stored
+            .iter()
+            .all(|(name, _)| !is_added_by_users(name) || written.get(name).is_some())
 }
 
 fn quoted(etag: &str) -> Cow<'_, str> {

@@ -113,12 +113,29 @@ fn validator(info: &ObjectInfo) -> Option<String> {
     (validator.len() <= MAX_VALIDATOR_LEN).then_some(validator)
 }
 
+/// Returns the validator of the version to which an origin that accepts writes has given `etag`.
+pub(crate) fn validator_of_etag(etag: &str) -> Option<String> {
+    let mut info = ObjectInfo {
+        etag: (!etag.is_empty()).then(|| etag.to_owned()),
+        ..ObjectInfo::default()
+    };
+    if info.strong_etag().is_some() {
+        info.access = Access::Ranges;
+    }
+    validator(&info)
+}
+
+/// Returns the ETag of `record` as its origin sends it.
+pub(crate) fn etag(record: &Record) -> Option<&str> {
+    record.validator.as_deref()?.strip_prefix([STRONG, WEAK])
+}
+
 /// The inverse of [`validator`].
 fn info(record: &Record) -> Option<ObjectInfo> {
     let validator = record.validator.as_deref()?;
     let info = ObjectInfo {
         size: Some(record.size),
-        etag: validator.strip_prefix([STRONG, WEAK]).map(str::to_owned),
+        etag: etag(record).map(str::to_owned),
         last_modified: validator.strip_prefix(DATE).and_then(|it| it.parse().ok()),
         ..ObjectInfo::default()
     };
@@ -230,17 +247,16 @@ impl OriginSource {
         }
     }
 
-    /// Returns whether the origin confirms that `record` is current and has these `attributes`.
+    /// Returns whether the origin confirms that `record` is current, and still `has_attributes`.
     pub(crate) async fn confirms(
         &self,
         name: &[u8],
         record: &Record,
-        attributes: &Attributes,
+        has_attributes: impl FnOnce(ObjectInfo) -> bool,
     ) -> Result<bool, PageError> {
         let Some(known) = info(record) else {
             return self.seems_unchanged(name, record).await;
         };
-        let has_attributes = |it| origin_attributes::of_object(&it, record) == *attributes;
         match self.compare(name, known, true).await {
             Ok((is_current, info)) => Ok(is_current && info.is_none_or(has_attributes)),
             Err(OriginError::NotFound) => Ok(false),

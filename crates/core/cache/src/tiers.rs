@@ -11,7 +11,8 @@
 //! - `read`: streams a value from whichever tier has it;
 //! - [`parked`] and `restore`: read a parked value, and copy it back to the nodes;
 //! - `fill` and `lookup`: ask an origin about a missing key;
-//! - [`revalidation`] and `flushed_copy`: ask it about a cached key;
+//! - [`revalidation`]: asks it about a cached key;
+//! - [`adoption`]: caches what was written to it;
 //! - `heads`: the lifetime of the key of an origin's object;
 //! - [`origin_pages`]: finds its pages for readers;
 //! - [`page_lease`] and `admission`: decide who fetches a page, and whether it is stored;
@@ -20,12 +21,12 @@
 //! - [`supplied`]: objects whose pages only their readers can fetch.
 
 mod admission;
+pub(crate) mod adoption;
 pub(crate) mod backup;
 pub(crate) mod demotion;
 mod download;
 mod fill;
 pub(crate) mod final_backup;
-mod flushed_copy;
 mod heads;
 pub(crate) mod jobs;
 pub(crate) mod load;
@@ -120,12 +121,6 @@ impl Tiers {
             }
             // A flush may have ended since the caller looked.
             found = metadata.find(key);
-        }
-        if let Some(copy) = &found
-            && let Some(flushed) = metadata.flushed(&copy.0)
-            && !Box::pin(flushed_copy::confirm(cache, copy, &flushed)).await?
-        {
-            found = None;
         }
         let found = found.filter(|it| fill::is_usable(cache, it));
         if found
@@ -305,11 +300,13 @@ impl Tiers {
     }
 }
 
-/// Returns the page of an object that has only one, if it is on the nodes. Counts an access.
+/// Returns the page or extent on the nodes that is all of an object of one page. Counts an access.
 pub(crate) fn only_page(cache: &Cache, record: &OriginRecord) -> Option<ObjectRef> {
-    let page =
-        (record.record.pages() == 1).then(|| origin_pages::find_stored(cache, record, 0))??;
-    (!page.0.residence.is_parked()).then_some(page)
+    let size = record.record.size;
+    let stored =
+        (record.record.pages() == 1).then(|| origin_pages::find_at(cache, record, 0))??;
+    let is_whole = stored.range.end == size && stored.extent.size() == size;
+    (is_whole && !stored.extent.0.residence.is_parked()).then_some(stored.extent)
 }
 
 /// Returns whether `range` of an origin's object was cached before the lookup that found it.

@@ -29,7 +29,9 @@ impl ObjectInfo {
     pub fn is_version(&self, known: &Self) -> bool {
         let has_same_date =
             known.last_modified.is_some() && self.last_modified == known.last_modified;
-        self.etag == known.etag
+        // Some servers quote the ETag in the reply to a write, but not in that to a read.
+        let [own, other] = [self, known].map(|info| Some(info.etag.as_ref()?.trim_matches('"')));
+        own == other
             && (known.etag.is_some() || has_same_date)
             && self.size.zip(known.size).is_none_or(|(a, b)| a == b)
     }

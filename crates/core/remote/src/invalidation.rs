@@ -2,9 +2,15 @@
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_wire::control::ControlCommand;
+use infinicache_wire::{
+    control::ControlCommand,
+    pages::{Adoption, FetchRequest},
+};
 
-use crate::{control::Repeat, error_reply::is_unknown_command, leader_client::LeaderClient};
+use crate::{
+    control::Repeat, error_reply::is_unknown_command, leader_client::LeaderClient,
+    page_write::fetch_command,
+};
 
 impl LeaderClient {
     /// Drops the cached version of a key that has an origin, or its remembered miss. Once this has
@@ -19,6 +25,16 @@ impl LeaderClient {
         let request = vec!["DEL".into(), key.clone()];
         self.control().request(Repeat::Harmless, request).await?;
         Ok(())
+    }
+
+    /// Makes parts in the pool the cached bytes of `key`, which has been written to its origin.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does, without the pool secret, or if the leader is too old.
+    pub async fn adopt(&self, key: &Bytes, adoption: Adoption) -> Result<(), Error> {
+        let command = fetch_command(key, FetchRequest::Adopt(adoption));
+        self.control().execute(&command).await
     }
 
     /// Makes the next lookup of `key` revalidate the cached version, whose pages stay.

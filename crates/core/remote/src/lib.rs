@@ -19,7 +19,6 @@
 //! - `value_reader` and `located_reader`: the resumable reader, and one attempt of it;
 //! - `paged_value`, `page_write` and `streamed_reply`: parked values and the objects of origins;
 //! - `page_finder` and `known_extents`: ask the leader for batches of extents, and remember them;
-//! - `page_fill`: caches what has just been written to an origin;
 //! - `pins`: the list of pins;
 //! - `supplied_object`: objects whose pages only their readers can fetch;
 //! - `front`: operations that only fronts use;
@@ -51,7 +50,6 @@ mod lease_table;
 mod listing;
 mod located_reader;
 mod lookup;
-mod page_fill;
 mod page_finder;
 mod page_write;
 mod paged_value;

@@ -48,6 +48,7 @@ mod payload;
 mod reservation;
 mod response;
 mod route;
+mod segments;
 mod staging;
 mod target;
 mod through;

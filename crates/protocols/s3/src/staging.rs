@@ -1,27 +1,41 @@
 //! Fills the cache with what is written through to an origin.
 //!
-//! The key of a page contains the object's size and ETag, which the origin names only at the end.
-//! So the bytes are first *staged* as hidden values. They become pages if the origin then has the
-//! ETag that it gave to the write. All of this is optional: whatever fails is fetched when it is read.
+//! The origin names the object's ETag only at the end. So the bytes are first *staged* as hidden parts.
+//! The object takes over their extents if the origin then has the ETag that it gave to the write. All of
+//! this is optional: whatever fails is fetched when it is read.
+//!
+//! ```text
+//! BUCKET/staged/WRITE/PART.ATTEMPT.OFFSET      one segment; the last of an attempt has its ETag
+//! ```
 
-use std::{io, sync::Arc, time::Duration};
+mod runs;
+
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_engine::{Error, Expiry, WriteOptions};
 use infinicache_host::{clock, random, task};
-use infinicache_http::{ByteStream, Object, Uncommitted};
-use infinicache_wire::{Attributes, hidden_database::STAGED, pages::Record};
+use infinicache_http::{ByteStream, Store, Uncommitted};
+use infinicache_wire::{
+    Attributes,
+    attributes::ETAG,
+    hidden_database::STAGED,
+    listing::{ListEntry, ListRequest},
+    pages::Adoption,
+};
 use sha2::{Digest, Sha256};
 use tokio::{sync::mpsc, task::JoinHandle};
 use tracing::debug;
 
+use self::runs::unquoted;
 use crate::{
     call::{Call, Services},
     etag,
+    segments::Segments,
 };
 
-/// How long staging may hold up an upload, and how long a response waits for the pages.
+/// How long staging may hold up an upload, and how long a response waits until the object is cached.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
 /// How long the staged parts of an unfinished upload are kept.
@@ -29,9 +43,6 @@ const LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The number of pieces by which staging may lag behind the origin.
 const QUEUE_LENGTH: usize = 4;
-
-/// The attribute with the ETag that the origin gave to the staged bytes.
-const ETAG: &str = "etag";
 
 /// The staged values of one write or multipart upload.
 #[derive(Clone)]
@@ -41,10 +52,21 @@ pub(crate) struct Staging {
     key: Bytes,
     /// The start of the hidden keys.
     prefix: Bytes,
+    /// The parts, if the pool had them before the write. Nothing is staged then.
+    in_pool: Option<Arc<[(u64, ListEntry)]>>,
 }
 
 /// Bytes that are being staged.
-pub(crate) struct Staged(JoinHandle<Result<Uncommitted, Error>>);
+pub(crate) struct Staged(Option<Attempt>);
+
+/// The staging of one body. Dropping it deletes its segments, unless it is committed.
+struct Attempt {
+    /// Its result is the last segment.
+    task: JoinHandle<Result<Uncommitted, Error>>,
+    store: Store,
+    prefix: Bytes,
+    is_committed: bool,
+}
 
 impl Staging {
     /// Returns `None` for a write with the client's own encryption key, which the cache cannot read.
@@ -68,18 +90,38 @@ impl Staging {
             services: call.services.clone(),
             prefix: call.bucket.stored_key(&format!("{STAGED}{name:032x}/")),
             key,
+            in_pool: None,
         })
+    }
+
+    /// Uses the `parts` of an upload in the pool, each with its offset, instead of staging their bytes.
+    pub(crate) fn with_parts(mut self, parts: Vec<(u64, ListEntry)>) -> Self {
+        if let Some((_, first)) = parts.first()
+            && let Some(slash) = first.key.iter().rposition(|byte| *byte == b'/')
+        {
+            self.prefix = first.key.slice(..=slash);
+            self.in_pool = Some(parts.into());
+        }
+        self
     }
 
     /// Stages the `length` bytes of `body` as part `number`, while the returned stream is read.
     pub(crate) fn tee(&self, number: u16, length: u64, body: ByteStream) -> (ByteStream, Staged) {
-        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let (store, key) = (self.services.hidden.clone(), self.part_key(number));
-        let staging = task::spawn(async move {
-            let next = async |mut it: mpsc::Receiver<Bytes>| Some((Ok(it.recv().await?), it));
-            let copy = stream::unfold(receiver, next).fuse().boxed();
-            store.upload(&key, length, copy).await
-        });
+        let (None, Ok(attempt)) = (&self.in_pool, random::u64()) else {
+            return (body, Staged(None));
+        };
+        let (sender, mut receiver) = mpsc::channel(QUEUE_LENGTH);
+        let copy = stream::poll_fn(move |context| receiver.poll_recv(context));
+        let segments = Segments::new(copy.map(Ok).boxed(), length);
+        let store = self.services.hidden.for_parts_of(&self.key);
+        let prefix =
+            Bytes::from([&self.prefix, runs::attempt_name(number, attempt).as_bytes()].concat());
+        let attempt = Attempt {
+            task: task::spawn(stage(store.clone(), prefix.clone(), segments)),
+            store,
+            prefix,
+            is_committed: false,
+        };
         type State = (ByteStream, Option<mpsc::Sender<Bytes>>, u64);
         let next = async |(mut body, mut sender, left): State| {
             let Some(piece) = body.try_next().await? else {
@@ -94,10 +136,13 @@ impl Staging {
             Ok(Some((piece, (body, sender, left))))
         };
         let state = (body, Some(sender).filter(|_| length > 0), length);
-        (stream::try_unfold(state, next).boxed(), Staged(staging))
+        (
+            stream::try_unfold(state, next).boxed(),
+            Staged(Some(attempt)),
+        )
     }
 
-    /// Makes the staged `parts`, each with its ETag, the pages of the object that has `etag`.
+    /// Makes the staged `parts`, each with its ETag, the bytes of the object that has `etag`.
     pub(crate) async fn fill(self, parts: Vec<(u16, String)>, etag: String) {
         let filling = task::spawn(async move {
             if let Err(error) = self.try_fill(&parts, &etag).await {
@@ -117,92 +162,91 @@ impl Staging {
             .await;
     }
 
-    async fn try_fill(&self, parts: &[(u16, String)], etag: &str) -> io::Result<()> {
-        let (objects, hidden) = (&self.services.objects, &self.services.hidden);
-        let _permit = self
-            .services
-            .copy_permit(true)
-            .await
-            .map_err(|_| io::ErrorKind::TimedOut)?;
-        let object = objects
-            .find(&self.key, 0..0)
-            .await
-            .map_err(io::Error::other)?;
-        let record = object.and_then(|it| it.located().record.clone());
-        let is_written = |record: &Record| {
-            let own = record.strong_etag();
-            own.is_some_and(|it| {
-                [it, unquoted(&etag::shown(&format!("\"{it}\"")))].contains(&unquoted(etag))
-            })
-        };
-        let Some(record) = record.filter(|it| is_written(it)) else {
+    async fn try_fill(&self, parts: &[(u16, String)], etag: &str) -> Result<(), Error> {
+        let objects = &self.services.objects;
+        // Asking the origin orders this after any other write of the key.
+        let Some(object) = objects.find(&self.key, 0..0).await? else {
             return Ok(());
         };
-        // Each part is deleted once it has been read, so that the object needs little extra room.
-        let previous = [None]
-            .into_iter()
-            .chain(parts.iter().map(|it| Some(self.part_key(it.0))));
-        let parts = parts.iter().map(|it| (self.part_key(it.0), it.1.clone()));
-        let parts = Vec::from_iter(parts.zip(previous));
-        let read = move |((key, etag), previous): ((Bytes, String), Option<Bytes>)| {
-            let hidden = hidden.clone();
-            async move {
-                hidden
-                    .delete_obsolete(previous.as_slice())
-                    .await
-                    .map_err(io::Error::other)?;
-                let part = hidden
-                    .find(&key, 0..u64::MAX)
-                    .await
-                    .map_err(io::Error::other)?;
-                let part = part
-                    .filter(|it| has_etag(it, &etag))
-                    .ok_or(io::ErrorKind::NotFound)?;
-                io::Result::Ok(part.read(0..u64::MAX).await?)
-            }
+        let located = object.located();
+        let current = etag::stored(located.attributes.as_ref(), located.version);
+        if ![unquoted(&current), unquoted(&etag::shown(&current))].contains(&unquoted(etag)) {
+            return Ok(());
+        }
+        let runs = match &self.in_pool {
+            Some(parts) => runs::of_upload(parts),
+            None => runs::of_staged(&self.list().await?, parts, located.size),
         };
-        let bytes = stream::iter(parts).then(read).try_flatten().boxed();
-        let filling = objects.leader().fill_pages(&self.key, &record, bytes);
-        filling.await.map_err(io::Error::other)
+        let adoption = Adoption {
+            version: located.version,
+            prefix: self.prefix.to_vec(),
+            runs,
+        };
+        objects.leader().adopt(&self.key, adoption).await
     }
 
-    fn part_key(&self, number: u16) -> Bytes {
-        [&self.prefix, number.to_string().as_bytes()]
-            .concat()
-            .into()
+    async fn list(&self) -> Result<Vec<ListEntry>, Error> {
+        let leader = self.services.hidden.connect().await?;
+        let mut request = ListRequest {
+            prefix: self.prefix.clone(),
+            ..ListRequest::default()
+        };
+        let mut segments = Vec::new();
+        loop {
+            let page = leader.list_keys(&request).await?;
+            segments.extend(page.entries);
+            request.after = page.next;
+            if request.after.is_none() {
+                return Ok(segments);
+            }
+        }
+    }
+}
+
+/// Stores `segments`, and returns the last one, whose commit has to wait for the origin's ETag.
+async fn stage(store: Store, prefix: Bytes, segments: Segments) -> Result<Uncommitted, Error> {
+    let mut last = None::<Uncommitted>;
+    for (range, bytes) in segments {
+        if let Some(previous) = last {
+            previous.commit(Attributes::default(), &options()).await?;
+        }
+        let key = Bytes::from([&prefix, runs::offset_name(range.start).as_bytes()].concat());
+        last = Some(store.upload(&key, range.end - range.start, bytes).await?);
+    }
+    last.ok_or(Error::NoWrite)
+}
+
+fn options() -> WriteOptions {
+    WriteOptions {
+        expiry: Expiry::After(LIFETIME.as_millis() as u64),
+        ..WriteOptions::default()
     }
 }
 
 impl Staged {
-    /// Keeps the bytes, which the origin has accepted and given `etag`. Returns whether it did.
-    pub(crate) async fn commit(mut self, etag: &str) -> bool {
-        let options = WriteOptions {
-            expiry: Expiry::After(LIFETIME.as_millis() as u64),
-            ..WriteOptions::default()
+    /// Keeps the bytes, which the origin has accepted and given `etag`. Returns `false` if that fails.
+    pub(crate) async fn commit(self, etag: &str) -> bool {
+        let Some(mut attempt) = self.0 else {
+            return true;
         };
         let committing = async {
             let attributes = Attributes::new([(ETAG, unquoted(etag))]).ok()?;
-            let uncommitted = (&mut self.0).await.ok()?.ok()?;
-            uncommitted.commit(attributes, &options).await.ok()?
+            let uncommitted = (&mut attempt.task).await.ok()?.ok()?;
+            uncommitted.commit(attributes, &options()).await.ok()?
         };
-        clock::within(MAX_DELAY, committing)
-            .await
-            .flatten()
-            .is_some()
+        let version = clock::within(MAX_DELAY, committing).await.flatten();
+        attempt.is_committed = version.is_some();
+        attempt.is_committed
     }
 }
 
-impl Drop for Staged {
+impl Drop for Attempt {
     fn drop(&mut self) {
-        self.0.abort();
+        self.task.abort();
+        if !self.is_committed && tokio::runtime::Handle::try_current().is_ok() {
+            let store = self.store.clone();
+            let prefix = self.prefix.clone();
+            task::spawn(async move { store.delete_prefix(prefix).await });
+        }
     }
-}
-
-fn unquoted(etag: &str) -> &str {
-    etag.trim().trim_matches('"')
-}
-
-fn has_etag(part: &Object, etag: &str) -> bool {
-    let attributes = part.located().attributes.as_ref();
-    attributes.and_then(|it| it.get(ETAG)) == Some(unquoted(etag))
 }

@@ -12,7 +12,7 @@ impl Writes {
     /// # Errors
     ///
     /// [`Error::OutOfMemory`] if the members have no space.
-    pub(super) async fn set_content(
+    pub(crate) async fn set_content(
         &self,
         id: WriteId,
         content: Option<Content>,

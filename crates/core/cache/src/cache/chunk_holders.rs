@@ -109,7 +109,7 @@ impl ChunkHolders {
         let kind = label_kind(object.key(), object.content());
         let (version, attributes) = (object.version(), object.stored_attributes());
         let label = label::encode_kind(&kind, object.key(), &geometry, version, expiry, attributes);
-        let label = guard_label(label, object.key(), object.content(), attributes);
+        let label = guard_label(label, object.key(), object.content());
         let finish = Request::Finish {
             chunk,
             units: geometry.chunk_units(index),
@@ -196,8 +196,6 @@ impl ChunkHolders {
     pub(crate) fn drop_incomplete(&self, head: &Arc<Object>) {
         if head.residence.is_backed_up() {
             self.deletes.park(head);
-        } else if head.is_flushed_copy() {
-            self.deletes.discard(head, "evicted");
         } else if self.deletes.discard(head, "lost") {
             warn!(event = "object_lost", object = ?head, "object lost");
         }

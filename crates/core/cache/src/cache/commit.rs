@@ -74,10 +74,15 @@ impl CommitRecord {
         // An empty copy of a head is that head again. Any other copy has all the bytes.
         let content = before.content().filter(|_| size == before.stored_size());
         let content = content.cloned();
+        let mut expiry = before.expiration().entry();
+        // A plain value is never revalidated, so it must end when the record is due.
+        if let (Some(origin), None) = (before.origin_record(), &content) {
+            expiry.at_ms = origin.state().expires_at.unwrap_or(0);
+        }
         Self {
             geometry: Geometry::new(size, code),
             version: before.version(),
-            expiry: before.expiration().entry(),
+            expiry,
             attributes: before.attributes().cloned(),
             rewrites: Some(before),
             content,
@@ -106,7 +111,7 @@ impl CommitRecord {
             self.expiry,
             attributes,
         );
-        guard_label(label, key, self.content.as_ref(), attributes)
+        guard_label(label, key, self.content.as_ref())
     }
 }
 
@@ -344,7 +349,10 @@ impl Commits {
             Some(_) => return Err(Error::NoWrite),
         };
         object.claim_extents();
-        if commit_record.rewrites.is_none() && !Database::is_internal(object.key()) {
+        if commit_record.rewrites.is_none()
+            && !Database::is_internal(object.key())
+            && object.origin_record().is_none()
+        {
             self.writes.metrics.requests().record_write();
         }
         let (key, code) = (object.key().escape_ascii(), object.code());

@@ -240,7 +240,7 @@ impl Deletes {
 
     /// Removes the parts of a completed upload and, as the last of `objects`, its record. The label
     /// of the new value keeps a new leader from recovering them.
-    pub(super) fn delete_consumed(&self, mut objects: Vec<Arc<Object>>) {
+    pub(crate) fn delete_consumed(&self, mut objects: Vec<Arc<Object>>) {
         let catalog = &self.metadata.catalog;
         objects.retain(|it| catalog.remove(it, KeyChange::Deleted));
         let Some(record) = objects.pop() else { return };

@@ -98,11 +98,19 @@ impl Eviction<'_> {
         if object.extents().is_some() {
             return EvictionClass::Never;
         }
+        self.class_with_lists(object, by)
+    }
+
+    /// Returns whether and when `object` may be evicted, together with the values that list it.
+    pub(super) fn class_with_lists(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
         let own = self.class_of(object, by);
         let Some(extent) = object.as_extent() else {
             return own;
         };
         let heads = extent.heads::<Object>();
+        if heads.is_empty() && object.has_origin_bytes() {
+            return own;
+        }
         let of_head = |head: &Option<Arc<Object>>| match head {
             None => EvictionClass::Later,
             Some(head) if head.is_dead() => EvictionClass::Last,
@@ -120,7 +128,7 @@ impl Eviction<'_> {
     }
 
     /// Returns whether and when `object` itself may be evicted.
-    pub(super) fn class_of(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
+    fn class_of(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
         if let Some(class) = self.refusal(object, by) {
             return class;
         }
@@ -144,7 +152,12 @@ impl Eviction<'_> {
         let is_needed = Some(object.key()) == by.key && !by.blind;
         let spares_only_copies =
             by.has_other_copy || by.upload.is_some_and(|it| !it.may_displace(by.capacity));
+        // Only this head tells the next leader what the extents are. It goes after the last of them.
+        let lists_extents = object
+            .origin_record()
+            .is_some_and(|origin| !origin.slices_from(0).is_empty());
         if is_needed
+            || lists_extents
             || spares_only_copies
                 && self.is_recent_only_copy(object)
                 && !self.can_await_backup(object)
@@ -173,7 +186,10 @@ impl Eviction<'_> {
 
     /// Returns whether `object` is the record or a part of an upload that is still in progress.
     fn is_uploading(&self, object: &Object, by: Evictor<'_>) -> bool {
-        if Database::of(object.key()) != Database::UPLOADS || object.is_internal() {
+        if Database::of(object.key()) != Database::UPLOADS
+            || object.is_internal()
+            || Database::is_staged(object.key())
+        {
             return false;
         }
         match object.extents().and_then(|it| it.upload()) {
@@ -243,7 +259,12 @@ impl Eviction<'_> {
                 return false;
             }
         }
-        self.deletes.delete_internal(object);
+        if !object.has_origin_bytes() {
+            self.deletes.delete_internal(object);
+        } else if self.metadata.catalog.evict_one(object) {
+            self.metadata.read_leases.revoke(object.write());
+            self.deletes.delete_in_background(object, "evicted");
+        }
         true
     }
 }

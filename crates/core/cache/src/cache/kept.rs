@@ -157,18 +157,10 @@ impl Cache {
     pub fn missing_ranges(&self, database: Database, key: &[u8]) -> Option<Vec<Range<u64>>> {
         let metadata = self.metadata();
         let origin = metadata.origin_records.current(&database.encode(key))?;
-        let mut missing = Vec::<Range<u64>>::new();
-        for index in 0..origin.record.pages() {
-            let page = origin.record.page(index);
-            let stored = metadata.catalog.peek(&origin.page_key(index));
-            if page.is_empty() || stored.is_some_and(|it| !it.residence.is_parked()) {
-                continue;
-            }
-            match missing.last_mut() {
-                Some(last) if last.end == page.start => last.end = page.end,
-                _ => missing.push(page),
-            }
-        }
+        let is_on_nodes = |page: &Object| !page.residence.is_parked();
+        let missing = metadata
+            .catalog
+            .gaps(&origin, &(0..origin.record.size), is_on_nodes);
         Some(missing)
     }
 }

@@ -180,7 +180,7 @@ impl Writes {
         write.is_optional = is_optional;
         let attributes = current.as_ref().and_then(|it| it.attributes().cloned());
         write.set_attributes(&mut write.state(), attributes);
-        let head = current.as_ref().filter(|it| it.extents().is_some());
+        let head = current.as_ref().filter(|object| object.is_head());
         write.set_content(
             &mut write.state(),
             head.and_then(|it| it.content().cloned()),
@@ -564,6 +564,10 @@ impl Writes {
         has_origin
             || metadata.catalog.retention().worth_of_key(key, false) == Worth::Refetchable
             || is_page(key)
+            || write
+                .part
+                .as_ref()
+                .is_some_and(|part| Database::is_staged(&part.key))
             || metadata.catalog.peek(key).is_some_and(is_copied)
     }
 

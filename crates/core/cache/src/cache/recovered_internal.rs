@@ -29,6 +29,7 @@ use crate::{
         catalog::{flushes::Flush, object::Content},
         extent_list::ExtentList,
         extents::Slice,
+        written_label::WrittenLabel,
     },
 };
 
@@ -42,6 +43,8 @@ pub(super) struct RecoveredInternal {
     contents: HashMap<Bytes, Content>,
     /// The keys of flush markers.
     markers: HashSet<Bytes>,
+    /// The keys of the values that are fetched again instead.
+    outdated: HashSet<Bytes>,
     /// The prefixes of the keys of completed uploads.
     consumed: BTreeSet<Vec<u8>>,
 }
@@ -97,7 +100,19 @@ impl RecoveredInternal {
         metadata.recover_pages(recovered.iter().map(|it| (&it.key[..], it.geometry.size())));
         for head in recovered {
             let content = match &head.kind {
-                Kind::Value | Kind::Internal => None,
+                Kind::Internal => None,
+                // An earlier release has merged a flushed object, and nothing would revalidate that.
+                Kind::Value
+                    if written_label(head).is_some()
+                        && metadata.policies.origin(&head.key).is_some() =>
+                {
+                    this.outdated.insert(Bytes::copy_from_slice(&head.key));
+                    None
+                }
+                Kind::Value => None,
+                _ if let Some(label) = written_label(head) => {
+                    this.written(metadata, head, label, &found)
+                }
                 _ if this.is_consumed(&head.key) => None,
                 Kind::Listed(list) => this.composed(metadata, &head.key, list, &found),
                 Kind::Head(last) => this.growing(metadata, &head.key, *last, &mut found),
@@ -107,6 +122,59 @@ impl RecoveredInternal {
             this.contents.extend(entry);
         }
         this
+    }
+
+    /// Returns the record of an object that this cache wrote, with those of its extents that are left.
+    fn written(
+        &mut self,
+        metadata: &Metadata,
+        head: &Recovered,
+        label: WrittenLabel<'_>,
+        found: &FoundExtents,
+    ) -> Option<Content> {
+        let records = &metadata.origin_records;
+        // Pages of a later record show that the origin had another version.
+        if records
+            .current(&head.key)
+            .is_some_and(|newest| newest.record.id > label.id.max(head.version))
+        {
+            return None;
+        }
+        let mut slices = Vec::new();
+        let mut size = 0;
+        if let Kind::Listed(list) = &head.kind {
+            for entry in list.entries() {
+                if let Some(whole) = found.by_id.get(&entry.extent)
+                    && entry.skip + entry.length <= whole.len()
+                {
+                    slices.push(Slice {
+                        range: size..size + entry.length,
+                        extent: whole.extent.clone(),
+                        skip: entry.skip,
+                    });
+                }
+                size += entry.length;
+            }
+        }
+        let paged = records.find(&head.key, label.id);
+        let layout = paged.as_ref().map(|paged| paged.record.clone());
+        let key = Bytes::copy_from_slice(&head.key);
+        let origin = Arc::new(label.into_record(&metadata.policies, key, size, slices, layout)?);
+        {
+            let mut state = origin.state();
+            state.expires_at = head.expires_at.or(state.expires_at);
+            if let Some(paged) = paged {
+                state.pages.clone_from(&paged.state().pages);
+            }
+        }
+        origin
+            .slices_from(0)
+            .iter()
+            .for_each(|slice| self.keep(slice));
+        // It takes the place of the record of its pages, which has the same ID.
+        records.install(&origin);
+        metadata.remember_write(&origin);
+        Some(Content::Paged(origin))
     }
 
     /// Returns the list in a label, unless one of its extents is missing.
@@ -179,6 +247,7 @@ impl RecoveredInternal {
         match object.kind {
             // An entry that lacks an extent still names what is lost.
             _ if backlog_of(key).is_some() => true,
+            Kind::Value if self.outdated.contains(key) => false,
             Kind::Value => self.consumed.is_empty() || !self.is_consumed(key),
             Kind::Internal if self.markers.contains(key) || page_key::decode(key).is_some() => true,
             _ => self.contents.contains_key(key),
@@ -189,6 +258,13 @@ impl RecoveredInternal {
     pub(super) fn content_of(&self, object: &Recovered) -> Option<Content> {
         (object.kind != Kind::Value).then(|| self.contents.get(&object.key[..]).cloned())?
     }
+}
+
+fn written_label(head: &Recovered) -> Option<WrittenLabel<'_>> {
+    if Database::is_internal(&head.key) || Database::of(&head.key).is_hidden() {
+        return None;
+    }
+    WrittenLabel::decode(head.attributes.as_ref()?, head.version)
 }
 
 /// Returns the record of a head. A head that is older than the newest pages has none, so its object

@@ -304,7 +304,7 @@ impl Reservations {
             .visit_coldest(scope, by.order(), |object| {
                 let class = object
                     .counts_for_quotas()
-                    .then(|| self.eviction().class_of(object, by));
+                    .then(|| self.eviction().class_with_lists(object, by));
                 if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
                     victim = Some(object.clone());
                 }

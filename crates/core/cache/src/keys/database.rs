@@ -30,6 +30,13 @@ const INTERNAL: u8 = 0x80;
 pub struct Database(u8);
 
 impl Database {
+    /// Returns whether a stored key has bytes that are being written through to an origin.
+    pub(crate) fn is_staged(stored: &[u8]) -> bool {
+        Self::of(stored) == Self::UPLOADS
+            && !Self::is_internal(stored)
+            && infinicache_wire::hidden_database::is_staged(Self::key(stored))
+    }
+
     /// The number of databases that clients can select.
     pub const COUNT: usize = 16;
 

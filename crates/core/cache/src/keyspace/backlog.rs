@@ -183,10 +183,8 @@ impl Keyspace {
                 .map(|()| ComposeReply::SourceChanged);
         };
         for ObjectRef(source) in found.iter().filter(|it| it.size() > 0) {
-            match source.extents().filter(|it| it.is_composed()) {
-                Some(list) => change
-                    .slices
-                    .extend(list.slices(0..list.size(), usize::MAX)),
+            match metadata.catalog.shared_slices(source, 0..source.size()) {
+                Some(slices) => change.slices.extend(slices),
                 None => return Ok(ComposeReply::MustCopy),
             }
         }

@@ -22,13 +22,13 @@ use super::Keyspace;
 use crate::{
     cache::{Cache, duplicate::duplicate_value},
     capacity::open_writes::PartWrite,
-    keys::{database::Database, internal_key::InternalKey},
+    keys::{backlog_key::bucket_of, database::Database, internal_key::InternalKey},
     metadata::{
         catalog::{Object, ObjectRef, label_attributes::label_length, object::Layout},
         extent_list::ExtentList,
         extents::Slice,
     },
-    tiers::check_writable,
+    tiers::{adoption, check_writable},
 };
 
 /// The write that stores a composed value, or the reason why there is none.
@@ -64,13 +64,16 @@ impl Keyspace {
         cache.write_as_extent(write, &part.extent)?;
         let whole = Slice {
             range: 0..size,
-            extent: part.extent,
+            extent: part.extent.clone(),
             skip: 0,
         };
         let list = ExtentList::compose(extents, &part.key, vec![whole], &[], Some(part.upload));
         let stored = cache.commit(write, size, &WriteOptions::default()).await?;
         if !matches!(stored, CommitOutcome::Stored { .. }) {
             return Ok(stored.into());
+        }
+        if part.extent.is_staged() {
+            adoption::stage(cache, &part.extent);
         }
         let head = cache.upload_head(&part.key, list, attributes).await?;
         let outcome = head.commit(options).await?;
@@ -233,11 +236,16 @@ impl Composer<'_> {
                 worth,
             )
         };
-        let list = source.extents().filter(|_| range.end <= source.size());
-        let Some(list) = list.filter(|_| policy(source.key()) == policy(self.key)) else {
+        // The extents of an origin's object are evicted first, so only its own bucket may list them.
+        let may_share = range.end <= source.size()
+            && policy(source.key()) == policy(self.key)
+            && (source.origin_record().is_none()
+                || Database::of(self.key) == Database::UPLOADS
+                    && bucket_of(source.key()) == bucket_of(Database::key(self.key)));
+        let slices = may_share.then(|| cache.metadata().catalog.shared_slices(&source, range));
+        let Some(slices) = slices.flatten() else {
             return Ok(Err(ComposeReply::MustCopy));
         };
-        let slices = list.slices(range.clone(), usize::MAX);
         let size: u64 = slices.iter().map(Slice::len).sum();
         // A range keeps all of its extents in memory, which its quota does not count.
         let extents = slices.iter().map(|it| it.extent.key());

@@ -10,7 +10,7 @@ use crate::{
         catalog::{ObjectRef, object::Layout},
         origin_record::OriginRecord,
     },
-    tiers::origin_pages::find_stored,
+    tiers::origin_pages::find_at,
 };
 
 /// The number of extents in the reply to a lookup, whose caller may never read them.
@@ -62,7 +62,7 @@ impl Keyspace {
         })
     }
 
-    /// Returns up to `limit` pages of `range`. Each counts as an access.
+    /// Returns up to `limit` consecutive pages or written extents of `range`. Each counts as an access.
     pub(super) fn page_batch(
         &self,
         origin: &OriginRecord,
@@ -71,18 +71,28 @@ impl Keyspace {
         direct: bool,
     ) -> ExtentBatch {
         let (metadata, record) = (self.cache.metadata(), &origin.record);
-        let indexes = record.pages_of(&(range.start..range.end.min(record.size)));
-        let locate = |index| {
-            let page = find_stored(&self.cache, origin, index)?;
-            let is_on_nodes = !page.0.residence.is_parked();
-            is_on_nodes.then(|| self.stored_extent(record.page(index), 0, &page, direct))
-        };
-        let stored = Vec::from_iter(indexes.take(limit).map_while(locate));
+        let mut stored = Vec::new();
+        let mut offset = range.start;
+        while offset < range.end.min(record.size)
+            && stored.len() < limit
+            && let Some(found) = find_at(&self.cache, origin, offset)
+            && !found.extent.0.residence.is_parked()
+        {
+            // A page that has replaced an evicted extent can overlap its neighbours.
+            let start = if stored.is_empty() {
+                found.range.start
+            } else {
+                offset
+            };
+            let skip = found.skip + (start - found.range.start);
+            offset = found.range.end;
+            stored.push(self.stored_extent(start..offset, skip, &found.extent, direct));
+        }
         let Some(last) = stored.last() else {
             return ExtentBatch::default();
         };
         let later = record.pages_of(&(last.range.end..record.size));
-        let is_cached = |index: &u64| metadata.catalog.peek(&origin.page_key(*index)).is_some();
+        let is_cached = |index: &u64| metadata.catalog.has_range(origin, &record.page(*index));
         let cached = later.take(LOOKAHEAD).take_while(is_cached).last();
         ExtentBatch {
             cached_until: cached.map_or(last.range.end, |index| record.page(index).end),

@@ -67,17 +67,15 @@ impl Keyspace {
         // has unlocked it before shows in the catalog.
         let is_changing =
             metadata.key_locks.is_locked(key) && !fail_point("no_key_lease_during_a_change");
-        // No lease ends when an entry is flushed, or when its copy is due to be checked.
-        let is_written_back = found.0.is_in_backlog()
-            || metadata.unflushed(key).is_some()
-            || metadata.flushed(&found.0).is_some();
+        // No lease ends when an entry is flushed.
+        let is_written_back = found.0.is_in_backlog() || metadata.unflushed(key).is_some();
         if is_changing || is_written_back || !Arc::ptr_eq(&metadata.peek(key)?.0, &found.0) {
             return None;
         }
         // Half, because the pool's clock can jump ahead.
         let half_ttl = |at: u64| Duration::from_millis(at.saturating_sub(metadata.now_ms()) / 2);
         let limits = [
-            found.0.expiration().at_ms().map(half_ttl),
+            found.0.valid_until().map(half_ttl),
             revalidation::until_due(&self.cache, found),
         ];
         let valid = limits.into_iter().flatten().fold(KEY_LEASE_TIME, Ord::min);
@@ -103,6 +101,13 @@ impl Keyspace {
             let range = range.start..range.end.min(origin.record.size);
             for index in origin.record.pages_of(&range).take(MAX_REPORTED_PAGES) {
                 metadata.find(&origin.page_key(index));
+            }
+            let slices = origin
+                .slices_from(range.start)
+                .iter()
+                .take(MAX_REPORTED_PAGES);
+            for slice in slices.take_while(|slice| slice.range.start < range.end) {
+                metadata.find(slice.extent.key());
             }
         }
     }

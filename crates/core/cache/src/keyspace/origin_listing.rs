@@ -3,9 +3,13 @@
 //! A listing may be older than a cached version, so it only forces a revalidation. The pages stay if
 //! the origin confirms them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use bytes::Bytes;
+use infinicache_host::clock;
 use infinicache_origin::ListQuery;
 use infinicache_pages::PageError;
 use infinicache_wire::{
@@ -15,7 +19,10 @@ use infinicache_wire::{
 };
 
 use super::Keyspace;
-use crate::{origin_attributes, origin_source::listing::Listed, tiers::revalidation};
+use crate::{
+    metadata::written::WritePath, origin_attributes, origin_source::listing::Listed,
+    tiers::revalidation,
+};
 
 impl Keyspace {
     /// Returns a page from the origin of the prefix, or `None` if it has none that can be listed.
@@ -31,6 +38,7 @@ impl Keyspace {
         let Some(query) = query(request, name) else {
             return Ok(Some(ListPage::default()));
         };
+        let began = clock::now();
         let listed = source.list_page(&query).await?;
         let (Listed::Current(found) | Listed::Stale(found)) = &listed;
         let key = |it: &str| Bytes::from([prefix, &it.as_bytes()[name.len()..]].concat());
@@ -48,14 +56,14 @@ impl Keyspace {
             };
             if self.has_origin(&entry.key) {
                 match listed {
-                    Listed::Current(_) => self.compare_record(&mut entry).await,
+                    Listed::Current(_) => self.compare_record(&mut entry, began).await,
                     Listed::Stale(_) => self.prefer_record(&mut entry),
                 }
                 page.entries.push(entry);
             }
         }
         match listed {
-            Listed::Current(_) => self.expire_unlisted(request, &page).await,
+            Listed::Current(_) => self.expire_unlisted(request, &page, began).await,
             Listed::Stale(_) => _ = self.cache.metrics().origins.stale_reads.inc(),
         }
         Ok(Some(page))
@@ -68,29 +76,35 @@ impl Keyspace {
     }
 
     /// Gives `entry` the version of its cached record, or expires that if it differs.
-    async fn compare_record(&self, entry: &mut ListEntry) {
+    async fn compare_record(&self, entry: &mut ListEntry, began: Instant) {
         let key = self.keys.encode_owned(&entry.key);
         self.tiers.fills.forget_miss(&key);
         let etag = entry.attributes.as_ref().and_then(|it| it.get(ETAG));
-        if let Some(copy) = self.cache.metadata().peek(&key)
-            && self
-                .cache
-                .metadata()
-                .flushed(&copy.0)
-                .is_some_and(|it| it.is_at_origin(etag))
-        {
-            entry.version = copy.0.version();
-            entry.attributes = copy.0.attributes().and_then(Attributes::summary);
-            return;
-        }
         let Some(record) = self.cache.metadata().origin_records.current(&key) else {
             return;
         };
         let attributes = record.state().attributes.clone();
+        if let Some(written) = &record.written
+            && written.path != WritePath::Through
+            && etag.is_some_and(|etag| Some(etag.trim_matches('"')) == record.record.strong_etag())
+        {
+            entry.attributes = attributes.as_ref().and_then(Attributes::summary);
+        }
         if agrees(entry, record.record.size, attributes.as_ref()) {
             entry.version = record.record.id;
         } else {
-            revalidation::expire(&self.cache, &key, record.record.id).await;
+            self.expire_contradicted(&key, record.record.id, began)
+                .await;
+        }
+    }
+
+    /// Expires a version that a listing lacks, unless it was written after the listing `began`. It would
+    /// otherwise count as replaced, and be unreadable in an outage.
+    async fn expire_contradicted(&self, key: &Bytes, version: Version, began: Instant) {
+        let record = self.cache.metadata().origin_records.find(key, version);
+        let written_at = record.and_then(|record| Some(record.written.as_ref()?.since));
+        if written_at.is_none_or(|at| at < began) {
+            revalidation::expire(&self.cache, key, version).await;
         }
     }
 
@@ -109,7 +123,7 @@ impl Keyspace {
     }
 
     /// Expires the cached keys in the range of `page` that it does not have.
-    async fn expire_unlisted(&self, request: &ListRequest, page: &ListPage) {
+    async fn expire_unlisted(&self, request: &ListRequest, page: &ListPage, began: Instant) {
         let entries = BTreeMap::from_iter(page.entries.iter().map(|it| (&it.key, it)));
         let prefixes = BTreeSet::from_iter(&page.prefixes);
         let is_in_range = |key: &Bytes| page.next.as_ref().is_none_or(|last| key <= last);
@@ -125,7 +139,7 @@ impl Keyspace {
                     && self.has_origin(&entry.key)
                 {
                     let key = self.keys.encode_owned(&entry.key);
-                    revalidation::expire(&self.cache, &key, entry.version).await;
+                    self.expire_contradicted(&key, entry.version, began).await;
                 }
             }
             let is_gone = |it: &Bytes| is_in_range(it) && !prefixes.contains(it);

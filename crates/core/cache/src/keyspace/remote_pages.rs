@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     keys::page_key::MAX_VALIDATOR_LEN,
-    metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+    metadata::{
+        catalog::{ObjectRef, object::Layout},
+        origin_record::OriginRecord,
+    },
     tiers::{
         TieredReader,
         origin_pages::{self, RemotePage},
@@ -121,6 +124,7 @@ impl Keyspace {
                     supplied::declare(cache, &self.keys.encode(key), origin, size, group);
                 return declared.map(PageReply::Declared);
             }
+            FetchRequest::Adopt(ref request) => Box::pin(self.adopt_parts(key, request)).await?,
             FetchRequest::Discard(id) => supplied::discard(cache, &self.keys.encode(key), id),
             FetchRequest::Store { lease, direct } => {
                 let lease = leases.get(lease).ok_or(Error::NoWrite)?;
@@ -173,7 +177,7 @@ impl Keyspace {
         let found = self.find_version(&key, &request.record, Some(request.write));
         let found = found.ok_or(PageError::Changed)?;
         check(found.size())?;
-        if found.0.residence.is_parked() {
+        if matches!(found.0.layout(), Layout::Parked) {
             let chunks = self.tiers.read_backup(cache, &found, range.clone());
             let chunks = chunks.ok_or(PageError::Changed)?;
             return TieredReader::begin(cache, chunks, range.end - range.start).await;
@@ -205,7 +209,8 @@ impl Keyspace {
         write: Option<WriteId>,
     ) -> Option<ObjectRef> {
         let metadata = self.cache.metadata();
-        let is_wanted = |it: &ObjectRef| it.0.value_key() == key && it.0.version() == record.id;
+        let is_wanted =
+            |it: &ObjectRef| it.0.value_key() == key && it.0.value_version() == record.id;
         let leased = || metadata.read_leases.leased(write?).filter(is_wanted);
         let current = metadata
             .unflushed(key)

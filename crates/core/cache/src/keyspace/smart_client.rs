@@ -354,16 +354,18 @@ impl Keyspace {
         } else {
             Vec::new()
         };
-        let expires_at = found.0.expiration().at_ms();
+        let expires_at = found.0.valid_until();
         let implied = || {
             let policies = &cache.metadata().policies;
             let record = origin.filter(|_| policies.origin(found.0.key()).is_some());
             record.map(origin_source::implied_attributes)
         };
-        let mut attributes = found.0.attributes().cloned().or_else(implied);
-        if origin.is_some() {
-            attributes = attributes.map(|it| cache.metadata().as_written(found.0.key(), it));
-        }
+        // A head's own attributes are those of its label.
+        let attributes = match found.0.origin_record() {
+            Some(origin) => origin.state().attributes.clone(),
+            None => found.0.attributes().cloned(),
+        };
+        let attributes = attributes.or_else(implied);
         let located = Located {
             write: holder.write(),
             version: found.0.value_version(),

@@ -40,12 +40,20 @@ async fn collect(cache: &Cache) {
                 metadata.extents.keep_removed(&extent);
             }
         }
-        let mut keys = metadata.take_unused_extents();
+        let mut keys = Vec::new();
         // Until the backing store's log is loaded, a record does not know all of its pages.
         if cache.check_open().is_ok() {
-            let records = metadata.origin_records.take_unused();
-            keys.extend(records.iter().flat_map(|it| it.page_keys()));
+            for record in metadata.origin_records.take_unused() {
+                keys.extend(record.page_keys());
+                let slices = record.slices_from(0).to_vec();
+                drop(record);
+                // A copy may keep them, without this object's pin.
+                for slice in slices {
+                    metadata.catalog.reindex(slice.extent.key());
+                }
+            }
         }
+        keys.extend(metadata.take_unused_extents());
         for batch in keys.chunks(BATCH) {
             batch.iter().for_each(|key| deletes.delete_unused(key));
             for key in batch.iter().filter(|_| batch.len() == BATCH) {
@@ -61,6 +69,17 @@ async fn collect(cache: &Cache) {
 fn drop_values_without(cache: &Cache, extent: &Extent) -> bool {
     if cache.metadata().catalog.peek(extent.key()).is_some() {
         return false;
+    }
+    for owner in extent.owners() {
+        let catalog = &cache.metadata().catalog;
+        if let Some(head) = catalog.peek(&owner.key)
+            && let Some(origin) = head.origin_record()
+            && !origin.slices_from(0).is_empty()
+            && !catalog.has_bytes(origin)
+        {
+            // Eviction has spared it for the sake of the extents.
+            cache.deletes().park(&head);
+        }
     }
     let heads = extent.heads::<Object>();
     let is_live = |head: &&Arc<Object>| !head.is_dead();

@@ -153,10 +153,7 @@ impl Catalog {
 
     /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
     pub(crate) fn may_back_up(&self, object: &Object) -> bool {
-        object.is_page()
-            || self.is_visible(object)
-                && object.origin_record().is_none()
-                && !object.is_flushed_copy()
+        object.is_page() || self.is_visible(object) && object.origin_record().is_none()
     }
 
     /// Returns whether `object` was flushed and is waiting to be deleted.
@@ -349,6 +346,13 @@ impl Catalog {
         visit: impl FnMut(&Arc<Object>) -> bool,
     ) {
         self.ring().visit_coldest(scope, order, visit);
+    }
+
+    /// Queues and counts the extent with a stored key again, after its owners or its rank have changed.
+    pub(crate) fn reindex(&self, key: &[u8]) {
+        if let Some(object) = self.peek(key) {
+            self.ring().reindex(&object);
+        }
     }
 
     /// Makes a page the next to be evicted, until it is used again. Of several such pages the newest

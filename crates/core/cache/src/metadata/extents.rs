@@ -8,7 +8,10 @@ use std::{
     any::Any,
     fmt, mem,
     ops::Range,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -17,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::uploads::UnfinishedUpload;
+use crate::keys::database::Database;
 
 /// The catalog's object for a listed value. Its type is erased, because the catalog builds on this
 /// module.
@@ -29,7 +33,34 @@ pub(crate) struct Extent {
     /// The ID by which labels list it. A piece of a value has none, because its key links it.
     id: Option<Version>,
     lists: Mutex<Vec<Weak<SharedList>>>,
+    /// The objects of origins whose bytes it has.
+    owners: Mutex<Vec<Weak<Owner>>>,
+    /// True if its bytes were sent to an origin while they were stored.
+    is_staged: AtomicBool,
     extents: Arc<Extents>,
+}
+
+/// An origin's object, as its [written](super::written) extents see it. It outlives any of them.
+pub(crate) struct Owner {
+    /// The stored key of the object.
+    pub(crate) key: Bytes,
+    may_pin: AtomicBool,
+}
+
+impl Owner {
+    pub(super) fn new(key: Bytes) -> Arc<Self> {
+        let may_pin = AtomicBool::new(true);
+        Arc::new(Self { key, may_pin })
+    }
+
+    /// Returns `false` while its extents wait for room among the pinned ones.
+    pub(crate) fn may_pin(&self) -> bool {
+        self.may_pin.load(Relaxed)
+    }
+
+    pub(crate) fn set_may_pin(&self, may_pin: bool) {
+        self.may_pin.store(may_pin, Relaxed);
+    }
 }
 
 /// A range of a value whose bytes are consecutive in one extent.
@@ -76,6 +107,8 @@ impl Extents {
             key,
             id,
             lists: Mutex::default(),
+            owners: Mutex::default(),
+            is_staged: AtomicBool::new(false),
             extents: self.clone(),
         })
     }
@@ -136,7 +169,33 @@ impl Extent {
         self.id
     }
 
+    pub(crate) fn is_staged(&self) -> bool {
+        self.is_staged.load(Relaxed)
+    }
+
+    /// Returns the objects of origins whose bytes it has. A copy shares the extents of its source.
+    pub(crate) fn owners(&self) -> Vec<Arc<Owner>> {
+        self.owners
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
+    }
+
+    pub(super) fn add_owner(&self, owner: &Arc<Owner>) {
+        let mut owners = self.owners.lock();
+        owners.retain(|other| other.strong_count() > 0);
+        owners.push(Arc::downgrade(owner));
+    }
+
+    /// Returns whether a value, a part or an unflushed write needs it.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.lists.lock().iter().any(|list| list.strong_count() > 0)
+    }
+
     pub(super) fn add_list(&self, list: &Arc<SharedList>) {
+        self.is_staged
+            .fetch_or(Database::is_staged(&list.key), Relaxed);
         let mut lists = self.lists.lock();
         if lists.len() == lists.capacity() {
             lists.retain(|it| it.strong_count() > 0);

@@ -2,7 +2,8 @@
 //!
 //! The key's own object is an empty *head* that refers to the record, so expiry, deletion and
 //! recovery work as for any value. The bytes are in [pages](crate::keys::page_key), which are
-//! stored and evicted one by one, and outlive the head until the object is revalidated.
+//! stored and evicted one by one, and outlive the head until the object is revalidated. If this
+//! cache wrote the version, they are also in the [extents of that write](super::written).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::clock;
+use infinicache_membership::list_label::ListLabel;
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes,
@@ -24,6 +26,7 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
+use super::{extents::Slice, written::Written};
 use crate::keys::page_key::{self, UNKNOWN_SIZE};
 
 /// One version of an origin's object. Its pages are not deleted while a reference to it exists.
@@ -31,6 +34,8 @@ pub(crate) struct OriginRecord {
     /// The stored key of the object.
     pub(crate) key: Bytes,
     pub(crate) record: Record,
+    /// `Some` if this version was written through this cache.
+    pub(crate) written: Option<Box<Written>>,
     /// The size in the keys of its pages.
     key_size: u64,
     /// False if only a reader of a previous leader knows it. Its pages are not stored then.
@@ -119,6 +124,7 @@ impl OriginRecord {
             key,
             key_size: if is_sized { record.size } else { UNKNOWN_SIZE },
             record,
+            written: None,
             is_tracked: true,
             has_changed: AtomicBool::new(false),
             uncounted: AtomicU64::new(0),
@@ -132,6 +138,28 @@ impl OriginRecord {
             is_tracked: false,
             ..Self::new(key, record, true)
         }
+    }
+
+    /// Creates the record of a version that this cache wrote. Clients see `attributes`.
+    pub(crate) fn of_write(record: Record, written: Written, attributes: Attributes) -> Self {
+        let mut origin = Self::new(written.owner.key.clone(), record, true);
+        origin.written = Some(Box::new(written));
+        let state = origin.state.get_mut();
+        state.attributes = Some(attributes);
+        state.is_confirmed = true;
+        origin
+    }
+
+    /// Returns the written slices that end after `offset`. Their extents may have been evicted.
+    pub(crate) fn slices_from(&self, offset: u64) -> &[Slice] {
+        self.written
+            .as_ref()
+            .map_or(&[], |written| written.slices_from(offset))
+    }
+
+    /// Returns the list of extents in the label of its head, if that has one.
+    pub(crate) fn list(&self) -> Option<&Arc<ListLabel>> {
+        self.written.as_ref()?.list.as_ref()
     }
 
     /// Returns the stored key of a page.

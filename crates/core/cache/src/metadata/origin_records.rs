@@ -26,6 +26,13 @@ impl OriginRecords {
         Some(self.current.get(key)?.clone())
     }
 
+    /// Returns whether `record` is the current one of its key.
+    pub(crate) fn is_current(&self, record: &Arc<OriginRecord>) -> bool {
+        self.current
+            .get(&record.key)
+            .is_some_and(|current| Arc::ptr_eq(&current, record))
+    }
+
     /// Returns the record of a stored key that has this ID, even if it is retired.
     pub(crate) fn find(&self, key: &[u8], id: Version) -> Option<Arc<OriginRecord>> {
         let current = || self.current(key).filter(|it| it.record.id == id);

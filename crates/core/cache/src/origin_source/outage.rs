@@ -29,9 +29,20 @@ impl OriginSource {
         began: Instant,
         request: impl Future<Output = T>,
     ) -> Option<T> {
+        self.unless_late(self.0.stale_if_error, began, request)
+            .await
+    }
+
+    /// Like [`Self::unless_down`], for a result that may be stale for `stale_if_error`.
+    pub(crate) async fn unless_late<T>(
+        &self,
+        stale_if_error: Duration,
+        began: Instant,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
         let mut request = pin!(request);
         while !self.is_down(began) {
-            if !self.0.stale_if_error.is_zero() && clock::now() >= began + STALE_AFTER {
+            if !stale_if_error.is_zero() && clock::now() >= began + STALE_AFTER {
                 break;
             }
             if let Some(output) = clock::within(POLL_INTERVAL, &mut request).await {

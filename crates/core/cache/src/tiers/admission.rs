@@ -51,6 +51,54 @@ pub(super) fn admits(cache: &Cache, origin: &OriginRecord) -> bool {
         && (!metadata.catalog.retention().is_pinned(&origin.key) || metadata.may_keep(page_bytes))
 }
 
+/// Counts the written extents of a new record toward its quotas and its pin.
+pub(super) fn admit_extents(cache: &Cache, origin: &OriginRecord) {
+    let metadata = cache.metadata();
+    let Some(written) = &origin.written else {
+        return;
+    };
+    // They are stored already. So unlike a page, they stay unpinned if a pin has no room for them.
+    written
+        .owner
+        .set_may_pin(!metadata.is_or_may_be_pinned(&origin.key));
+    let arena = arena(cache, origin);
+    for slice in &written.slices {
+        metadata
+            .recent_writes
+            .enter(&metadata.catalog, &arena, &slice.extent);
+        metadata.catalog.reindex(slice.extent.key());
+    }
+    cache.writes().reservations.enforce_quotas(&origin.key);
+    pin_extents(cache, origin);
+}
+
+/// Lets a pin keep the written extents of `origin`, once there is room for them.
+pub(super) fn pin_extents(cache: &Cache, origin: &OriginRecord) {
+    let metadata = cache.metadata();
+    let catalog = &metadata.catalog;
+    let Some(written) = origin
+        .written
+        .as_ref()
+        .filter(|written| !written.owner.may_pin())
+    else {
+        return;
+    };
+    let keys = || written.slices.iter().map(|slice| slice.extent.key());
+    let extents = keys().filter_map(|key| catalog.peek(key));
+    let footprint = extents
+        .map(|extent| extent.footprint(0) * extent.code().width() as u64)
+        .sum();
+    let is_within_quotas = metadata.quotas.of(&origin.key).all(|quota| {
+        quota
+            .max_bytes
+            .is_none_or(|most| catalog.tally(&quota.prefix).bytes <= most)
+    });
+    if is_within_quotas && metadata.may_keep(footprint) {
+        written.owner.set_may_pin(true);
+        keys().for_each(|key| catalog.reindex(key));
+    }
+}
+
 /// Puts a page on probation before it is stored, unless it is pinned.
 pub(super) fn begin_store(cache: &Cache, origin: &Arc<OriginRecord>, index: u64) {
     let metadata = cache.metadata();
@@ -74,9 +122,12 @@ pub(super) fn reject_if_oversized(cache: &Cache, origin: &OriginRecord) {
     }
 }
 
-/// Returns the smallest of the pool and the key's quotas.
 fn arena(cache: &Cache, origin: &OriginRecord) -> Arena {
-    let (key, page_bytes) = (&origin.key, origin.record.page_bytes);
+    arena_of(cache, &origin.key, origin.record.page_bytes)
+}
+
+/// Returns the smallest of the pool and the key's quotas.
+pub(super) fn arena_of(cache: &Cache, key: &[u8], page_bytes: u64) -> Arena {
     let placement = &cache.writes().placement;
     let mut pool = 0;
     for class in placement.classes_for(key) {

@@ -83,13 +83,14 @@ struct Miss<'a> {
 }
 
 /// Returns whether `found` may be served, as opposed to being the head of a version that is gone
-/// or of an origin that the policy no longer names.
+/// or overdue, or of an origin that the policy no longer names.
 pub(super) fn is_usable(cache: &Cache, found: &ObjectRef) -> bool {
     found.0.origin_record().is_none_or(|it| {
         let source = cache.metadata().policies.origin(&it.key);
-        source.map_or(!it.has_changed(), |(source, _)| {
-            it.may_be_current_at(source.id())
-        })
+        !heads::is_overdue(cache, it)
+            && source.map_or(!it.has_changed(), |(source, _)| {
+                it.may_be_current_at(source.id())
+            })
     })
 }
 
@@ -139,9 +140,10 @@ impl Fills {
                 let stale = miss.fall_back(has_failed);
                 stale.filter(|_| !token.revoked.is_cancelled())
             };
-            if !source.stale_if_error().is_zero()
+            let stale_if_error = miss.stale_if_error();
+            if !stale_if_error.is_zero()
                 && source
-                    .unless_down(token.created, token.ended.cancelled())
+                    .unless_late(stale_if_error, token.created, token.ended.cancelled())
                     .await
                     .is_none()
                 && let Some(stale) = fall_back(source.origin().down_until().is_some())
@@ -173,7 +175,7 @@ impl Fills {
 
     /// Revokes a key's token. The caller must take the key's lock next: once it has the lock, the
     /// fill has committed, or never will, or has not asked the origin before this call.
-    pub(super) fn revoke(&self, key: &[u8]) {
+    pub(crate) fn revoke(&self, key: &[u8]) {
         if let Some(token) = self.tokens().get(key)
             && !token.is_queued.load(SeqCst)
         {
@@ -295,6 +297,10 @@ impl Fills {
         if usable(&cache, key).is_some() {
             return None;
         }
+        let overdue = cache
+            .metadata()
+            .peek(key)
+            .map(|head| head.0.value_version());
         let lookup = Lookup {
             cache: &cache,
             pages: &self.pages,
@@ -310,7 +316,14 @@ impl Fills {
         };
         let record = match found {
             Ok(Some(record)) => record,
-            Ok(None) => return Some(Ok(None)),
+            Ok(None) => {
+                // The next leader would serve an overdue head in an outage.
+                if let Some(version) = overdue {
+                    let expiring = revalidation::expire(&cache, key, version);
+                    token.revoked.run_until_cancelled(expiring).await;
+                }
+                return Some(Ok(None));
+            }
             Err(error) => return Some(Err(error)),
         };
         let locking = cache.lock(slice::from_ref(key));
@@ -333,10 +346,17 @@ impl Fills {
 }
 
 impl Miss<'_> {
+    fn stale_if_error(self) -> Duration {
+        match self.cache.metadata().origin_records.current(self.key) {
+            Some(record) => revalidation::stale_if_error(self.cache, self.source, &record),
+            None => self.source.stale_if_error(),
+        }
+    }
+
     /// Returns the result that the policy allows while the origin is unavailable, if it has one:
     /// the expired version, or a miss if the origin `has_failed` and a listing lacked the key.
     fn fall_back(self, has_failed: bool) -> Option<Option<ObjectRef>> {
-        let (metadata, allowed) = (self.cache.metadata(), self.source.stale_if_error());
+        let (metadata, allowed) = (self.cache.metadata(), self.stale_if_error());
         if allowed.is_zero() {
             return None;
         }
@@ -352,7 +372,7 @@ impl Miss<'_> {
         let expired_for = Duration::from_millis(metadata.now_ms().saturating_sub(expires_at));
         let is_allowed =
             is_confirmed && expired_for < allowed && record.may_be_current_at(self.source.id());
-        (is_allowed && metadata.has_pages(&record))
+        (is_allowed && metadata.catalog.has_bytes(&record))
             .then(|| Some(heads::detached(self.cache, &record)))
     }
 }

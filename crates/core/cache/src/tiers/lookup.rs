@@ -8,12 +8,18 @@ use futures_util::{StreamExt, stream};
 use infinicache_host::clock;
 use infinicache_origin::ObjectInfo;
 use infinicache_pages::{PageError, Pages};
-use infinicache_wire::pages::{MAX_OBJECT_BYTES, Offsets, Record};
+use infinicache_wire::{
+    Attributes,
+    pages::{MAX_OBJECT_BYTES, Offsets, Record},
+};
 
 use super::download::{self, Pass};
 use crate::{
     cache::Cache,
-    metadata::origin_record::OriginRecord,
+    metadata::{
+        origin_record::OriginRecord,
+        written::{WritePath, Written},
+    },
     origin_attributes,
     origin_source::{Answer, Found, OriginSource},
 };
@@ -43,11 +49,9 @@ impl Lookup<'_> {
         let cached = cached.filter(|it| it.may_be_current_at(source.id()));
         // A confirmation is of no use if missing pages cannot be fetched afterwards.
         let renewable = cached.as_ref().filter(|it| {
-            let is_complete = || {
-                let mut pages = 0..it.record.pages();
-                pages.all(|index| metadata.catalog.peek(&it.page_key(index)).is_some())
-            };
-            (download::is_repeatable(it) && !is_busy || is_complete()) && metadata.has_pages(it)
+            let is_complete = || metadata.catalog.has_range(it, &(0..it.record.size));
+            (download::is_repeatable(it) && !is_busy || is_complete())
+                && metadata.catalog.has_bytes(it)
         });
         let known = renewable.map(|it| (&it.record, it.state().attributes.is_some()));
         let first_bytes = if is_busy {
@@ -66,7 +70,7 @@ impl Lookup<'_> {
                 metrics.revalidations.inc();
                 let record = renewable.ok_or(PageError::Changed)?;
                 if let Some(info) = info {
-                    set_attributes(record, &info);
+                    set_attributes(&source, record, &info);
                 }
                 record.confirm(began);
                 Ok(Some(record.clone()))
@@ -76,7 +80,7 @@ impl Lookup<'_> {
                 let info = found.info.clone();
                 let record = self.record(&source, found, is_busy).await?;
                 record.confirm(began);
-                set_attributes(&record, &info);
+                set_attributes(&source, &record, &info);
                 Ok(Some(record))
             }
         }
@@ -105,7 +109,19 @@ impl Lookup<'_> {
                 ));
             }
             let is_sequential = found.is_whole && record.pages() > 1;
-            let record = OriginRecord::new(self.key.clone(), record, is_sized);
+            let mut record = OriginRecord::new(self.key.clone(), record, is_sized);
+            // This cache may have written the version, and evicted all of it since.
+            if is_sized
+                && let Some(etag) = record.record.strong_etag()
+                && let Some(path) = metadata.backlogs.flushed.path(self.key, etag)
+            {
+                record.written = Some(Box::new(Written::new(
+                    self.key.clone(),
+                    size,
+                    path,
+                    Vec::new(),
+                )));
+            }
             {
                 let mut state = record.state();
                 state.is_sequential = is_sequential || !record.record.source().has_ranges();
@@ -150,6 +166,25 @@ impl Lookup<'_> {
     }
 }
 
-fn set_attributes(record: &OriginRecord, info: &ObjectInfo) {
-    record.state().attributes = Some(origin_attributes::of_object(info, &record.record));
+fn set_attributes(source: &OriginSource, record: &OriginRecord, info: &ObjectInfo) {
+    let attributes = attributes(source, record, info);
+    record.state().attributes = Some(attributes);
+}
+
+/// Returns the attributes that clients see of `record`, given that its origin describes it by `info`.
+/// A flushed object keeps those of its write until somebody changes them at the origin.
+pub(super) fn attributes(
+    source: &OriginSource,
+    record: &OriginRecord,
+    info: &ObjectInfo,
+) -> Attributes {
+    let stored = origin_attributes::of_object(info, &record.record);
+    let Some(WritePath::Back(etag)) = record.written.as_ref().map(|written| &written.path) else {
+        return stored;
+    };
+    let is_unchanged = |shown: &Attributes| {
+        !source.origin().is_store() || origin_attributes::has_metadata(&stored, shown)
+    };
+    let shown = record.state().attributes.clone().filter(is_unchanged);
+    shown.unwrap_or_else(|| origin_attributes::with_writers_etag(etag, &stored))
 }

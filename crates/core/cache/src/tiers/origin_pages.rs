@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     cache::Cache,
-    cache::copies::is_expendable,
+    cache::{copies::is_expendable, stored_extents::StoredExtent},
     metadata::{catalog::ObjectRef, origin_record::OriginRecord},
 };
 
@@ -44,20 +44,35 @@ pub(crate) enum RemotePage {
     Relayed(u64),
 }
 
-/// Returns how many bytes of `range` are in pages that are not cached.
+/// Returns how many bytes of `range` are not cached.
 pub(crate) fn missing_bytes(cache: &Cache, origin: &OriginRecord, range: &Range<u64>) -> u64 {
-    let (record, catalog) = (&origin.record, &cache.metadata().catalog);
-    let known = Vec::from_iter(origin.state().pages.range(record.pages_of(range)).copied());
-    let stored = known
-        .into_iter()
-        .filter(|it| catalog.peek(&origin.page_key(*it)).is_some());
-    let overlap = |page: Range<u64>| page.end.min(range.end) - page.start.max(range.start);
-    range.end - range.start - stored.map(|it| overlap(record.page(it))).sum::<u64>()
+    let gaps = cache.metadata().catalog.gaps(origin, range, |_| true);
+    gaps.iter().map(|gap| gap.end - gap.start).sum()
+}
+
+/// Returns the written extent or else the page that has the byte at `offset`, and counts an access.
+pub(crate) fn find_at(cache: &Cache, origin: &OriginRecord, offset: u64) -> Option<StoredExtent> {
+    if let Some(slice) = origin.slices_from(offset).first()
+        && slice.range.contains(&offset)
+        && let Some(extent) = cache.metadata().find(slice.extent.key())
+    {
+        return Some(StoredExtent {
+            range: slice.range.clone(),
+            skip: slice.skip,
+            extent,
+        });
+    }
+    let index = origin.record.page_of(offset);
+    Some(StoredExtent {
+        range: origin.record.page(index),
+        skip: 0,
+        extent: find_stored(cache, origin, index)?,
+    })
 }
 
 /// Returns a stored page, and counts an access. Evicts it instead if it has little parity and none of
 /// its nodes responds, because the origin is then the faster way.
-pub(crate) fn find_stored(cache: &Cache, record: &OriginRecord, index: u64) -> Option<ObjectRef> {
+fn find_stored(cache: &Cache, record: &OriginRecord, index: u64) -> Option<ObjectRef> {
     let ObjectRef(page) = cache.metadata().find(&record.page_key(index))?;
     let responds = |member| cache.nodes().availability().responds(member);
     let is_dropped = page.code().parity() < cache.settings().code.parity()
@@ -92,11 +107,18 @@ pub(crate) fn find_remote(
         Some(page) if page.0.residence.is_parked() => return RemotePage::Relayed(page_end),
         Some(page) => return RemotePage::Stored(page),
         None if intent == Intent::Peek => return RemotePage::Busy,
+        // It is in written extents, and the reader is too old to ask for those.
+        None if intent != Intent::Bypass
+            && page_end > 0
+            && metadata.catalog.has_range(record, &layout.page(index)) =>
+        {
+            return RemotePage::Relayed(page_end);
+        }
         None if is_sequential(record) => return RemotePage::Relayed(layout.size),
         None => {}
     }
     if !can_fetch {
-        let is_stored = |it: &u64| metadata.catalog.peek(&record.page_key(*it)).is_some();
+        let is_stored = |index: &u64| metadata.catalog.has_range(record, &layout.page(*index));
         let later = index + 1..layout.pages().min(index + MAX_RUN);
         let end = later.clone().find(is_stored).unwrap_or(later.end);
         return RemotePage::Relayed(layout.page(end).start);
@@ -156,7 +178,7 @@ impl OriginPages {
             intent => intent,
         };
         let is_bypassed = self.bypass || intent == Intent::Bypass;
-        let stored = find_stored(cache, record, index);
+        let stored = find_at(cache, record, query.range.start);
         if let Some(page) = stored.filter(|_| !is_bypassed) {
             return Ok(self.stored(page, query));
         }
@@ -172,12 +194,14 @@ impl OriginPages {
         })
     }
 
-    fn stored(&self, ObjectRef(page): ObjectRef, query: &PageQuery) -> Page {
-        let start = self.record.record.page(query.index).start;
-        let range = query.range.start - start..query.range.end - start;
+    fn stored(&self, stored: StoredExtent, query: &PageQuery) -> Page {
+        let ObjectRef(page) = stored.extent;
+        let end = query.range.end.min(stored.range.end);
+        let within = |offset: u64| stored.skip + (offset - stored.range.start);
+        let range = within(query.range.start)..within(end);
         if !page.residence.is_parked() {
             let chunks = parked::from_nodes(&self.cache, page, range, query.intent);
-            return Page::Stored(chunks, query.range.end);
+            return Page::Stored(chunks, end);
         }
         // Reading a parked page may start its restore, so do it only for a reader that needs it.
         if matches!(query.intent, Intent::ReadAhead | Intent::Speculate) {
@@ -186,7 +210,7 @@ impl OriginPages {
         // The origin still has a page that the backing store cannot provide.
         let interrupted = |error: PageError| PageError::Interrupted(error.to_string());
         match self.restores.read(&self.cache, &self.pages, &page, range) {
-            Some(chunks) => Page::Stored(chunks.map_err(interrupted).boxed(), query.range.end),
+            Some(chunks) => Page::Stored(chunks.map_err(interrupted).boxed(), end),
             None => Page::Busy,
         }
     }

@@ -65,22 +65,22 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     let mut stored = vec![0; collections.all().len()];
     let mut sweep = UnreadSweep::new(cache, options);
     metadata.catalog.for_each(|object| {
-        if !metadata.catalog.is_visible(&object) && !object.is_page() {
+        if !metadata.catalog.is_visible(&object) && !object.has_origin_bytes() {
             return;
         }
+        // The key of an extent can be in the database of uploads, or from before a rename.
+        let owner = object.as_extent().and_then(|extent| extent.owners().pop());
+        let key = owner.as_ref().map_or(object.key(), |owner| &owner.key[..]);
         let (residence, size) = (&object.residence, object.size());
         // Idle time has a resolution of one second, so the true value may be almost a second less.
         let idle = object
             .reference_bit()
             .idle()
             .saturating_sub(Duration::from_secs(1));
-        if sweep.visit(&object, idle) {
+        if sweep.visit(&object, key, idle) {
             return;
         }
-        if let Some(index) = collections
-            .index_of(object.key())
-            .filter(|_| !residence.is_parked())
-        {
+        if let Some(index) = collections.index_of(key).filter(|_| !residence.is_parked()) {
             stored[index] += object.quota_bytes();
         }
         let park_after = metadata.policies.of(object.key(), |it| it.park_after);
@@ -98,7 +98,7 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             }
         } else if !residence.is_parked()
             && options.has_store()
-            && !object.is_flushed_copy()
+            && metadata.catalog.may_back_up(&object)
             && size <= options.store_max_bytes.0
         {
             let is_urgent = is_pool_deleted && awaits_backup(metadata, &object);
@@ -127,12 +127,14 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
 }
 
 impl Cache {
-    /// Returns whether each page of the current version of a paged object is on the nodes or parked.
+    /// Returns whether each byte of the current version of a paged object is on the nodes or parked.
     pub fn has_all_pages(&self, database: Database, key: &[u8]) -> bool {
         let metadata = self.metadata();
         let origin = metadata.origin_records.current(&database.encode(key));
-        origin.is_some_and(|it| {
-            (0..it.record.pages()).all(|index| metadata.catalog.peek(&it.page_key(index)).is_some())
+        origin.is_some_and(|origin| {
+            metadata
+                .catalog
+                .has_range(&origin, &(0..origin.record.size))
         })
     }
 }

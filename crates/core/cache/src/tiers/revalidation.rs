@@ -18,6 +18,7 @@ use infinicache_host::{clock, fail_point, task};
 use infinicache_pages::PageError;
 use infinicache_wire::Version;
 
+use super::lookup;
 use crate::{
     cache::Cache,
     metadata::{
@@ -77,6 +78,32 @@ pub(crate) fn until_due(cache: &Cache, found: &ObjectRef) -> Option<Duration> {
     Some(freshness.early().max_age.saturating_sub(age))
 }
 
+/// Returns how long after its time to live `record` is served while its origin is unavailable.
+///
+/// By default there is no limit for what was written to a write-back bucket: it was readable without
+/// the origin before its flush, and a job must be able to resume from it.
+pub(super) fn stale_if_error(
+    cache: &Cache,
+    source: &OriginSource,
+    record: &OriginRecord,
+) -> Duration {
+    let metadata = cache.metadata();
+    let is_unlimited = record.written.is_some()
+        && metadata
+            .backlogs
+            .of(&record.key)
+            .is_some_and(|backlog| backlog.options.is_some())
+        && metadata
+            .policies
+            .of(&record.key, |policy| policy.stale_if_error)
+            .is_none();
+    if is_unlimited {
+        Duration::MAX
+    } else {
+        source.stale_if_error()
+    }
+}
+
 fn is_confirmed(record: &OriginRecord, freshness: Freshness) -> bool {
     let confirmed_at = record.state().confirmed_at;
     confirmed_at.is_some_and(|it| freshness.accepts(it))
@@ -104,7 +131,11 @@ pub(super) async fn confirm(
     }
     let check = join_check(cache, record, freshness);
     source
-        .unless_down(check.began, check.ended.cancelled())
+        .unless_late(
+            stale_if_error(cache, source, record),
+            check.began,
+            check.ended.cancelled(),
+        )
         .await;
     match check.is_current.get() {
         Some(true) => true,
@@ -156,7 +187,8 @@ async fn is_current(cache: &Cache, record: &OriginRecord) -> Result<bool, PageEr
     };
     let pending = source.begin_lookup();
     let _pending = pending.ok_or_else(origin_source::too_many_requests)?;
-    let confirmed = source.confirms(name, &record.record, &attributes).await;
+    let has_attributes = |info| lookup::attributes(&source, record, &info) == attributes;
+    let confirmed = source.confirms(name, &record.record, has_attributes).await;
     let is_current = confirmed.inspect_err(|_| _ = metrics.errors.inc())?;
     if is_current {
         metrics.revalidations.inc();
@@ -190,12 +222,6 @@ pub(crate) async fn revalidate(cache: &Cache, key: &Bytes) -> Result<(), PageErr
 /// Makes the next read of a stored key ask the origin, if `version` is the one that is cached. That
 /// read does not fall back on a stale version.
 pub(crate) async fn expire(cache: &Cache, key: &Bytes, version: Version) {
-    let cached = cache.metadata().peek(key);
-    if let Some(flushed) = cached.and_then(|it| cache.metadata().flushed(&it.0)) {
-        // Its bytes would go with its head.
-        *flushed.confirmed_at.lock() = None;
-        return;
-    }
     let (held, metadata) = (cache.lock(slice::from_ref(key)).await, cache.metadata());
     cache.key_leases().revoke(key).await;
     if let Some(record) = metadata.origin_records.find(key, version) {

@@ -40,12 +40,16 @@ impl<'a> UnreadSweep<'a> {
         }
     }
 
-    /// Considers an object that has not been used for `idle`. Returns whether it was dropped.
-    pub(super) fn visit(&mut self, object: &Arc<Object>, idle: Duration) -> bool {
-        let (metadata, key) = (self.cache.metadata(), object.key());
+    /// Considers an object of the stored `key` that has not been used for `idle`. Returns
+    /// whether it was dropped.
+    pub(super) fn visit(&mut self, object: &Arc<Object>, key: &[u8], idle: Duration) -> bool {
+        let metadata = self.cache.metadata();
         let is_mirrored = Database::of(key) == Database::MIRRORS;
         let is_droppable = match self.retention.worth(object) {
-            Worth::Refetchable => !metadata.may_be_pinned(object),
+            Worth::Refetchable => {
+                !metadata.may_be_pinned(object)
+                    && object.as_extent().is_none_or(|extent| !extent.is_listed())
+            }
             Worth::Value => is_mirrored,
             Worth::Kept => false,
         };
@@ -62,7 +66,8 @@ impl<'a> UnreadSweep<'a> {
         } else if is_mirrored && !object.is_page() {
             self.mirror_metadata.push(Arc::downgrade(object));
         }
-        (object.is_page() || object.is_flushed_copy())
+        let is_empty_head = object.origin_record().is_some() && object.size() == 0;
+        (object.has_origin_bytes() || is_empty_head)
             && self.cache.deletes().discard(object, "expired")
     }
 

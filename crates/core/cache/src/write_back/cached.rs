@@ -5,18 +5,22 @@ use std::slice;
 use infinicache_engine::Error;
 use infinicache_wire::{
     Attributes,
+    attributes::ETAG,
+    pages::Record,
     write_back::{ORIGIN_ETAG, UNFLUSHED},
 };
-use tracing::debug;
 
-use super::store::{Head, intact, is_pool_stopping};
+use super::store::is_pool_stopping;
 use crate::{
     cache::Cache,
     keys::backlog_key::EntryKey,
     metadata::{
         backlog::queue::{Entry, State},
-        extent_list::ExtentList,
+        written::{WritePath, Written},
     },
+    origin_attributes,
+    origin_source::{OriginSource, validator_of_etag},
+    tiers::adoption::adopt,
 };
 
 /// Replaces what the cache knows about the origin's version of an object by its finished `entry`.
@@ -26,33 +30,55 @@ pub(super) async fn replace_cached(cache: &Cache, entry: &Entry) -> Result<(), E
     let Some((source, name)) = metadata.policies.origin(owner) else {
         return Ok(());
     };
+    // The origin still has the cached version, which may be the last good checkpoint.
+    if entry.state == State::Abandoned && !entry.is_in_doubt {
+        return Ok(());
+    }
     metadata.backlogs.flushed.announce(owner);
     source.invalidate_listings(name);
     let held = cache.lock(slice::from_ref(owner)).await;
     held.delete(owner).await?;
     if let State::Published(etag) = &entry.state
+        && !entry.key.is_delete
         && !is_pool_stopping(cache)
-        && let Some(copy) = copy_of(cache, &entry.key, etag)
+        && let Some((record, written, attributes)) = describe(cache, &source, &entry.key, etag)
     {
-        metadata.backlogs.flushed.record(owner, &copy.attributes);
-        if let Err(error) = copy.store(&held, owner).await {
-            debug!(%error, "cannot keep a flushed object cached");
-        }
-        drop(held);
-        cache.writes().reservations.enforce_quotas(owner);
+        adopt(&held, record, written, attributes).await;
     }
     Ok(())
 }
 
-/// Returns a head that shares the extents of an entry, and has its version.
-fn copy_of(cache: &Cache, key: &EntryKey, origin_etag: &str) -> Option<Head> {
-    let object = intact(cache, key)?;
-    let slices = object.extents()?.slices(0..key.size, usize::MAX);
-    let attributes = object.attributes()?.iter().filter(|it| it.0 != UNFLUSHED);
-    Some(Head {
-        list: ExtentList::compose(&cache.metadata().extents, &key.owner, slices, &[], None),
-        attributes: Attributes::new(attributes.chain([(ORIGIN_ETAG, origin_etag)])).ok()?,
-        version: Some(key.version),
-        ..Head::default()
-    })
+/// Describes the origin's object that an entry has become. It keeps the entry's version and ETag, so
+/// that reads and conditional writes continue across the flush.
+fn describe(
+    cache: &Cache,
+    source: &OriginSource,
+    key: &EntryKey,
+    origin_etag: &str,
+) -> Option<(Record, Written, Attributes)> {
+    let metadata = cache.metadata();
+    let object = metadata.entry_object(key)?;
+    let record = Record {
+        id: key.version,
+        size: key.size,
+        page_bytes: metadata.policies.page_bytes(),
+        origin: Some(source.id()),
+        validator: Some(validator_of_etag(origin_etag)?),
+    };
+    let attributes = origin_attributes::without(&[UNFLUSHED, "copied-from"], object.attributes()?);
+    let etag = attributes.get(ETAG).unwrap_or(origin_etag);
+    let slices = metadata.catalog.shared_slices(&object, 0..key.size);
+    let path = WritePath::Back(etag.into());
+    let written = Written::new(
+        key.owner.clone(),
+        key.size,
+        path,
+        slices.unwrap_or_default(),
+    );
+    let etags = [(ETAG, etag), (ORIGIN_ETAG, origin_etag)];
+    Some((
+        record,
+        written,
+        origin_attributes::with(&etags, &attributes),
+    ))
 }

@@ -19,7 +19,7 @@ use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
 use infinicache_tiers::Backup;
-use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId, write_back::ORIGIN_ETAG};
+use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
@@ -64,7 +64,7 @@ pub(crate) trait ChunkReclaimer: Send + Sync {
 pub(crate) enum Content {
     /// It is the empty head of a value whose bytes are in these extents.
     Listed(ExtentList),
-    /// It is the empty head of an origin's object, whose extents are equal pages with a source.
+    /// It is the empty head of an origin's object, whose bytes are in pages or written extents.
     Paged(Arc<OriginRecord>),
     /// It is an extent of listed values.
     Extent(Weak<Extent>),
@@ -75,7 +75,8 @@ impl Content {
     pub(crate) fn label_length(&self) -> usize {
         match self {
             Self::Listed(list) => list.label_length(),
-            Self::Paged(_) | Self::Extent(_) => 0,
+            Self::Paged(origin) => origin.list().map_or(0, |list| label::list_length(list)),
+            Self::Extent(_) => 0,
         }
     }
 }
@@ -111,6 +112,8 @@ pub(crate) struct Object {
     content: Option<Box<Content>>,
     attributes: Option<Attributes>,
     dead: AtomicBool,
+    /// True for an extent that an origin's object has taken over. See [`Self::classify`].
+    is_adopted: AtomicBool,
     reclaimer: Arc<dyn ChunkReclaimer>,
 }
 
@@ -136,6 +139,7 @@ impl Object {
             content: None,
             attributes: None,
             dead: AtomicBool::new(false),
+            is_adopted: AtomicBool::new(false),
             slot: AtomicU32::new(u32::MAX),
             reclaimer,
         })
@@ -200,9 +204,25 @@ impl Object {
         backlog_key::backlog_of(&self.key).is_some()
     }
 
-    /// Returns whether this is the head that keeps a flushed write cached.
-    pub(crate) fn is_flushed_copy(&self) -> bool {
-        is_flushed_copy(self.head_content(), self.attributes())
+    /// Notices that an origin's object has taken over this extent. That changes its bytes in the
+    /// tallies, so the ring calls it only while it does not count the object.
+    pub(super) fn classify(&self) {
+        if self
+            .as_extent()
+            .is_some_and(|extent| !extent.owners().is_empty())
+        {
+            self.is_adopted.store(true, Relaxed);
+        }
+    }
+
+    /// Returns whether this is a page or a written extent of an origin's object.
+    pub(crate) fn has_origin_bytes(&self) -> bool {
+        self.is_page() || self.is_adopted.load(Relaxed)
+    }
+
+    /// Returns whether this is an extent of an unfinished write through, or was one.
+    pub(super) fn is_staged(&self) -> bool {
+        self.as_extent().is_some_and(|extent| extent.is_staged())
     }
 
     /// Returns the object's current or last slot in the catalog.
@@ -230,7 +250,8 @@ impl Object {
     }
 
     /// Returns the bytes that count toward quotas. Extents count through each value that lists them.
-    /// Pages count by themselves, because they come and go one by one.
+    /// Those of an origin's object count by themselves, like its pages, because
+    /// they come and go one by one.
     pub(crate) fn quota_bytes(&self) -> u64 {
         match self.origin_record() {
             None if self.counts_for_quotas() => self.size(),
@@ -339,14 +360,16 @@ impl Object {
 
     /// Returns whether the bytes can be fetched again, from a source or from the backing store.
     pub(crate) fn has_other_copy(&self) -> bool {
-        self.is_page()
+        self.has_origin_bytes() && self.as_extent().is_none_or(|extent| !extent.is_listed())
             || self.origin_record().is_some()
-            || self.is_flushed_copy()
             || self.residence.is_backed_up()
     }
 
     /// Returns its place in the eviction order. An extent is used whenever one of its values is.
     pub(super) fn last_use(&self) -> u64 {
+        if self.has_origin_bytes() || self.is_staged() {
+            return self.reference_bit.stamp();
+        }
         let heads = self.as_extent().map(|it| it.heads::<Self>());
         for head in heads.iter().flatten().flatten() {
             self.reference_bit.raise(&head.reference_bit);
@@ -359,9 +382,9 @@ impl Object {
         page_key::is_page(&self.key)
     }
 
-    /// Returns whether this is a value or a page, which quotas count and evict.
+    /// Returns whether this is a value or has bytes of an origin, which quotas count and evict.
     pub(crate) fn counts_for_quotas(&self) -> bool {
-        !self.is_internal() || self.is_page()
+        !self.is_internal() || self.has_origin_bytes()
     }
 
     /// Returns whether its key is an [internal](crate::keys::internal_key) one.
@@ -399,6 +422,13 @@ impl Object {
     /// Returns the object's expiry time.
     pub(crate) fn expiration(&self) -> &Expiration {
         &self.expiration
+    }
+
+    /// Returns the end of its time to live in Unix milliseconds. The head of a
+    /// [written](crate::metadata::written) object stays beyond that.
+    pub(crate) fn valid_until(&self) -> Option<u64> {
+        let of_record = || self.origin_record()?.state().expires_at;
+        self.expiration.at_ms().or_else(of_record)
     }
 
     /// Returns the record of the object's last use.
@@ -532,27 +562,22 @@ impl Object {
 pub(crate) fn label_kind(key: &[u8], content: Option<&Content>) -> label::Kind {
     match content {
         Some(Content::Listed(list)) => list.label_kind(),
-        Some(Content::Paged(origin)) => label::Kind::Paged(origin.record.id.counter),
+        Some(Content::Paged(origin)) => match origin.list() {
+            Some(list) => label::Kind::Listed(list.clone()),
+            None => label::Kind::Paged(origin.record.id.counter),
+        },
         _ if Database::is_internal(key) => label::Kind::Internal,
         _ => label::Kind::Value,
     }
 }
 
-fn is_flushed_copy(content: Option<&Content>, attributes: Option<&Attributes>) -> bool {
-    matches!(content, Some(Content::Listed(list)) if list.is_composed())
-        && attributes.is_some_and(|it| it.get(ORIGIN_ETAG).is_some())
-}
-
 /// Marks the `label` of an object that an earlier release must not adopt.
-pub(crate) fn guard_label(
-    label: Bytes,
-    key: &[u8],
-    content: Option<&Content>,
-    attributes: Option<&Attributes>,
-) -> Bytes {
+pub(crate) fn guard_label(label: Bytes, key: &[u8], content: Option<&Content>) -> Bytes {
     match EntryKey::decode(key) {
         Some(entry) if !entry.is_through => label::mark(label, label::OlderRelease::Refuses),
-        None if !is_flushed_copy(content, attributes) => label,
+        None if !matches!(content, Some(Content::Paged(origin)) if origin.written.is_some()) => {
+            label
+        }
         _ => label::mark(label, label::OlderRelease::Frees),
     }
 }

@@ -30,6 +30,10 @@ const FIRST_STAMP: u64 = 1 << 62;
 /// The lowest stamp of a recovered object. Rejected ones have lower stamps, in reverse order.
 pub(super) const FIRST_ACCEPTED: u64 = 1 << 61;
 
+/// The lowest stamp of a rejected object. Those that are [ranked first](ReferenceBit::rank_first) have
+/// lower ones.
+const FIRST_REJECTED: u64 = 1 << 60;
+
 impl ReferenceBit {
     /// Creates the state of a new object.
     pub(super) fn new() -> Self {
@@ -64,10 +68,21 @@ impl ReferenceBit {
         let _ = self.stamp.fetch_update(Relaxed, Relaxed, mirror);
     }
 
+    /// Puts the object even before the rejected ones, until its next use. Several such objects keep
+    /// their order.
+    pub(crate) fn rank_first(&self) {
+        let _ = self
+            .stamp
+            .fetch_update(Relaxed, Relaxed, |stamp| stamp.checked_sub(FIRST_STAMP));
+    }
+
     /// Returns the stamp of the last use, even if the object has been rejected since.
     pub(crate) fn last_use(&self) -> u64 {
         match self.stamp() {
-            rejected @ ..FIRST_ACCEPTED => FIRST_STAMP + (FIRST_ACCEPTED - 1 - rejected),
+            first @ ..FIRST_REJECTED => FIRST_STAMP + first,
+            rejected @ FIRST_REJECTED..FIRST_ACCEPTED => {
+                FIRST_STAMP + (FIRST_ACCEPTED - 1 - rejected)
+            }
             stamp => stamp,
         }
     }

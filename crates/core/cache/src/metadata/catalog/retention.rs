@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::fail_point;
-use infinicache_wire::hidden_database::{PINS_KEY, is_staged};
+use infinicache_wire::hidden_database::PINS_KEY;
 
 use super::object::Object;
 use crate::keys::{database::Database, page_key::is_page, tenant::Prefix};
@@ -57,8 +57,16 @@ impl Retention {
     pub(crate) fn worth(&self, object: &Object) -> Worth {
         if object.is_in_backlog() && !fail_point("backlog_is_kept") {
             Worth::Kept
-        } else if object.is_flushed_copy() {
-            Worth::Refetchable
+        } else if let Some(extent) = object.as_extent()
+            && (object.has_origin_bytes() || extent.is_staged())
+        {
+            // Not by its own key, which is outdated after a rename.
+            let mut owners = extent.owners().into_iter();
+            if owners.any(|owner| owner.may_pin() && self.is_pinned(&owner.key)) {
+                Worth::Kept
+            } else {
+                Worth::Refetchable
+            }
         } else {
             self.worth_of_key(object.key(), object.origin_record().is_some())
         }
@@ -75,7 +83,7 @@ impl Retention {
             };
         }
         let has_prefix = |it: &Prefix| name.starts_with(it.as_str().as_bytes());
-        if database == Database::UPLOADS && is_staged(name) {
+        if Database::is_staged(key) {
             Worth::Refetchable
         } else if is_pin_list(key)
             || database != Database::MIRRORS && self.never.iter().any(has_prefix)

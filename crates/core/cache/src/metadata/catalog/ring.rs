@@ -59,7 +59,7 @@ pub(super) struct Ring {
 pub(crate) struct KeptUsage {
     /// The bytes of all their chunks.
     pub(crate) footprint: u64,
-    /// The size of the pages among them.
+    /// The size of the pages and written extents among them.
     pub(crate) pinned_bytes: u64,
 }
 
@@ -76,7 +76,7 @@ impl KeptUsage {
         let chunks = 0..object.code().width();
         Self {
             footprint: chunks.map(|index| object.footprint(index)).sum(),
-            pinned_bytes: if object.is_page() {
+            pinned_bytes: if object.has_origin_bytes() {
                 object.stored_size()
             } else {
                 0
@@ -139,8 +139,17 @@ impl Ring {
         self.index(object, slot);
     }
 
+    /// Queues and counts `object` again.
+    pub(super) fn reindex(&mut self, object: &Arc<Object>) {
+        if let Some(slot) = self.slot_of(object) {
+            self.unindex(object, slot);
+            self.index(object, slot);
+        }
+    }
+
     /// Adds the object in `slot` to all indexes and counts.
     fn index(&mut self, object: &Object, slot: u32) {
+        object.classify();
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.insert((at, slot));
         }

@@ -1,0 +1,40 @@
+//! Makes the extents of a write the cached bytes of the object that its origin now has. A flush and a
+//! write through both end here.
+
+use std::sync::Arc;
+
+use infinicache_wire::{Attributes, pages::Record};
+
+use super::{admission, heads};
+use crate::{
+    cache::Cache,
+    metadata::{extents::Extent, origin_record::OriginRecord, written::Written},
+};
+
+/// Makes `record` the value of its key. `held` must have the key's lock, and must have revoked its
+/// fills and deleted its value.
+pub(crate) async fn adopt(
+    held: &Cache,
+    record: Record,
+    written: Written,
+    attributes: Attributes,
+) -> Arc<OriginRecord> {
+    let metadata = held.metadata();
+    let origin = Arc::new(OriginRecord::of_write(record, written, attributes));
+    metadata.remember_write(&origin);
+    admission::admit_extents(held, &origin);
+    origin.state().expires_at = metadata.default_expiry(&origin.key);
+    heads::install(held, &origin);
+    // If this fails, the object is served with a head that only this leader has, until a retry.
+    heads::commit_listing(held, &origin).await;
+    origin
+}
+
+/// Limits what the staged `extent` of an unfinished write through displaces.
+pub(crate) fn stage(cache: &Cache, extent: &Arc<Extent>) {
+    let metadata = cache.metadata();
+    let arena = admission::arena_of(cache, extent.key(), metadata.policies.page_bytes());
+    metadata
+        .recent_writes
+        .enter(&metadata.catalog, &arena, extent);
+}
