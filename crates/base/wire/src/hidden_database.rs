@@ -9,8 +9,21 @@ pub const STAGED: &str = "staged/";
 
 /// Returns whether a key in [`HiddenDatabase::Uploads`] has [`STAGED`] bytes.
 pub fn is_staged(key: &[u8]) -> bool {
+    is_in(STAGED, key)
+}
+
+/// Like [`STAGED`], for the pieces of a large put that is being written back.
+pub const SEGMENTS: &str = "segments/";
+
+/// Returns whether a key in [`HiddenDatabase::Uploads`] is among the [`SEGMENTS`].
+pub fn is_segment(key: &[u8]) -> bool {
+    is_in(SEGMENTS, key)
+}
+
+fn is_in(directory: &str, key: &[u8]) -> bool {
     let slash = key.iter().position(|it| *it == b'/');
-    slash.is_some_and(|at| !key.starts_with(b".") && key[at + 1..].starts_with(STAGED.as_bytes()))
+    slash
+        .is_some_and(|at| !key.starts_with(b".") && key[at + 1..].starts_with(directory.as_bytes()))
 }
 
 /// A database that only `IC.SELECT` gives access to.

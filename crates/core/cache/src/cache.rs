@@ -500,7 +500,14 @@ impl Cache {
         }
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.shared.metadata.admit_change(key).await?;
-        let Some(ObjectRef(object)) = self.shared.metadata.find(key) else {
+        // The head of a written object stays beyond its time to live, which only its origin can renew.
+        let is_valid = |found: &ObjectRef| {
+            found
+                .0
+                .valid_until()
+                .is_none_or(|at| at > self.shared.metadata.now_ms())
+        };
+        let Some(ObjectRef(object)) = self.shared.metadata.find(key).filter(is_valid) else {
             // The lease may have expired during the wait, and a newer leader may have a value.
             self.shared.quorum.confirm_lease().await?;
             return Ok(false);

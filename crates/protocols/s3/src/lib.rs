@@ -18,6 +18,7 @@
 //! - `destination`: decides where a write goes; `reservation`: its room in a backlog;
 //! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
 //! - `origin_key` and `through`: pass a request to an origin;
+//! - `staging`: caches what is passed on; `segments`: cuts a body into extents;
 //! - `write_back`: waits for the backlog of a bucket;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]

@@ -6,6 +6,7 @@
 //!
 //! - `upload`: those values; `layout`: the sizes of a completed object's parts;
 //! - `overflow`: the parts that do not fit in the backlog of a write-back bucket;
+//! - `segmented`: a large put, which the pool gets as an upload;
 //! - `single_part`: a put that does not fit, which the origin gets as an upload;
 //! - `parts`: starts and aborts an upload, and adds parts; `complete` and `listing`: the rest.
 
@@ -14,5 +15,6 @@ pub(crate) mod layout;
 pub(crate) mod listing;
 pub(crate) mod overflow;
 pub(crate) mod parts;
+pub(crate) mod segmented;
 pub(crate) mod single_part;
 pub(crate) mod upload;

@@ -95,7 +95,7 @@ impl Staging {
     }
 
     /// Uses the `parts` of an upload in the pool, each with its offset, instead of staging their bytes.
-    pub(crate) fn with_parts(mut self, parts: Vec<(u64, ListEntry)>) -> Self {
+    pub(crate) fn with_parts(mut self, parts: &[(u64, ListEntry)]) -> Self {
         if let Some((_, first)) = parts.first()
             && let Some(slash) = first.key.iter().rposition(|byte| *byte == b'/')
         {

@@ -154,6 +154,7 @@ impl Through {
         let Some(staging) = self.staging.clone() else {
             return self.respond(frames(content)).await;
         };
+        let staging = staging.with_parts(&content.in_pool);
         let mut query = self.request.query.iter();
         let part = query
             .find(|it| it.0 == "partNumber")
@@ -267,7 +268,7 @@ impl Through {
         Ok(etag)
     }
 
-    async fn write_file(self, mut content: Content, needs_md5: bool) -> Result<String> {
+    async fn write_file(mut self, mut content: Content, needs_md5: bool) -> Result<String> {
         let text = |name| {
             self.request
                 .headers
@@ -285,6 +286,10 @@ impl Through {
         };
         let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
         let OriginKey { origin, name, .. } = self.key.clone();
+        self.staging = self
+            .staging
+            .take()
+            .map(|staging| staging.with_parts(&content.in_pool));
         let mut staged = None;
         if let Some(staging) = &self.staging {
             let (stream, copy) = staging.tee(0, length, content.stream);

@@ -141,7 +141,7 @@ pub(crate) async fn object(
     Box::pin(object_at_origin(call, key, content, &metadata)).await
 }
 
-async fn object_at_origin(
+pub(crate) async fn object_at_origin(
     call: &Call,
     key: OriginKey,
     content: Content,

@@ -191,10 +191,9 @@ impl Reservations {
         let key = &write.key;
         let counts = !Database::is_internal(key)
             || is_page(key)
-            || write
-                .part
-                .as_ref()
-                .is_some_and(|part| !self.is_bound_for_directory(&part.key));
+            || write.part.as_ref().is_some_and(|part| {
+                !self.is_bound_for_directory(&part.key) && !Database::is_segment(&part.key)
+            });
         for quota in self
             .metadata
             .quotas

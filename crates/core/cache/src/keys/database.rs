@@ -30,6 +30,14 @@ const INTERNAL: u8 = 0x80;
 pub struct Database(u8);
 
 impl Database {
+    /// Returns whether a stored key has a piece of a put that is being written back. Like the rest of
+    /// a backlog, that counts toward no quota.
+    pub(crate) fn is_segment(stored: &[u8]) -> bool {
+        Self::of(stored) == Self::UPLOADS
+            && !Self::is_internal(stored)
+            && infinicache_wire::hidden_database::is_segment(Self::key(stored))
+    }
+
     /// Returns whether a stored key has bytes that are being written through to an origin.
     pub(crate) fn is_staged(stored: &[u8]) -> bool {
         Self::of(stored) == Self::UPLOADS

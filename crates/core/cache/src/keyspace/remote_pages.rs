@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use infinicache_engine::{Error, Holders, Pool, ReadError};
 use infinicache_host::clock;
 use infinicache_pages::PageError;
@@ -124,7 +125,7 @@ impl Keyspace {
                     supplied::declare(cache, &self.keys.encode(key), origin, size, group);
                 return declared.map(PageReply::Declared);
             }
-            FetchRequest::Adopt(ref request) => Box::pin(self.adopt_parts(key, request)).await?,
+            FetchRequest::Adopt(ref request) => self.adopt_parts(key, request).boxed().await?,
             FetchRequest::Discard(id) => supplied::discard(cache, &self.keys.encode(key), id),
             FetchRequest::Store { lease, direct } => {
                 let lease = leases.get(lease).ok_or(Error::NoWrite)?;

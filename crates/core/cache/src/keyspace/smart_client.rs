@@ -88,7 +88,10 @@ impl Keyspace {
             .keys
             .with_database(Database::default())
             .encode(object.unwrap_or(target.key));
-        let mode = if is_save && size.is_some() && can_go_through(cache, &owner, part.is_some()) {
+        let mode = if is_save
+            && size.is_some()
+            && can_go_through(cache, &owner, part.is_some() && !Database::is_segment(&key))
+        {
             ReserveMode::Sparing
         } else {
             RESERVE_MODE

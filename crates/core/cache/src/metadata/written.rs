@@ -12,6 +12,7 @@ use infinicache_membership::list_label::{ListEntry, ListLabel};
 use infinicache_wire::{Version, inventory::MAX_LABEL};
 
 use super::extents::{Owner, Slice};
+use crate::keys::{backlog_key::bucket_of, database::Database};
 
 /// The limit on an encoded list, which leaves room in a label for an S3 key and the attributes.
 const MAX_LIST_BYTES: usize = MAX_LABEL - (8 << 10);
@@ -41,6 +42,10 @@ impl Written {
     /// Describes an object of `size` bytes with the stored `key`. Ignores slices that are out of
     /// order or out of bounds.
     pub(crate) fn new(key: Bytes, size: u64, path: WritePath, mut slices: Vec<Slice>) -> Self {
+        // A part that was copied from another bucket shares the extents of a value that may exist
+        // nowhere else, so those must not become the first to be evicted.
+        let bucket = bucket_of(Database::key(&key));
+        slices.retain(|slice| bucket_of(Database::key(slice.extent.key())) == bucket);
         let mut end = 0;
         slices.retain(|slice| {
             let is_valid = end <= slice.range.start && slice.len() > 0 && slice.range.end <= size;

@@ -6,6 +6,7 @@ use infinicache_engine::Error;
 use infinicache_wire::{
     Attributes,
     attributes::ETAG,
+    copied_from::COPIED_FROM,
     pages::Record,
     write_back::{ORIGIN_ETAG, UNFLUSHED},
 };
@@ -65,7 +66,7 @@ fn describe(
         origin: Some(source.id()),
         validator: Some(validator_of_etag(origin_etag)?),
     };
-    let attributes = origin_attributes::without(&[UNFLUSHED, "copied-from"], object.attributes()?);
+    let attributes = origin_attributes::without(&[UNFLUSHED, COPIED_FROM], object.attributes()?);
     let etag = attributes.get(ETAG).unwrap_or(origin_etag);
     let slices = metadata.catalog.shared_slices(&object, 0..key.size);
     let path = WritePath::Back(etag.into());

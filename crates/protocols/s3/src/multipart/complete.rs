@@ -13,7 +13,7 @@ use tracing::debug;
 use super::{
     layout::{self, Layout},
     overflow::Overflow,
-    upload::{MAX_PARTS, Upload, open_part},
+    upload::{MAX_PARTS, Upload, in_pool, open_part},
 };
 use crate::{
     auth::identity::hex,
@@ -179,7 +179,8 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
                 _ => None,
             };
             let _permit = call.services.copy_permit(!is_cache).await?;
-            let content = content(expected);
+            let mut content = content(expected);
+            content.in_pool = in_pool(&parts);
             write::object(call, destination, content, metadata, |it| Ok(finish(it))).await?
         }
     };

@@ -15,6 +15,7 @@ use crate::{
     metadata::Metadata,
     origin_key::OriginKey,
     payload::digest::Content,
+    staging::Staging,
     through::Through,
     write::Stored,
     write_back,
@@ -122,13 +123,21 @@ impl Overflow {
         } else {
             Some(call.services.copy_permit(true).await?)
         };
+        let in_pool = upload::in_pool(&parts);
         let send = |part| self.send(&call.services.hidden, upload, part).boxed();
         let sending = stream::iter(Vec::from_iter(parts.into_iter().map(send)));
         let parts: Vec<_> = sending.buffered(CONCURRENCY).try_collect().boxed().await?;
         drop(permit);
         let request = Through::new(call, self.key.clone()).of_overflow(&self.id);
         let outcome = request.document(completion_document(&parts)).await?;
-        xml::text(outcome.body(), "ETag").ok_or(S3Error::INTERNAL)
+        let etag = xml::text(outcome.body(), "ETag").ok_or(S3Error::INTERNAL)?;
+        if let Some(staging) = Staging::of(call) {
+            staging
+                .with_parts(&in_pool)
+                .fill(Vec::new(), etag.clone())
+                .await;
+        }
+        Ok(etag)
     }
 
     /// Returns the number of `part` and its ETag at the origin, after sending it if it is cached.

@@ -13,6 +13,7 @@ use crate::{
     metadata::Metadata,
     origin_key::OriginKey,
     payload::digest::{Content, Digests},
+    staging::Staging,
     through::Through,
     write_back::{self, Sender},
 };
@@ -30,22 +31,36 @@ pub(crate) async fn is_needed(call: &Call, key: &OriginKey, length: Option<u64>)
 pub(crate) async fn put(
     call: &Call,
     key: OriginKey,
-    content: Content,
+    mut content: Content,
     metadata: &Metadata,
 ) -> Result<Digests> {
     let OriginKey { origin, name, .. } = &key;
     let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
     let headers = Vec::from_iter(metadata.iter());
     let id = origin.create_upload(name, &headers).await?;
+    let mut staged = None;
+    let staging = Staging::of(call).map(|staging| staging.with_parts(&content.in_pool));
+    if let Some(staging) = &staging {
+        let (stream, copy) = staging.tee(0, length, content.stream);
+        content.stream = stream;
+        staged = Some(copy);
+    }
     let completed = abort_unless_completed(key.clone(), id.clone());
     let part = origin
         .upload_part(name, &id, 1, length, content.stream)
         .await?;
     let digests = content.digests.get()?;
+    // Now, because an open write does not last as long as the completion may wait.
+    if let Some(staged) = staged {
+        staged.commit(&id).await;
+    }
     let request = Through::new(call, key).of_overflow(&id);
     let outcome = request.document(completion_document(&[(1, part)])).await?;
     let _ = completed.send(());
     let etag = xml::text(outcome.body(), "ETag").ok_or(S3Error::INTERNAL)?;
+    if let Some(staging) = staging {
+        staging.fill(vec![(0, id)], etag.clone()).await;
+    }
     Ok(Digests { etag, ..digests })
 }
 

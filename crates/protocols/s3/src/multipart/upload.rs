@@ -186,6 +186,23 @@ impl Upload {
     }
 }
 
+/// Returns those of an object's `parts` whose bytes the pool has, each with its offset.
+pub(super) fn in_pool(parts: &[ListEntry]) -> Vec<(u64, ListEntry)> {
+    let mut placed = Vec::new();
+    let mut offset = 0;
+    for part in parts {
+        if part
+            .attributes
+            .as_ref()
+            .is_none_or(|attributes| attributes.get(SIZE_AT_ORIGIN).is_none())
+        {
+            placed.push((offset, part.clone()));
+        }
+        offset += part.size;
+    }
+    placed
+}
+
 /// Returns the options with which an upload's values are stored.
 pub(crate) fn options() -> WriteOptions {
     WriteOptions {

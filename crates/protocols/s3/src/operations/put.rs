@@ -9,7 +9,7 @@ use crate::{
     direct,
     error::{Result, S3Error},
     metadata::Metadata,
-    multipart::single_part,
+    multipart::{segmented, single_part},
     payload::{
         Payload,
         digest::{Content, Digests, MAX_UPLOAD_BYTES},
@@ -34,7 +34,12 @@ pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
     }
     let metadata = write::metadata(&call)?;
     let content = verified(&call, payload);
-    let stored = write::object(&call, destination, content, metadata, Ok).await?;
+    let stored = match destination {
+        Destination::Backlog(reservation) if segmented::applies(&content) => {
+            Box::pin(segmented::put(&call, reservation, content, metadata)).await?
+        }
+        destination => write::object(&call, destination, content, metadata, Ok).await?,
+    };
     Ok(acknowledge(&stored.digests))
 }
 

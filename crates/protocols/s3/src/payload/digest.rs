@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_host::random;
 use infinicache_http::{ByteStream, DirectUpload};
+use infinicache_wire::listing::ListEntry;
 use md5::Md5;
 use sha2::{Digest, Sha256};
 use twox_hash::XxHash3_128;
@@ -65,6 +66,8 @@ pub(crate) struct Content {
     pub(crate) digests: PendingDigests,
     /// The client, if it sends the bytes to the nodes. `stream` then fails.
     pub(crate) direct: Option<DirectUpload>,
+    /// The parts in the pool from which `stream` reads, each with its offset.
+    pub(crate) in_pool: Vec<(u64, ListEntry)>,
 }
 
 /// The digests of a [`Content`], which are known once its stream has ended.
@@ -117,6 +120,7 @@ impl Content {
             stream: stream::try_unfold((stream, digester), next).fuse().boxed(),
             digests,
             direct: None,
+            in_pool: Vec::new(),
         }
     }
 

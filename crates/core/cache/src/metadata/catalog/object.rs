@@ -384,7 +384,7 @@ impl Object {
 
     /// Returns whether this is a value or has bytes of an origin, which quotas count and evict.
     pub(crate) fn counts_for_quotas(&self) -> bool {
-        !self.is_internal() || self.has_origin_bytes()
+        !self.is_internal() && !Database::is_segment(&self.key) || self.has_origin_bytes()
     }
 
     /// Returns whether its key is an [internal](crate::keys::internal_key) one.

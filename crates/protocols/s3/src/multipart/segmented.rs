@@ -1,0 +1,168 @@
+//! Writes a large put back as a hidden upload of [segments](crate::segments), so that the object can be
+//! evicted in part after its flush.
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_engine::Error;
+use infinicache_host::task;
+use infinicache_http::{ByteStream, Store, UploadFailure};
+use infinicache_wire::{
+    Attributes,
+    compose::{Composition, ValueVersion},
+    hidden_database::SEGMENTS,
+    listing::ListEntry,
+    write_back::UNFLUSHED,
+};
+
+use super::upload::{self, Upload, open_part};
+use crate::{
+    call::Call,
+    compose::{Composed, Outcome},
+    destination::Destination,
+    error::{Result, S3Error},
+    metadata::Metadata,
+    payload::digest::Content,
+    reservation::Reservation,
+    segments::{SEGMENT_BYTES, Segments},
+    write::{self, Stored},
+    write_back,
+};
+
+/// The hidden values of one put. Dropping it deletes those that are left.
+struct HiddenUpload {
+    store: Store,
+    prefix: Bytes,
+    parts: Vec<ListEntry>,
+}
+
+/// Returns whether `content` is cut. A client that sends to the nodes itself uploads parts anyway.
+pub(crate) fn applies(content: &Content) -> bool {
+    content.direct.is_none() && content.length > Some(SEGMENT_BYTES)
+}
+
+/// Stores the request's object in the backlog, or at its origin if the pool runs out of room.
+pub(crate) async fn put(
+    call: &Call,
+    reservation: Reservation,
+    mut content: Content,
+    metadata: Metadata,
+) -> Result<Stored> {
+    let key = call.stored_key();
+    let size = content.length.ok_or(S3Error::MISSING_LENGTH)?;
+    let mut upload = HiddenUpload {
+        store: call.services.hidden.for_parts_of(&key),
+        prefix: call
+            .bucket
+            .stored_key(&format!("{SEGMENTS}{}/", Upload::new_id()?)),
+        parts: Vec::new(),
+    };
+    // The user of a front need not have access to the hidden database.
+    if metadata.may_be_refused_by(&reservation.key) || upload.begin().await.is_err() {
+        let destination = Destination::Backlog(reservation);
+        return Box::pin(write::object(call, destination, content, metadata, Ok)).await;
+    }
+    // Before the body is read, which invites the client to send it.
+    write::check_size(&upload.store, size).await?;
+    let options = write::options(call).await?;
+    let unsent = match upload.send(Segments::new(content.stream, size)).await {
+        Ok(unsent) => unsent,
+        Err(error) => return Err(write::explain(call, Some(size), error).await),
+    };
+    if unsent.is_none() {
+        let mut composed = Composed {
+            composition: upload.composition(),
+            size,
+            metadata: metadata.clone(),
+            digests: content.digests.get()?,
+        };
+        composed.metadata.add(UNFLUSHED, "");
+        let Outcome::Stored(stored) = composed.store(call, &key, &options).await? else {
+            return Err(S3Error::UNAVAILABLE);
+        };
+        // The entry has the room now.
+        drop(reservation);
+        write_back::until_safe(call, &key, stored.version).await?;
+        return Ok(stored);
+    }
+
+    let origin = reservation.key.clone();
+    drop(reservation);
+    let store = upload.store.clone();
+    let sent = stream::iter(upload.parts.clone()).then(move |part| open_part(store.clone(), part));
+    // The client must get an error that it retries, not one about a part.
+    let sent = sent
+        .try_flatten()
+        .map_err(|_| std::io::Error::from(S3Error::UNAVAILABLE));
+    content.stream = sent.chain(stream::iter(unsent).flatten()).boxed();
+    content.in_pool = upload::in_pool(&upload.parts);
+    Box::pin(write::object_at_origin(call, origin, content, &metadata)).await
+}
+
+impl HiddenUpload {
+    fn key(&self, name: &str) -> Bytes {
+        [&self.prefix, name.as_bytes()].concat().into()
+    }
+
+    /// Stores the value that a composition consumes, so that it cannot apply twice.
+    async fn begin(&self) -> Result<(), Error> {
+        let record = self
+            .store
+            .upload(&self.key("record"), 0_u64, stream::empty().boxed())
+            .await?;
+        record
+            .commit(Attributes::default(), &upload::options())
+            .await
+            .map(drop)
+    }
+
+    /// Stores `segments`. Returns the bytes for which the pool had no room, if there are any.
+    async fn send(&mut self, mut segments: Segments) -> Result<Option<ByteStream>, Error> {
+        while let Some((range, bytes)) = segments.next() {
+            let key = self.key(&format!("{:05}", self.parts.len()));
+            let size = range.end - range.start;
+            let sent = match self.store.try_upload(&key, Some(size), bytes).await {
+                Ok(sent) => sent,
+                Err(UploadFailure {
+                    error: Error::OutOfMemory(_),
+                    body: Some(unread),
+                }) => {
+                    let later = Vec::from_iter(segments.map(|(_, bytes)| bytes));
+                    return Ok(Some(unread.chain(stream::iter(later).flatten()).boxed()));
+                }
+                Err(failure) => return Err(failure.error),
+            };
+            let version = sent
+                .commit(Attributes::default(), &upload::options())
+                .await?;
+            self.parts.push(ListEntry {
+                key,
+                size,
+                version: version.ok_or(Error::NoWrite)?,
+                attributes: None,
+            });
+        }
+        Ok(None)
+    }
+
+    fn composition(&self) -> Composition {
+        let version = |part: &ListEntry| ValueVersion {
+            key: part.key.clone(),
+            version: part.version,
+        };
+        Composition::Parts {
+            record: self.key("record"),
+            prefix: self.prefix.clone(),
+            parts: self.parts.iter().map(version).collect(),
+        }
+    }
+}
+
+impl Drop for HiddenUpload {
+    fn drop(&mut self) {
+        if tokio::runtime::Handle::try_current().is_ok() {
+            let store = self.store.clone();
+            let prefix = self.prefix.clone();
+            task::spawn(async move { store.delete_prefix(prefix).await });
+        }
+    }
+}
