@@ -9,6 +9,7 @@ use infinicache_operator::{
         hosts::SURVIVES_HOST,
         losses::{DATA_LOST, LOSSES_SEEN},
         preloaded::PRELOADED,
+        write_back::{WRITE_BACK, WRITES_GO_THROUGH},
     },
 };
 use kube::{
@@ -138,12 +139,7 @@ fn program(
 
 /// Returns the findings for the status that the operator reports for `cache`.
 fn cache(cache: &DynamicObject) -> Vec<Finding> {
-    let name = format!(
-        "{}/{}",
-        cache.namespace().unwrap_or_default(),
-        cache.name_any()
-    );
-    let subject = format!("cache {name}");
+    let subject = subject(cache);
     let seen = cache.data.pointer("/status/observedGeneration");
     if seen.and_then(serde_json::Value::as_i64) != cache.metadata.generation {
         let advice = "check that the operator is running, and read its logs";
@@ -173,6 +169,7 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
         );
         findings.push(Finding::bad(&subject, why, &advice));
     }
+    findings.extend(write_back(cache));
     if let Some((_, why)) = if_true("Stalled") {
         let advice = "see docs/guide/operator.md for the meaning of each reason";
         findings.push(Finding::bad(&subject, format!("is stalled: {why}"), advice));
@@ -223,6 +220,24 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
         findings.push(Finding::good(&subject, ready_why));
     }
     findings
+}
+
+fn subject(cache: &DynamicObject) -> String {
+    format!(
+        "cache {}/{}",
+        cache.namespace().unwrap_or_default(),
+        cache.name_any()
+    )
+}
+
+/// Returns the finding for the write-back buckets of `cache`, if they have a problem.
+pub(super) fn write_back(cache: &DynamicObject) -> Option<Finding> {
+    let (_, why) = condition_status(cache, WRITE_BACK).filter(|(status, _)| status == "False")?;
+    let advice = "run `infinicache flush BUCKET --list`, and see docs/guide/write-back.md";
+    Some(match why.split_once(':') {
+        Some((WRITES_GO_THROUGH, _)) => Finding::doubtful(&subject(cache), why, advice),
+        _ => Finding::bad(&subject(cache), why, advice),
+    })
 }
 
 /// Returns the status of the condition of type `aspect`, and its `reason: message`.

@@ -7,12 +7,15 @@ mod pods;
 mod proxy;
 mod settings;
 pub(super) mod unseen;
+mod write_back;
 
-use super::{facts::Facts, finding::Finding};
+use super::{caches, facts::Facts, finding::Finding};
 
 /// Runs all checks. The findings are in the order in which they should be fixed.
 pub fn check(facts: &Facts) -> Vec<Finding> {
     [
+        facts.caches.iter().flat_map(caches::write_back).collect(),
+        write_back::backlogs(facts),
         platform::kubernetes(&facts.kubernetes),
         platform::serving(&facts.serving),
         platform::ingress(

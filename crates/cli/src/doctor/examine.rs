@@ -3,6 +3,13 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::future::join_all;
+use hyper::Request;
+use infinicache_manifests::proxy::ADMIN_PORT;
+use infinicache_operator::Cache;
+use infinicache_wire::{
+    cache_report::{CacheReport, ClosedReason},
+    write_back::BacklogReport,
+};
 use kube::{
     Api, Client, Error, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams, PostParams},
@@ -80,6 +87,11 @@ pub async fn examine(client: &Client, place: &ExamineOptions) -> Facts {
         settings.insert(name, seen);
     }
     let node_service = format!("{}-nodes", place.name);
+    let pods = fetcher.list("", "Pod", ours, &labelled(PODS)).await;
+    let caches = match proxy {
+        Err(FetchError::Missing) => fetcher.caches().await.unwrap_or_default(),
+        _ => Vec::new(),
+    };
     Facts {
         namespace: place.namespace.clone(),
         secret_name: place.name.clone(),
@@ -98,7 +110,9 @@ pub async fn examine(client: &Client, place: &ExamineOptions) -> Facts {
             .await,
         node_service: fetcher.get("", "Service", ours, &node_service).await,
         configuration: fetcher.get("", "ConfigMap", ours, &place.name).await,
-        pods: fetcher.list("", "Pod", ours, &labelled(PODS)).await,
+        backlogs: fetcher.backlogs(&pods).await,
+        caches,
+        pods,
         events: fetcher.list("", "Event", ours, &warnings).await,
         wakes: wakes(&nodes, place).await,
         proxy,
@@ -145,6 +159,44 @@ impl Fetcher<'_> {
         let which = which.clone().limit(LIST_LIMIT);
         let list = with_timeout(self.api(group, kind, namespace).list(&which)).await?;
         Ok(list.items)
+    }
+
+    async fn caches(&self) -> Fetched<Vec<DynamicObject>> {
+        let api = Api::all_with(self.client.clone(), &ApiResource::erase::<Cache>(&()));
+        Ok(with_timeout(api.list(&ListParams::default())).await?.items)
+    }
+
+    /// Returns the backlogs of the leader among `pods`.
+    async fn backlogs(&self, pods: &Fetched<Vec<DynamicObject>>) -> Fetched<Vec<BacklogReport>> {
+        let is_proxy = |pod: &&DynamicObject| {
+            let component = pod.labels().get("app.kubernetes.io/component");
+            component.is_some_and(|name| name == "proxy")
+                && text_at(pod, "/status/phase").as_deref() == Some("Running")
+        };
+        let proxies = pods.as_ref().map_err(Clone::clone)?.iter().filter(is_proxy);
+        let mut failure = FetchError::Missing;
+        for report in join_all(proxies.map(|pod| self.report(pod))).await {
+            match report {
+                Ok(CacheReport {
+                    closed: None | Some(ClosedReason::NoNode),
+                    write_back,
+                    ..
+                }) => return Ok(write_back),
+                Ok(_) => {}
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Fetches a proxy's report through the API server, which also works from outside the cluster.
+    async fn report(&self, pod: &DynamicObject) -> Fetched<CacheReport> {
+        let namespace = &self.place.namespace;
+        let name = pod.name_any();
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}:{ADMIN_PORT}/proxy/report");
+        let request = Request::get(path).body(Vec::new());
+        let request = request.map_err(|error| FetchError::Failed(error.to_string()))?;
+        with_timeout(self.client.request(request)).await
     }
 
     async fn version(&self) -> Fetched<String> {

@@ -8,6 +8,7 @@ mod cluster;
 mod platform;
 mod pods;
 mod pool;
+mod write_back;
 
 use self::cluster::Cluster;
 

@@ -11,7 +11,7 @@ use super::{
 };
 
 const PROGRAMS: &str = "/apis/apps/v1/deployments";
-const CACHES: &str = "/apis/infinicache.io/v1alpha1/caches";
+pub(super) const CACHES: &str = "/apis/infinicache.io/v1alpha1/caches";
 
 fn program(name: &str, is_available: bool) -> Value {
     let available = if is_available { "True" } else { "False" };
@@ -26,7 +26,7 @@ fn program(name: &str, is_available: bool) -> Value {
 }
 
 /// Returns a cache with these conditions, each given as type, status and reason.
-fn cache(conditions: &[[&str; 3]]) -> Value {
+pub(super) fn cache(conditions: &[[&str; 3]]) -> Value {
     let condition = |[aspect, status, reason]: &[&str; 3]| json!({ "type": aspect, "status": status, "reason": reason, "message": "why" });
     json!({
         "metadata": { "name": "media", "namespace": "acme", "generation": 2 },
@@ -92,6 +92,9 @@ async fn data_loss_store_failure_and_staleness_are_bad() {
         ["DataLost", "True", "ObjectsLost"],
         ["DataLost", "True", "RestartedEmpty"],
         ["StoreReachable", "False", "StoreFails"],
+        ["WriteBack", "False", "UnflushedLost"],
+        ["WriteBack", "False", "UnflushedEndangered"],
+        ["WriteBack", "False", "FlushFails"],
     ] {
         assert_eq!(
             complaints(&programs, &[cache(&[serving, condition])]).await,
