@@ -15,6 +15,7 @@
 //! - `key_leases`: a front reads without asking the leader.
 //! - `origins`: the objects of an origin change.
 //! - `write_back`: a bucket is written back to its origin.
+//! - `backlog_hosts`: the pool changes under a backlog that must survive a host.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
@@ -22,6 +23,7 @@
 //! - `hibernation`: replicas scale their nodes to zero, and start again.
 //! - `dead_host`: the leader's host dies under load.
 
+mod backlog_hosts;
 mod changes;
 mod dead_host;
 mod departures;
@@ -121,6 +123,11 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::SweptInReplay
         | Directed::FullStore
         | Directed::ParkedExpiry => store::swarm("0s"),
+        Directed::BacklogGrowth
+        | Directed::BacklogDrain
+        | Directed::BacklogRepair
+        | Directed::BacklogDemotion
+        | Directed::BacklogLoss => backlog_hosts::swarm(directed),
         _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
     }
@@ -201,6 +208,13 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
         Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,
         Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,
+        Directed::BacklogGrowth => hosts::play(world, backlog_hosts::growth(world.clone())).await,
+        Directed::BacklogDrain => hosts::play(world, backlog_hosts::drain(world.clone())).await,
+        Directed::BacklogRepair => hosts::play(world, backlog_hosts::repair(world.clone())).await,
+        Directed::BacklogDemotion => {
+            hosts::play(world, backlog_hosts::demotion(world.clone())).await
+        }
+        Directed::BacklogLoss => hosts::play(world, backlog_hosts::loss(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,

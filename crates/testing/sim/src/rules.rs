@@ -33,6 +33,11 @@ pub const RULES: &[Rule] = &[
         "after a failover, a command is replayed only if it is known not to have run",
     ),
     rule(
+        "backlog_code_survives_host",
+        Directed::BacklogGrowth,
+        "the writes of a bucket that must survive a host get a code that does",
+    ),
+    rule(
         "backlog_is_bounded",
         Directed::FullBacklog,
         "a write that would exceed the bound of its backlog waits",
@@ -141,6 +146,11 @@ pub const RULES: &[Rule] = &[
         "doubtful_writes_are_compared",
         Directed::DoubtfulOverwrite,
         "a write without a reply counts as flushed only if the origin has its bytes",
+    ),
+    rule(
+        "drain_keeps_protection",
+        Directed::BacklogDrain,
+        "an unflushed write is re-encoded if it is too wide for the nodes or hosts that stay",
     ),
     rule(
         "earlier_tombstones",
@@ -423,6 +433,11 @@ pub const RULES: &[Rule] = &[
         "a replica that has found no peer does not campaign while a leader writes to the witness",
     ),
     rule(
+        "protection_is_restored",
+        Directed::BacklogRepair,
+        "an unflushed write is spread over the remaining hosts after a repair",
+    ),
+    rule(
         "readmitted_after_removal",
         Directed::BackTooSoon,
         "a removed member is reconciled and readmitted only after its removal is committed",
@@ -486,6 +501,11 @@ pub const RULES: &[Rule] = &[
         "restore_if_current",
         Directed::ChangedInRestore,
         "a restore commits only if its value is still the current value of the key",
+    ),
+    rule(
+        "rewrite_keeps_protection",
+        Directed::BacklogDemotion,
+        "no rewrite weakens the protection of an unflushed write",
     ),
     rule(
         "risky_writes_go_through",

@@ -328,6 +328,16 @@ pub enum Directed {
     FullBacklog,
     /// One of three hosts, or the only one, dies right after a write to a write-back bucket.
     BacklogOnHosts,
+    /// The pool grows and shrinks under a backlog, and then a host dies.
+    BacklogGrowth,
+    /// The nodes of one host drain under a backlog, and then another host dies.
+    BacklogDrain,
+    /// One host after another dies under a backlog.
+    BacklogRepair,
+    /// A policy sends a backlog to a class whose nodes share a host.
+    BacklogDemotion,
+    /// More nodes die than a backlog has parity, and then the leader.
+    BacklogLoss,
     /// A backlog waits in a pool that is otherwise idle and nearly empty.
     IdleBacklog,
     /// A parked value is deleted while the store is full, and everything is killed.
@@ -423,6 +433,11 @@ impl Directed {
         Self::LostBacklog,
         Self::FullBacklog,
         Self::BacklogOnHosts,
+        Self::BacklogGrowth,
+        Self::BacklogDrain,
+        Self::BacklogRepair,
+        Self::BacklogDemotion,
+        Self::BacklogLoss,
         Self::IdleBacklog,
         Self::FullStore,
         Self::ConditionalWrites,
@@ -447,6 +462,11 @@ impl Directed {
                 | Self::LostBacklog
                 | Self::FullBacklog
                 | Self::BacklogOnHosts
+                | Self::BacklogGrowth
+                | Self::BacklogDrain
+                | Self::BacklogRepair
+                | Self::BacklogDemotion
+                | Self::BacklogLoss
                 | Self::IdleBacklog
         )
     }
@@ -557,6 +577,11 @@ impl Directed {
             | Self::LeasedInHandover
             | Self::LostBacklog
             | Self::BacklogOnHosts
+            | Self::BacklogGrowth
+            | Self::BacklogDrain
+            | Self::BacklogRepair
+            | Self::BacklogDemotion
+            | Self::BacklogLoss
             | Self::LeasedInIsolation => Faults::Beyond,
             _ => Faults::Often,
         }
