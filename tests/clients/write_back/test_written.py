@@ -52,7 +52,7 @@ class Written(Case):
             self.head(key)
 
     def test_outage_and_failover_leave_them_readable(self) -> None:
-        self.start(",survive=nodes,ttl=2s")
+        self.start(",survive=nodes,ttl=2s,backlog=24MiB")
         objects = {"empty": b"", "small": b"small", "large": LARGE}
         etags = {key: self.save(key, body) for key, body in objects.items()}
         objects["through"] = SHARD
@@ -114,7 +114,7 @@ class Written(Case):
         self.assertEqual(self.origin.downloads, 2)
 
     def test_objects_are_evicted_in_part(self) -> None:
-        self.start(",survive=nodes,quota=22MiB")
+        self.start(",survive=nodes,quota=22MiB,backlog=24MiB")
         for write in self.put, self.upload:
             for options in {}, THROUGH:
                 with self.subTest(write=write.__name__, options=options):
@@ -123,6 +123,7 @@ class Written(Case):
                     self.command("flush ckpt")
                     etag = self.head("large")["ETag"]
                     self.save("next")
+                    self.assertNotIn('mode="backlog"} 1', self.page("/metrics"))
                     self.restart()
                     self.origin.downloads = 0
                     self.assertTrue(self.get("large", Range=f"bytes={8 * MIB}-") == LARGE[8 * MIB :])
