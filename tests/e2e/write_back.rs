@@ -35,6 +35,26 @@ mod long {
     }
 
     #[test]
+    fn flush() {
+        run("unittest --verbose --buffer write_back.test_flush");
+    }
+
+    #[test]
+    fn copies() {
+        run("unittest --verbose --buffer write_back.test_copies");
+    }
+
+    #[test]
+    fn directories() {
+        run("unittest --verbose --buffer write_back.test_directories");
+    }
+
+    #[test]
+    fn written_objects() {
+        run("unittest --verbose --buffer write_back.test_written");
+    }
+
+    #[test]
     fn restarts() {
         run("unittest --verbose --buffer write_back.test_restarts");
     }

@@ -21,7 +21,7 @@ use crate::{
     call::{Call, Services},
     direct,
     error::{Result, S3Error},
-    multipart::{complete, listing, parts},
+    multipart::{complete, listing, part_copy, parts},
     operations::{bucket, copy, delete, get, list, put, tags},
     options::S3Options,
     payload::Payload,
@@ -146,7 +146,7 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
             direct::upload(call, body, |call, body| parts::upload(call, body).boxed()).boxed()
         }
         UploadPart => parts::upload(call, body).boxed(),
-        UploadPartCopy => parts::copy(call).boxed(),
+        UploadPartCopy => part_copy::copy(call).boxed(),
         AbortMultipartUpload => parts::abort(call).boxed(),
         CompleteMultipartUpload => complete::complete(call, body).boxed(),
         ListParts => listing::parts(call).boxed(),

@@ -19,7 +19,7 @@
 //! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
 //! - `origin_key` and `through`: pass a request to an origin;
 //! - `staging`: caches what is passed on; `segments`: cuts a body into extents;
-//! - `write_back`: waits for the backlog of a bucket;
+//! - `write_back`: waits for the backlog of a bucket; `origin_copy`: has its origin make copies;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
 
@@ -44,6 +44,7 @@ mod names;
 mod operations;
 mod options;
 mod origin_checksums;
+mod origin_copy;
 mod origin_key;
 mod payload;
 mod reservation;

@@ -8,12 +8,16 @@
 //! - `overflow`: the parts that do not fit in the backlog of a write-back bucket;
 //! - `segmented`: a large put, which the pool gets as an upload;
 //! - `single_part`: a put that does not fit, which the origin gets as an upload;
+//! - `at_origin`: the requests that those two share;
+//! - `part_copy`: makes a part of another object;
 //! - `parts`: starts and aborts an upload, and adds parts; `complete` and `listing`: the rest.
 
+pub(crate) mod at_origin;
 pub(crate) mod complete;
 pub(crate) mod layout;
 pub(crate) mod listing;
 pub(crate) mod overflow;
+pub(crate) mod part_copy;
 pub(crate) mod parts;
 pub(crate) mod segmented;
 pub(crate) mod single_part;

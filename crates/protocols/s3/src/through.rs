@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::Frame;
 use infinicache_host::task;
 use infinicache_http::{Response, Store, etag_matches};
-use infinicache_origin::{ForwardRequest, OriginError, WriteCondition, xml};
+use infinicache_origin::{CopySource, ForwardRequest, OriginError, WriteCondition, xml};
 use infinicache_wire::{
     attributes::ETAG,
     write_back::{BacklogRequest, ORIGIN_ETAG, ThroughReason},
@@ -30,6 +30,7 @@ use crate::{
     error::{Result, S3Error},
     etag,
     metadata::{Metadata, STORAGE_CLASS},
+    multipart::at_origin,
     origin_key::OriginKey,
     payload::{
         checksum::Algorithm,
@@ -53,7 +54,7 @@ const RESPONSE_HEADERS: [&str; 6] = [
 ];
 
 /// The starts of the names of a copy's headers that also apply to an upload of its bytes.
-const COPY_HEADERS: [&str; 6] = [
+pub(crate) const COPY_HEADERS: [&str; 6] = [
     "if-match",
     "if-none-match",
     "x-amz-acl",
@@ -62,7 +63,7 @@ const COPY_HEADERS: [&str; 6] = [
     STORAGE_CLASS,
 ];
 
-type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
+pub(crate) type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
 
 /// A client's request on its way to an origin.
 #[derive(Clone)]
@@ -231,6 +232,18 @@ impl Through {
     pub(crate) fn copy(mut self, source: Bytes) -> BoxFuture<'static, Result<Outcome>> {
         self.request.copy_source = Some(source.into());
         self.exchange()
+    }
+
+    /// Like [`Self::copy`], for the version on which the client's conditions have been evaluated.
+    pub(crate) fn copy_version(
+        mut self,
+        source: &CopySource,
+    ) -> BoxFuture<'static, Result<Outcome>> {
+        for name in only(&self.request.headers, &["x-amz-copy-source-if-"]).keys() {
+            self.request.headers.remove(name);
+        }
+        self.with("x-amz-copy-source-if-match", &source.etag)
+            .copy(source.key.clone())
     }
 
     /// Sends a request without a body.
@@ -430,8 +443,14 @@ impl Through {
         self.translate_conditions().boxed().await?;
         let key = self.key.clone();
         let request = self.request.clone();
-        let sending =
-            async move { Ok(key.origin.forward(&key.name, &request, frames).await?) }.boxed();
+        let mode = self.bucket.mode;
+        let sending = async move {
+            match mode {
+                WriteMode::Back => at_origin::forward(&key, &request, frames).await,
+                _ => Ok(key.origin.forward(&key.name, &request, frames).await?),
+            }
+        }
+        .boxed();
         let response = if is_write && !is_about_parts && !is_about_tags {
             self.invalidating(sending, http::Response::status).await?
         } else {

@@ -68,7 +68,7 @@ impl Stored {
         Self::at_origin(etag.unwrap_or_default().into(), headers)
     }
 
-    fn at_origin(etag: String, headers: HeaderMap) -> Self {
+    pub(crate) fn at_origin(etag: String, headers: HeaderMap) -> Self {
         let checksum = Checksum::of(&headers).unwrap_or_default();
         Self {
             digests: Digests { etag, checksum },

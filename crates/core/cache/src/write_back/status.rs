@@ -44,7 +44,10 @@ impl Inquiry<'_> {
             Some(_) => Ok(BacklogReply::Ready),
             None if queue.was_published(version) => Ok(BacklogReply::Ready),
             None => Err(Error::Unreachable(
-                "the origin has not confirmed the write".into(),
+                queue
+                    .failure_of(version)
+                    .unwrap_or("the origin has not confirmed the write")
+                    .to_owned(),
             )),
         }
     }
@@ -90,7 +93,7 @@ impl Inquiry<'_> {
                 .unwrap_or_default()
                 .flush_wait
                 .as_millis() as u64,
-            failure: failure(queue),
+            failure: queue.failure(),
             lost: entries()
                 .filter(is_lost)
                 .take(MAX_NAMES)
@@ -102,10 +105,6 @@ impl Inquiry<'_> {
 
 fn is_lost(entry: &&Entry) -> bool {
     entry.state == State::Lost
-}
-
-fn failure(queue: &Queue) -> Option<String> {
-    queue.window().find_map(|it| it.failure.clone())
 }
 
 impl Cache {
@@ -135,7 +134,7 @@ impl Cache {
             bytes: queue.bytes(),
             limit_bytes,
             age_seconds: age_ms.unwrap_or(0) / 1000,
-            failure: failure(&queue),
+            failure: queue.failure(),
             lost_objects: lost().count() as u64,
             lost: lost().take(MAX_NAMES).map(|it| it.key.name()).collect(),
             held_objects: after_loss.filter(|it| it.state == State::Unflushed).count() as u64,

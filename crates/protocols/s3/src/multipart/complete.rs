@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_http::{ByteStream, Response, Store, etag_matches};
-use infinicache_wire::listing::ListEntry;
+use infinicache_wire::{copied_from::CopiedRange, listing::ListEntry};
 use md5::{Digest, Md5};
 use tracing::debug;
 
@@ -24,6 +24,7 @@ use crate::{
     document::{Document, Record},
     error::{Result, S3Error},
     metadata::{self, Metadata},
+    origin_copy,
     payload::{
         checksum::{self, Algorithm, COMPOSITE, Checksum},
         crc,
@@ -140,6 +141,10 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
     if let Some(sizes) = Layout::of(parts.iter().map(|it| it.size)).encode() {
         metadata.add(layout::ATTRIBUTE, sizes);
     }
+    let notes = parts
+        .iter()
+        .map(|part| (part.size, CopiedRange::decode(part.attributes.as_ref())));
+    origin_copy::add_notes(&mut metadata, &CopiedRange::concatenate(notes));
 
     let has_md5 = call.bucket.has_md5_etags;
     let is_cache = destination.is_pool();

@@ -3,20 +3,26 @@
 //! A part that does not fit goes to the origin, and leaves an empty value in its place. The completion
 //! sends the other parts there too. So an upload can be larger than the pool.
 
+use std::ops::Range;
+
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_http::Store;
-use infinicache_origin::{completion_document, xml};
-use infinicache_wire::{Condition, WriteOptions, listing::ListEntry};
+use infinicache_origin::CopySource;
+use infinicache_wire::{Condition, WriteOptions, copied_from::CopiedRange, listing::ListEntry};
 
-use super::upload::{self, SIZE_AT_ORIGIN, Upload, open_part};
+use super::{
+    at_origin,
+    upload::{self, SIZE_AT_ORIGIN, Upload, open_part},
+};
 use crate::{
     call::Call,
     error::{Result, S3Error},
+    etag,
     metadata::Metadata,
+    origin_copy,
     origin_key::OriginKey,
-    payload::digest::Content,
+    payload::digest::{Content, Digests},
     staging::Staging,
-    through::Through,
     write::Stored,
     write_back,
 };
@@ -56,8 +62,7 @@ impl Overflow {
             return Ok(found);
         }
         let headers = Metadata::stored(upload.attributes.as_ref());
-        let headers = Vec::from_iter(headers.iter());
-        let id = key.origin.create_upload(&key.name, &headers).await?;
+        let id = at_origin::create(&key, &headers).await?;
         let mut record = Metadata::default();
         record.add(AT_ORIGIN, &id);
         let started = Self { key, id };
@@ -97,6 +102,36 @@ impl Overflow {
             .upload_part(name, &self.id, number, length, content.stream)
             .await?;
         let digests = content.digests.get()?;
+        Self::record(hidden, upload, number, length, etag, digests).await
+    }
+
+    /// Has the origin make a new part of `range` of `source`.
+    pub(super) async fn copy(
+        &self,
+        hidden: &Store,
+        upload: &Upload,
+        number: u16,
+        source: &CopySource,
+        range: Range<u64>,
+    ) -> Result<Option<Stored>> {
+        let length = range.end - range.start;
+        let etag = origin_copy::part(&self.key, &self.id, number, source, range).await?;
+        let digests = Digests {
+            etag: etag::shown(&etag),
+            checksum: None,
+        };
+        Self::record(hidden, upload, number, length, etag, digests).await
+    }
+
+    /// Stores the empty value that stands for a part with `etag` at the origin.
+    async fn record(
+        hidden: &Store,
+        upload: &Upload,
+        number: u16,
+        length: u64,
+        etag: String,
+        digests: Digests,
+    ) -> Result<Option<Stored>> {
         let mut part = Metadata::default();
         part.add(AT_ORIGIN, etag);
         part.add(SIZE_AT_ORIGIN, length.to_string());
@@ -124,13 +159,11 @@ impl Overflow {
             Some(call.services.copy_permit(true).await?)
         };
         let in_pool = upload::in_pool(&parts);
-        let send = |part| self.send(&call.services.hidden, upload, part).boxed();
+        let send = |part| self.send(call, upload, part).boxed();
         let sending = stream::iter(Vec::from_iter(parts.into_iter().map(send)));
         let parts: Vec<_> = sending.buffered(CONCURRENCY).try_collect().boxed().await?;
         drop(permit);
-        let request = Through::new(call, self.key.clone()).of_overflow(&self.id);
-        let outcome = request.document(completion_document(&parts)).await?;
-        let etag = xml::text(outcome.body(), "ETag").ok_or(S3Error::INTERNAL)?;
+        let etag = at_origin::complete(call, &self.key, &self.id, &parts).await?;
         if let Some(staging) = Staging::of(call) {
             staging
                 .with_parts(&in_pool)
@@ -141,25 +174,30 @@ impl Overflow {
     }
 
     /// Returns the number of `part` and its ETag at the origin, after sending it if it is cached.
-    async fn send(
-        &self,
-        hidden: &Store,
-        upload: &Upload,
-        part: ListEntry,
-    ) -> Result<(u16, String)> {
+    async fn send(&self, call: &Call, upload: &Upload, part: ListEntry) -> Result<(u16, String)> {
         let number = upload.number_of(&part.key).ok_or(S3Error::INVALID_PART)?;
         if let Some(etag) = part.attributes.as_ref().and_then(|it| it.get(AT_ORIGIN)) {
             return Ok((number, etag.into()));
         }
         let OriginKey { origin, name, .. } = &self.key;
-        let size = part.size;
-        let bytes = open_part(hidden.clone(), part).await?;
-        Ok((
-            number,
-            origin
-                .upload_part(name, &self.id, number, size, bytes)
-                .await?,
-        ))
+        if let Some(note) = CopiedRange::decode(part.attributes.as_ref()).pop()
+            && let Some(range) = note
+                .in_source(&(0..part.size))
+                .filter(|range| !range.is_empty())
+            && let Some(source) = origin_copy::noted_version(call, &self.key, &note)
+                .boxed()
+                .await?
+            && let Ok(etag) = origin_copy::part(&self.key, &self.id, number, &source, range).await
+        {
+            return Ok((number, etag));
+        }
+        let send = || async {
+            let bytes = open_part(call.services.hidden.clone(), part.clone()).await?;
+            Ok(origin
+                .upload_part(name, &self.id, number, part.size, bytes)
+                .await?)
+        };
+        Ok((number, at_origin::with_retries(send).boxed().await?))
     }
 
     pub(super) async fn abort(&self) {

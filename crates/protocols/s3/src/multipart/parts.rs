@@ -1,12 +1,10 @@
 //! Starts and aborts an upload, and adds parts to it.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::StatusCode;
-use infinicache_http::{ByteStream, Object, Response};
-use infinicache_wire::{compose::Composition, write_back::BacklogRequest};
+use infinicache_http::{ByteStream, Response};
+use infinicache_wire::write_back::BacklogRequest;
 
 use super::{
     overflow::Overflow,
@@ -15,19 +13,14 @@ use super::{
 use crate::{
     buckets::WriteMode,
     call::Call,
-    compose::{Composed, Outcome},
     destination::Destination,
     direct,
     error::{Result, S3Error},
-    etag,
     metadata::Metadata,
-    operations::{
-        copy::{self, Source},
-        put,
-    },
+    operations::put,
     payload::{
         checksum::{self, Algorithm, COMPOSITE, FULL_OBJECT},
-        digest::{Content, Digests, MAX_UPLOAD_BYTES},
+        digest::Content,
     },
     response,
     through::Through,
@@ -104,56 +97,17 @@ pub(crate) async fn upload(call: Call, body: ByteStream) -> Result<Response> {
     let upload = Upload::find(&call).await?;
     payload.expected.require(upload.algorithm())?;
     let content = put::verified(&call, payload);
-    let stored = store(&call, &upload, number, content, Metadata::default()).await?;
+    let destination = Destination::of_part(&call, &upload, content.length.unwrap_or(0)).await?;
+    let stored = store(
+        &call,
+        &upload,
+        number,
+        destination,
+        content,
+        Metadata::default(),
+    )
+    .await?;
     Ok(put::acknowledge(&stored.digests))
-}
-
-/// Answers UploadPartCopy.
-pub(crate) async fn copy(call: Call) -> Result<Response> {
-    let (number, destination) = (required_part_number(&call)?, Destination::of_upload(&call)?);
-    let source = Source::of(&call).await?;
-    let upload = match destination {
-        Destination::Bucket(origin) => match origin.name_of(source.origin.as_ref()) {
-            Some(key) => return response::eventually(Through::new(&call, origin).copy(key)).await,
-            None => Keeper::Origin(Box::new(Through::new(&call, origin))),
-        },
-        _ => Keeper::Cache(Upload::find(&call).await?),
-    };
-    let object = source.find(&call).await?;
-    let range = copy::source_range(&call, object.located().size)?;
-    if range.end - range.start > MAX_UPLOAD_BYTES {
-        return Err(S3Error::ENTITY_TOO_LARGE);
-    }
-    let copying = async move {
-        let is_local = source.origin.is_none() && matches!(upload, Keeper::Cache(_));
-        if let Keeper::Cache(upload) = &upload
-            && is_local
-            && let Some(stored) = share(&call, upload, number, &source, &object, &range).await?
-        {
-            return Ok(stored.into_outcome("CopyPartResult"));
-        }
-        let _permit = call.services.copy_permit(!is_local).await?;
-        let stored = match upload {
-            Keeper::Cache(upload) => {
-                let content =
-                    copy::read(object, range, upload.algorithm(), call.bucket.md5_up_to()).await?;
-                store(&call, &upload, number, content, Metadata::default()).await?
-            }
-            Keeper::Origin(origin) => {
-                let algorithm = origin.upload_algorithm().await;
-                let content = copy::read(object, range, algorithm, 0).await?;
-                Stored::in_s3(origin.put_as(content, &Metadata::default()).await?)
-            }
-        };
-        Ok(stored.into_outcome("CopyPartResult"))
-    };
-    response::eventually(copying.boxed()).await
-}
-
-/// Where the parts of an upload are kept.
-enum Keeper {
-    Cache(Upload),
-    Origin(Box<Through>),
 }
 
 /// Answers AbortMultipartUpload.
@@ -171,7 +125,7 @@ pub(crate) async fn abort(call: Call) -> Result<Response> {
 
 /// Returns the part number of a request that must also name an upload. An origin would take a
 /// request that lacks either for a write of the object.
-fn required_part_number(call: &Call) -> Result<u16> {
+pub(super) fn required_part_number(call: &Call) -> Result<u16> {
     let query = &call.target.query;
     let number = part_number(query)?.filter(|_| query.has("uploadId"));
     number.ok_or(S3Error::INVALID_ARGUMENT.because("A part requires partNumber and uploadId"))
@@ -182,13 +136,13 @@ pub(super) async fn store(
     call: &Call,
     upload: &Upload,
     number: u16,
+    mut destination: Destination,
     mut content: Content,
     metadata: Metadata,
 ) -> Result<Stored> {
     let hidden = &call.services.hidden;
     let store = hidden.for_parts_of(&call.stored_key());
     let key = upload.part_key(number.into());
-    let mut destination = Destination::of_part(call, upload, content.length.unwrap_or(0)).await?;
     let stored = loop {
         if let Destination::Bucket(origin) = destination {
             let _active = upload.keep_active(call, &origin)?;
@@ -224,39 +178,8 @@ pub(super) async fn store(
     stored.ok_or(S3Error::INTERNAL)
 }
 
-/// Makes a part that shares `range` with `object`. Returns `None` if the bytes have to be copied.
-async fn share(
-    call: &Call,
-    upload: &Upload,
-    number: u16,
-    source: &Source,
-    object: &Object,
-    range: &Range<u64>,
-) -> Result<Option<Stored>> {
-    let size = range.end - range.start;
-    if upload.algorithm().is_some() || size <= call.bucket.md5_up_to() {
-        return Ok(None);
-    }
-    let value = source.version_of(object);
-    let composed = Composed {
-        digests: Digests {
-            etag: etag::opaque(&format!("{}/{range:?}", value.version)),
-            checksum: None,
-        },
-        composition: Composition::Range(value, range.clone()),
-        size,
-        metadata: Metadata::default(),
-    };
-    let key = upload.part_key(number.into());
-    let Outcome::Stored(stored) = composed.store(call, &key, &upload::options()).await? else {
-        return Ok(None);
-    };
-    delete_if_ended(call, key).await?;
-    Ok(Some(stored))
-}
-
 /// Deletes the part `key` and fails, if the request's upload no longer exists.
-async fn delete_if_ended(call: &Call, key: Bytes) -> Result<()> {
+pub(super) async fn delete_if_ended(call: &Call, key: Bytes) -> Result<()> {
     // The upload may have ended while the part was sent. If that cannot be checked, the part expires.
     if Upload::find(call)
         .await

@@ -3,10 +3,7 @@
 //! The origin must not show the object before the backlog, but its client times out unless the body is
 //! read. A part is invisible, so the body can flow at the origin's pace, and only the completion waits.
 
-use infinicache_host::task;
-use infinicache_origin::{completion_document, xml};
-use tokio::sync::oneshot;
-
+use super::at_origin;
 use crate::{
     call::Call,
     error::{Result, S3Error},
@@ -14,7 +11,6 @@ use crate::{
     origin_key::OriginKey,
     payload::digest::{Content, Digests},
     staging::Staging,
-    through::Through,
     write_back::{self, Sender},
 };
 
@@ -36,8 +32,7 @@ pub(crate) async fn put(
 ) -> Result<Digests> {
     let OriginKey { origin, name, .. } = &key;
     let length = content.length.ok_or(S3Error::MISSING_LENGTH)?;
-    let headers = Vec::from_iter(metadata.iter());
-    let id = origin.create_upload(name, &headers).await?;
+    let id = at_origin::create(&key, metadata).await?;
     let mut staged = None;
     let staging = Staging::of(call).map(|staging| staging.with_parts(&content.in_pool));
     if let Some(staging) = &staging {
@@ -45,7 +40,7 @@ pub(crate) async fn put(
         content.stream = stream;
         staged = Some(copy);
     }
-    let completed = abort_unless_completed(key.clone(), id.clone());
+    let completed = at_origin::abort_unless_completed(key.clone(), id.clone());
     let part = origin
         .upload_part(name, &id, 1, length, content.stream)
         .await?;
@@ -54,23 +49,10 @@ pub(crate) async fn put(
     if let Some(staged) = staged {
         staged.commit(&id).await;
     }
-    let request = Through::new(call, key).of_overflow(&id);
-    let outcome = request.document(completion_document(&[(1, part)])).await?;
+    let etag = at_origin::complete(call, &key, &id, &[(1, part)]).await?;
     let _ = completed.send(());
-    let etag = xml::text(outcome.body(), "ETag").ok_or(S3Error::INTERNAL)?;
     if let Some(staging) = staging {
         staging.fill(vec![(0, id)], etag.clone()).await;
     }
     Ok(Digests { etag, ..digests })
-}
-
-/// Aborts the upload `id` if the result is dropped, as it is when the client disconnects.
-fn abort_unless_completed(key: OriginKey, id: String) -> oneshot::Sender<()> {
-    let (completed, completion) = oneshot::channel();
-    task::spawn(async move {
-        if completion.await.is_err() {
-            key.origin.abort_upload(&key.name, &id).await;
-        }
-    });
-    completed
 }

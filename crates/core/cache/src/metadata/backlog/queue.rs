@@ -88,8 +88,8 @@ pub(crate) struct Queue {
     finished: u64,
     /// The hashes of the keys for which a request may still arrive at the origin, and since when.
     doubts: BTreeMap<u64, Instant>,
-    /// The last state of each recently removed entry.
-    outcomes: BTreeMap<Version, State>,
+    /// The recently removed entries.
+    outcomes: BTreeMap<Version, Entry>,
     /// The stored keys of removed entries that may still be on the nodes.
     pub(crate) garbage: Vec<Bytes>,
     /// The entries that were given up, and that a new leader would still flush, by sequence number.
@@ -261,7 +261,8 @@ impl Queue {
 
     /// Removes the result of [`Self::finished`].
     pub(crate) fn remove(&mut self, finished: &[Entry]) {
-        for Entry { key, state, .. } in finished {
+        for entry in finished {
+            let key = &entry.key;
             self.entries.remove(&key.sequence);
             if self.latest.get(&key.owner) == Some(&key.sequence) {
                 self.latest.remove(&key.owner);
@@ -269,7 +270,7 @@ impl Queue {
             self.bytes -= key.size;
             self.finished = key.sequence;
             self.garbage.push(key.encode());
-            self.outcomes.insert(key.version, state.clone());
+            self.outcomes.insert(key.version, entry.clone());
             if self.outcomes.len() > MAX_OUTCOMES {
                 self.outcomes.pop_first();
             }
@@ -278,19 +279,27 @@ impl Queue {
 
     /// Returns whether a removed entry is known to have been published.
     pub(crate) fn was_published(&self, version: Version) -> bool {
-        matches!(self.outcomes.get(&version), Some(State::Published(_)))
+        self.outcomes
+            .get(&version)
+            .is_some_and(|entry| entry.state != State::Abandoned)
     }
 
     /// Returns the ETag that the origin gave the entry with `version`, if that is still known.
     pub(crate) fn published_etag(&self, version: Version) -> Option<String> {
-        let queued = self.window().find(|entry| entry.key.version == version);
-        match queued
-            .map(|entry| &entry.state)
-            .or(self.outcomes.get(&version))?
-        {
+        match &self.recent(version)?.state {
             State::Published(etag) => Some(etag.clone()),
             _ => None,
         }
+    }
+
+    /// Returns the last error of the entry with `version`, if that is still known.
+    pub(crate) fn failure_of(&self, version: Version) -> Option<&str> {
+        self.recent(version)?.failure.as_deref()
+    }
+
+    fn recent(&self, version: Version) -> Option<&Entry> {
+        let started = self.window().find(|entry| entry.key.version == version);
+        started.or(self.outcomes.get(&version))
     }
 
     /// Returns whether an unfinished entry with `version` precedes `key`.
