@@ -51,7 +51,7 @@ use infinicache_wire::{Attributes, attributes::ETAG, hidden_database::PINS_KEY};
 use self::{
     backlog::{
         Backlog, Backlogs,
-        queue::{Entry, State},
+        queue::{Entry, Queue, State},
     },
     catalog::{Catalog, Object, ObjectRef, Tally, retention::is_pin_list},
     extents::Extents,
@@ -284,6 +284,28 @@ impl Metadata {
             && !fail_point("backlog_is_kept")
     }
 
+    /// Returns the entry that readers get for the key of its `latest` one, or `None` for the origin's.
+    ///
+    /// An unacknowledged entry without content was lost or given up. The flusher drops it only at its
+    /// next tick, and until then it must not hide an acknowledged version.
+    pub(crate) fn visible_entry<'a>(
+        &self,
+        queue: &'a Queue,
+        latest: &'a Entry,
+    ) -> Option<&'a Entry> {
+        let is_visible = |entry: &Entry| match entry.state {
+            State::Abandoned => false,
+            State::Lost => true,
+            _ => !entry.is_through || self.entry_object(&entry.key).is_some(),
+        };
+        if is_visible(latest) {
+            return Some(latest);
+        }
+        queue
+            .entries()
+            .rfind(|entry| entry.key.owner == latest.key.owner && is_visible(entry))
+    }
+
     /// Returns what readers get for `entry`. The caller must have locked its queue.
     pub(crate) fn entry_value(&self, entry: &Entry) -> Option<ObjectRef> {
         let has_value = !entry.key.is_delete && entry.state != State::Lost;
@@ -298,7 +320,9 @@ impl Metadata {
             .backlogs
             .of(key)
             .filter(|_| !fail_point("reads_see_the_backlog"))?;
-        backlog.queue().latest(key).map(|it| self.entry_value(it))
+        let queue = backlog.queue();
+        let entry = self.visible_entry(&queue, queue.latest(key)?)?;
+        Some(self.entry_value(entry))
     }
 
     /// Like [`Self::peek`], but prefers an unflushed write.

@@ -86,6 +86,7 @@ impl Keyspace {
         for entry in queue
             .latest_from(&prefix)
             .take_while(|it| it.key.owner.starts_with(&prefix))
+            .filter_map(|latest| self.cache.metadata().visible_entry(&queue, latest))
         {
             let key = entry.key.owner.slice(prefix.len() - request.prefix.len()..);
             let listed = self

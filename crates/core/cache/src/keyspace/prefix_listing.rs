@@ -57,6 +57,9 @@ impl Cache {
             let Some(rest) = entry.key.owner.strip_prefix(stored_prefix) else {
                 break;
             };
+            let Some(entry) = metadata.visible_entry(&queue, entry) else {
+                continue;
+            };
             let exists = metadata.entry_value(entry).is_some();
             sizes.insert(
                 String::from_utf8_lossy(rest).into_owned(),

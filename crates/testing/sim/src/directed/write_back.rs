@@ -209,6 +209,7 @@ pub(super) async fn given_up(world: Arc<World>) -> Outcome {
     fail_over(&world, &writer.leader()).await;
     // If the leader died too soon, the forbidden write is back and still holds the delete.
     eventually(decide).await?;
+    writer.check_reads().await?;
     writer.origin().refusal = None;
     writer.end().await
 }
