@@ -10,7 +10,7 @@ from typing import Any
 
 import boto3
 from botocore.config import Config
-from mirrors.system import MIB
+from mirrors.system import MIB, WAIT_TIMEOUT
 
 from .case import Case
 from .origin import KEYS, Relay
@@ -82,6 +82,29 @@ class Full(Saves):
                 self.put(str(number), BYTES[:30_000])
         # Three copies take twice the memory of the code 4+2.
         self.assertAlmostEqual(self.backlog()["bytes"] / self.backlog()["limit_bytes"], 0.45, delta=0.05)
+
+    def test_condition_considers_a_write_on_its_way_to_the_origin(self) -> None:
+        has_arrived = threading.Event()
+        is_released = threading.Event()
+
+        class Held(Relay):
+            def do_PUT(self) -> None:
+                has_arrived.set()
+                is_released.wait(WAIT_TIMEOUT)
+                self.relay()
+
+        self.origin.RequestHandlerClass = Held
+        self.start(",survive=nodes,backlog=1MiB,origin-timeout=60s")
+        with ThreadPoolExecutor(1) as threads:
+            first = threads.submit(self.put, "lock", BYTES[: 2 * MIB], IfNoneMatch="*")
+            try:
+                self.assertTrue(has_arrived.wait(WAIT_TIMEOUT))
+                with self.fails("ServiceUnavailable"):
+                    self.put("lock", IfNoneMatch="*")
+            finally:
+                is_released.set()
+        self.put("lock", IfMatch=first.result())
+        self.assert_flushes({"lock": b"small"})
 
     def test_metadata_that_the_origin_refuses_is_not_acknowledged(self) -> None:
         self.start()

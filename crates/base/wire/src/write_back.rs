@@ -96,6 +96,9 @@ pub enum Purpose {
     Part(UploadId),
     /// The completion of an upload, whose parts already have their room.
     Completion(UploadId),
+    /// A change that the sender makes at the origin. It needs no room, but until it ends the leader
+    /// cannot evaluate a condition on its key.
+    Through,
 }
 
 /// The ID of a multipart upload that the cache keeps.

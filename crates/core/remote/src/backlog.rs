@@ -24,6 +24,7 @@ impl LeaderClient {
             reply => return reply,
         }
         let request = match claim.purpose {
+            Purpose::Through => return Ok(BacklogReply::Declined),
             Purpose::Part(_) => BacklogRequest::AdmitPart(claim.size),
             Purpose::Object | Purpose::Completion(_) => BacklogRequest::Admit(claim.size),
         };

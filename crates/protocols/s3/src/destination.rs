@@ -159,7 +159,7 @@ impl Destination {
         let Some(key) = self.key_to_write_back(call)? else {
             return Ok(self);
         };
-        let reservation = Reservation::new(call, key.clone(), size, purpose)?;
+        let reservation = Reservation::new(&call.services.objects, key.clone(), size, purpose)?;
         let is_granted = reservation.acquire(call, sender).boxed().await?;
         Ok(if is_granted {
             Self::Backlog(reservation)

@@ -1,6 +1,7 @@
 //! Holds a write's room in a backlog, or its place among the writers that wait for room.
 
 use infinicache_host::{clock, random, task};
+use infinicache_http::Store;
 use infinicache_wire::write_back::{BacklogReply, BacklogRequest, CLAIM_LIFETIME, Claim, Purpose};
 use tokio::sync::oneshot;
 
@@ -20,11 +21,11 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// Returns a reservation that has no room yet. It already keeps the upload of `purpose` active.
-    pub(crate) fn new(call: &Call, key: OriginKey, size: u64, purpose: Purpose) -> Result<Self> {
+    pub(crate) fn new(store: &Store, key: OriginKey, size: u64, purpose: Purpose) -> Result<Self> {
         let id = random::u64().map_err(|_| S3Error::INTERNAL)?;
         let claim = Claim { id, size, purpose };
         let (_release, mut released) = oneshot::channel();
-        let store = call.services.objects.clone();
+        let store = store.clone();
         let stored_key = key.stored_key.clone();
         task::spawn(async move {
             // Errors are harmless: a claim expires, and the commit checks the bound again.
@@ -42,6 +43,22 @@ impl Reservation {
             claim,
             _release,
         })
+    }
+
+    /// Tells the leader that `key` is about to change at the origin.
+    pub(crate) async fn of_key(store: &Store, key: OriginKey) -> Result<Self> {
+        let reservation = Self::new(store, key, 0, Purpose::Through)?;
+        let leader = store.connect().await?;
+        leader
+            .reserve_backlog(&reservation.key.stored_key, reservation.claim)
+            .await?;
+        Ok(reservation)
+    }
+
+    /// Ends the claim before the client's next request can arrive, which a drop does not ensure.
+    pub(crate) async fn release(&self, store: &Store) {
+        let request = BacklogRequest::Release(self.claim);
+        let _ = Box::pin(store.leader().backlog(&self.key.stored_key, request)).await;
     }
 
     /// Waits for the room. Returns `false` if the write should go to the origin instead.

@@ -36,6 +36,7 @@ use crate::{
         checksum::Algorithm,
         digest::{Content, PendingDigests},
     },
+    reservation::Reservation,
     response::{self, Outcome},
     route::ENCRYPTION,
     staging::Staging,
@@ -71,6 +72,8 @@ pub(crate) struct Through {
     key: OriginKey,
     store: Store,
     waiter: Waiter,
+    /// See [`Self::claim_key`].
+    claim: Option<Arc<Reservation>>,
     request: ForwardRequest,
     bucket: Arc<Bucket>,
     /// The key that the client has named.
@@ -99,6 +102,7 @@ impl Through {
             key,
             store: call.services.objects.clone(),
             waiter: Waiter::of(call),
+            claim: None,
             request: ForwardRequest {
                 method: call.request.method.clone(),
                 query: query
@@ -266,6 +270,7 @@ impl Through {
         mut content: Content,
         needs_md5: bool,
     ) -> Result<String> {
+        self.claim_key().boxed().await?;
         let conditions = only(&self.request.headers, &["if-match", "if-none-match"]);
         if self.bucket.mode != WriteMode::Back || !conditions.is_empty() {
             self.follow_backlog().boxed().await?;
@@ -346,6 +351,7 @@ impl Through {
             self.request.headers.extend(condition.transpose()?);
             return self.send().await.map(drop);
         }
+        self.claim_key().boxed().await?;
         self.follow_backlog().boxed().await?;
         let condition = self.file_condition(if_match).await?;
         let OriginKey { origin, name, .. } = self.key.clone();
@@ -356,6 +362,16 @@ impl Through {
 
     async fn respond(self, frames: Frames) -> Result<Response> {
         self.forward(frames).await.map(response::of_outcome)
+    }
+
+    /// Keeps conditional writes of the key out of the backlog until this change has ended. It must
+    /// precede [`Self::follow_backlog`], which waits for those that are already there.
+    async fn claim_key(&mut self) -> Result<()> {
+        if self.bucket.mode == WriteMode::Back {
+            let claim = Reservation::of_key(&self.store, self.key.clone()).await?;
+            self.claim = Some(Arc::new(claim));
+        }
+        Ok(())
     }
 
     /// Waits until the origin has all earlier writes of the bucket, which may be left from when it had
@@ -437,7 +453,10 @@ impl Through {
         let has = |name| request.query.iter().any(|it| it.0 == name);
         let is_about_parts = has("uploads") || has("uploadId") && request.method != Method::POST;
         let (is_write, is_about_tags) = (!request.method.is_safe(), has("tagging"));
-        if is_write && !is_about_parts || request.copy_source.is_some() {
+        if is_write && !is_about_parts && !is_about_tags {
+            self.claim_key().boxed().await?;
+        }
+        if is_write && !is_about_parts || self.request.copy_source.is_some() {
             self.follow_backlog().boxed().await?;
         }
         self.translate_conditions().boxed().await?;
@@ -518,6 +537,7 @@ impl Through {
         status_of: fn(&T) -> StatusCode,
     ) -> Result<T> {
         let (store, key) = (self.store.clone(), self.key.stored_key.clone());
+        let claim = self.claim.clone();
         let writing = task::spawn(async move {
             let leader = store.connect().await?;
             leader.expire_head(&key).await?;
@@ -531,6 +551,9 @@ impl Through {
                 leader.expire_head(&key).await?;
             } else {
                 leader.invalidate(&key).await?;
+            }
+            if let Some(claim) = claim {
+                claim.release(&store).await;
             }
             result
         });

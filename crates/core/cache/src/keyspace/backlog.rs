@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions};
+use infinicache_host::clock;
 use infinicache_wire::{
     Attributes, Version, WriteId,
     compose::{ComposeReply, Composition, ValueVersion},
@@ -50,7 +51,7 @@ impl Keyspace {
             key,
         };
         let reply = match request {
-            BacklogRequest::Reserve(claim) => inquiry.reserve(claim),
+            BacklogRequest::Reserve(claim) => inquiry.reserve(claim).await,
             BacklogRequest::Renew(claim) => inquiry.renew(claim),
             BacklogRequest::Release(claim) => inquiry.release(claim),
             BacklogRequest::Admit(size) => inquiry.admit(size),
@@ -232,6 +233,10 @@ impl Keyspace {
             .backlog_for_writes(key)
             .ok_or(Error::NoWrite)?;
         if options.condition.is_some() || options.replaces.is_some() {
+            if backlog.bypasses.lock().contains(key, clock::now()) {
+                let text = "another write of the key is on its way to the origin";
+                return Err(Error::Unreachable(text.into()));
+            }
             let current = self.tiers.resolve(&held, key, None, Offsets::NONE).await?;
             let version = current.map(|it| it.0.value_version());
             if !options.condition_holds(version.is_some())

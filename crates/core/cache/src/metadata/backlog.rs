@@ -1,9 +1,11 @@
 //! The leader's record of what write-back buckets have yet to flush.
 //!
 //! - [`queue`]: the entries of one bucket;
+//! - [`bypasses`]: the keys that are being changed at its origin;
 //! - [`ledger`]: who has its room, and who waits for some;
 //! - [`flushed`]: what is known about objects after their flush.
 
+pub(crate) mod bypasses;
 pub(crate) mod flushed;
 pub(crate) mod ledger;
 pub(crate) mod queue;
@@ -45,6 +47,7 @@ pub(crate) struct Backlog {
     pub(crate) tail: tokio::sync::Mutex<Option<Bytes>>,
     /// Locked before `queue`.
     pub(crate) ledger: Mutex<Ledger>,
+    pub(crate) bypasses: Mutex<bypasses::Bypasses>,
     /// When a gateway of release 0.2 was last admitted. It cannot go through if the pool is full.
     pub(crate) old_gateway_seen: Mutex<Option<Instant>>,
     /// The number of parts and entries that the origin has accepted.
@@ -68,6 +71,7 @@ impl Backlogs {
             options,
             tail: tokio::sync::Mutex::default(),
             ledger: Mutex::default(),
+            bypasses: Mutex::default(),
             old_gateway_seen: Mutex::default(),
             progress: AtomicU64::new(0),
             queue: Mutex::default(),

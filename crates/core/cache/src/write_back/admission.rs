@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_wire::write_back::{BacklogReply, Claim, Purpose, UploadId};
 use parking_lot::MutexGuard;
@@ -97,11 +98,17 @@ fn ledger<'a>(cache: &Cache, backlog: &'a Backlog) -> MutexGuard<'a, Ledger> {
 
 impl Inquiry<'_> {
     /// Grants `claim` in its turn, or declines it if no flush would make room.
-    pub(crate) fn reserve(&self, claim: Claim) -> BacklogReply {
+    pub(crate) async fn reserve(&self, claim: Claim) -> BacklogReply {
         let Self { cache, backlog, .. } = *self;
         self.renew(claim);
         let bound = bound(cache, backlog);
         let load = match claim.purpose {
+            Purpose::Through => {
+                // A commit that has already evaluated its condition must be queued before the sender
+                // asks what it has to wait for.
+                drop(cache.lock(&[Bytes::copy_from_slice(self.key)]).await);
+                return BacklogReply::Ready;
+            }
             Purpose::Part(_) => Load::of_parts(claim.size),
             Purpose::Object | Purpose::Completion(_) => load_of_entry(cache, backlog, claim.size),
         };
@@ -134,12 +141,22 @@ impl Inquiry<'_> {
                 .uploads
                 .of_part(&self.parts_prefix(upload));
         }
+        if claim.purpose == Purpose::Through {
+            self.backlog
+                .bypasses
+                .lock()
+                .insert(self.key, claim.id, clock::now());
+        }
         self.backlog.ledger.lock().renew(claim.id, clock::now());
         BacklogReply::Ready
     }
 
     /// Frees the room or the place of `claim`.
     pub(crate) fn release(&self, claim: Claim) -> BacklogReply {
+        if claim.purpose == Purpose::Through {
+            self.backlog.bypasses.lock().remove(claim.id, clock::now());
+            return BacklogReply::Ready;
+        }
         self.backlog.ledger.lock().release(claim.id);
         // For a part that has gone to the origin, this may be the upload's only sign of life.
         self.renew(claim)

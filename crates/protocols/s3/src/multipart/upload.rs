@@ -123,7 +123,12 @@ impl Upload {
     /// Keeps the cached parts from being evicted until the result is dropped. The leader would take
     /// the upload for abandoned while its bytes go to the origin `key`.
     pub(super) fn keep_active(&self, call: &Call, key: &OriginKey) -> Result<Reservation> {
-        Reservation::new(call, key.clone(), 0, Purpose::Part(self.wire_id))
+        Reservation::new(
+            &call.services.objects,
+            key.clone(),
+            0,
+            Purpose::Part(self.wire_id),
+        )
     }
 
     /// The inverse of [`Self::part_key`].
