@@ -89,6 +89,11 @@ impl Object {
         )
     }
 
+    /// Returns how far from `offset` on the lookup has found extents on the nodes. More may follow.
+    pub fn located_until(&self, offset: u64) -> u64 {
+        self.found.located_until(offset)
+    }
+
     /// Returns the extents from which a client can read the start of `range` itself, if any.
     ///
     /// # Errors

@@ -93,19 +93,8 @@ pub(crate) async fn is_in_pool(
     // One reply lists a limited number of extents.
     while start < range.end {
         let found = call.services.objects.find(&key, start..range.end).await?;
-        match found
-            .as_ref()
-            .and_then(|found| found.located().extents.as_ref())
-        {
-            Some(batch)
-                if batch
-                    .stored
-                    .iter()
-                    .any(|extent| extent.range.contains(&start))
-                    && batch.cached_until > start =>
-            {
-                start = batch.cached_until
-            }
+        match found.map(|found| found.located_until(start)) {
+            Some(end) if end > start => start = end,
             _ => return Ok(false),
         }
     }

@@ -61,6 +61,14 @@ impl LocatedValue {
         !self.inner.is_lost.iter().any(|it| it.load(Relaxed))
     }
 
+    /// Returns the end of the consecutive extents from `offset` on whose locations are known.
+    pub fn located_until(&self, mut offset: u64) -> u64 {
+        while let Some(extent) = self.extents().and_then(|known| known.at(offset)) {
+            offset = extent.range.end;
+        }
+        offset
+    }
+
     /// Returns the write and the stripe that have the byte at `offset`, if they are known.
     pub(crate) fn stripe_at(&self, offset: u64) -> Option<(WriteId, u32)> {
         let stripe = |located: &Located, offset: u64| {
