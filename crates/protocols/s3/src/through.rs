@@ -81,6 +81,8 @@ pub(crate) struct Through {
     staging: Option<Staging>,
     /// Why it is not written back, if its bucket has a backlog.
     reason: ThroughReason,
+    /// True if the client cannot know that the origin gets a body, which may need a checksum there.
+    needs_checksum: bool,
 }
 
 impl Through {
@@ -99,6 +101,7 @@ impl Through {
         };
         Self {
             reason,
+            needs_checksum: call.bucket.mode == WriteMode::Back,
             key,
             store: call.services.objects.clone(),
             waiter: Waiter::of(call),
@@ -217,6 +220,7 @@ impl Through {
         let stored = metadata.iter().filter_map(|it| to_header(it.0, it.1));
         self.request.headers = only(&self.request.headers, &COPY_HEADERS);
         self.request.headers.extend(stored);
+        self.needs_checksum = true;
         if let Some(algorithm) = content.algorithm {
             self = self.with("x-amz-trailer", &algorithm.header());
         }
@@ -462,11 +466,12 @@ impl Through {
         self.translate_conditions().boxed().await?;
         let key = self.key.clone();
         let request = self.request.clone();
-        let mode = self.bucket.mode;
+        let needs_checksum = self.needs_checksum;
         let sending = async move {
-            match mode {
-                WriteMode::Back => at_origin::forward(&key, &request, frames).await,
-                _ => Ok(key.origin.forward(&key.name, &request, frames).await?),
+            if needs_checksum {
+                at_origin::forward(&key, &request, frames).await
+            } else {
+                Ok(key.origin.forward(&key.name, &request, frames).await?)
             }
         }
         .boxed();

@@ -212,7 +212,7 @@ async fn store(
     } else {
         write::refuse_tags(call)?;
         md5_up_to = if needs_md5 { u64::MAX } else { 0 };
-        // Not every S3 server takes a checksum, so it gets one only on request.
+        // Not every S3 server knows every algorithm, so only the cache inherits the source's.
         computed = algorithm.or(stored.as_ref().map(|it| it.algorithm));
         // The ETag tells clients how many parts there are.
         let sizes = attributes.and_then(|it| it.get(layout::ATTRIBUTE));
