@@ -67,6 +67,8 @@ struct Job {
 struct JobState {
     ledger: Ledger,
     made_values: u64,
+    /// The number of values with which the cache bucket was filled.
+    fillers: u64,
     /// No write that begins at this time or later may fail.
     healthy_since: Millis,
     /// No write that begins at this time or later may be refused for lack of room.

@@ -9,7 +9,7 @@ mod search;
 
 use std::env;
 
-use infinicache_sim::{Directed, Faults, Outcome, RULES, Scenario, run};
+use infinicache_sim::{Directed, Faults, Outcome, RULES, Saves, Scenario, run};
 use infinicache_wire::LinkEncryption::{Off, Prefer, Require};
 
 use self::search::{chosen_faults, search, setting};
@@ -41,6 +41,9 @@ const REPLICA_SEEDS: Seeds = Seeds { short: 3, full: 40 };
 
 /// Seeds per fault severity and number of replicas, with a gateway.
 const GATEWAY_SEEDS: Seeds = Seeds { short: 1, full: 30 };
+
+/// Seeds per kind of faults and number of replicas, with saves.
+const SAVE_SEEDS: Seeds = Seeds { short: 1, full: 30 };
 
 /// Seeds per directed scenario. Some scenarios reach a fail point with only half of their seeds.
 const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 16 };
@@ -80,7 +83,14 @@ fn check_random(faults: Faults) {
 
 /// Runs `count` seeds and returns the summed counters. Prints the log and panics if one fails.
 fn search_or_panic(count: u64, scenario: &Scenario) -> Outcome {
-    let first = setting("SIMULATION_SEED").unwrap_or(0);
+    search_from(first_seed(), count, scenario)
+}
+
+fn first_seed() -> u64 {
+    setting("SIMULATION_SEED").unwrap_or(0)
+}
+
+fn search_from(first: u64, count: u64, scenario: &Scenario) -> Outcome {
     let (sum, failed) = search(first, count, scenario);
     let Scenario {
         faults,
@@ -88,7 +98,7 @@ fn search_or_panic(count: u64, scenario: &Scenario) -> Outcome {
         replicas,
         ..
     } = scenario;
-    println!("{faults:?} {directed:?} {replicas}: {sum:?}");
+    println!("{faults:?} {directed:?} {replicas}, {count} seeds from {first}: {sum:?}");
     let chosen = env::var("SIMULATION_LOG").is_ok().then_some(first);
     if let Some(seed) = failed.as_ref().map(|(seed, _)| *seed).or(chosen) {
         let outcome = run(&scenario.with_seed(seed).logged());
@@ -106,16 +116,18 @@ fn directed_scenarios_pass_and_reach_their_fail_points() {
     let count = DIRECTED_SEEDS.count();
     for world in Directed::ALL {
         if chosen.as_ref().is_none_or(|it| *it == format!("{world:?}")) {
-            let sum = search_or_panic(count, &Scenario::directed(*world));
-            let rules = RULES.iter().filter(|rule| rule.world == *world);
-            let unreached: Vec<_> = rules
-                .filter(|it| !sum.reached.contains_key(it.name))
-                .collect();
-            // A few seeds may all miss a fail point.
-            assert!(
-                count < DIRECTED_SEEDS.full || unreached.is_empty(),
-                "{unreached:?}"
-            );
+            let scenario = Scenario::directed(*world);
+            let mut sum = search_or_panic(count, &scenario);
+            // A few seeds may all miss a fail point, so only such a scenario gets more.
+            let mut spare = count..DIRECTED_SEEDS.full;
+            for rule in RULES.iter().filter(|rule| rule.world == *world) {
+                while !sum.reached.contains_key(rule.name) {
+                    let offset = spare
+                        .next()
+                        .unwrap_or_else(|| panic!("no seed reaches {rule:?}"));
+                    sum.count(&search_from(first_seed() + offset, 1, &scenario));
+                }
+            }
         }
     }
 }
@@ -251,6 +263,62 @@ fn consistent_while_link_encryption_is_switched() {
     }
 }
 
+/// Runs scenarios with saves, and checks that each kind of request and of `events` has occurred.
+fn check_saves(saves: Saves, faults: Faults, events: &[&str]) {
+    let count = SAVE_SEEDS.count();
+    let mut sum = Outcome::default();
+    // Unoptimized, one seed takes several seconds.
+    let fewest = if is_full() || setting("SIMULATION_COUNT").is_some() {
+        1
+    } else {
+        2
+    };
+    for replicas in fewest..=2 {
+        let scenario = Scenario::random(faults).with_replicas(replicas);
+        sum.count(&search_or_panic(count, &scenario.with_saves(saves)));
+    }
+    assert!(sum.acknowledged > count, "{sum:?}");
+    let writes = [
+        "put",
+        "library put",
+        "multipart",
+        "copy",
+        "delete",
+        "if-none-match",
+        "write through",
+    ];
+    for kind in [&writes, &["get", "ranged get", "head", "list"][..], events].concat() {
+        assert!(
+            count < SAVE_SEEDS.full || sum.served.contains_key(kind),
+            "no {kind}: {sum:?}"
+        );
+    }
+}
+
+#[test]
+fn saves_never_fail_in_a_full_cache() {
+    check_saves(Saves::Healthy, Faults::Within, &["read in an outage"]);
+}
+
+#[test]
+fn saves_reach_a_failing_origin_in_order() {
+    check_saves(Saves::FailingOrigin, Faults::Within, &["decision"]);
+}
+
+#[test]
+fn saves_survive_nodes_hosts_and_leaders() {
+    check_saves(Saves::FailingPool, Faults::Within, &["dead host"]);
+}
+
+#[test]
+fn saves_that_are_lost_are_reported() {
+    check_saves(
+        Saves::FailingPool,
+        Faults::Beyond,
+        &["reported loss", "decision"],
+    );
+}
+
 #[test]
 fn handovers_and_copies_work_with_encrypted_links() {
     for modes in [[Off, Prefer], [Prefer, Require]] {
@@ -264,14 +332,17 @@ fn handovers_and_copies_work_with_encrypted_links() {
 #[test]
 fn same_seed_gives_the_same_run() {
     // 9 has both a store and classes, and those above it have a gateway and replicas. Some
-    // links of 10 are encrypted.
-    for first in if is_full() { 0..14 } else { 9..11 } {
+    // links of 10 are encrypted, and those from 14 on have saves.
+    for first in if is_full() { 0..16 } else { 9..11 } {
         let mut runs = (first..100).step_by(10).map(|seed| {
             let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
             scenario.has_store = (4..10).contains(&first);
             scenario.has_classes = (8..10).contains(&first);
             if first >= 10 {
                 scenario = scenario.with_gateway().with_replicas(2);
+            }
+            if first >= 14 {
+                scenario = scenario.with_saves(Saves::FailingPool);
             }
             if first == 10 {
                 scenario = scenario.with_link_modes([Off, Prefer]);

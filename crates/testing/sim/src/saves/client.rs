@@ -92,6 +92,10 @@ impl Job {
             }
             (Err(failure), Effect::Create(_))
                 if failure.is(&["PreconditionFailed", "ConditionalRequestConflict"]) => {}
+            // A conditional write must be retried while another write of its key goes through.
+            (Err(failure), Effect::Create(_))
+                if failure.is(&["ServiceUnavailable"]) && self.state().ledger.attempts(key) > 1 => {
+            }
             (Err(failure), _) => {
                 let lacks_room = failure.is(&[NO_ROOM]) && self.state().origin_works_since <= began;
                 if lacks_room || self.state().healthy_since <= began {

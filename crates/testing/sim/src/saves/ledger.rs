@@ -42,6 +42,8 @@ pub(crate) enum Event {
     Lost,
     /// The unflushed writes of the key, or of a prefix that ends with `/`, need not arrive.
     GivenUp,
+    /// A leader has taken over.
+    NewLeader,
 }
 
 /// One attempt to write. Without an acknowledgement it may take effect at any later time, or never.
@@ -115,6 +117,16 @@ impl Ledger {
             .collect()
     }
 
+    /// Returns the number of writes of `key` that have begun.
+    pub(crate) fn attempts(&self, key: &str) -> usize {
+        self.of(key).len()
+    }
+
+    /// Returns the number of writes that may have given `key` this value.
+    pub(crate) fn writes_of(&self, key: &str, seen: Seen) -> usize {
+        self.causes(key, seen, 0, Millis::MAX).count()
+    }
+
     /// Returns the first violation.
     pub(crate) fn check(mut self) -> Result<(), String> {
         let mut events = std::mem::take(&mut self.events);
@@ -141,15 +153,19 @@ impl Ledger {
                 ));
             }
         }
+        // A new leader does not know at once which keys are being written through.
+        let spans_failover = |write: &Write| {
+            events.iter().any(|(at, _, event)| {
+                *event == Event::NewLeader && (write.began..=write.latest_effect()).contains(at)
+            })
+        };
+        let is_exclusive = |write: &&Write| {
+            matches!(write.effect, Effect::Create(_))
+                && write.is_promised_before(Millis::MAX)
+                && !spans_failover(write)
+        };
         for (key, writes) in &self.writes {
-            let promised = writes
-                .iter()
-                .filter(|write| write.is_promised_before(Millis::MAX));
-            if promised
-                .filter(|write| matches!(write.effect, Effect::Create(_)))
-                .count()
-                > 1
-            {
+            if writes.iter().filter(is_exclusive).count() > 1 {
                 return Err(format!("{key} was created twice: {writes:?}"));
             }
         }
@@ -165,7 +181,7 @@ impl Ledger {
     ) -> Result<(), String> {
         let before = origin.flushed(key);
         let claimed = match event {
-            Event::Read(..) | Event::Lost => return Ok(()),
+            Event::Read(..) | Event::Lost | Event::NewLeader => return Ok(()),
             Event::WrittenThrough => return self.check_arrived(origin, key, at),
             Event::GivenUp => {
                 for (key, writes) in self

@@ -72,6 +72,12 @@ impl Neighbours {
         {
             self.0.retain(|(key, _)| bucket_of(key) != SCRATCH);
         }
+        // Not even a pin displaces recent values that exist nowhere else.
+        let fillers = job.state().fillers;
+        for index in 0..fillers {
+            let deleted = job.send(request("DELETE", &filler_key(index))).await;
+            deleted.map_err(|failure| format!("cannot delete a filler: {failure:?}"))?;
+        }
         let best = format!("{BUCKET}/pinned/best");
         let id = job.new_value(Size::Medium);
         let written = job.write(&best, Effect::Put(id), false).await;
@@ -116,6 +122,10 @@ async fn until_pinned(job: &Job) -> Outcome {
     .await
 }
 
+fn filler_key(index: u64) -> String {
+    format!("{SCRATCH}/fill-{index}")
+}
+
 /// Fills the pool until the faults end, which also makes it grow.
 pub(super) async fn press(job: Arc<Job>) {
     for index in 0.. {
@@ -128,9 +138,10 @@ pub(super) async fn press(job: Arc<Job>) {
                 job.read(&key).await;
             }
             Pressure::Fill => {
+                job.state().fillers += 1;
                 let bytes = bytes_of(job.new_value(Size::Shard));
                 let _ = job
-                    .send(request("PUT", &format!("{SCRATCH}/fill-{index}")).body(bytes))
+                    .send(request("PUT", &filler_key(index)).body(bytes))
                     .await;
             }
         }

@@ -8,15 +8,25 @@ use tracing::info;
 use super::Job;
 use crate::{
     directed::{kill_host, pause},
-    draw::{chance, one_of},
+    draw::{chance, one_of, pick},
     faults,
     history::Millis,
     platform,
-    scenario::Faults,
+    scenario::{Faults, Saves},
+    writable_origin::OriginFault,
 };
 
 /// Alternates between faults and good times, until it is cancelled.
 pub(super) async fn of_origin(job: Arc<Job>) {
+    // Otherwise most writes are flushed before a fault of the pool can reach them.
+    if job.plan.saves == Saves::FailingPool && chance(40) {
+        pause(0, 3_000).await;
+        return job.set_origin_fault(Some((OriginFault::Refuses(503, "SlowDown"), 100)));
+    }
+    // Some faults do harm only if each retry meets them again.
+    if chance(30) {
+        return job.set_origin_fault(Some((job.plan.origin_faults.pick(), 100)));
+    }
     loop {
         pause(0, 4_000).await;
         job.set_origin_fault(Some((
@@ -36,10 +46,14 @@ pub(super) async fn of_pool(job: Arc<Job>, duration: Millis) {
         loop {
             pause(50, world.swarm.pause).await;
             until_repaired(&job).await;
-            faults::strike(world).await;
+            if world.faults == Faults::Beyond && chance(30) {
+                kill_more_than_parity(&job);
+            } else {
+                faults::strike(world).await;
+            }
         }
     };
-    if !job.plan.survives_host || chance(40) {
+    if !job.plan.survives_host || world.faults == Faults::Beyond || chance(40) {
         return strikes.await;
     }
     // The host dies late, so that the backlog has been re-encoded, repaired and moved by then.
@@ -60,6 +74,15 @@ pub(super) async fn of_pool(job: Arc<Job>, duration: Millis) {
     {
         platform::switch_run_off(world, &leader);
         platform::start_proxy(world);
+    }
+}
+
+fn kill_more_than_parity(job: &Job) {
+    for _ in 0..=job.world.swarm.parity {
+        let nodes = Vec::from_iter(job.world.state().instances.values().cloned());
+        if let Some(node) = pick(&nodes) {
+            platform::kill_node(&job.world, &node);
+        }
     }
 }
 

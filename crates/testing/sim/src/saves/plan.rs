@@ -122,7 +122,7 @@ impl Plan {
         let mut flags = vec![
             format!("--origin-timeout={}ms", self.origin_timeout),
             format!("--bucket={THROUGH}=s3://{THROUGH},write=through{quota}"),
-            format!("--bucket={MODELS}=s3://{MODELS},stale-if-error=1h"),
+            format!("--bucket={MODELS}=s3://{MODELS},ttl=1h"),
             format!("--bucket={KEPT},quota=200KiB,evict=never"),
             format!("--bucket={SCRATCH}"),
             // Lets small objects have a wide code.

@@ -35,16 +35,13 @@ fn add_arrivals(job: &Job, ledger: &mut Ledger, leaders: usize) -> Outcome {
         let (key, bytes) = &arrival.change;
         let id = bytes.as_deref().map(id_of).transpose();
         let id = id.map_err(|reason| format!("the origin's {key} is corrupt: {reason}"))?;
-        ledger.record(
-            arrival.at,
-            key,
-            Event::Arrived(id.map_or(Seen::Absent, Seen::Value)),
-        );
-        // A shard is written once. Each leader may upload it again, and so may one whose completion is late.
-        if arrival.is_completion && key.contains("/shard-") {
-            let count = completions.entry(key.clone()).or_default();
+        let seen = id.map_or(Seen::Absent, Seen::Value);
+        ledger.record(arrival.at, key, Event::Arrived(seen));
+        // Each leader may upload a write again, and so may one whose completion is late.
+        if arrival.is_completion {
+            let count = completions.entry((key.clone(), id)).or_default();
             *count += 1;
-            if *count > leaders + 1 {
+            if *count > (leaders + 1) * ledger.writes_of(key, seen).max(1) {
                 return Err(format!("{key} was uploaded {count} times"));
             }
         }
@@ -75,7 +72,7 @@ fn add_reports(job: &Job, ledger: &mut Ledger, reports: &[(Millis, Report)]) -> 
                 }
                 ledger.record(*at, in_ledger(key), Event::GivenUp);
             }
-            Report::NewLeader if is_within => {}
+            Report::NewLeader if is_within => ledger.record(*at, "", Event::NewLeader),
             // It cannot know of the last writes if all of their records are gone.
             Report::NewLeader => {
                 for bucket in job.plan.buckets {
