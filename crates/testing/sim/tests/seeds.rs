@@ -311,6 +311,7 @@ fn saves_survive_nodes_hosts_and_leaders() {
 }
 
 #[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
 fn saves_that_are_lost_are_reported() {
     check_saves(
         Saves::FailingPool,
