@@ -354,9 +354,12 @@ impl<'a> Writer<'a> {
 
     async fn change_randomly(&mut self) -> Outcome {
         let [name, other] = [(); 2].map(|()| one_of(&["a", "b", "c", "d"]));
+        // A flushed source may have been evicted, and then only the origin can copy it.
+        let is_unflushed = self.origin().expected.iter().any(|(key, _)| key == other);
+        let can_copy = is_unflushed || self.origin().refusal.is_none();
         match (range(0, 5), self.objects.get(other).cloned().flatten()) {
             (0, _) => self.delete(name).await,
-            (1, Some(value)) if name != other => {
+            (1, Some(value)) if name != other && can_copy => {
                 self.expect_value(name, Some(value));
                 self.repeat(|at| s3::copy(at, other, name)).await
             }
