@@ -92,9 +92,10 @@ impl From<Error> for ReadFailure {
 impl From<ReadFailure> for io::Error {
     fn from(failure: ReadFailure) -> Self {
         match failure {
-            ReadFailure::Replaced(_) | ReadFailure::Removed => {
-                Self::other("the object changed while it was read")
-            }
+            ReadFailure::Replaced(_) | ReadFailure::Removed => Self::new(
+                io::ErrorKind::StaleNetworkFileHandle,
+                "the object changed while it was read",
+            ),
             ReadFailure::Failed(error) => Self::other(error),
         }
     }

@@ -75,6 +75,7 @@ errors! {
     SIGNATURE_MISMATCH = 403 "SignatureDoesNotMatch" "The signature does not match: check the secret key, and that no proxy changes the Host header or the path";
     SLOW_DOWN = 503 "SlowDown" "Too many requests are waiting";
     TIME_TOO_SKEWED = 403 "RequestTimeTooSkewed" "The request's time differs from the server's by more than 15 minutes";
+    OBJECT_CHANGED = 503 "ServiceUnavailable" "The object changed while it was read";
     UNAVAILABLE = 503 "ServiceUnavailable" "The cache is unavailable";
 }
 
@@ -143,9 +144,7 @@ impl From<Error> for S3Error {
 impl From<ReadFailure> for S3Error {
     fn from(failure: ReadFailure) -> Self {
         match failure {
-            ReadFailure::Replaced(_) | ReadFailure::Removed => {
-                Self::UNAVAILABLE.because("The object changed while it was read")
-            }
+            ReadFailure::Replaced(_) | ReadFailure::Removed => Self::OBJECT_CHANGED,
             ReadFailure::Failed(error) => error.into(),
         }
     }
@@ -157,6 +156,7 @@ impl From<io::Error> for S3Error {
         match error.downcast::<Self>() {
             Ok(error) => error,
             Err(error) => match error.kind() {
+                io::ErrorKind::StaleNetworkFileHandle => Self::OBJECT_CHANGED,
                 io::ErrorKind::TimedOut => Self::REQUEST_TIMEOUT,
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => Self::INCOMPLETE_BODY,
                 _ => Self::UNAVAILABLE.because(error.to_string()),

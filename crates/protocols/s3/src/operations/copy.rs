@@ -32,6 +32,9 @@ use crate::{
     write, write_back,
 };
 
+/// How often a copy starts while its source keeps changing.
+const MAX_ATTEMPTS: usize = 4;
+
 /// The object that a request copies, before it is looked up.
 pub(crate) struct Source {
     target: Target,
@@ -129,17 +132,29 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
                 return Ok(outcome);
             }
         }
-        let mut destination = destination;
-        if call.bucket.mode == WriteMode::Back {
-            let object = source.find(&call).await?;
-            if !has_tags(&object) {
-                destination = destination.admit(&call, object.located().size).await?;
+        // S3 copies a source that is replaced meanwhile. A stream that fails has stored nothing.
+        for _ in 1..MAX_ATTEMPTS {
+            match admit_and_store(&call, &source).boxed().await {
+                Err(error) if error == S3Error::OBJECT_CHANGED => {}
+                result => return result,
             }
         }
-        let object = source.find(&call).await?;
-        store(&call, destination, &source, object).boxed().await
+        admit_and_store(&call, &source).boxed().await
     };
     response::eventually(copying.boxed()).await
+}
+
+/// Copies the current version of `source` without the origin's help.
+async fn admit_and_store(call: &Call, source: &Source) -> Result<response::Outcome> {
+    let mut destination = Destination::of(call)?;
+    if call.bucket.mode == WriteMode::Back {
+        let object = source.find(call).await?;
+        if !has_tags(&object) {
+            destination = destination.admit(call, object.located().size).await?;
+        }
+    }
+    let object = source.find(call).await?;
+    store(call, destination, source, object).boxed().await
 }
 
 /// Copies an object of a write-back bucket's origin. Returns `None` if it has to be streamed.
