@@ -12,7 +12,7 @@ LARGE = bytes(range(256)) * (MIB // 256)
 class Directories(Case):
     def setUp(self) -> None:
         super().setUp()
-        self.start(flags="--pin-interval 1s")
+        self.start(hosts="a" * 8, flags="--pin-interval 1s --node-dead-after 15s --recovery-deadline 5s")
         for name in ("uncached", "replaced", "deleted"):
             self.origin.put(f"step/{name}", b"old")
         self.origin.fault = "deny"
@@ -34,6 +34,12 @@ class Directories(Case):
         files = {str(path.relative_to(copy)): path.read_bytes() for path in copy.rglob("*") if path.is_file()}
         self.assertTrue(files == {"uncached": b"old", "replaced": b"newer", "new/shard": LARGE}, list(files))
         self.assertIn("warmed 3 objects", self.command("warm ckpt/step/"))
+
+    def test_get_fails_if_a_file_is_lost(self) -> None:
+        self.restart(nodes=3)
+        until(lambda: self.backlog()["lost_objects"], "the loss is known")
+        output = self.command(f"get --recursive ckpt/step {self.sandbox.directory()}", succeeds=False)
+        self.assertIn("was lost before its flush", output)
 
     def test_unflushed_objects_can_be_pinned(self) -> None:
         self.assertIn("pinned 2 objects", self.command("warm --pin ckpt/step/new/shard ckpt/step/new/"))

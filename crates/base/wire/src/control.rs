@@ -163,6 +163,9 @@ pub struct Located {
     /// True if the value is not on any node, but in the backing store or at its origin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub parked: bool,
+    /// True if the value is the cached copy of an origin's object. Release 0.2 does not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_origin: bool,
     /// Set if the value is not one object on the nodes, and must be read [by pages](crate::pages).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<Box<Record>>,

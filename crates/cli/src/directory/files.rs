@@ -1,17 +1,22 @@
 //! Finds all files of a directory: the cache's own values, and the objects of origins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use infinicache_client::Client;
 use infinicache_engine::Error;
 use infinicache_remote::{LeaderClient, ProxySet};
-use infinicache_wire::{control::Located, listing::ListRequest, write_back::UNFLUSHED};
+use infinicache_wire::{
+    give_up::WriteState,
+    listing::ListRequest,
+    write_back::{BacklogReply, BacklogRequest},
+};
 
 use super::batch::with_retries;
 use crate::{
     connect::Servers,
+    exit::ExitReason,
     key::Key,
     listing::{self, BATCH},
     origins::{Origins, Source},
@@ -62,6 +67,7 @@ async fn list_origin(leader: &LeaderClient, origins: &Origins, prefix: &[u8]) ->
         }
         request.after = page.next;
         if request.after.is_none() {
+            with_retries(async || check_losses(leader, &request.prefix).await).await?;
             return Ok(files);
         }
     }
@@ -82,7 +88,7 @@ async fn look_up_values(proxies: &ProxySet, keys: &[Bytes]) -> Result<Files> {
             for (key, reply) in batch.iter().zip(replies) {
                 let size = match reply {
                     // Only this reveals an origin to a user who does not see the policies.
-                    Ok(Some(value)) if has_origin(value.located()) => {
+                    Ok(Some(value)) if value.located().has_origin => {
                         bail!(Error::Refused(format!(
                             "{} has an origin, and listing that requires a user with all keys and INFO",
                             Key::from_bytes(&key[..])
@@ -101,9 +107,29 @@ async fn look_up_values(proxies: &ProxySet, keys: &[Bytes]) -> Result<Files> {
     Ok(files)
 }
 
-fn has_origin(value: &Located) -> bool {
-    let record = value.record.as_ref();
-    let attributes = value.attributes.as_ref();
-    record.is_some_and(|record| record.source().is_external())
-        || attributes.is_some_and(|attributes| attributes.get(UNFLUSHED).is_some())
+/// Fails if a write under `prefix` is lost and not replaced, because a listing omits its key.
+async fn check_losses(leader: &LeaderClient, prefix: &Bytes) -> Result<()> {
+    let mut lost = BTreeSet::new();
+    let mut after = 0;
+    loop {
+        let writes = match leader.backlog(prefix, BacklogRequest::List(after)).await {
+            Ok(BacklogReply::Writes(writes)) if !writes.is_empty() => writes,
+            // An earlier release has no such list, and a user who only reads may not get it.
+            Ok(_) | Err(Error::Refused(_)) => break,
+            Err(error) => return Err(error.into()),
+        };
+        for write in writes {
+            after = write.sequence;
+            if write.state == WriteState::Lost {
+                lost.insert(write.name);
+            } else {
+                lost.remove(&write.name);
+            }
+        }
+    }
+    let Some(name) = lost.first() else {
+        return Ok(());
+    };
+    let summary = format!("{name:?} was lost before its flush: see infinicache flush --help");
+    Err(ExitReason::Incomplete { summary, status: 4 }.into())
 }

@@ -363,6 +363,7 @@ fn located(found: &FakeFound) -> Located {
         parked: false,
         record: None,
         extents: None,
+        has_origin: false,
         attributes: None,
         level: 0,
         write: found.write,

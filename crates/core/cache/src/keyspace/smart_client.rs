@@ -380,6 +380,7 @@ impl Keyspace {
             parked: record.is_some(),
             record: record.map(Box::new),
             extents: None,
+            has_origin: origin.is_some(),
             grant: None,
             attributes,
             level: holder.level(),
