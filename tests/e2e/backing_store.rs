@@ -10,7 +10,7 @@ use crate::{
     cluster::{Cluster, Node, Options, until},
     minio::Minio,
     processes::kill,
-    resp::Raw,
+    resp::{Raw, query},
     scratch::Scratch,
     stored::{SIZES, Stored},
     values::Value,
@@ -162,22 +162,34 @@ async fn frozen_store_fails_only_changes_to_backed_up_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_share_one_fetch_and_restore_keeps_watch() {
     let store = Scratch::new("shared");
-    let cluster =
-        Cluster::start(|up| parking(up, store.0.display()).env("INFINICACHE_CHECKPOINT_EVERY", 99))
-            .await;
+    let policies = store.0.join("policies");
+    fs::write(&policies, "key* park-after=1s").unwrap();
+    let cluster = Cluster::start(|up| {
+        backing_up(up, store.0.display())
+            .env("INFINICACHE_CHECKPOINT_EVERY", 99)
+            .env("INFINICACHE_POLICY_FILE", policies.display())
+    })
+    .await;
     let (mut raw, value) = (cluster.raw().await, Value::new(1, 10 << 20));
     raw.set("key", &value).await;
     raw.prepare("WATCH key").await;
     until_proxy_metric(&cluster, "objects_parked", 1).await;
-    assert_eq!(
-        join_all([(); 8].map(|()| value_of(&cluster, "key"))).await,
-        [Some(value); 8]
-    );
-    // The value is parked again after a second, so a slow reader can restore it a second time.
-    until("the value is restored", async || {
-        (proxy_metric(&cluster, "restored_objects_total").await >= 1).then_some(())
+    // Otherwise the value could be parked again before the last reader has it.
+    fs::write(&policies, "changed* park-after=1s").unwrap();
+    until("the policy has changed", async || {
+        let info: String = query(&mut cluster.redis().await, "INFO", "everything").await;
+        info.contains("keys=changed*").then_some(())
     })
     .await;
+    // Only readers that overlap share a fetch, so all of them start before any takes its bytes.
+    let mut readers = join_all([(); 8].map(|()| cluster.raw())).await;
+    let lengths = join_all(readers.iter_mut().map(|reader| reader.begin_get("key"))).await;
+    assert_eq!(lengths, [Some(value.size); 8]);
+    let reads = readers
+        .iter_mut()
+        .map(|reader| reader.end_get(value.size, async || ()));
+    assert_eq!(join_all(reads).await, [value; 8]);
+    until_proxy_metric(&cluster, "restored_objects_total", 1).await;
     assert_eq!(
         proxy_metric(&cluster, "store_read_bytes_total").await >> 20,
         10
