@@ -46,6 +46,8 @@ mod write_back;
 
 pub use infinicache_origin::OriginOptions;
 
+#[cfg(fuzzing)]
+pub use crate::metadata::written_label::check_written_label;
 pub use crate::{
     cache::{Cache, Closed, Settings},
     collection::Collection,

@@ -23,6 +23,7 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(page.into_bytes(), bytes);
     }
     infinicache_membership::label::reads_back(bytes.clone());
+    infinicache_cache::check_written_label(&String::from_utf8_lossy(&bytes));
     if let Ok(view) = MembershipView::from_bytes(&bytes) {
         assert_eq!(MembershipView::from_bytes(&view.to_bytes()), Ok(view));
     }

@@ -5,7 +5,7 @@
 //! record        back or through | record ID | origin ID | expiry in Unix milliseconds | may be pinned
 //! ```
 //!
-//! Release 0.2.0 writes and reads the same label without `record`, so either release takes over the
+//! Release 523de487 writes and reads the same label without `record`, so either release takes over the
 //! other's objects.
 
 use bytes::Bytes;
@@ -107,6 +107,18 @@ impl<'a> WrittenLabel<'a> {
         let origin = OriginRecord::of_write(record, written, attributes);
         origin.state().expires_at = expires_at.filter(|at| *at != u64::MAX);
         origin.record.is_valid().then_some(origin)
+    }
+}
+
+/// Parses `record` as the attribute of a head.
+///
+/// # Panics
+///
+/// If the head is not recognized. It would then pass for a value that its origin lacks.
+#[cfg(fuzzing)]
+pub fn check_written_label(record: &str) {
+    if let Ok(attributes) = Attributes::new([(ORIGIN_ETAG, "a"), (RECORD, record)]) {
+        assert!(WrittenLabel::decode(&attributes, Version::default()).is_some());
     }
 }
 
