@@ -199,10 +199,10 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::WriteBack => hosts::play(world, write_back::faults(world.clone())).await,
         Directed::LateFlush => hosts::play(world, write_back::late_request(world.clone())).await,
         Directed::DoubtfulOverwrite => {
-            hosts::play(world, write_back::doubtful_overwrite(world.clone())).await
+            hosts::play(world, write_back::doubtful_overwrite(world.clone())).await;
         }
         Directed::ReplacedSource => {
-            hosts::play(world, write_back::replaced_source(world.clone())).await
+            hosts::play(world, write_back::replaced_source(world.clone())).await;
         }
         Directed::GivenUpWrite => hosts::play(world, write_back::given_up(world.clone())).await,
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
@@ -212,7 +212,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BacklogDrain => hosts::play(world, backlog_hosts::drain(world.clone())).await,
         Directed::BacklogRepair => hosts::play(world, backlog_hosts::repair(world.clone())).await,
         Directed::BacklogDemotion => {
-            hosts::play(world, backlog_hosts::demotion(world.clone())).await
+            hosts::play(world, backlog_hosts::demotion(world.clone())).await;
         }
         Directed::BacklogLoss => hosts::play(world, backlog_hosts::loss(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,

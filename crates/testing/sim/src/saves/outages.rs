@@ -89,7 +89,10 @@ fn kill_more_than_parity(job: &Job) {
 /// Waits until another fault is within the tolerance, if the scenario has to stay within it.
 async fn until_repaired(job: &Job) {
     let world = &job.world;
-    while world.faults == Faults::Within {
+    if world.faults != Faults::Within {
+        return;
+    }
+    loop {
         let is_impaired = world.state().impaired > 0;
         if !is_impaired && faults::health_problem(world).await.is_none() {
             return;

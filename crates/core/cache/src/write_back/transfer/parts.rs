@@ -158,7 +158,7 @@ impl Transfer {
             match origin.copy_part(name, id, number, source, range).await {
                 Ok(etag) => return Ok(Some(etag)),
                 Err(error) if error.is_transient() && failures < COPY_RETRIES => {
-                    self.back_off(error, &mut failures).await?
+                    self.back_off(error, &mut failures).await?;
                 }
                 Err(error) => sources.give_up(error)?,
             }

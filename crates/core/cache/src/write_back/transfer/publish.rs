@@ -95,7 +95,7 @@ impl Transfer {
             match error {
                 UploadError::Rejected(_) if is_conditional => fallback = Some(Form::Omitted),
                 UploadError::Conflict if holds && form == Form::Standard => {
-                    fallback = Some(Form::Unquoted)
+                    fallback = Some(Form::Unquoted);
                 }
                 // It is the source that has changed.
                 UploadError::Conflict if is_copy && (holds || !is_conditional) => {
