@@ -55,6 +55,11 @@ mod long {
     }
 
     #[test]
+    fn giving_up() {
+        run("unittest --verbose --buffer write_back.test_give_up");
+    }
+
+    #[test]
     fn restarts() {
         run("unittest --verbose --buffer write_back.test_restarts");
     }
