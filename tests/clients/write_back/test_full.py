@@ -1,6 +1,7 @@
 """A full backlog, quota or pool makes a save slower, but does not fail it."""
 
 import io
+import os
 import random
 import threading
 import time
@@ -51,6 +52,40 @@ class Full(Saves):
         self.start(",survive=nodes,quota=10MiB")
         self.upload("a", BYTES)
         self.assertTrue((files / "a").read_bytes() == BYTES)
+
+    def test_upload_to_a_directory_exceeds_the_pool(self) -> None:
+        files = self.sandbox.directory()
+        self.origin.url = f"file://{files}"
+        self.start()
+        self.s3.put_object(Bucket="scratch", Key="neighbour", Body=BYTES)
+        self.upload("back", BYTES * 4)
+        self.assertTrue(self.s3.get_object(Bucket="scratch", Key="neighbour")["Body"].read() == BYTES)
+        self.restart(bucket=f"ckpt={self.origin.url},write=through")
+        self.upload("through", BYTES * 4)
+        self.assertEqual(sorted(os.listdir(files)), ["back", "through"])
+        for key in ("back", "through"):
+            self.assertTrue((files / key).read_bytes() == self.get(key) == BYTES * 4)
+
+    def test_part_files_are_hidden_and_end_with_their_upload(self) -> None:
+        files = self.sandbox.directory()
+        abandoned = files / ".infinicache-upload-parts/abandoned"
+        abandoned.mkdir(parents=True)
+        os.utime(abandoned, (0, 0))
+        self.origin.url = f"file://{files}"
+        self.start(",survive=nodes,quota=1MiB")
+        uploads = [{"Bucket": "ckpt", "Key": key} for key in ("aborted", "completed")]
+        for upload in uploads:
+            upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+            for body in (BYTES[: 6 * MIB], BYTES[1 : 6 * MIB]):
+                etag = self.s3.upload_part(**upload, PartNumber=1, Body=body)["ETag"]
+        self.assertEqual(len(os.listdir(abandoned.parent)), 3)
+        self.assertEqual(self.s3.list_objects_v2(Bucket="ckpt", Delimiter="/")["KeyCount"], 0)
+        self.restart()
+        self.s3.abort_multipart_upload(**uploads[0])
+        self.assertEqual(os.listdir(abandoned.parent), [uploads[1]["UploadId"]])
+        self.s3.complete_multipart_upload(**uploads[1], MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        self.assertEqual(os.listdir(files), ["completed"])
+        self.assertTrue((files / "completed").read_bytes() == body)
 
     def test_saves_spare_the_only_copies_of_a_neighbour(self) -> None:
         self.start()

@@ -60,7 +60,7 @@ impl Directory {
         done.await.map_err(OriginError::unavailable)?
     }
 
-    async fn open(&self, name: &str) -> Result<OpenFile, OriginError> {
+    pub(crate) async fn open(&self, name: &str) -> Result<OpenFile, OriginError> {
         let (root, path) = (self.root.clone(), self.root.join(name));
         self.blocking(move || OpenFile::new(&path).map_err(|error| classify(error, &root)))
             .await
@@ -79,7 +79,7 @@ impl Directory {
             .await
     }
 
-    fn stream(&self, file: OpenFile, range: Range<u64>) -> ByteStream {
+    pub(crate) fn stream(&self, file: OpenFile, range: Range<u64>) -> ByteStream {
         let state = (self.clone(), Arc::new(file), range);
         let pieces = stream::try_unfold(state, |(directory, file, range)| async move {
             if range.is_empty() {
@@ -142,7 +142,7 @@ pub(crate) fn classify(error: io::Error, root: &Path) -> OriginError {
 }
 
 /// A file, and its metadata when it was opened.
-struct OpenFile {
+pub(crate) struct OpenFile {
     file: File,
     opened: Metadata,
 }

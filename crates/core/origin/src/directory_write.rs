@@ -42,7 +42,7 @@ pub enum WriteCondition {
 }
 
 /// An error from a step that blocks.
-enum Failure {
+pub(crate) enum Failure {
     Condition,
     Io(io::Error),
 }
@@ -187,7 +187,7 @@ impl Writer<'_> {
     }
 
     /// Runs `work` while no other process of the cache changes names in the directory.
-    async fn locked<T: Send + 'static, E>(
+    pub(crate) async fn locked<T: Send + 'static, E>(
         &self,
         work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, WriteError<E>> {
@@ -206,7 +206,7 @@ impl Writer<'_> {
     }
 
     /// Runs `work` on a blocking thread, with the root and the time at which to stop waiting.
-    async fn blocking<T: Send + 'static, E>(
+    pub(crate) async fn blocking<T: Send + 'static, E>(
         &self,
         work: impl FnOnce(&Path, Instant) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, WriteError<E>> {

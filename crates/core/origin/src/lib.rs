@@ -19,7 +19,7 @@
 //! - [`link`], [`json`]: download links and documents, which the mirrors share;
 //! - `web_client`, `web_request`: the same limits and redirects for requests that callers build;
 //! - `store_listing`, `list_document`, [`xml`], `directory_listing`: the listing of each kind;
-//! - `forward`, `directory_write`: the writes of each kind;
+//! - `forward`, `directory_write`, `directory_parts`: the writes of each kind;
 //! - `directory_attributes`: the MD5s and directory markers that writes leave in a directory;
 //! - `signer`, `s3`, `secrets`, `credentials_file`: signatures and credential files;
 //! - [`http`]: connections and HTTP proxies.
@@ -35,6 +35,7 @@ mod credentials_file;
 mod directory;
 mod directory_attributes;
 mod directory_listing;
+mod directory_parts;
 mod directory_write;
 mod error;
 mod forward;
@@ -84,6 +85,7 @@ pub use crate::{
     body::Body,
     config::{OriginConfig, OriginSettings},
     directory_attributes::FileVersion,
+    directory_parts::PartFile,
     directory_write::WriteCondition,
     error::OriginError,
     forward::ForwardRequest,

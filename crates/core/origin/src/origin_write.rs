@@ -119,7 +119,7 @@ impl Origin {
         self.record_write(writer.versions(names).await)
     }
 
-    fn writer(&self) -> Option<Writer<'_>> {
+    pub(crate) fn writer(&self) -> Option<Writer<'_>> {
         let Backend::Directory(directory) = &self.backend else {
             return None;
         };
@@ -127,7 +127,10 @@ impl Origin {
         Some(Writer { directory, timeout })
     }
 
-    fn record_write<T, E>(&self, result: Result<T, WriteError<E>>) -> Result<T, WriteError<E>> {
+    pub(crate) fn record_write<T, E>(
+        &self,
+        result: Result<T, WriteError<E>>,
+    ) -> Result<T, WriteError<E>> {
         if let Err(WriteError::Origin(error)) = &result {
             self.client.metrics.record_error(error);
         }

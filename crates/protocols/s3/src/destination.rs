@@ -91,7 +91,7 @@ impl Destination {
     }
 
     /// Returns the destination of a part of `size` bytes, once there is room. The parts for a
-    /// directory stay in the pool until the completion.
+    /// directory stay in the pool if they fit there.
     pub(crate) async fn of_part(call: &Call, upload: &Upload, size: u64) -> Result<Self> {
         let destination = Self::of(call)?;
         // Its completion would have to send the part to the origin anyway.

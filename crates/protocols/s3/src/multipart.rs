@@ -8,7 +8,8 @@
 //! - `overflow`: the parts that do not fit in the backlog of a write-back bucket;
 //! - `segmented`: a large put, which the pool gets as an upload;
 //! - `single_part`: a put that does not fit, which the origin gets as an upload;
-//! - `at_origin`: the requests that those two share;
+//! - `at_origin`: the requests that `overflow` and `single_part` share;
+//! - `part_files`: the parts that do not fit, if the origin is a directory;
 //! - `part_copy`: makes a part of another object;
 //! - `parts`: starts and aborts an upload, and adds parts; `complete` and `listing`: the rest.
 
@@ -18,6 +19,7 @@ pub(crate) mod layout;
 pub(crate) mod listing;
 pub(crate) mod overflow;
 pub(crate) mod part_copy;
+mod part_files;
 pub(crate) mod parts;
 pub(crate) mod segmented;
 pub(crate) mod single_part;

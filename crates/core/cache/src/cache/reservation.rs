@@ -10,7 +10,7 @@ use std::{
 use infinicache_engine::Error;
 use infinicache_host::clock;
 use infinicache_pool::Member;
-use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK, hidden_database::is_staged};
+use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::info;
@@ -191,9 +191,10 @@ impl Reservations {
         let key = &write.key;
         let counts = !Database::is_internal(key)
             || is_page(key)
-            || write.part.as_ref().is_some_and(|part| {
-                !self.is_bound_for_directory(&part.key) && !Database::is_segment(&part.key)
-            });
+            || write
+                .part
+                .as_ref()
+                .is_some_and(|part| !Database::is_segment(&part.key));
         for quota in self
             .metadata
             .quotas
@@ -240,17 +241,6 @@ impl Reservations {
             }
         }
         Ok(Ok(()))
-    }
-
-    /// Returns whether the part with the stored `key` is written back to a directory. It could not
-    /// continue there, so like any unflushed write it may exceed its quotas.
-    fn is_bound_for_directory(&self, key: &[u8]) -> bool {
-        let name = Database::key(key);
-        let origin = self
-            .metadata
-            .backlog_for_writes(name)
-            .and_then(|_| self.metadata.writable_origin(name));
-        origin.is_some_and(|(source, _)| source.origin().is_directory()) && !is_staged(name)
     }
 
     /// Evicts values until the stored and incoming bytes fit within `quota`, once the value of `key`

@@ -88,10 +88,7 @@ impl Keyspace {
             .keys
             .with_database(Database::default())
             .encode(object.unwrap_or(target.key));
-        let mode = if is_save
-            && size.is_some()
-            && can_go_through(cache, &owner, part.is_some() && !Database::is_segment(&key))
-        {
+        let mode = if is_save && size.is_some() && can_go_through(cache, &owner) {
             ReserveMode::Sparing
         } else {
             RESERVE_MODE

@@ -53,16 +53,12 @@ pub(super) fn may_append(cache: &Cache, backlog: &Backlog, size: u64) -> bool {
 
 /// Returns whether the writer of the stored key `owner`, or of one of its parts, goes to the origin
 /// if the pool refuses the write.
-pub(crate) fn can_go_through(cache: &Cache, owner: &[u8], is_part: bool) -> bool {
-    let metadata = cache.metadata();
-    let Some(backlog) = metadata.backlog_for_writes(owner) else {
+pub(crate) fn can_go_through(cache: &Cache, owner: &[u8]) -> bool {
+    let Some(backlog) = cache.metadata().backlog_for_writes(owner) else {
         return false;
     };
-    let origin = metadata.writable_origin(owner);
-    let takes_parts = origin.is_some_and(|(source, _)| !source.origin().is_directory());
     let old_gateway_seen = *backlog.old_gateway_seen.lock();
-    (takes_parts || !is_part)
-        && old_gateway_seen.is_none_or(|seen| clock::now() >= seen + OPEN_WITHIN)
+    old_gateway_seen.is_none_or(|seen| clock::now() >= seen + OPEN_WITHIN)
 }
 
 fn load_of_entry(cache: &Cache, backlog: &Backlog, size: u64) -> Load {

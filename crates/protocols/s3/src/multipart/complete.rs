@@ -12,8 +12,9 @@ use tracing::debug;
 
 use super::{
     layout::{self, Layout},
-    overflow::Overflow,
-    upload::{MAX_PARTS, Upload, in_pool, open_part},
+    overflow::{self, Overflow},
+    part_files,
+    upload::{MAX_PARTS, Upload, in_pool},
 };
 use crate::{
     auth::identity::hex,
@@ -111,6 +112,7 @@ async fn completed(call: &Call) -> Result<Option<Digests>> {
 async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) -> Result<Digests> {
     let (upload, hidden) = (Upload::find(call).await?, &call.services.hidden);
     let (stored, _) = upload.parts(hidden, 0, MAX_PARTS.into()).await?;
+    let has_files = stored.iter().any(|(_, part)| overflow::is_at_origin(part));
     let parts = select(listed, stored.into_iter().collect())?;
     let mut all_but_last = parts.iter().rev().skip(1);
     if all_but_last.any(|it| it.size < call.services.min_part_bytes) {
@@ -149,7 +151,7 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
     let has_md5 = call.bucket.has_md5_etags;
     let is_cache = destination.is_pool();
     let content = |expected| {
-        let bytes = concatenate(hidden.clone(), parts.clone());
+        let bytes = concatenate(call, &upload, parts.clone());
         Content::new(
             bytes,
             Some(size),
@@ -190,6 +192,10 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
         }
     };
     end(&upload, hidden).await;
+    // Any other write back must not wait for its directory, which may hang.
+    if has_files || !is_cache {
+        part_files::delete(call, &upload).await;
+    }
     Ok(stored.digests)
 }
 
@@ -289,7 +295,10 @@ fn multipart_etag(parts: &[ListEntry]) -> String {
     format!("\"{}-{}\"", hex(&md5.finalize()), parts.len())
 }
 
-fn concatenate(store: Store, parts: Vec<ListEntry>) -> ByteStream {
-    let open = move |part: ListEntry| open_part(store.clone(), part);
+fn concatenate(call: &Call, upload: &Upload, parts: Vec<ListEntry>) -> ByteStream {
+    let pool = call.services.hidden.clone();
+    let key = call.services.buckets.origin(&call.stored_key());
+    let id = upload.wire_id;
+    let open = move |part: ListEntry| part_files::open(pool.clone(), key.clone(), id, part);
     stream::iter(parts).then(open).try_flatten().boxed()
 }

@@ -27,8 +27,8 @@ use crate::{
     write_back,
 };
 
-/// The attribute with the origin's ID of an upload, or its ETag of a part.
-const AT_ORIGIN: &str = "at-origin";
+/// The attribute with the origin's ID of an upload, or its ETag or file name of a part.
+pub(super) const AT_ORIGIN: &str = "at-origin";
 
 /// How many cached parts a completion sends concurrently.
 const CONCURRENCY: usize = 4;
@@ -124,7 +124,7 @@ impl Overflow {
     }
 
     /// Stores the empty value that stands for a part with `etag` at the origin.
-    async fn record(
+    pub(super) async fn record(
         hidden: &Store,
         upload: &Upload,
         number: u16,

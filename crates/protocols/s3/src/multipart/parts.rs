@@ -4,10 +4,10 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::StatusCode;
 use infinicache_http::{ByteStream, Response};
-use infinicache_wire::write_back::BacklogRequest;
 
 use super::{
     overflow::Overflow,
+    part_files,
     upload::{self, Upload, part_number},
 };
 use crate::{
@@ -25,7 +25,6 @@ use crate::{
     response,
     through::Through,
     write::{self, Attempt, Stored},
-    write_back::{self, Waiter},
     xml::Xml,
 };
 
@@ -120,6 +119,7 @@ pub(crate) async fn abort(call: Call) -> Result<Response> {
         overflow.abort().await;
     }
     upload.delete(&call.services.hidden).await?;
+    part_files::delete(&call, &upload).await;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
@@ -160,19 +160,21 @@ pub(super) async fn store(
             }
             Attempt::NoRoom(unread) => unread,
         };
-        destination = match destination {
-            Destination::Backlog(reservation) => Destination::origin(reservation.key),
-            // A directory takes no parts, so only the flush can make room.
-            Destination::Directory(origin) if write_back::has_backlog(call).await? => {
-                let _active = upload.keep_active(call, &origin)?;
-                let bucket = call.bucket.stored_key("");
-                Waiter::of(call)
-                    .wait(&bucket, BacklogRequest::Flush(None))
+        if let Destination::Backlog(reservation) = destination {
+            destination = Destination::origin(reservation.key);
+        }
+        match &destination {
+            Destination::Bucket(_) => {}
+            Destination::Directory(origin) => {
+                direct::require_body(call)?;
+                break part_files::store(call, upload, origin, number, content)
+                    .boxed()
                     .await?;
-                Destination::Directory(origin)
             }
-            _ => return Err(S3Error::INSUFFICIENT_STORAGE),
-        };
+            Destination::Cache | Destination::Backlog(_) => {
+                return Err(S3Error::INSUFFICIENT_STORAGE);
+            }
+        }
     };
     delete_if_ended(call, key).await?;
     stored.ok_or(S3Error::INTERNAL)
