@@ -153,7 +153,10 @@ fn sources(directory: &Path, text: &mut String) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             sources(&path, text);
-        } else if path.extension().is_none_or(|it| it == "rs" || it == "yaml") {
+        } else if path
+            .extension()
+            .is_none_or(|it| it == "rs" || it == "yaml" || it == "py")
+        {
             text.push_str(&fs::read_to_string(&path).unwrap_or_default());
         }
     }

@@ -183,12 +183,8 @@ async fn poll(
             "these writes are lost: {lost:?}; later ones are held until you decide: see --list and \
              --give-up"
         ),
-        _ => bail!(no_such_bucket()),
+        _ => bail!(writes::no_such_bucket()),
     }
-}
-
-fn no_such_bucket() -> ExitReason {
-    ExitReason::Invalid("the cache has no such bucket with write=back".into())
 }
 
 fn without_scheme(name: &str) -> &str {

@@ -4,7 +4,7 @@
 //! command, quota or expiry reaches internal objects. Reads see an object's last entry instead of
 //! the origin's version. The *cursor* records up to which entry the flush has finished.
 //!
-//! - `admission`: decides whether there is room for a write;
+//! - `bound`, `admission`: decide whether there is room for a write;
 //! - `risk`: judges whether the nodes keep it safe enough;
 //! - [`append`]: commits an entry, and decides whether its writer has to wait for the flush;
 //! - [`flusher`]: starts transfers, detects losses, and removes finished entries;
@@ -17,6 +17,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod append;
+mod bound;
 mod cached;
 mod decisions;
 pub(crate) mod final_flush;

@@ -22,10 +22,12 @@ use crate::{
     quirks::Quirks,
     rate_limit::requested_wait,
     source::{ByteStream, Request, Response, Source},
-    upload_checksum::MAX_HELD_BYTES,
 };
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+/// The memory for the bodies that are hashed before they are sent to an origin that refuses trailers.
+pub(crate) const MAX_HELD_BYTES: usize = 128 << 20;
 
 /// The number of retries without progress. Their delays add up to between 2.5 and 5 s.
 const RETRIES: u32 = 6;

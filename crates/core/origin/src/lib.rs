@@ -101,12 +101,12 @@ pub use crate::{
     origins::{KeyOrigins, Origins},
     signer::s3_environment,
     template::{check_template, redact_url},
-    upload::{CopySource, Publication, UploadBody, completion_document},
+    upload::{CopySource, Publication, completion_document},
     upload_checksum::{ContentMd5, multipart_etag},
     upload_error::UploadError,
     web_client::{WebClient, WebResponse},
     web_request::{RedirectFilter, WebRequest},
-    write::WriteError,
+    write::{UploadBody, WriteError},
 };
 #[cfg(fuzzing)]
 pub use crate::{

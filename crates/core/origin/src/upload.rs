@@ -2,13 +2,10 @@
 //!
 //! Like [all writes](crate::origin_write), each is sent once.
 
-use std::{io, ops::Range, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{
-    StreamExt, TryStreamExt,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::{
     HeaderMap, Method, Response, StatusCode,
     body::Frame,
@@ -27,11 +24,9 @@ use crate::{
     source::Request,
     upload_checksum::ContentMd5,
     upload_error::{UploadError, check},
+    write::UploadBody,
     xml,
 };
-
-/// The body of a request. The origin gets its last bytes only if it ends without an error.
-pub type UploadBody = BoxStream<'static, io::Result<Bytes>>;
 
 /// The version of an object that the origin copies from.
 #[derive(Clone, Debug)]

@@ -16,11 +16,11 @@ use infinicache_host::{clock, task};
 use md5::{Digest, Md5};
 
 use crate::{
+    client::MAX_HELD_BYTES,
     error::OriginError,
     forward::{COMMIT_TIMEOUTS, ForwardRequest},
     origin::Origin,
-    upload::UploadBody,
-    write::WriteError,
+    write::{UploadBody, WriteError},
     xml,
 };
 
@@ -29,9 +29,6 @@ const CRC32: &str = "x-amz-checksum-crc32";
 
 /// The size up to which a body is held in memory without a permit, like any connection's buffer.
 const SMALL_BYTES: u64 = 256 << 10;
-
-/// The memory for the longer bodies of an origin that refuses trailers.
-pub(crate) const MAX_HELD_BYTES: usize = 128 << 20;
 
 /// The MD5 of a request's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

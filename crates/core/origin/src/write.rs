@@ -1,10 +1,15 @@
 //! The body and the errors of a write to an origin.
 
+use std::io;
+
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, TryStreamExt, stream::BoxStream};
 use hyper::{HeaderMap, body::Frame};
 
 use crate::error::OriginError;
+
+/// The body of a request. The origin gets its last bytes only if it ends without an error.
+pub type UploadBody = BoxStream<'static, io::Result<Bytes>>;
 
 /// An error from a write. `E` is the error of its body.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -20,10 +20,7 @@ use crate::{
     call::Call,
     direct,
     error::{Result, S3Error},
-    multipart::{
-        overflow::{self, Overflow},
-        upload::{GOES_THROUGH, Upload},
-    },
+    multipart::upload::{GOES_THROUGH, Upload, is_at_origin},
     origin_key::OriginKey,
     reservation::Reservation,
     route::ENCRYPTION,
@@ -95,7 +92,9 @@ impl Destination {
     pub(crate) async fn of_part(call: &Call, upload: &Upload, size: u64) -> Result<Self> {
         let destination = Self::of(call)?;
         // Its completion would have to send the part to the origin anyway.
-        if Overflow::find(call, upload).boxed().await?.is_some() {
+        if matches!(destination, Self::Bucket(_))
+            && upload.overflow_id(call).boxed().await?.is_some()
+        {
             return Ok(destination);
         }
         let purpose = Purpose::Part(upload.wire_id);
@@ -111,7 +110,7 @@ impl Destination {
         parts: &[ListEntry],
     ) -> Result<Self> {
         let destination = Self::of(call)?;
-        if upload.get(GOES_THROUGH).is_some() || parts.iter().any(overflow::is_at_origin) {
+        if upload.get(GOES_THROUGH).is_some() || parts.iter().any(is_at_origin) {
             return Ok(destination);
         }
         let size = parts.iter().map(|part| part.size).sum();
@@ -135,6 +134,15 @@ impl Destination {
     /// Returns whether the write is committed in the pool.
     pub(crate) fn is_pool(&self) -> bool {
         matches!(self, Self::Cache | Self::Backlog(_))
+    }
+
+    /// Returns whether the bytes of the request's put or part go to the pool if there is room.
+    pub(crate) fn may_be_pool(call: &Call) -> Result<bool> {
+        if call.target.query.has("uploadId") {
+            return Ok(Self::of_upload(call)?.is_pool());
+        }
+        let destination = Self::of(call)?;
+        Ok(destination.is_pool() || destination.key_to_write_back(call)?.is_some())
     }
 
     /// Returns the key at the origin, if the request's write can be admitted to a backlog instead.

@@ -15,7 +15,6 @@ use tokio::time;
 use crate::{
     auth::identity::Identity,
     call::Call,
-    destination::Destination,
     error::{Result, S3Error},
     payload::Payload,
     response::{self, KEEP_ALIVE_INTERVAL},
@@ -77,12 +76,7 @@ pub(crate) async fn upload(
     body: ByteStream,
     operation: fn(Call, ByteStream) -> BoxFuture<'static, Result<Response>>,
 ) -> Result<Response> {
-    let destination = Destination::of(&call)?;
-    let is_for_pool = match call.target.query.get("uploadId") {
-        Some(_) => Destination::of_upload(&call)?.is_pool(),
-        None => destination.is_pool() || destination.key_to_write_back(&call)?.is_some(),
-    };
-    if !is_for_pool || !is_allowed(&call) {
+    if !is_allowed(&call) {
         return Err(needs_bytes());
     }
     let size = call
@@ -128,7 +122,7 @@ pub(crate) fn require_body(call: &Call) -> Result<()> {
     }
 }
 
-fn needs_bytes() -> S3Error {
+pub(crate) fn needs_bytes() -> S3Error {
     S3Error::NOT_IMPLEMENTED.because("This write must have its bytes in its body")
 }
 

@@ -19,6 +19,7 @@ use crate::{
     auth::Authenticator,
     buckets::Buckets,
     call::{Call, Services},
+    destination::Destination,
     direct,
     error::{Result, S3Error},
     multipart::{complete, listing, part_copy, parts},
@@ -135,7 +136,7 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         PutObjectTagging | DeleteObjectTagging => tags::set(call, body).boxed(),
         GetObjectAttributes => tags::attributes(call).boxed(),
         PutObject if direct::is_requested(&call) => {
-            direct::upload(call, body, |call, body| put::object(call, body).boxed()).boxed()
+            upload_directly(call, body, |call, body| put::object(call, body).boxed()).boxed()
         }
         PutObject => put::object(call, body).boxed(),
         CopyObject => copy::object(call).boxed(),
@@ -143,7 +144,7 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         DeleteObjects => delete::objects(call, body).boxed(),
         CreateMultipartUpload => parts::create(call).boxed(),
         UploadPart if direct::is_requested(&call) => {
-            direct::upload(call, body, |call, body| parts::upload(call, body).boxed()).boxed()
+            upload_directly(call, body, |call, body| parts::upload(call, body).boxed()).boxed()
         }
         UploadPart => parts::upload(call, body).boxed(),
         UploadPartCopy => part_copy::copy(call).boxed(),
@@ -152,6 +153,18 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         ListParts => listing::parts(call).boxed(),
         ListMultipartUploads => listing::uploads(call).boxed(),
     }
+}
+
+/// Runs `operation` while its client sends the bytes to the nodes, unless an origin needs them.
+async fn upload_directly(
+    call: Call,
+    body: ByteStream,
+    operation: fn(Call, ByteStream) -> BoxFuture<'static, Result<Response>>,
+) -> Result<Response> {
+    if !Destination::may_be_pool(&call)? {
+        return Err(direct::needs_bytes());
+    }
+    direct::upload(call, body, operation).await
 }
 
 fn error_response(error: &S3Error, request_id: &str) -> Response {

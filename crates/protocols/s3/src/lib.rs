@@ -17,7 +17,7 @@
 //! - `direct`: lets the library exchange the bytes with the nodes;
 //! - `destination`: decides where a write goes; `reservation`: its room in a backlog;
 //! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
-//! - `origin_key` and `through`: pass a request to an origin;
+//! - `origin_key`, `through` and `origin_retries`: pass a request to an origin;
 //! - `staging`: caches what is passed on; `segments`: cuts a body into extents;
 //! - `write_back`: waits for the backlog of a bucket; `origin_copy`: has its origin make copies;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
@@ -46,6 +46,7 @@ mod options;
 mod origin_checksums;
 mod origin_copy;
 mod origin_key;
+mod origin_retries;
 mod payload;
 mod reservation;
 mod response;

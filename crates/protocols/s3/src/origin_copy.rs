@@ -20,12 +20,10 @@ use crate::{
     error::{Result, S3Error},
     etag,
     metadata::{Metadata, TAGGING},
-    multipart::{
-        at_origin::{self, with_retries},
-        upload::MAX_PARTS,
-    },
-    operations::copy::{self, Source},
+    multipart::{at_origin, upload::MAX_PARTS},
+    operations::copy_source::{self, Source},
     origin_key::OriginKey,
+    origin_retries::with_retries,
     payload::digest::MAX_UPLOAD_BYTES,
     response::Outcome,
     through::{COPY_HEADERS, Through},
@@ -210,8 +208,8 @@ async fn in_parts(
     object: &Object,
     version: &CopySource,
 ) -> Result<Outcome> {
-    let mut headers = copy::metadata_of_copy(call, source, object)?;
-    let tags = copy::tags_of_copy(call, source, object).await?;
+    let mut headers = copy_source::metadata_of_copy(call, source, object)?;
+    let tags = copy_source::tags_of_copy(call, source, object).await?;
     if !tags.is_empty() {
         headers.add(TAGGING, tags);
     }

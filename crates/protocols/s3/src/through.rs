@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{
     FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt,
     future::{BoxFuture, try_join},
-    stream::{self, BoxStream},
+    stream,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::Frame;
@@ -30,8 +30,8 @@ use crate::{
     error::{Result, S3Error},
     etag,
     metadata::{Metadata, STORAGE_CLASS},
-    multipart::at_origin,
     origin_key::OriginKey,
+    origin_retries::{self, Frames},
     payload::{
         checksum::Algorithm,
         digest::{Content, PendingDigests},
@@ -63,8 +63,6 @@ pub(crate) const COPY_HEADERS: [&str; 6] = [
     ENCRYPTION,
     STORAGE_CLASS,
 ];
-
-pub(crate) type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
 
 /// A client's request on its way to an origin.
 #[derive(Clone)]
@@ -469,7 +467,7 @@ impl Through {
         let needs_checksum = self.needs_checksum;
         let sending = async move {
             if needs_checksum {
-                at_origin::forward(&key, &request, frames).await
+                origin_retries::forward(&key, &request, frames).await
             } else {
                 Ok(key.origin.forward(&key.name, &request, frames).await?)
             }

@@ -26,6 +26,7 @@ mod attributes;
 mod audit;
 mod bucket;
 mod clients;
+mod decisions;
 mod directed;
 mod draw;
 mod etags;
@@ -125,7 +126,7 @@ fn play(scenario: &Scenario) -> Outcome {
         scenario.left_out.iter().cloned(),
         async || {
             let swarm = match scenario.directed {
-                None if scenario.saves.is_some() => saves::swarm(scenario.faults),
+                None if scenario.saves.is_some() => saves::plan::swarm(scenario.faults),
                 None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
                 None if scenario.has_gateway => Swarm::draw(scenario.faults).with_gateway(),
                 None => Swarm::draw(scenario.faults),

@@ -4,7 +4,7 @@
 //! end and the backlog must empty. A last save of all ranks must then succeed, the cache must agree
 //! with the origin, and the neighbours must be intact.
 //!
-//! - `plan` derives the configuration from the seed.
+//! - `plan` derives the configuration from the seed, and `job` has the shared state.
 //! - `writer` is the workload, and `client` sends its requests.
 //! - `neighbours` are the pins and the other buckets.
 //! - `outages` injects faults, and `administrator` gives up the writes that cannot be flushed.
@@ -12,71 +12,39 @@
 
 mod administrator;
 mod client;
+mod job;
 mod ledger;
 mod neighbours;
 mod outages;
-mod plan;
+pub(crate) mod plan;
 mod verdict;
 mod writer;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
 use infinicache_host::{simulation::Process, task};
-use infinicache_remote::LeaderClient;
-use infinicache_wire::write_back::{BacklogReply, BacklogRequest};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{task::JoinHandle, time::timeout};
 use tracing::info;
 
-pub(crate) use self::{
-    administrator::{give_up, queued_writes},
-    plan::{Plan, swarm},
-};
 use self::{
     client::request,
-    ledger::{Effect, Event, Ledger, Seen},
+    job::{Job, PROGRESS_TIMEOUT},
     neighbours::Neighbours,
-    plan::THROUGH,
+    plan::Plan,
 };
 use crate::{
-    audit, clients,
-    directed::{Outcome, eventually, pause, send},
+    clients,
+    directed::{Outcome, pause, send},
     faults,
     history::{BUCKET, Millis, now},
     platform,
     scenario::Saves,
     swarm::Size,
-    values::{bytes_of, value_id},
     world::{World, client_address},
-    writable_origin::{FORBIDDEN, OriginFault, OriginState},
+    writable_origin::FORBIDDEN,
 };
-
-/// How long a write or a flush may take after the last fault. It allows for several doubts of 30 s in
-/// a row.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(400);
-
-/// The shared state of a run.
-struct Job {
-    world: Arc<World>,
-    plan: Plan,
-    state: Mutex<JobState>,
-}
-
-#[derive(Default)]
-struct JobState {
-    ledger: Ledger,
-    made_values: u64,
-    /// The number of values with which the cache bucket was filled.
-    fillers: u64,
-    /// No write that begins at this time or later may fail.
-    healthy_since: Millis,
-    /// No write that begins at this time or later may be refused for lack of room.
-    origin_works_since: Millis,
-    has_lost_host: bool,
-    /// When the administrator has given up writes, and the prefix of their keys in the cache.
-    decisions: Vec<(Millis, String)>,
-}
 
 /// Runs the scenario, and records its violations.
 pub(crate) async fn play(world: &Arc<World>, plan: Plan) {
@@ -193,35 +161,6 @@ impl Job {
         self.until_flushed().await
     }
 
-    /// Waits like `infinicache flush`, for each bucket.
-    async fn until_flushed(&self) -> Outcome {
-        let began = now();
-        for bucket in self.plan.buckets {
-            let prefix = format!("{bucket}/");
-            loop {
-                let asking = async {
-                    let leader = self.leader().await?;
-                    let reply = leader
-                        .backlog(&prefix.clone().into(), BacklogRequest::Flush(None))
-                        .await;
-                    reply.map_err(|error| error.to_string())
-                };
-                let reply = asking.await;
-                let waited = now() - began;
-                if reply == Ok(BacklogReply::Ready) {
-                    break;
-                } else if Duration::from_millis(waited) > PROGRESS_TIMEOUT {
-                    return Err(format!(
-                        "no progress: the backlog of {bucket} stays: {reply:?}"
-                    ));
-                }
-                pause(500, 1_000 + waited / 4).await;
-            }
-            self.record(&prefix, Event::Flushed(began));
-        }
-        Ok(())
-    }
-
     /// Checks that concurrent writes have the same winner in the cache and at the origin.
     async fn compare_with_origin(&self) -> Outcome {
         // A write that has failed may show only after `revalidate-after`.
@@ -245,80 +184,6 @@ impl Job {
         if cached.as_deref() != self.origin().objects.bytes(key).as_deref() {
             return Err(format!("the cache and the origin disagree about {key}"));
         }
-        Ok(())
-    }
-
-    fn state(&self) -> MutexGuard<'_, JobState> {
-        self.state.lock()
-    }
-
-    fn origin(&self) -> MutexGuard<'_, OriginState> {
-        self.world
-            .writable_origin
-            .as_ref()
-            .expect("this scenario has one")
-            .state()
-    }
-
-    fn record(&self, key: &str, event: Event) {
-        self.state().ledger.record(now(), key, event);
-    }
-
-    fn is_running(&self) -> bool {
-        !self.world.is_calm()
-    }
-
-    fn written_buckets(&self) -> Vec<&'static str> {
-        [self.plan.buckets, &[THROUGH]].concat()
-    }
-
-    fn new_value(&self, size: Size) -> u64 {
-        let mut state = self.state();
-        state.made_values += 1;
-        value_id(state.made_values, size)
-    }
-
-    fn random_put(&self) -> Effect {
-        Effect::Put(self.new_value(self.world.swarm.sizes.pick()))
-    }
-
-    /// Creates an object without the cache, and returns its value. Its bucket must have no backlog.
-    fn store_at_origin(&self, key: &str, size: Size) -> u64 {
-        let id = self.new_value(size);
-        self.origin().objects.insert(key, bytes_of(id).into());
-        let ledger = &mut self.state().ledger;
-        let index = ledger.begin(now(), key, Effect::Put(id));
-        ledger.acknowledge(now(), key, index);
-        ledger.record(now(), key, Event::Arrived(Seen::Value(id)));
-        id
-    }
-
-    fn set_origin_fault(&self, fault: Option<(OriginFault, u64)>) {
-        info!(?fault, "the origin's fault changes");
-        self.origin().fault = fault;
-        let since = &mut self.state().origin_works_since;
-        *since = if fault.is_some() {
-            Millis::MAX
-        } else {
-            now().min(*since)
-        };
-    }
-
-    async fn leader(&self) -> Outcome<LeaderClient> {
-        let run = audit::leader(&self.world)
-            .await
-            .ok_or("there is no leader")?;
-        Ok(platform::leader_client(&run))
-    }
-
-    async fn fail_over(&self) -> Outcome {
-        let world = &self.world;
-        let leader =
-            eventually(|| async { Ok(audit::leader(world).await.ok_or("there is no leader")?) })
-                .await?;
-        platform::kill_proxy(world, &leader);
-        platform::start_proxy(world);
-        faults::until_healthy(world).await;
         Ok(())
     }
 }

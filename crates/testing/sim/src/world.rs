@@ -21,7 +21,7 @@ use crate::{
     history::{BUCKET, History, Millis, name},
     log::{Log, Report},
     origin::SimulatedOrigin,
-    saves::Plan,
+    saves::plan::Plan,
     scenario::{Directed, Faults, Scenario},
     swarm::Swarm,
     witness::SimulatedWitness,

@@ -8,7 +8,6 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogRequest},
 };
 
-use super::no_such_bucket;
 use crate::{
     directory::batch::with_retries,
     exit::ExitReason,
@@ -93,4 +92,8 @@ pub(super) fn preview(writes: &[QueuedWrite], name: &str, prefixes: &[String]) -
     Ok(format!(
         "{text}Nothing has changed. To apply this, repeat the command with --confirm {token}\n"
     ))
+}
+
+pub(super) fn no_such_bucket() -> ExitReason {
+    ExitReason::Invalid("the cache has no such bucket with write=back".into())
 }

@@ -28,7 +28,6 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::debug;
 
-pub(crate) use self::promise::Survive;
 use super::{copies, placement_group::PlacementGroups};
 use crate::{
     capacity::{
@@ -41,6 +40,15 @@ use crate::{
     metadata::Metadata,
     metadata::catalog::Object,
 };
+
+/// The largest failure for which a value's code is chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Survive {
+    /// As many nodes as it has parity chunks.
+    Nodes,
+    /// Any one host, which may take a narrower code.
+    Host,
+}
 
 /// How long a placement waits for its preferred nodes to wake before it settles for others.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use infinicache_host::clock;
 use infinicache_wire::write_back::{BacklogReply, Claim, Purpose, UploadId};
 use parking_lot::MutexGuard;
 
-use super::status::Inquiry;
+use super::{bound::bound, status::Inquiry};
 use crate::{
     cache::Cache,
     keys::database::Database,
@@ -20,29 +20,11 @@ use crate::{
     },
 };
 
-/// The number of entries beyond which writers wait: 19 checkpoints of 1,024 ranks.
-const MAX_ENTRIES: u64 = 20_000;
-
 /// The memory for the labels of a write, with six copies of its entry.
 const LABELS_BYTES: u64 = 4 << 10;
 
 /// How long after its admission a gateway may take to open its write.
 const OPEN_WITHIN: Duration = Duration::from_secs(30);
-
-/// Returns the bound of `backlog`.
-pub(super) fn bound(cache: &Cache, backlog: &Backlog) -> Load {
-    let room = cache.backlog_room(backlog);
-    let share = room / 2 / cache.metadata().backlogs.all().len() as u64;
-    let (bytes, weight) = match backlog.options.and_then(|options| options.max_bytes) {
-        Some(max_bytes) => (max_bytes.min(room), room),
-        None => (share, share),
-    };
-    Load {
-        bytes,
-        weight,
-        entries: MAX_ENTRIES,
-    }
-}
 
 /// Returns whether an entry of `size` bytes keeps `backlog` within its bound.
 pub(super) fn may_append(cache: &Cache, backlog: &Backlog, size: u64) -> bool {

@@ -9,7 +9,7 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogReport, Pending},
 };
 
-use super::admission::bound;
+use super::bound::bound;
 use crate::{
     cache::Cache,
     metadata::backlog::{

@@ -12,9 +12,9 @@ use tracing::debug;
 
 use super::{
     layout::{self, Layout},
-    overflow::{self, Overflow},
+    overflow::Overflow,
     part_files,
-    upload::{MAX_PARTS, Upload, in_pool},
+    upload::{MAX_PARTS, Upload, in_pool, is_at_origin},
 };
 use crate::{
     auth::identity::hex,
@@ -112,7 +112,7 @@ async fn completed(call: &Call) -> Result<Option<Digests>> {
 async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) -> Result<Digests> {
     let (upload, hidden) = (Upload::find(call).await?, &call.services.hidden);
     let (stored, _) = upload.parts(hidden, 0, MAX_PARTS.into()).await?;
-    let has_files = stored.iter().any(|(_, part)| overflow::is_at_origin(part));
+    let has_files = stored.iter().any(|(_, part)| is_at_origin(part));
     let parts = select(listed, stored.into_iter().collect())?;
     let mut all_but_last = parts.iter().rev().skip(1);
     if all_but_last.any(|it| it.size < call.services.min_part_bytes) {

@@ -12,7 +12,7 @@ use infinicache_wire::{Condition, WriteOptions, copied_from::CopiedRange, listin
 
 use super::{
     at_origin,
-    upload::{self, SIZE_AT_ORIGIN, Upload, open_part},
+    upload::{self, AT_ORIGIN, SIZE_AT_ORIGIN, Upload, is_at_origin, open_part},
 };
 use crate::{
     call::Call,
@@ -21,14 +21,11 @@ use crate::{
     metadata::Metadata,
     origin_copy,
     origin_key::OriginKey,
+    origin_retries::with_retries,
     payload::digest::{Content, Digests},
     staging::Staging,
     write::Stored,
-    write_back,
 };
-
-/// The attribute with the origin's ID of an upload, or its ETag or file name of a part.
-pub(super) const AT_ORIGIN: &str = "at-origin";
 
 /// How many cached parts a completion sends concurrently.
 const CONCURRENCY: usize = 4;
@@ -45,15 +42,7 @@ impl Overflow {
         let Some(key) = call.key_in_s3() else {
             return Ok(None);
         };
-        let found = call
-            .services
-            .hidden
-            .find(&upload.overflow_key(), 0..0)
-            .await?;
-        let id = found
-            .as_ref()
-            .and_then(|it| write_back::attribute(it, AT_ORIGIN));
-        Ok(id.map(|id| Self { key, id: id.into() }))
+        Ok(upload.overflow_id(call).await?.map(|id| Self { key, id }))
     }
 
     /// Returns the counterpart of `upload`, after starting it if there is none.
@@ -197,17 +186,10 @@ impl Overflow {
                 .upload_part(name, &self.id, number, part.size, bytes)
                 .await?)
         };
-        Ok((number, at_origin::with_retries(send).boxed().await?))
+        Ok((number, with_retries(send).boxed().await?))
     }
 
     pub(super) async fn abort(&self) {
         self.key.origin.abort_upload(&self.key.name, &self.id).await;
     }
-}
-
-/// Returns whether only the origin has the bytes of `part`.
-pub(crate) fn is_at_origin(part: &ListEntry) -> bool {
-    part.attributes
-        .as_ref()
-        .is_some_and(|it| it.get(AT_ORIGIN).is_some())
 }

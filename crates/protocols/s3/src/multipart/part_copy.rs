@@ -19,7 +19,7 @@ use crate::{
     error::{Result, S3Error},
     etag,
     metadata::Metadata,
-    operations::copy::{self, Source},
+    operations::copy_source::{self, Source},
     origin_copy,
     origin_key::OriginKey,
     payload::digest::{Digests, MAX_UPLOAD_BYTES},
@@ -40,7 +40,7 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
         _ => Keeper::Cache(Upload::find(&call).await?),
     };
     let object = source.find(&call).await?;
-    let range = copy::source_range(&call, object.located().size)?;
+    let range = copy_source::source_range(&call, object.located().size)?;
     if range.end - range.start > MAX_UPLOAD_BYTES {
         return Err(S3Error::ENTITY_TOO_LARGE);
     }
@@ -54,7 +54,7 @@ pub(crate) async fn copy(call: Call) -> Result<Response> {
             Keeper::Origin(origin) => {
                 let _permit = call.services.copy_permit(true).await?;
                 let algorithm = origin.upload_algorithm().await;
-                let content = copy::read(object, range, algorithm, 0).await?;
+                let content = copy_source::read(object, range, algorithm, 0).await?;
                 Stored::in_s3(origin.put_as(content, &Metadata::default()).await?)
             }
         };
@@ -110,7 +110,8 @@ async fn to_own_upload(
     let mut metadata = Metadata::default();
     let note = origin_copy::note(call, source, &object, &range);
     origin_copy::add_notes(&mut metadata, note.as_slice());
-    let content = copy::read(object, range, upload.algorithm(), call.bucket.md5_up_to()).await?;
+    let content =
+        copy_source::read(object, range, upload.algorithm(), call.bucket.md5_up_to()).await?;
     parts::store(call, upload, number, destination, content, metadata)
         .boxed()
         .await
@@ -129,7 +130,7 @@ async fn at_origin(
         .boxed()
         .await?;
     let copy = |object: Object, version: CopySource| async move {
-        let range = copy::source_range(call, object.located().size)?;
+        let range = copy_source::source_range(call, object.located().size)?;
         if range.is_empty() {
             return Err(S3Error::INVALID_RANGE);
         }

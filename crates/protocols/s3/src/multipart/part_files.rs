@@ -11,8 +11,8 @@ use infinicache_origin::{OriginError, PartFile};
 use infinicache_wire::{listing::ListEntry, write_back::UploadId};
 
 use super::{
-    overflow::{AT_ORIGIN, Overflow},
-    upload::{Upload, open_part},
+    overflow::Overflow,
+    upload::{AT_ORIGIN, Upload, open_part},
 };
 use crate::{
     call::Call,

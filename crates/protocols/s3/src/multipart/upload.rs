@@ -30,6 +30,7 @@ use crate::{
     payload::checksum::{self, Algorithm},
     reservation::Reservation,
     target::Query,
+    write_back,
 };
 
 /// The highest part number.
@@ -44,6 +45,9 @@ const NOT_TEXT: u8 = 0x80;
 
 /// The attribute of an upload that is not written back.
 pub(crate) const GOES_THROUGH: &str = "through";
+
+/// The attribute with the origin's ID of an upload, or its ETag or file name of a part.
+pub(super) const AT_ORIGIN: &str = "at-origin";
 
 /// The attribute with the size of a part that only the origin has.
 pub(super) const SIZE_AT_ORIGIN: &str = "size-at-origin";
@@ -120,6 +124,16 @@ impl Upload {
         [&self.parts[..], b"00000"].concat().into()
     }
 
+    /// Returns the origin's ID of its overflow, if it has one.
+    pub(crate) async fn overflow_id(&self, call: &Call) -> Result<Option<String>> {
+        let found = call
+            .services
+            .hidden
+            .find(&self.overflow_key(), 0..0)
+            .await?;
+        Ok(found.and_then(|record| write_back::attribute(&record, AT_ORIGIN).map(str::to_owned)))
+    }
+
     /// Keeps the cached parts from being evicted until the result is dropped. The leader would take
     /// the upload for abandoned while its bytes go to the origin `key`.
     pub(super) fn keep_active(&self, call: &Call, key: &OriginKey) -> Result<Reservation> {
@@ -191,16 +205,19 @@ impl Upload {
     }
 }
 
+/// Returns whether only the origin has the bytes of `part`.
+pub(crate) fn is_at_origin(part: &ListEntry) -> bool {
+    part.attributes
+        .as_ref()
+        .is_some_and(|it| it.get(AT_ORIGIN).is_some())
+}
+
 /// Returns those of an object's `parts` whose bytes the pool has, each with its offset.
 pub(super) fn in_pool(parts: &[ListEntry]) -> Vec<(u64, ListEntry)> {
     let mut placed = Vec::new();
     let mut offset = 0;
     for part in parts {
-        if part
-            .attributes
-            .as_ref()
-            .is_none_or(|attributes| attributes.get(SIZE_AT_ORIGIN).is_none())
-        {
+        if !is_at_origin(part) {
             placed.push((offset, part.clone()));
         }
         offset += part.size;

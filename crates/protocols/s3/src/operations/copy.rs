@@ -1,14 +1,11 @@
 //! Copies an object. Within the cache it stays on the nodes, and within an S3 origin that copies it.
 //! Otherwise it is streamed.
 
-use std::ops::Range;
-
-use bytes::Bytes;
 use futures_util::FutureExt;
-use infinicache_http::{ByteRange, Conditions, Object, Precondition, Response};
-use infinicache_wire::compose::{Composition, ValueVersion};
+use infinicache_http::{Object, Response};
+use infinicache_wire::compose::Composition;
 
-use super::{get, tags};
+use super::copy_source::{Source, metadata_of_copy, read, tags_of_copy};
 use crate::{
     buckets::WriteMode,
     call::Call,
@@ -16,107 +13,21 @@ use crate::{
     destination::Destination,
     error::{Result, S3Error},
     etag,
-    keys::Access,
-    metadata::{self, Metadata, STORAGE_CLASS, TAGGING},
+    metadata::{self, TAGGING},
     multipart::layout,
     origin_copy,
     origin_key::OriginKey,
     payload::{
         checksum::{self, Algorithm, Checksum, FULL_OBJECT},
-        digest::{Content, Digests, Expected},
+        digest::Digests,
     },
     response,
-    route::COPY_SOURCE,
-    target::Target,
     through::Through,
     write, write_back,
 };
 
 /// How often a copy starts while its source keeps changing.
 const MAX_ATTEMPTS: usize = 4;
-
-/// The object that a request copies, before it is looked up.
-pub(crate) struct Source {
-    target: Target,
-    stored_key: Bytes,
-    pub(crate) origin: Option<OriginKey>,
-}
-
-impl Source {
-    /// Returns the source of a copy, if the sender may read it.
-    pub(crate) async fn of(call: &Call) -> Result<Self> {
-        let header = call.request.headers.get(COPY_SOURCE);
-        let target = Target::of_copy_source(header.map_or(&[], |it| it.as_bytes()))?;
-        let bucket = call
-            .services
-            .bucket(&call.identity, Access::Read, &target.bucket)
-            .await?;
-        let stored_key = bucket.stored_key(&target.key);
-        let origin = call.services.buckets.origin(&stored_key);
-        Ok(Self {
-            target,
-            stored_key,
-            origin,
-        })
-    }
-
-    /// Returns the name of `object`, which is a result of [`Self::find`].
-    pub(crate) fn version_of(&self, object: &Object) -> ValueVersion {
-        ValueVersion {
-            key: self.stored_key.clone(),
-            version: object.located().version,
-        }
-    }
-
-    /// Returns the object, if it meets the request's conditions.
-    pub(crate) async fn find(&self, call: &Call) -> Result<Object> {
-        let (services, Target { bucket, key, .. }) = (&call.services, &self.target);
-        let bucket = services
-            .bucket(&call.identity, Access::Read, bucket)
-            .await?;
-        let conditions = Conditions::of(&call.request.headers, "x-amz-copy-source-");
-        let object = get::find(services, &bucket, key, 0..0, &conditions).await?;
-        let (attributes, version) = (
-            object.located().attributes.as_ref(),
-            object.located().version,
-        );
-        let etag = metadata::compared_etag(attributes, version, &conditions);
-        match conditions.evaluate(&etag, metadata::modified(attributes, version)) {
-            Precondition::Met => Ok(object),
-            _ => Err(S3Error::PRECONDITION_FAILED),
-        }
-    }
-}
-
-/// Returns the bytes that UploadPartCopy takes from an object of `size` bytes.
-pub(crate) fn source_range(call: &Call, size: u64) -> Result<Range<u64>> {
-    match call.header("x-amz-copy-source-range").map(ByteRange::parse) {
-        None => Ok(0..size),
-        Some(Some(ByteRange::Span(first, last))) if last < size => Ok(first..last + 1),
-        Some(Some(ByteRange::Span(_, last))) if last != u64::MAX => Err(S3Error::INVALID_RANGE),
-        Some(_) => {
-            let message = "x-amz-copy-source-range must be bytes=FIRST-LAST";
-            Err(S3Error::INVALID_ARGUMENT.because(message))
-        }
-    }
-}
-
-/// Starts reading `range` of `object`, and computing its digests.
-pub(crate) async fn read(
-    object: Object,
-    range: Range<u64>,
-    algorithm: Option<Algorithm>,
-    md5_up_to: u64,
-) -> Result<Content> {
-    let (length, mut expected) = (range.end - range.start, Expected::default());
-    expected.require(algorithm)?;
-    Ok(Content::new(
-        object.read(range).await?,
-        Some(length),
-        expected,
-        md5_up_to,
-    ))
-}
 
 /// Answers CopyObject.
 pub(crate) async fn object(call: Call) -> Result<Response> {
@@ -266,46 +177,4 @@ async fn store(
     let content = read(object, 0..size, computed, md5_up_to).await?;
     let stored = write::object(call, destination, content, metadata, finish).await?;
     Ok(stored.into_outcome("CopyObjectResult"))
-}
-
-/// Returns the headers that are stored with a copy of `object`.
-pub(crate) fn metadata_of_copy(call: &Call, source: &Source, object: &Object) -> Result<Metadata> {
-    let attributes = object.located().attributes.as_ref();
-    let is_change =
-        call.header(checksum::ALGORITHM).is_some() || call.header(STORAGE_CLASS).is_some();
-    let metadata = match call
-        .header("x-amz-metadata-directive")
-        .map(str::to_ascii_uppercase)
-        .as_deref()
-    {
-        Some("REPLACE") => Metadata::of(&call.request.headers)?,
-        None | Some("COPY") if source.stored_key == call.stored_key() && !is_change => {
-            let message = "Copying an object to itself requires x-amz-metadata-directive: REPLACE";
-            return Err(S3Error::INVALID_REQUEST.because(message));
-        }
-        None | Some("COPY") => Metadata::stored(attributes),
-        Some(_) => {
-            let message = "x-amz-metadata-directive must be COPY or REPLACE";
-            return Err(S3Error::INVALID_ARGUMENT.because(message));
-        }
-    };
-    Ok(metadata)
-}
-
-/// Returns the tags that an S3 origin gets with a copy of `object`.
-pub(crate) async fn tags_of_copy(call: &Call, source: &Source, object: &Object) -> Result<String> {
-    let directive = call.header("x-amz-tagging-directive");
-    match directive.map(str::to_ascii_uppercase).as_deref() {
-        Some("REPLACE") => Ok(call.header(TAGGING).unwrap_or_default().to_owned()),
-        None | Some("COPY") => match source.origin.clone() {
-            Some(key) if key.origin.supports_forwarding() => {
-                tags::of_source(call, key, object).await
-            }
-            _ => Ok(String::new()),
-        },
-        Some(_) => {
-            let message = "x-amz-tagging-directive must be COPY or REPLACE";
-            Err(S3Error::INVALID_ARGUMENT.because(message))
-        }
-    }
 }

@@ -12,11 +12,11 @@ use super::{
     stage::{fail_over, instances, pause, until, until_healthy},
 };
 use crate::{
+    decisions::{give_up, queued_writes},
     draw::{chance, one_of},
     history::BUCKET,
     platform::{self, kill_node, kill_proxy, leader_client, start_proxy},
     s3::{self, Failure, Upload},
-    saves::{give_up, queued_writes},
     scenario::Directed,
     swarm::{Size, Swarm},
     world::{Run, World},

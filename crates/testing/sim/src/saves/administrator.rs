@@ -4,16 +4,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_remote::LeaderClient;
 use infinicache_wire::{
-    give_up::{GiveUp, Plan, QueuedWrite, WriteState},
-    write_back::{BacklogReply, BacklogRequest},
+    give_up::{QueuedWrite, WriteState},
+    write_back::BacklogRequest,
 };
 use tokio::time::timeout;
 use tracing::info;
 
-use super::{Job, client::cache_key};
+use super::{client::cache_key, job::Job};
 use crate::{
+    decisions::{give_up, queued_writes},
     directed::{Outcome, pause, report},
     draw::{chance, one_of},
     history::now,
@@ -74,32 +74,4 @@ fn is_hopeless(write: &QueuedWrite) -> bool {
         WriteState::Failing(_) => write.name.ends_with(FORBIDDEN),
         WriteState::Queued | WriteState::Held => false,
     }
-}
-
-/// Lists the first page of the backlog of `bucket`, which no scenario exceeds.
-pub(crate) async fn queued_writes(
-    leader: &LeaderClient,
-    bucket: &str,
-) -> Outcome<Vec<QueuedWrite>> {
-    match leader
-        .backlog(&format!("{bucket}/").into(), BacklogRequest::List(0))
-        .await
-    {
-        Ok(BacklogReply::Writes(writes)) => Ok(writes),
-        other => Err(format!("cannot list the backlog: {other:?}")),
-    }
-}
-
-/// Previews giving up `name` and the later writes with `prefixes`, and returns the request for it.
-pub(crate) fn give_up(
-    writes: &[QueuedWrite],
-    name: &str,
-    prefixes: Vec<String>,
-) -> Option<BacklogRequest> {
-    let token = Plan::new(writes, name, &prefixes)?.token();
-    Some(BacklogRequest::GiveUp(Box::new(GiveUp {
-        name: name.into(),
-        prefixes,
-        token,
-    })))
 }

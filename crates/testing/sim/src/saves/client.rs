@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tracing::info;
 
 use super::{
-    Job,
+    job::Job,
     ledger::{Effect, Event, Seen, bucket_of},
     plan::THROUGH,
 };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use infinicache_wire::pins::{Pin, PinState};
 
 use super::{
-    Job,
     client::{cache_key, request},
+    job::Job,
     ledger::{Effect, bucket_of},
     plan::{KEPT, MODELS, Pressure, SCRATCH},
 };

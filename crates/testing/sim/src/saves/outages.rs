@@ -5,7 +5,7 @@ use std::sync::Arc;
 use infinicache_host::simulation::set_stall_rates;
 use tracing::info;
 
-use super::Job;
+use super::job::Job;
 use crate::{
     directed::{kill_host, pause},
     draw::{chance, one_of, pick},

@@ -2,7 +2,6 @@
 
 use infinicache_host::simulation::{Stalls, range};
 
-use super::writer::Action;
 use crate::{
     draw::{Weighted, chance, one_of},
     history::{BUCKET, Millis},
@@ -19,6 +18,19 @@ pub(super) const THROUGH: &str = "through";
 pub(super) const MODELS: &str = "models";
 pub(super) const KEPT: &str = "kept";
 pub(super) const SCRATCH: &str = "scratch";
+
+/// What a writer does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Writes two shards, renames a commit file into place, and deletes an earlier shard.
+    Checkpoint,
+    Overwrite,
+    Copy,
+    Delete,
+    /// Races with the others to create a key.
+    Create,
+    List,
+}
 
 /// Pools as (the host of each node, data chunks, parity chunks). The wide codes survive no host.
 const POOLS: [(&str, usize, usize); 6] = [

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Job,
+    job::Job,
     ledger::{Event, Ledger, Seen},
 };
 use crate::{directed::Outcome, history::Millis, log::Report, scenario::Faults, values::id_of};

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use futures_util::future::join;
 use infinicache_host::simulation::range;
 
-use super::{Job, ledger::Effect, plan::THROUGH};
+use super::{
+    job::Job,
+    ledger::Effect,
+    plan::{Action, THROUGH},
+};
 use crate::{
     directed::pause,
     draw::{chance, one_of, pick},
@@ -15,19 +19,6 @@ use crate::{
 
 /// The number of shared keys in each bucket.
 pub(super) const SHARED_KEYS: u64 = 4;
-
-/// What a writer does next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    /// Writes two shards, renames a commit file into place, and deletes an earlier shard.
-    Checkpoint,
-    Overwrite,
-    Copy,
-    Delete,
-    /// Races with the others to create a key.
-    Create,
-    List,
-}
 
 pub(super) fn shared_key(bucket: &str, index: u64) -> String {
     format!("{bucket}/shared-{index}")

@@ -7,7 +7,7 @@ use infinicache_host::fail_point;
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 
-use super::Placement;
+use super::{Placement, Survive};
 use crate::{
     hosts::{
         expected::may_survive,
@@ -15,15 +15,6 @@ use crate::{
     },
     metadata::catalog::Object,
 };
-
-/// The largest failure for which a value's code is chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Survive {
-    /// As many nodes as it has parity chunks.
-    Nodes,
-    /// Any one host, which may take a narrower code.
-    Host,
-}
 
 impl Placement {
     /// Returns what all values of the pool must survive.

@@ -11,10 +11,10 @@ use infinicache_host::{clock, fail_point};
 use infinicache_origin::{Download, ObjectInfo, Origin, OriginError, ReadRequest, UploadError};
 
 use super::{
-    Target, Transfer,
     conditions::{Current, unquoted},
-    content::Step,
-    publish::Request,
+    content::Request,
+    progress::Step,
+    state::{Target, Transfer},
 };
 
 /// For how many of its timeouts an origin is assumed to act on a request that it has not answered.

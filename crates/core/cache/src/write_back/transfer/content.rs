@@ -1,22 +1,14 @@
-//! Reads an entry's bytes, and counts each as progress only once.
+//! Reads an entry's bytes for the requests that send them.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    ops::Range,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{io, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_origin::{ContentMd5, UploadBody};
-use parking_lot::Mutex;
+use infinicache_origin::{ContentMd5, Publication, UploadBody};
 
-use super::{Transfer, parts::PART_BYTES};
+use super::{limit::PART_BYTES, progress::Step, state::Transfer};
 use crate::{
-    cache::value_reader::ValueReader,
-    metadata::{backlog::Backlog, catalog::Object},
-    write_back::store::intact,
+    cache::value_reader::ValueReader, metadata::catalog::Object, write_back::store::intact,
 };
 
 /// The size of the pieces of a held body. An origin has to take each within its timeout.
@@ -30,43 +22,13 @@ pub(super) enum Content {
     Document(Bytes),
 }
 
-/// A piece of work that a transfer may have to repeat.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
-    /// Sending the body that starts at this offset.
-    Send(u64),
-    /// Having the part with this number accepted.
-    Part(u16),
-    /// Comparing the origin's object with the entry.
-    Compare,
-}
-
-/// The most bytes that each step of a transfer has reached. If repeated bytes were progress, writers
-/// and `infinicache flush` would wait forever for an upload that never completes.
-pub(super) struct Progress {
-    backlog: Arc<Backlog>,
-    reached: Mutex<BTreeMap<Step, u64>>,
-}
-
-impl Progress {
-    pub(super) fn new(backlog: &Arc<Backlog>) -> Arc<Self> {
-        Arc::new(Self {
-            backlog: backlog.clone(),
-            reached: Mutex::default(),
-        })
-    }
-
-    /// Records that `step` has reached `bytes`, and returns whether that is further than before.
-    pub(super) fn advance(&self, step: Step, bytes: u64) -> bool {
-        let mut reached = self.reached.lock();
-        let furthest = reached.entry(step).or_default();
-        let is_new = bytes > *furthest;
-        if is_new {
-            *furthest = bytes;
-            self.backlog.progress.fetch_add(1, Relaxed);
-        }
-        is_new
-    }
+/// A request that publishes an entry, and the object that should result.
+pub(super) struct Request<'a> {
+    pub(super) publication: Publication<'a>,
+    pub(super) content: Content,
+    /// An ETag, without quotes, that only the entry's bytes can have. The origin may give another.
+    pub(super) etag: Option<String>,
+    pub(super) headers: &'a [(&'a str, &'a str)],
 }
 
 impl Transfer {

@@ -7,22 +7,12 @@ use futures_util::{FutureExt, StreamExt, stream};
 use infinicache_origin::{OriginError, Publication, UploadError, WriteCondition};
 
 use super::{
-    Target, Transfer, clear_failure,
     conditions::{Current, Form, Usage},
     confirm::Unconfirmed,
-    content::Content,
-    pause,
+    content::Request,
     sources::COPY_RETRIES,
+    state::{Target, Transfer, clear_failure, pause},
 };
-
-/// A request that publishes an entry, and the object that should result.
-pub(super) struct Request<'a> {
-    pub(super) publication: Publication<'a>,
-    pub(super) content: Content,
-    /// An ETag, without quotes, that only the entry's bytes can have. The origin may give another.
-    pub(super) etag: Option<String>,
-    pub(super) headers: &'a [(&'a str, &'a str)],
-}
 
 impl Transfer {
     /// Waits for the entry's turn, makes it visible, and returns its ETag at the origin.

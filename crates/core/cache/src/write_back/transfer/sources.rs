@@ -16,7 +16,10 @@ use infinicache_origin::{CopySource, UploadError};
 use infinicache_wire::{Attributes, copied_from::CopiedRange, write_back::ORIGIN_ETAG};
 use tracing::debug;
 
-use super::{Target, Transfer, conditions::unquoted};
+use super::{
+    conditions::unquoted,
+    state::{Target, Transfer},
+};
 use crate::keys::backlog_key::bucket_of;
 
 /// How often a failing copy is repeated before its bytes are uploaded.
