@@ -110,7 +110,7 @@ async fn leader_serves_the_usage_of_buckets() {
     bucket.put("a", vec!["a".into()], &options).await.unwrap();
     let mut names = served(cluster.admin()).await;
     names.retain(|it| it.contains("_collection_") || it.contains("_write_back_"));
-    assert_eq!(names.len(), 13);
+    assert_eq!(names.len(), 14);
     assert_eq!(names, documented(&["Usage of buckets and mirrors"]));
 }
 
