@@ -59,6 +59,7 @@ class Full(Saves):
         self.start()
         self.s3.put_object(Bucket="scratch", Key="neighbour", Body=BYTES)
         self.upload("back", BYTES * 4)
+        self.assert_metric("writes_total", 1, ',mode="backlog"')
         self.assertTrue(self.s3.get_object(Bucket="scratch", Key="neighbour")["Body"].read() == BYTES)
         self.restart(bucket=f"ckpt={self.origin.url},write=through")
         self.upload("through", BYTES * 4)

@@ -57,6 +57,14 @@ class GiveUp(Case):
         self.assert_origin_has({"forbidden": b"kept", "a": b"third", "b": b"small"})
         self.assertEqual(self.get("forbidden"), b"kept")
 
+    def test_held_write_is_given_up_behind_the_blocking_one(self) -> None:
+        for key in ("forbidden", "a", "b"):
+            self.put(key)
+        self.until_blocked_by("forbidden")
+        line = "flush ckpt/a --give-up --timeout 2s"
+        self.assertIn('"ckpt/forbidden" would still hold', self.command(line))
+        self.assertRegex(self.command(self.confirmed(line), succeeds=False), r"(?s)gave up 1 write.*2 writes left")
+
     def test_rotation_stays_given_up_after_a_failover(self) -> None:
         good = {"run/1/shard": b"weights", "run/latest": b"1"}
         for key, body in good.items():

@@ -57,7 +57,7 @@ pub struct Flush {
     #[arg(long, value_name = "BUCKET/PREFIX", requires = "give_up", conflicts_with_all = OTHER_ACTIONS)]
     with: Vec<String>,
 
-    /// With --give-up, apply the preview that printed this token
+    /// With --give-up, apply the preview that printed this token, and wait for the rest of the bucket
     #[arg(long, value_name = "TOKEN", requires = "give_up", conflicts_with_all = OTHER_ACTIONS)]
     confirm: Option<String>,
 

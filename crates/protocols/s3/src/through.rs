@@ -139,6 +139,11 @@ impl Through {
         self.request.method = Method::POST;
         self.request.query = vec![("uploadId".into(), id.into())];
         self.request.headers = only(&self.request.headers, &["if-match", "if-none-match"]);
+        self.for_lack_of_room()
+    }
+
+    /// Counts this completion as one that did not fit in the backlog.
+    pub(crate) fn for_lack_of_room(mut self) -> Self {
         self.reason = ThroughReason::Backlog;
         self
     }

@@ -148,12 +148,7 @@ pub(crate) async fn object_at_origin(
     metadata: &Metadata,
 ) -> Result<Stored> {
     if !key.origin.supports_forwarding() {
-        let needs_md5 = call.bucket.has_md5_etags || call.is_from_java();
-        match Through::new(call, key).put_file(content, needs_md5).await {
-            Ok(etag) => Ok(Stored::at_origin(etag, HeaderMap::new())),
-            Err(error) if error == S3Error::PRECONDITION_FAILED => Err(condition_failed(call)),
-            Err(error) => Err(error),
-        }
+        file(call, Through::new(call, key), content).await
     } else if single_part::is_needed(call, &key, content.length).await? {
         Ok(Stored {
             digests: single_part::put(call, key, content, metadata).await?,
@@ -162,6 +157,16 @@ pub(crate) async fn object_at_origin(
     } else {
         let headers = Through::new(call, key).put_as(content, metadata).await?;
         Ok(Stored::in_s3(headers))
+    }
+}
+
+/// Stores the request's object in a directory.
+pub(crate) async fn file(call: &Call, through: Through, content: Content) -> Result<Stored> {
+    let needs_md5 = call.bucket.has_md5_etags || call.is_from_java();
+    match through.put_file(content, needs_md5).await {
+        Ok(etag) => Ok(Stored::at_origin(etag, HeaderMap::new())),
+        Err(error) if error == S3Error::PRECONDITION_FAILED => Err(condition_failed(call)),
+        Err(error) => Err(error),
     }
 }
 

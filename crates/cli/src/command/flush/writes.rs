@@ -81,11 +81,20 @@ pub(super) fn preview(writes: &[QueuedWrite], name: &str, prefixes: &[String]) -
     );
     if !plan.released.is_empty() {
         text += &format!(
-            "It would release {} to the origin:\n{}\n\
-             A commit file, overwrite or delete among them can destroy the last good checkpoint.\n\
+            "It would release {}:\n{}\n\
+             Check for commit files, overwrites and deletes, which can destroy the last good checkpoint.\n\
              To give those up too, add --with BUCKET/PREFIX.\n",
             human::count(plan.released.len(), "later write"),
             describe(plan.released.iter().copied())
+        );
+    }
+    let blocker = writes
+        .iter()
+        .find(|write| matches!(write.state, WriteState::Failing(_) | WriteState::Lost));
+    if let Some(blocker) = blocker.filter(|blocker| blocker.sequence < plan.given_up[0].sequence) {
+        text += &format!(
+            "The earlier write of {:?} would still hold the bucket.\n",
+            blocker.name
         );
     }
     let token = plan.token();

@@ -43,8 +43,8 @@ impl Inquiry<'_> {
             return Err(Error::Refused(text.into()));
         }
         let Some(abandoned) = self.backlog.change(decision) else {
-            let text = "the backlog or the arguments differ from those of the preview, so nothing \
-                        was given up: preview again";
+            let text = "the backlog or the arguments differ from those of the preview, so this \
+                        request gave up nothing: preview again";
             return Err(Error::Refused(text.into()));
         };
         for entry in &abandoned {

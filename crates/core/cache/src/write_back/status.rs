@@ -79,10 +79,16 @@ impl Inquiry<'_> {
 
     /// Describes a wait for the first `count` entries.
     pub(super) fn pending(&self, queue: &Queue, before: Version, count: usize) -> BacklogReply {
-        let entries = || queue.entries().take(count);
+        let entries = || {
+            queue
+                .entries()
+                .take(count)
+                .filter(|entry| entry.state != State::Abandoned)
+        };
         BacklogReply::Pending(Pending {
             before,
-            objects: count as u64,
+            // Zero would tell a writer that waiting frees no room.
+            objects: entries().count().max(count.min(1)) as u64,
             bytes: entries()
                 .map(|it| it.key.size.saturating_sub(it.sent_bytes))
                 .sum(),

@@ -14,7 +14,7 @@ use super::{
     layout::{self, Layout},
     overflow::Overflow,
     part_files,
-    upload::{MAX_PARTS, Upload, in_pool, is_at_origin},
+    upload::{GOES_THROUGH, MAX_PARTS, Upload, in_pool, is_at_origin},
 };
 use crate::{
     auth::identity::hex,
@@ -188,7 +188,15 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
             let _permit = call.services.copy_permit(!is_cache).await?;
             let mut content = content(expected);
             content.in_pool = in_pool(&parts);
-            write::object(call, destination, content, metadata, |it| Ok(finish(it))).await?
+            match destination {
+                Destination::Directory(key) if upload.get(GOES_THROUGH).is_none() => {
+                    let through = Through::new(call, key).for_lack_of_room();
+                    write::file(call, through, content).boxed().await?
+                }
+                _ => {
+                    write::object(call, destination, content, metadata, |it| Ok(finish(it))).await?
+                }
+            }
         }
     };
     end(&upload, hidden).await;
