@@ -63,6 +63,10 @@ impl LocatedValue {
 
     /// Returns the end of the consecutive extents from `offset` on whose locations are known.
     pub fn located_until(&self, mut offset: u64) -> u64 {
+        // The leader describes an object's only extent in its place.
+        if self.located().record.is_none() {
+            return offset.max(self.located().size);
+        }
         while let Some(extent) = self.extents().and_then(|known| known.at(offset)) {
             offset = extent.range.end;
         }
