@@ -1,6 +1,6 @@
 //! Tests what a full or idle cache keeps: loops, only copies, `evict=never`, pins and written objects.
 
-use std::{fs, net::SocketAddr, path::PathBuf};
+use std::{fs, net::SocketAddr, path::PathBuf, time::Duration};
 
 use redis::AsyncCommands;
 use rustix::process::Signal;
@@ -360,6 +360,27 @@ async fn check_written_objects_hit(it: &Setup, bucket: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_written_to_a_directory_are_cached() {
     check_written_objects_hit(&Setup::start("", |up| up).await, "models").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_writes_leave_the_object_cached() {
+    let setup = Setup::start("", |up| up).await;
+    setup.write_model("small", 1);
+    setup.load("small", 1).await;
+    // Each write lets the object expire in a millisecond, which sometimes ends during that command.
+    for _ in 0..300 {
+        let refused = setup
+            .s3
+            .send("PUT", "models/small/0", &[("if-none-match", "*")], vec![1]);
+        assert_eq!(refused.await.unwrap_err(), "PreconditionFailed");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        setup
+            .s3
+            .send("HEAD", "models/small/0", &[], Vec::new())
+            .await
+            .unwrap();
+    }
+    assert_eq!(setup.load("small", 1).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -498,6 +498,15 @@ impl Cache {
         if at_ms.is_some_and(|at| at <= self.shared.metadata.now_ms()) {
             return self.delete(key).await;
         }
+        self.schedule_expiry(key, at_ms).await
+    }
+
+    /// Like [`Self::set_expiry`], but a time that has passed makes the value expire.
+    pub(crate) async fn schedule_expiry(
+        &self,
+        key: &[u8],
+        at_ms: Option<u64>,
+    ) -> Result<bool, Error> {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.shared.metadata.admit_change(key).await?;
         // The head of a written object stays beyond its time to live, which only its origin can renew.

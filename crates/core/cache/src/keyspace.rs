@@ -429,6 +429,14 @@ impl Keyspace {
         self.cache.set_expiry(&self.keys.encode(key), at).await
     }
 
+    /// Like [`Self::set_expiry`], for a time that was in the future when the command began. If that has
+    /// passed by now, the key expires, which unlike a delete keeps the cached bytes of an origin's object.
+    pub async fn schedule_expiry(&self, key: &[u8], at: u64) -> Result<bool, Error> {
+        self.cache
+            .schedule_expiry(&self.keys.encode(key), Some(at))
+            .await
+    }
+
     /// Returns the version of the last commit, or `None` while the cache is closed.
     pub fn last_commit(&self) -> Option<Version> {
         self.cache

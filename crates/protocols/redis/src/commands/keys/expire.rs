@@ -46,8 +46,9 @@ pub(crate) async fn run(
 ) -> Answer {
     let options = parse(&args[3..])?;
     let number = integer(&args[2])?;
+    let now = keyspace.now();
     let base = match since {
-        Since::Now => keyspace.now(),
+        Since::Now => now,
         Since::Epoch => 0,
     };
     let at = time(number, unit, base).ok_or_else(|| ErrorReply::expire_time(name))?;
@@ -55,7 +56,11 @@ pub(crate) async fn run(
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
     let found = keyspace.stat(key).await?;
     let allowed = found.is_some_and(|found| options.allow(found.expires_at, at));
-    let set = allowed && keyspace.set_expiry(key, Some(at)).await?;
+    let set = match allowed {
+        true if at > now => keyspace.schedule_expiry(key, at).await?,
+        true => keyspace.set_expiry(key, Some(at)).await?,
+        false => false,
+    };
     Ok(BytesFrame::Integer(i64::from(set)))
 }
 
