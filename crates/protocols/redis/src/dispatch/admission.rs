@@ -11,6 +11,7 @@ use infinicache_cache::{Closed, Keyspace};
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::Command;
+use infinicache_wire::control::ControlCommand;
 use tokio::time;
 
 use crate::{
@@ -43,6 +44,16 @@ pub(crate) async fn until_open(keyspace: &Keyspace) -> Result<(), ErrorReply> {
             }
             result => return Ok(result?),
         }
+    }
+}
+
+/// Ends the read or write that a refused `IC.RELEASE` or `IC.ABORT` names, because clients do not repeat
+/// those. The reply must stay an error: they also send one to find out whether the cache is open.
+fn free_resources(keyspace: &Keyspace, command: &Command) {
+    match ControlCommand::parse(&command.args) {
+        Ok(ControlCommand::Release { lease }) => keyspace.release_lease(lease),
+        Ok(ControlCommand::Abort { write }) => keyspace.abort_write(write),
+        _ => {}
     }
 }
 
@@ -164,6 +175,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     if spec.needs_values()
         && let Err(refused) = until_open(&session.keyspace).await
     {
+        free_resources(&session.keyspace, command);
         return Ok(Err(refused));
     }
     // As in Redis, queuing a command for `EXEC` counts as using memory.
