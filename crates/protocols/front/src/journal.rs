@@ -29,7 +29,7 @@ const GUARANTEED_BYTES: usize = 64 << 10;
 const OVERHEAD: usize = 64;
 
 /// The reply to a command that a lost leader may have run and that cannot be replayed.
-pub(crate) const IN_DOUBT: &str =
+const IN_DOUBT: &str =
     "INDOUBT the leader was lost before it replied; the command may or may not have run";
 
 /// The reply to a command that has not run and cannot be replayed.

@@ -13,7 +13,7 @@ use crate::{
     caller::Caller,
     commands::{Commands, Upstream, lock},
     error::SessionError,
-    journal::{IN_DOUBT, Journal},
+    journal::Journal,
     leader::LeadingProxy,
     options::FrontOptions,
     replies::{Ended, Replies},
@@ -25,6 +25,10 @@ use crate::{
 
 /// The reply to a command that no leader has started.
 const LOADING: &str = "LOADING no leader is available to run the command";
+
+/// The reply to a command whose leader is silent and has no successor. That leader may only be paused.
+const MAY_STILL_RUN: &str =
+    "INDOUBT no leader replied in time; the command may have run, or may still run";
 
 /// Commands wait for the subscribers to resume for this fraction of the failover wait.
 const SUBSCRIBER_WAIT_DIVISOR: u32 = 5;
@@ -224,7 +228,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
                 "no new leader was available in time",
             ));
         }
-        self.replies.refuse(IN_DOUBT, in_doubt).await?;
+        self.replies.refuse(MAY_STILL_RUN, in_doubt).await?;
         self.replies.refuse(LOADING, not_begun).await
     }
 

@@ -287,7 +287,7 @@ async fn failover_timeout_fails_commands_but_keeps_the_session() {
     first.read_until("1").await;
     leads.send_replace(None);
     drop(first);
-    client.assert_reply(&format!("-{IN_DOUBT}\r\n")).await;
+    client.assert_reply(&format!("-{MAY_STILL_RUN}\r\n")).await;
     client.send("SET a 2\r\n").await;
     client.assert_reply(&format!("-{LOADING}\r\n")).await;
 
@@ -327,7 +327,7 @@ async fn command_times_out_when_no_leader_is_known() {
     client.send("SET a 1\r\n").await;
     silent.read_until("1").await;
     leads.send_replace(None);
-    client.assert_reply(&format!("-{IN_DOUBT}\r\n")).await;
+    client.assert_reply(&format!("-{MAY_STILL_RUN}\r\n")).await;
 }
 
 #[tokio::test]
