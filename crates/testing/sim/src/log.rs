@@ -44,8 +44,8 @@ struct Inner {
     lines: Mutex<Vec<String>>,
     history: Mutex<History>,
     reports: Mutex<Vec<(Millis, Report)>>,
-    /// Process names of the proxies that know of a newer leader.
-    fenced: Mutex<BTreeSet<String>>,
+    /// The proxies, or the terms of replicas, that have learned of a newer leader.
+    fenced: Mutex<Vec<Process>>,
     /// Proxies whose members all became unresponsive, and that have had no members since.
     memberless: Mutex<BTreeSet<u32>>,
     /// Proxies that have replayed the backing store's log.
@@ -85,7 +85,17 @@ impl Log {
     /// Returns whether a proxy knows of a newer leader.
     pub(crate) fn is_fenced(&self, proxy: &Process) -> bool {
         let fenced = self.0.fenced.lock().expect("lock is not poisoned");
-        fenced.contains(proxy.root().name())
+        fenced
+            .iter()
+            .any(|term| term.root().name() == proxy.root().name())
+    }
+
+    /// Like [`Self::is_fenced`], but ignores earlier terms. A replica can lead again after those.
+    fn is_term_fenced(&self, proxy: &Process) -> bool {
+        let fenced = self.0.fenced.lock().expect("lock is not poisoned");
+        fenced
+            .iter()
+            .any(|term| term.is_alive() && term.root().name() == proxy.root().name())
     }
 
     pub(crate) fn log_readers(&self) -> MutexGuard<'_, BTreeSet<u32>> {
@@ -156,7 +166,7 @@ impl Log {
                 // Without members the proxy must not serve requests, so nothing is excused yet.
                 if line.field("members") == "0" {
                     self.memberless().insert(run_of_process());
-                } else if !Process::current().is_some_and(|it| self.is_fenced(&it)) {
+                } else if !Process::current().is_some_and(|it| self.is_term_fenced(&it)) {
                     history.unsafe_view_changes += 1;
                 }
             }
@@ -170,9 +180,8 @@ impl Log {
                 history.unsafe_view_changes += 1;
             }
             "leader_fenced" => {
-                let proxy = Process::current().map(|it| it.root().name().to_owned());
                 let mut fenced = self.0.fenced.lock().expect("lock is not poisoned");
-                fenced.extend(proxy);
+                fenced.extend(Process::current());
             }
             _ => {}
         }

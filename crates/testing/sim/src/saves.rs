@@ -95,6 +95,10 @@ impl Job {
         let ended = timeout(PROGRESS_TIMEOUT, join_all(writers)).await;
         ended.map_err(|_| "no progress: a request still waits after the faults have ended")?;
         self.until_flushed().await?;
+        if self.plan.saves == Saves::FailingPool {
+            // A partition lasts for an idle connection until TCP keepalive ends that, after 30 s.
+            pause(30_000, 30_100).await;
+        }
         faults::until_healthy(world).await;
         while self.origin().late_requests > 0 {
             pause(500, 600).await;

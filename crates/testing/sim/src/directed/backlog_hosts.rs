@@ -64,10 +64,14 @@ pub(super) async fn growth(world: Arc<World>) -> Outcome {
         pause(200, 600).await;
     }
     pause(12_000, 13_000).await;
-    let code = report(&world).await?.hosts.map(|hosts| hosts.code);
-    if code.as_deref() != Some("7+2") {
-        return Err(format!("other values get the code {code:?}"));
-    }
+    // A dropped wake narrows the code until the next one.
+    eventually(|| async {
+        match report(&world).await?.hosts.map(|hosts| hosts.code) {
+            Some(code) if code == "7+2" => Ok(()),
+            code => Err(format!("other values get the code {code:?}")),
+        }
+    })
+    .await?;
     save(&world, "second").await?;
     if chance(50) {
         send(&world, &[b"FLUSHALL"]).await?;
