@@ -66,6 +66,19 @@ class Copies(ScriptedCase):
         self.assertEqual(self.moved_bytes, len(SMALL) + len(LARGE))
         self.assert_copies_are_conditional()
 
+    def test_flush_copies_a_larger_source_in_parts_unless_it_is_replaced(self) -> None:
+        self.start(",survive=nodes,backlog=30MiB")
+        body = LARGE * 2
+        self.put("a", body)
+        self.on("copy", lambda _: self.origin.put("a", body[::-1]), "c")
+        for key in "b", "c":
+            self.flush()
+            self.assertEqual(self.moved_bytes, len(body))
+            self.s3.copy_object(Bucket="ckpt", Key=key, CopySource="ckpt/a")
+        self.flush()
+        self.assertEqual(self.kinds("b").count("copy"), 3)
+        self.assert_origin_has({"a": body[::-1], "b": body, "c": body})
+
     def test_copy_keeps_its_source_across_a_failover(self) -> None:
         self.start(",survive=nodes,backlog=30MiB")
         self.put("a", LARGE)

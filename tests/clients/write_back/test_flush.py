@@ -13,6 +13,8 @@ from .scripted import Reply, Request, ScriptedCase, error
 
 LARGE = random.Random(2).randbytes(9 * MIB)
 MEDIUM = LARGE[: 2 * MIB]
+# A gateway does not buffer a part of this size.
+STREAMED = LARGE * 2
 
 
 def lose_reply(request: Request) -> Reply:
@@ -50,7 +52,12 @@ class Flush(ScriptedCase):
         self.once("create", lambda _: error(500, "InternalError"))
         self.on("complete", lose_reply)
         self.s3.upload_fileobj(io.BytesIO(LARGE), "ckpt", "large")
+        upload = {"Bucket": "ckpt", "Key": "streamed"}
+        upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+        self.s3.upload_part(**upload, PartNumber=1, Body=STREAMED)
         self.on("part", damage)
+        with self.fails("ServiceUnavailable"):
+            self.s3.upload_part(**upload, PartNumber=2, Body=STREAMED)
         with self.fails("ServiceUnavailable"):
             self.s3.upload_fileobj(io.BytesIO(LARGE), "ckpt", "damaged")
         self.assert_origin_has({"large": LARGE})
@@ -60,11 +67,12 @@ class Flush(ScriptedCase):
         self.on("part", lambda request: None if "content-md5" in request.headers else error(501, "NotImplemented"))
         upload = {"Bucket": "ckpt", "Key": "a"}
         upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+        self.s3.upload_part(**upload, PartNumber=1, Body=LARGE)
         with self.fails("ServiceUnavailable"):
-            self.s3.upload_part(**upload, PartNumber=1, Body=MEDIUM)
-        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=MEDIUM)["ETag"]}
+            self.s3.upload_part(**upload, PartNumber=1, Body=STREAMED)
+        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=STREAMED)["ETag"]}
         self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
-        self.assert_origin_has({"a": MEDIUM})
+        self.assert_origin_has({"a": STREAMED})
 
     def test_lost_reply_stores_nothing_twice(self) -> None:
         self.start()

@@ -1,7 +1,7 @@
 //! The checksums of puts and parts. They detect damage on the way, and Object Lock requires them.
 //!
-//! Every S3 server knows `Content-MD5`, but that precedes the body. A long body that can be read only
-//! once therefore ends with a CRC32 instead.
+//! Every S3 server knows `Content-MD5`, but that precedes the body. A body that can be read only once
+//! is therefore held in memory first. If it is too long for that, it ends with a CRC32 instead.
 
 use std::io;
 
@@ -29,6 +29,9 @@ const CRC32: &str = "x-amz-checksum-crc32";
 
 /// The size up to which a body is held in memory without a permit, like any connection's buffer.
 const SMALL_BYTES: u64 = 256 << 10;
+
+/// The size up to which a body is held if the memory is free. It covers the default parts of the SDKs.
+const PART_BYTES: u64 = 16 << 20;
 
 /// The MD5 of a request's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +104,13 @@ impl Origin {
         }
         let mut request = request.clone();
         let body = frames.map_ok(|frame| frame.into_data().unwrap_or_default());
-        if request.length <= SMALL_BYTES || !sends_trailers {
+        // Only half of the memory, so that no body waits for it while a trailer would do.
+        let spare = self
+            .client
+            .held_bytes
+            .available_permits()
+            .saturating_sub(MAX_HELD_BYTES / 2);
+        if request.length <= (spare as u64).clamp(SMALL_BYTES, PART_BYTES) || !sends_trailers {
             return Box::pin(self.forward_held(key, request, body.boxed())).await;
         }
         let trailer = HeaderValue::from_static(CRC32);

@@ -470,6 +470,10 @@ impl Through {
         let key = self.key.clone();
         let request = self.request.clone();
         let needs_checksum = self.needs_checksum;
+        if needs_checksum {
+            // If the body is held for its MD5, the client sees no progress while a slow origin takes it.
+            self.waiter.keep_alive();
+        }
         let sending = async move {
             if needs_checksum {
                 origin_retries::forward(&key, &request, frames).await

@@ -104,6 +104,11 @@ impl Waiter {
         }
     }
 
+    /// Sends interim responses from now on, if the client can take them.
+    pub(crate) fn keep_alive(&self) {
+        self.heartbeat.iter().for_each(Heartbeat::start);
+    }
+
     pub(crate) fn begin(&self) -> Wait {
         Wait {
             heartbeat: self.heartbeat.clone(),

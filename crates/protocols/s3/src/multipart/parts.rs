@@ -25,6 +25,7 @@ use crate::{
     response,
     through::Through,
     write::{self, Attempt, Stored},
+    write_back::Waiter,
     xml::Xml,
 };
 
@@ -149,6 +150,7 @@ pub(super) async fn store(
             let overflow = Overflow::start(call, upload, origin).boxed().await?;
             // Only now, so that the client's next attempt finds the overflow and does not wait again.
             direct::require_body(call)?;
+            Waiter::of(call).keep_alive();
             break overflow
                 .store(hidden, upload, number, content)
                 .boxed()

@@ -11,7 +11,7 @@ use crate::{
     origin_key::OriginKey,
     payload::digest::{Content, Digests},
     staging::Staging,
-    write_back::{self, Sender},
+    write_back::{self, Sender, Waiter},
 };
 
 /// Returns whether the request's put of `length` bytes should reach its S3 origin this way.
@@ -41,6 +41,7 @@ pub(crate) async fn put(
         staged = Some(copy);
     }
     let completed = at_origin::abort_unless_completed(key.clone(), id.clone());
+    Waiter::of(call).keep_alive();
     let part = origin
         .upload_part(name, &id, 1, length, content.stream)
         .await?;

@@ -117,7 +117,8 @@ impl Transfer {
 
         let sources = self.find_sources(target, &attributes).boxed().await?;
         // A larger copy is made in parts: they need not wait for their turn, and have no limit of 5 GiB.
-        if size <= PART_BYTES
+        // For two parts, that is not worth four requests instead of one.
+        if size <= 2 * PART_BYTES
             && let Some(source) = sources.of_whole(size)
         {
             let etag = ContentMd5::from_etag(&source.etag).map(ContentMd5::etag);
