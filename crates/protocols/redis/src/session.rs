@@ -118,6 +118,12 @@ pub(crate) enum Next {
 }
 
 impl<R, W> RedisSession<R, W> {
+    /// Returns whether its commands come from a process with the pool secret. A front's proof does not
+    /// cover the commands of its client.
+    pub(crate) fn is_pool_process(&self) -> bool {
+        self.proof.is_given && self.front.is_none()
+    }
+
     /// Returns whether the client has authenticated, or the default user needs no password.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.client.is_authenticated(self.state.accounts())

@@ -11,7 +11,7 @@ use infinicache_cache::{Closed, Keyspace};
 use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
 use infinicache_resp::Command;
-use infinicache_wire::control::ControlCommand;
+use infinicache_wire::{control::ControlCommand, pages::FetchRequest};
 use tokio::time;
 
 use crate::{
@@ -47,12 +47,20 @@ pub(crate) async fn until_open(keyspace: &Keyspace) -> Result<(), ErrorReply> {
     }
 }
 
-/// Ends the read or write that a refused `IC.RELEASE` or `IC.ABORT` names, because clients do not repeat
-/// those. The reply must stay an error: they also send one to find out whether the cache is open.
-fn free_resources(keyspace: &Keyspace, command: &Command) {
+/// Ends the read, write or fetch that a refused command was to end, because clients do not repeat those.
+/// The reply must stay an error: they also send `IC.RELEASE` to find out whether the cache is open.
+async fn free_resources<R: Input, W: Output>(session: &mut RedisSession<R, W>, command: &Command) {
+    let keyspace = &session.keyspace;
     match ControlCommand::parse(&command.args) {
         Ok(ControlCommand::Release { lease }) => keyspace.release_lease(lease),
         Ok(ControlCommand::Abort { write }) => keyspace.abort_write(write),
+        Ok(ControlCommand::Fetch { key, request })
+            if matches!(*request, FetchRequest::End(_)) && session.is_pool_process() =>
+        {
+            let _ = keyspace
+                .fetch_page(&mut session.owned, &key, &request)
+                .await;
+        }
         _ => {}
     }
 }
@@ -175,7 +183,7 @@ pub(super) async fn wait_until_runnable<R: Input, W: Output>(
     if spec.needs_values()
         && let Err(refused) = until_open(&session.keyspace).await
     {
-        free_resources(&session.keyspace, command);
+        Box::pin(free_resources(session, command)).await;
         return Ok(Err(refused));
     }
     // As in Redis, queuing a command for `EXEC` counts as using memory.

@@ -41,8 +41,8 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
             Flow::Continue,
         ));
     }
-    // Every reader trusts a stored page. A front's proof does not cover the commands of its client.
-    let is_pool_process = forwarded::is_proven_peer(session) && session.front.is_none();
+    // Every reader trusts a stored page.
+    let is_pool_process = session.is_pool_process();
     let is_fetch = || args[0].eq_ignore_ascii_case(control::Verb::Fetch.name().as_bytes());
     if matches!(verb, Verb::Smart(_)) && !is_pool_process && is_fetch() {
         return Err(ErrorReply::text("NOPERM IC.FETCH requires the pool secret"));

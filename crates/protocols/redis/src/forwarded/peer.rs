@@ -25,7 +25,7 @@ const REFUSED: ErrorReply = ErrorReply::text("WRONGPASS invalid proof of the poo
 #[derive(Debug, Default)]
 pub(crate) struct Proof {
     challenge: Option<String>,
-    pub(super) is_given: bool,
+    pub(crate) is_given: bool,
     /// True if the connection is served only after a valid proof.
     pub(super) is_needed: bool,
     pub(crate) transport: Transport,
