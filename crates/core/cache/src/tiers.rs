@@ -319,7 +319,7 @@ pub(crate) fn count_read(cache: &Cache, record: &OriginRecord, range: &Range<u64
     let length = range.end - range.start;
     // The lookup's download may be stored by now, but it was not when the client asked.
     let downloaded = record.uncounted.swap(0, Relaxed).min(length);
-    let missing = missing_bytes(cache, record, range).max(downloaded);
+    let missing = downloaded + missing_bytes(cache, record, &(range.start + downloaded..range.end));
     cache.metrics().origins.read(length, missing);
     if let Some(counters) = cache.metrics().collections.of(&record.key) {
         counters.read(length, missing);
@@ -356,4 +356,39 @@ pub(crate) fn report(cache: &Cache) -> Option<StoreReport> {
         lag_seconds: metrics.backup_lag.get(),
         failure: metrics.requests.store_failure(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_engine::{Pool, WriteOptions};
+    use infinicache_wire::pages::Record;
+
+    use super::{OriginRecord, Relaxed, count_read};
+    use crate::cache::fixture::OneNode;
+
+    #[tokio::test]
+    async fn first_page_counts_as_a_miss_even_if_the_lookup_has_stored_it() {
+        let one = OneNode::new().await;
+        let record = Record {
+            id: one.cache.next_version(),
+            size: 4_096,
+            page_bytes: 1_024,
+            origin: Some(1),
+            validator: None,
+        };
+        let record = OriginRecord::new("key".into(), record, true);
+        let opened = Pool::open(&one.cache, &record.page_key(0), Some(1_024), false).await;
+        let write = opened.unwrap().write;
+        one.cache.reserve(write, 1_024).await.unwrap();
+        one.cache
+            .commit(write, 1_024, &WriteOptions::default())
+            .await
+            .unwrap();
+        record.state().pages.insert(0);
+        record.uncounted.store(1_024, Relaxed);
+        for total in [4_096, 4_096 + 3_072] {
+            assert!(!count_read(&one.cache, &record, &(0..4_096)));
+            assert_eq!(one.cache.metrics().origins.report().miss_bytes, total);
+        }
+    }
 }
