@@ -47,7 +47,7 @@ struct Activity {
     until: Instant,
     /// The size of its parts.
     bytes: u64,
-    /// What it has added to its group's sum.
+    /// The bytes that it has added to its group's sum.
     counted: u64,
 }
 

@@ -43,7 +43,7 @@ struct WriteCounts {
     exposure: Exposure,
 }
 
-/// What a bucket lacks of the protection that it promises, as of the last survey.
+/// The promised protection that a bucket lacks, as of the last survey.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Exposure {
     /// The number of acknowledged writes that lack some of it.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 /// How long a form is used before the standard one is tried again. A refusal may have had another cause.
 const MEMORY: Duration = Duration::from_secs(600);
 
-/// What the origin has under a key.
+/// The state of a key at the origin.
 #[derive(Clone, Default)]
 pub(super) enum Current {
     /// The credentials may allow only writes.

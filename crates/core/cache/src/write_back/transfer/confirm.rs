@@ -25,7 +25,7 @@ pub(crate) const SETTLE_TIMEOUTS: u32 = 3;
 pub(super) struct Unconfirmed {
     /// Their number, and that of the later responses that an effect would explain.
     count: u32,
-    /// What the origin had before the first.
+    /// The state of the key before the first request.
     replaced: Current,
     /// When the last one failed that the origin itself has not answered.
     unanswered_at: Option<Instant>,
