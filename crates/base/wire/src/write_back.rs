@@ -82,11 +82,11 @@ pub struct Claim {
     pub id: u64,
     /// The size of the object or part in bytes.
     pub size: u64,
-    /// What the room is for.
+    /// The purpose of the room.
     pub purpose: Purpose,
 }
 
-/// What a [`Claim`] is for. A request that names an upload keeps its parts from being evicted.
+/// The purpose of a [`Claim`]. A request that names an upload keeps its parts from being evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Purpose {
@@ -216,7 +216,7 @@ pub struct BacklogReport {
     pub held_objects: u64,
     /// Number of acknowledged writes that no longer have full parity, or no longer survive a host.
     pub endangered_objects: u64,
-    /// What they lack: the [`ThroughReason`] `parity` if any lacks that, and otherwise `hosts`.
+    /// Their missing protection: the [`ThroughReason`] `parity` if any lacks that, and otherwise `hosts`.
     pub endangered_reason: Option<String>,
     /// True if new writes go through, because no code survives a host on the current nodes.
     pub lacks_hosts: bool,

@@ -24,7 +24,7 @@ use crate::error::OriginError;
 /// priority or a dead connection.
 const SHARED_REQUEST_WAIT: Duration = Duration::from_secs(2);
 
-/// What a server itself does with a request for a file.
+/// A server's own response to a request for a file.
 #[derive(Debug)]
 pub enum Handling<R, L> {
     /// It responds, possibly after a redirect to this link of its own.
