@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backoff;
+pub mod blank;
 pub mod clock;
 pub mod counter;
 pub mod failpoint;

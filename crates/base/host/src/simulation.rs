@@ -36,6 +36,7 @@ const WEIGHTS: [u64; 4] = [0, 1, 1, 10];
 thread_local! {
     static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
     static PROCESS: RefCell<Option<Process>> = const { RefCell::new(None) };
+    static IDLE_WAKER: RefCell<Option<Waker>> = const { RefCell::new(None) };
 }
 
 struct World {
@@ -83,6 +84,7 @@ pub fn run<T>(
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
+        .on_thread_park(|| IDLE_WAKER.take().into_iter().for_each(Waker::wake))
         .build()
         .expect("building a runtime without I/O cannot fail");
     let began = {
@@ -113,6 +115,22 @@ pub fn run<T>(
         output,
         reached: world.reached,
     }
+}
+
+/// Waits until all tasks are idle, and then advances the clock by `step`, which may be shorter than
+/// the millisecond of tokio's timers. Only one spawned task may call it.
+pub async fn advance_when_idle(step: Duration) {
+    let mut has_waited = false;
+    std::future::poll_fn(|context| {
+        if has_waited && IDLE_WAKER.with_borrow(Option::is_none) {
+            return Poll::Ready(());
+        }
+        has_waited = true;
+        IDLE_WAKER.set(Some(context.waker().clone()));
+        Poll::Pending
+    })
+    .await;
+    tokio::time::advance(step).await;
 }
 
 /// Returns whether this thread is running a simulation.
@@ -318,7 +336,12 @@ where
         if state.is_dead {
             spawned.abort();
         }
-        state.tasks.retain(|it| !it.is_finished());
+        // Only when the list is full, because a leader has thousands of tasks.
+        if state.tasks.len() == state.tasks.capacity() {
+            state.tasks.retain(|task| !task.is_finished());
+            let running = state.tasks.len();
+            state.tasks.reserve(running);
+        }
         state.tasks.push(spawned.abort_handle());
     }
     spawned

@@ -12,8 +12,9 @@ use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket};
 use tracing::debug;
 
-/// The accept queue length of a listener on all addresses.
-const BACKLOG: u32 = 1024;
+/// The accept queue length, which is Linux's default maximum. A node gets 1,152 connections at once from
+/// 1,024 ranks and their fronts, and each one beyond the queue waits a second to retransmit.
+pub(crate) const BACKLOG: u32 = 4096;
 
 /// Binds `address`. `[::]` also accepts IPv4, and becomes `0.0.0.0` on a host without IPv6.
 pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {

@@ -43,10 +43,6 @@ use tracing::{debug, warn};
 /// The delay before retrying a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The accept queue length of a listener that changes hands between processes. With the default of
-/// 128, part of a burst of clients would have to retransmit.
-const BACKLOG: i32 = 1024;
-
 /// A listener for TCP connections.
 #[cfg(not(feature = "simulation"))]
 pub type Listener = TcpListener;
@@ -80,6 +76,7 @@ pub async fn listen(address: SocketAddr, keepalive: Keepalive) -> io::Result<Lis
         return simulation::Listener::bind(address).map(Listener::Simulated);
     }
     let listener = dual_stack::bind(address).await?;
+    rustix::net::listen(&listener, dual_stack::BACKLOG as i32)?;
     congestion::avoid_pacing(&listener);
     keepalive.apply(&listener);
     Ok(listener.into())
@@ -112,7 +109,7 @@ pub fn inherit(keepalive: Keepalive) -> io::Result<Listener> {
 )]
 pub fn adopt(listener: std::net::TcpListener, keepalive: Keepalive) -> io::Result<Listener> {
     listener.set_nonblocking(true)?;
-    rustix::net::listen(&listener, BACKLOG)?;
+    rustix::net::listen(&listener, dual_stack::BACKLOG as i32)?;
     let listener = TcpListener::from_std(listener)?;
     congestion::avoid_pacing(&listener);
     keepalive.apply(&listener);

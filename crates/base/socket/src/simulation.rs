@@ -4,10 +4,12 @@
 //! each end notices after its own delay. Nothing crosses a partition, not even a reset.
 //!
 //! - `latency`: the latency distribution;
+//! - [`links`]: limited rates and a fixed delay instead, for measurements;
 //! - `pipe`: the in-flight data of one connection;
 //! - `stream`: the two ends of a connection, as sockets.
 
 mod latency;
+pub mod links;
 mod pipe;
 mod stream;
 
@@ -27,9 +29,7 @@ use tokio::time::sleep;
 
 pub use self::stream::{ReadHalf, SimulatedStream, WriteHalf};
 use self::{latency::latency, pipe::Pipe};
-
-/// The length of a listener's accept queue.
-const BACKLOG: usize = 128;
+use crate::dual_stack::BACKLOG;
 
 /// The time after which connecting to an unreachable address fails.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -82,6 +82,7 @@ impl Network {
 /// Resets the network for a new simulation. If `is_slow`, long delays are frequent.
 pub fn begin(is_slow: bool) {
     latency::set_slow(is_slow);
+    links::stop();
     NETWORK.set(Network::default());
 }
 
@@ -172,7 +173,7 @@ impl Queue {
     /// Enqueues a connection. Returns `false` if the queue is full.
     fn push(&self, stream: SimulatedStream) -> bool {
         let mut queue = self.0.lock().expect("lock poisoned");
-        if queue.0.len() >= BACKLOG {
+        if queue.0.len() >= BACKLOG as usize {
             return false;
         }
         queue.0.push_back(stream);
@@ -252,7 +253,7 @@ pub async fn connect(to: SocketAddr) -> io::Result<SimulatedStream> {
     let from = Process::current()
         .expect("connect called outside a simulated process")
         .address();
-    sleep(latency()).await;
+    cross(from, to.ip()).await;
     let reaches = NETWORK.with_borrow(|it| it.reaches(from, to.ip()));
     if !reaches {
         sleep(CONNECT_TIMEOUT).await;
@@ -262,7 +263,7 @@ pub async fn connect(to: SocketAddr) -> io::Result<SimulatedStream> {
         let queue = network.listeners.get(&to).and_then(Weak::upgrade);
         let from = SocketAddr::new(from, network.port(from));
         network.made += 1;
-        let pipe = Arc::new(Pipe::new(network.made, [from, to]));
+        let pipe = Pipe::new(network.made, [from, to]);
         network
             .connections
             .insert(network.made, Arc::downgrade(&pipe));
@@ -271,12 +272,21 @@ pub async fn connect(to: SocketAddr) -> io::Result<SimulatedStream> {
     });
     let is_accepted = queue.is_some_and(|queue| queue.push(far));
     let began = clock::now();
-    sleep(latency()).await;
+    cross(to.ip(), from).await;
     if !is_accepted {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     tracing::trace!(%to, took = ?(clock::now() - began), "connected");
     Ok(near)
+}
+
+/// Waits while one packet travels.
+async fn cross(from: IpAddr, to: IpAddr) {
+    if links::are_limited() {
+        links::transfer(from, to, 1).await;
+    } else {
+        sleep(latency()).await;
+    }
 }
 
 #[cfg(test)]

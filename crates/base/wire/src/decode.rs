@@ -19,6 +19,7 @@
 //! its header, in one read and without a copy.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::Limit};
+use infinicache_host::blank;
 
 use crate::{
     footprint::PAGE,
@@ -90,7 +91,8 @@ impl Decoder {
     /// the buffer is allocated now. A wrong hint costs a copy.
     pub fn expect(&mut self, length: usize) {
         let expected = Some(length).filter(|it| (LARGE_PAYLOAD..=MAX_PAYLOAD).contains(it));
-        if expected == self.expected || !self.is_between_frames() {
+        if expected == self.expected || !self.is_between_frames() || blank::bytes(length).is_some()
+        {
             return;
         }
         self.expected = expected;
@@ -105,6 +107,10 @@ impl Decoder {
 
     /// Returns the buffer to read the next bytes into. It always has spare capacity.
     pub fn buffer(&mut self) -> Limit<&mut BytesMut> {
+        if self.may_be_blank() {
+            self.ahead.reserve(SHORT_READ_AHEAD);
+            return (&mut self.ahead).limit(SHORT_READ_AHEAD);
+        }
         if let Some(header) = self.large_header() {
             let length = header.length as usize;
             // The read-ahead must not add a page, because a node keeps this buffer.
@@ -199,12 +205,26 @@ impl Decoder {
             self.payload.truncate(length);
             return Some(std::mem::take(&mut self.payload).freeze());
         }
+        if let Some(zeros) = blank::bytes(length)
+            && self.ahead.starts_with(blank::PLACEHOLDER)
+        {
+            self.ahead.advance(blank::PLACEHOLDER.len());
+            return Some(Bytes::from_static(zeros));
+        }
         let payload = (self.ahead.len() >= length).then(|| self.ahead.split_to(length))?;
         Some(if self.is_oversized {
             Bytes::copy_from_slice(&payload)
         } else {
             payload.freeze()
         })
+    }
+
+    /// Returns whether a simulated link may still deliver a placeholder for the pending payload.
+    fn may_be_blank(&self) -> bool {
+        self.header
+            .is_some_and(|header| blank::bytes(header.length as usize).is_some())
+            && self.payload.capacity() == 0
+            && self.ahead.len() < blank::PLACEHOLDER.len()
     }
 
     fn large_header(&self) -> Option<Header> {

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, future::Future, io};
 
 use bytes::{Bytes, BytesMut};
+use infinicache_host::blank;
 use infinicache_wire::write_reference::WriteReference;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -38,7 +39,8 @@ impl Source for Bytes {
 /// Returns `most` zeros, or 256 KiB of them if that is less, without allocating.
 pub fn zeros(most: u64) -> Bytes {
     static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
-    Bytes::from_static(&ZEROS[..most.min(ZEROS.len() as u64) as usize])
+    let length = most.min(ZEROS.len() as u64) as usize;
+    Bytes::from_static(blank::bytes(length).unwrap_or(&ZEROS[..length]))
 }
 
 /// A [`Source`] that reads each piece from an [`AsyncRead`] directly into a new buffer.

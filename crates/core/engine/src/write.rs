@@ -29,7 +29,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::StreamExt;
 use infinicache_erasure::{Code, Coder, Geometry, UNIT_MAX};
-use infinicache_host::clock;
+use infinicache_host::{blank, clock};
 use infinicache_wire::{MAX_PAYLOAD, MemberId, Reply, WriteId};
 use tokio::time;
 use tracing::debug;
@@ -426,6 +426,14 @@ impl<P: Pool> Upload<P> {
     fn send_parity(&mut self, stripe: u32, units: &[Bytes], mut memory: Reservation) {
         let code = self.geometry.code();
         let length = units.first().map_or(0, Bytes::len);
+        if let Some(zeros) = blank::bytes(length)
+            && units.iter().all(|unit| blank::is_blank(unit))
+        {
+            for index in code.data()..code.width() {
+                self.send(index, stripe, memory.split(length).hold(zeros.into()));
+            }
+            return;
+        }
         let data: Vec<&[u8]> = units.iter().map(|unit| &unit[..]).collect();
         let parity = Coder::new(code).parity(&data);
         for (index, unit) in (code.data()..).zip(parity) {

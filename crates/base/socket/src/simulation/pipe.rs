@@ -4,18 +4,24 @@ use std::{
     collections::VecDeque,
     io,
     net::SocketAddr,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
 use bytes::{Buf, BufMut, Bytes};
-use infinicache_host::clock;
+use infinicache_host::{blank, clock};
 
-use super::latency::latency;
+use super::{
+    latency::latency,
+    links::{self, FlowId},
+};
 
 /// Maximum bytes in flight or unread in each direction.
 const WINDOW: usize = 512 << 10;
+
+/// The window on limited links, which is Linux's largest send buffer.
+const LIMITED_WINDOW: usize = 4 << 20;
 
 /// Maximum bytes sent by one write.
 const SEGMENT: usize = 64 << 10;
@@ -45,9 +51,73 @@ struct Direction {
     is_closed: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
+    /// `None` unless the links are limited.
+    transit: Option<Transit>,
+}
+
+/// The bytes that are crossing limited links.
+#[derive(Debug)]
+struct Transit {
+    flow: FlowId,
+    carries_frames: bool,
+    /// Each segment with its length on the link. An empty one ends the stream.
+    segments: VecDeque<(usize, Bytes)>,
+}
+
+impl Transit {
+    /// Sends the start of `slice`, and returns its length.
+    fn send(&mut self, slice: &[u8]) -> usize {
+        let zeros =
+            blank::bytes(slice.len()).filter(|zeros| blank::is_blank(slice) || slice == *zeros);
+        let length = if zeros.is_some() {
+            slice.len()
+        } else {
+            slice.len().min(SEGMENT)
+        };
+        let segment = match zeros {
+            Some(_) if self.carries_frames => Bytes::from_static(blank::PLACEHOLDER),
+            Some(zeros) => Bytes::from_static(zeros),
+            None => Bytes::copy_from_slice(&slice[..length]),
+        };
+        self.segments.push_back((length.max(1), segment));
+        links::send(self.flow, length.max(1));
+        length
+    }
 }
 
 impl Direction {
+    fn window(&self) -> usize {
+        if self.transit.is_some() {
+            LIMITED_WINDOW
+        } else {
+            WINDOW
+        }
+    }
+
+    /// Delivers the segments that make up the next `bytes`, which have crossed the links.
+    fn deliver(&mut self, mut bytes: usize) {
+        let Some(transit) = &mut self.transit else {
+            return;
+        };
+
+        while let Some((length, segment)) = transit
+            .segments
+            .pop_front_if(|(length, _)| *length <= bytes)
+        {
+            bytes -= length;
+            if self.is_closed || self.is_severed {
+                continue;
+            }
+            if segment.is_empty() {
+                self.ended = Some(clock::now());
+            } else {
+                self.bytes -= length - segment.len();
+                self.segments.push_back((clock::now(), segment));
+            }
+        }
+        self.wake_reader();
+    }
+
     /// Returns the arrival time for data sent now.
     fn arrival(&mut self) -> Instant {
         let due = clock::now() + latency();
@@ -98,12 +168,27 @@ pub(super) enum Readable {
 }
 
 impl Pipe {
-    pub(super) fn new(id: u64, ends: [SocketAddr; 2]) -> Self {
-        Self {
+    pub(super) fn new(id: u64, ends: [SocketAddr; 2]) -> Arc<Self> {
+        let transit = |pipe: Weak<Self>, end: usize| {
+            let deliver = move |bytes| {
+                if let Some(pipe) = pipe.upgrade() {
+                    pipe.directions()[end].deliver(bytes);
+                }
+            };
+            Transit {
+                flow: links::open(ends[1 - end].ip(), ends[end].ip(), Arc::new(deliver)),
+                carries_frames: links::carries_frames(ends[1].port()),
+                segments: VecDeque::new(),
+            }
+        };
+        Arc::new_cyclic(|pipe| Self {
             id,
             ends,
-            directions: Mutex::default(),
-        }
+            directions: Mutex::new([0, 1].map(|end| Direction {
+                transit: links::are_limited().then(|| transit(pipe.clone(), end)),
+                ..Direction::default()
+            })),
+        })
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -207,10 +292,19 @@ impl Pipe {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
+    /// Takes the first segment at `end` without copying it. Call it only if `end` is readable.
+    pub(super) fn take(&self, end: usize) -> Option<Bytes> {
+        let way = &mut self.directions()[end];
+        let (_, segment) = way.segments.pop_front()?;
+        way.bytes -= segment.len();
+        way.wake_writer();
+        Some(segment)
+    }
+
     /// Polls whether `end` can write.
     pub(super) fn poll_writable(&self, end: usize, context: &Context<'_>) -> Poll<()> {
         let ways = &mut *self.directions();
-        if ways[end].is_broken() || ways[1 - end].bytes < WINDOW {
+        if ways[end].is_broken() || ways[1 - end].bytes < ways[1 - end].window() {
             return Poll::Ready(());
         }
         ways[1 - end].writer = Some(context.waker().clone());
@@ -230,8 +324,19 @@ impl Pipe {
         if way.is_severed {
             return Ok(bytes.remaining());
         }
-        if way.bytes >= WINDOW {
+        if way.bytes >= way.window() {
             return Err(io::ErrorKind::WouldBlock.into());
+        }
+        if let Some(transit) = &mut way.transit
+            && !way.is_closed
+        {
+            let before = way.bytes;
+            while bytes.has_remaining() && way.bytes < LIMITED_WINDOW {
+                let sent = transit.send(bytes.chunk());
+                bytes.advance(sent);
+                way.bytes += sent;
+            }
+            return Ok(way.bytes - before);
         }
         let arrival = way.arrival();
         if way.is_closed {
@@ -250,7 +355,9 @@ impl Pipe {
     /// Shuts down the write direction of `end`.
     pub(super) fn shut_down(&self, end: usize) {
         let way = &mut self.directions()[1 - end];
-        if way.ended.is_none() && !way.is_severed {
+        if let Some(transit) = &mut way.transit {
+            transit.send(&[]);
+        } else if way.ended.is_none() && !way.is_severed {
             way.ended = Some(way.arrival());
             way.wake_reader();
         }

@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep_until},
@@ -71,6 +71,12 @@ impl SimulatedStream {
     pub async fn peek(&self, buffer: &mut [u8]) -> usize {
         poll_fn(|context| self.poll_readable(context)).await;
         self.pipe.peek(self.end, buffer)
+    }
+
+    /// Returns the next bytes without copying them, or `None` once the connection has ended.
+    pub async fn receive(&self) -> Option<Bytes> {
+        poll_fn(|context| self.poll_readable(context)).await;
+        self.pipe.take(self.end)
     }
 
     /// Waits until the stream is writable.

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::StreamExt;
 use infinicache_erasure::{Coder, Geometry};
-use infinicache_host::clock;
+use infinicache_host::{blank, clock};
 use infinicache_wire::{ChunkId, MemberId, Reply, Request, checksum};
 use tokio::time;
 
@@ -20,6 +20,7 @@ use crate::{
     in_flight::InFlight,
     link::NodeLink,
     pool::{Holders, Incident, Pool},
+    source::zeros,
     stripe::{FetchPlan, FetchStatus, Holder},
 };
 
@@ -285,6 +286,16 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     fn reconstruct(&mut self) {
         self.pool.note(Incident::Degraded);
         let (have, missing) = (self.plan.basis(), self.plan.missing());
+        if have
+            .iter()
+            .all(|&index| blank::is_blank(&self.units[index]))
+        {
+            for index in missing {
+                self.units[index] = zeros(self.geometry.unit_len(self.stripe, index) as u64);
+                self.plan.received(index);
+            }
+            return;
+        }
         let reconstruction = Coder::new(self.geometry.code())
             .reconstruction(&have, &missing)
             .expect("a basis is k distinct chunks");

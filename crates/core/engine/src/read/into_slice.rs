@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use infinicache_erasure::Geometry;
+use infinicache_host::blank;
 use tokio::time;
 
 use super::{
@@ -136,6 +137,9 @@ async fn read_stripe<P: Pool>(
             let count = destinations.partition_point(|it| it.chunk == destinations[0].chunk);
             let filled;
             (filled, destinations) = destinations.split_at_mut(count);
+            if blank::is_blank(&unit) {
+                continue;
+            }
             for Destination { skip, buffer, .. } in filled {
                 buffer.copy_from_slice(&unit[*skip..][..buffer.len()]);
             }
