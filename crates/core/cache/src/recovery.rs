@@ -8,29 +8,24 @@
 //! 3. Wait for that lease to expire, and commit this leader's first view.
 //! 4. Fill the catalog, free the leftover chunks, and open the cache.
 
+mod inventories;
 mod losses;
 
 use std::{collections::BTreeSet, future, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use infinicache_host::{clock, fail_point, stall_point, task};
+use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_membership::{
     prepare::{Prepare, PrepareStatus, PrepareTimeouts},
     read_quorum,
-    recovered_state::ChunkInventories,
 };
 use infinicache_pool::{Member, Observed, PAUSE_THRESHOLD, StepDown};
-use infinicache_wire::{
-    InstanceId, MemberId, MembershipView, inventory::InventoryEntry, view::voters,
-};
-use tokio::{task::JoinError, time};
+use infinicache_wire::{InstanceId, MemberId, MembershipView, view::voters};
+use tokio::time;
 use tracing::{error, info, warn};
 
+use self::inventories::run_blocking;
 pub(crate) use self::losses::Losses;
-use crate::{
-    cache::{Cache, fetch_inventory_page},
-    metrics::Recovered,
-};
+use crate::{cache::Cache, metrics::Recovered};
 
 /// The attempt from which a read quorum of inventories is enough. Earlier attempts require one from
 /// every connected member.
@@ -52,7 +47,7 @@ const WARN_EVERY: Duration = Duration::from_secs(15);
 /// The timeout for inventories that are read only to count losses.
 const REMAINS_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The timeout for a member's whole inventory, regardless of its size.
+/// How long a member may take for all pages of its inventory. It sends about 200 for its share of 10 TB.
 const INVENTORY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The timeout for committing this leader's first view.
@@ -166,15 +161,7 @@ async fn empty_start_losses(cache: &Cache, keys_before: Option<u64>) -> Losses {
         return Losses::default();
     }
     // Without a view these chunks cannot be trusted, but their labels show which keys were lost.
-    let members = nodes.members().all();
-    let asking = members.iter().map(async |member| {
-        let pages = time::timeout(REMAINS_DEADLINE, inventory(member)).await;
-        Some((member.id, pages.ok()??))
-    });
-    let mut inventories = ChunkInventories::default();
-    for (member, pages) in join_all(asking).await.into_iter().flatten() {
-        inventories.add(member, pages);
-    }
+    let (inventories, _) = inventories::read(&nodes.members().all(), REMAINS_DEADLINE).await;
     let now_ms = nodes.clock().unix_ms();
     let cache = cache.clone();
     run_blocking(move || {
@@ -332,34 +319,19 @@ async fn recover_from_view(
         .into_iter()
         .filter(|member| view.contains(member.instance) || fail_point("members_only"))
         .collect();
-    let inventories = members.iter().map(|member| inventory(member));
-    let replies = join_all(inventories).await;
-    let count = replies.iter().flatten().count();
+    let (inventories, responders) = inventories::read(&members, INVENTORY_DEADLINE).await;
     let voters = voters(&view.members);
     let is_learner = |member: &Member| {
         view.members
             .iter()
             .any(|it| it.instance == member.instance && it.learner)
     };
-    let votes = members
-        .iter()
-        .zip(&replies)
-        .filter(|(member, reply)| reply.is_some() && !is_learner(member));
+    let votes = responders.iter().filter(|member| !is_learner(member));
     let is_enough = votes.count() >= read_quorum(voters.len(), view.parity);
-    if !is_enough || (require_all && count < replies.len()) {
+    if !is_enough || (require_all && responders.len() < members.len()) {
         return Err(RetryReason::PromisesInDoubt);
     }
 
-    let mut inventories = ChunkInventories::default();
-    let mut responders = Vec::new();
-    for (member, pages) in members.into_iter().zip(replies) {
-        let Some(pages) = pages else {
-            warn!(member = %member.id, "member did not return its inventory");
-            continue;
-        };
-        inventories.add(member.id, pages);
-        responders.push(member);
-    }
     let now_ms = nodes.clock().unix_ms();
     let (absent, parity) = (
         view.members.len().saturating_sub(responders.len()),
@@ -446,20 +418,6 @@ async fn recover_from_view(
     Ok((recovered, losses))
 }
 
-/// Runs `work` on a blocking thread. It can take seconds for millions of objects. On a runtime
-/// worker it could delay pings, and the cache would open without a lease.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match task::spawn_blocking(work)
-        .await
-        .map_err(JoinError::try_into_panic)
-    {
-        Ok(output) => output,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down.
-        Err(Err(_)) => future::pending().await,
-    }
-}
-
 /// Waits until no previous leader can serve requests, and returns whether `view` is still valid.
 async fn until_leases_end(cache: &Cache, view: &MembershipView) -> bool {
     loop {
@@ -494,32 +452,6 @@ async fn first_view_committed(cache: &Cache) {
         () = nodes.membership().until_stable() => {}
         () = witnessed => {}
     }
-}
-
-/// Reads all pages of a member's inventory. Returns `None` on failure or timeout.
-async fn inventory(member: &Member) -> Option<Vec<Vec<InventoryEntry>>> {
-    let reading = async {
-        let link = member.link()?;
-        let mut pages = Vec::new();
-        let mut after = None;
-        loop {
-            let page = fetch_inventory_page(member.id, &link, after).await?;
-            let Some(last) = page.last() else {
-                return Some(pages);
-            };
-            let is_in_order = page.is_sorted_by_key(|it| it.chunk);
-            if !is_in_order || after >= page.first().map(|it| it.chunk) {
-                warn!(member = %member.id, "member returned an unsorted inventory");
-                return None;
-            }
-            after = Some(last.chunk);
-            pages.push(page);
-        }
-    };
-    time::timeout(INVENTORY_DEADLINE, reading)
-        .await
-        .ok()
-        .flatten()
 }
 
 /// Ends recovery: the cache starts serving requests, and instances that connect join the view.

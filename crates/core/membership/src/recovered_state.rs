@@ -5,7 +5,10 @@
 //! of a key with k distinct chunks was therefore neither overwritten nor deleted, whichever members
 //! failed to reply. A version with fewer chunks is lost, or was being written or deleted.
 
-use std::{collections::BTreeSet, hash::BuildHasher, iter::Peekable};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    hash::BuildHasher,
+};
 
 use bytes::Bytes;
 use infinicache_erasure::Geometry;
@@ -58,9 +61,15 @@ pub struct RecoveredState<M> {
     pub newer_labels: Option<u8>,
 }
 
-/// The inventory pages received so far, per member.
+/// The inventories that have been received so far. Chunks are merged into objects as their pages arrive,
+/// because each one repeats its object's label.
 #[derive(Debug)]
-pub struct ChunkInventories<M>(Vec<(M, Vec<Vec<InventoryEntry>>)>);
+pub struct ChunkInventories<M> {
+    /// The entries of each member that have not been merged.
+    unmerged: Vec<(M, VecDeque<InventoryEntry>)>,
+    found: Vec<RecoveredObject<M>>,
+    state: RecoveredState<M>,
+}
 
 impl<M: Copy> RecoveredObject<M> {
     /// Returns the index and holder of each chunk that was found.
@@ -73,45 +82,58 @@ impl<M: Copy> RecoveredObject<M> {
 
 impl<M> Default for ChunkInventories<M> {
     fn default() -> Self {
-        Self(Vec::new())
+        Self {
+            unmerged: Vec::new(),
+            found: Vec::new(),
+            state: RecoveredState {
+                recovered: Vec::new(),
+                obsolete: Vec::new(),
+                superseded: Vec::new(),
+                orphans: Vec::new(),
+                lost: 0,
+                newer_labels: None,
+            },
+        }
     }
 }
 
-impl<M: Copy> ChunkInventories<M> {
-    /// Adds a member's inventory of complete chunks, which must be sorted by write ID.
-    pub fn add(&mut self, member: M, pages: Vec<Vec<InventoryEntry>>) {
-        self.0.push((member, pages));
+impl<M: Copy + PartialEq> ChunkInventories<M> {
+    /// Adds the next page of a member's complete chunks. Its pages must be sorted by write ID.
+    pub fn add(&mut self, member: M, page: Vec<InventoryEntry>) {
+        match self.unmerged.iter_mut().find(|(known, _)| *known == member) {
+            Some((_, entries)) => entries.extend(page),
+            None => self.unmerged.push((member, page.into())),
+        }
+    }
+
+    /// Merges the chunks of the writes before `end`, or of all. No member may have further ones.
+    pub fn merge_before(&mut self, end: Option<WriteId>) {
+        let head =
+            |entries: &VecDeque<InventoryEntry>| entries.front().map(|entry| entry.chunk.write);
+        let mut heads = Vec::from_iter(self.unmerged.iter().map(|(_, entries)| head(entries)));
+        let mut chunks = Vec::new();
+        while let Some(&write) = heads.iter().flatten().min()
+            && end.is_none_or(|end| write < end)
+        {
+            for (next, (member, entries)) in heads.iter_mut().zip(&mut self.unmerged) {
+                while *next == Some(write) {
+                    chunks.extend(entries.pop_front().map(|entry| (*member, entry)));
+                    *next = head(entries);
+                }
+            }
+            self.found.extend(self.state.assemble(&chunks));
+            chunks.clear();
+        }
     }
 
     /// Computes the recovered state as of `now_ms`, in Unix milliseconds.
-    pub fn decide(self, now_ms: u64) -> RecoveredState<M> {
-        let flat = |(member, pages): (M, Vec<Vec<_>>)| {
-            let entries = pages.into_iter().flatten();
-            (member, entries.peekable())
-        };
-        let mut inventories: Vec<_> = self.0.into_iter().map(flat).collect();
-        let mut state = RecoveredState {
-            recovered: Vec::new(),
-            obsolete: Vec::new(),
-            superseded: Vec::new(),
-            orphans: Vec::new(),
-            lost: 0,
-            newer_labels: None,
-        };
-        let (mut found, mut chunks) = (Vec::new(), Vec::new());
-        // Merge by write ID and free pages as they are consumed, to limit peak memory.
-        let head = |all: &mut Peekable<_>| all.peek().map(|it: &InventoryEntry| it.chunk.write);
-        let mut heads: Vec<_> = inventories.iter_mut().map(|(_, all)| head(all)).collect();
-        while let Some(&write) = heads.iter().flatten().min() {
-            for (next, (member, all)) in heads.iter_mut().zip(&mut inventories) {
-                while *next == Some(write) {
-                    chunks.extend(all.next().map(|entry| (*member, entry)));
-                    *next = head(all);
-                }
-            }
-            found.extend(state.assemble(&chunks));
-            chunks.clear();
-        }
+    pub fn decide(mut self, now_ms: u64) -> RecoveredState<M> {
+        self.merge_before(None);
+        let Self {
+            mut found,
+            mut state,
+            ..
+        } = self;
         let mut is_value = state.choose(&found, now_ms).into_iter();
         let others = found.extract_if(.., |_| is_value.next() == Some(false));
         state.obsolete = others.collect();
@@ -323,8 +345,12 @@ mod tests {
 
     fn decide(entries: impl IntoIterator<Item = (u32, InventoryEntry)>) -> RecoveredState<u32> {
         let mut inventories = ChunkInventories::default();
+        let mut entries = Vec::from_iter(entries);
+        entries.sort_by_key(|(_, entry)| entry.chunk.write);
         for (member, entry) in entries {
-            inventories.add(member, vec![vec![entry]]);
+            let write = entry.chunk.write;
+            inventories.add(member, vec![entry]);
+            inventories.merge_before(Some(write));
         }
         inventories.decide(NOW)
     }

@@ -219,7 +219,7 @@ fn find(
     let mut inventories = ChunkInventories::default();
     for (index, responder) in reachable.iter().enumerate().filter(|(_, it)| counts(it)) {
         let entries = responder.chunks.iter().map(|(entry, _)| entry.clone());
-        inventories.add(index, vec![entries.collect()]);
+        inventories.add(index, entries.collect());
     }
     inventories.decide(START_UNIX_MS + now()).recovered.pop()
 }
