@@ -68,6 +68,10 @@ pub struct Config {
     )]
     pub disk: Option<ByteSize>,
 
+    /// A limit on clients instead of the one that follows from the resources, for simulations.
+    #[arg(skip)]
+    pub max_clients: Option<usize>,
+
     /// The source of the pool's secret.
     #[command(flatten)]
     pub secret: SecretSource,

@@ -11,34 +11,43 @@ use std::{net::SocketAddr, sync::Arc};
 
 use infinicache_socket::{Listener, Stream};
 use infinicache_wire::{
-    Decoder, Kind,
+    ByeReason, Decoder, Kind,
     direct::{DirectCall, DirectProof},
 };
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::{
+    client_slots::ClientSlots,
     handshake::{HANDSHAKE_DEADLINE, HandshakeError, nonce, read, write},
     instance::Instance,
-    link::{Link, Rights},
+    link::{CLOSE_TIMEOUT, Link, Rights, shut_down},
     listen::{accept_each, connection_limit},
     tokens::Tokens,
     transfer::Transfers,
 };
 
-/// Maximum number of open connections.
-const MAX_CONNECTIONS: usize = 576;
+/// The number of clients that any node accepts, if it has the descriptors: 1,024 ranks and a front for each.
+const MIN_CLIENTS: u64 = 2048;
 
-/// Connections reserved for nodes. Client connections are closed after being idle for a while.
-const RESERVED_FOR_NODES: usize = 64;
+/// The capacity for which a node accepts one more client, so 64 GiB allow 18,432. The buffers and tokens of a
+/// link take less than a twentieth of this.
+const BYTES_PER_CLIENT: u64 = 4 << 20;
+
+/// Connections for other nodes, of which a pool has at most 500, and for handshakes.
+const RESERVED_FOR_NODES: usize = 1024;
 
 /// Serves `listener`. Dropping the future closes all connections.
-pub(crate) async fn serve(listener: Listener, instance: Arc<Instance>, transfers: Arc<Transfers>) {
-    let limit = connection_limit(MAX_CONNECTIONS, 2);
-    let clients = Arc::new(Semaphore::new(limit - RESERVED_FOR_NODES.min(limit / 4)));
+pub(crate) async fn serve(
+    listener: Listener,
+    instance: Arc<Instance>,
+    transfers: Arc<Transfers>,
+    max_clients: Option<usize>,
+) {
+    let affordable = MIN_CLIENTS + instance.service.capacity() / BYTES_PER_CLIENT;
+    let wanted = max_clients.unwrap_or(affordable as usize);
+    let limit = connection_limit(wanted + RESERVED_FOR_NODES, 2);
+    let clients = ClientSlots::new(wanted.min(limit - RESERVED_FOR_NODES.min(limit / 4)));
     accept_each(listener, limit, |stream, peer| {
         serve_connection(
             stream,
@@ -56,11 +65,22 @@ async fn serve_connection(
     peer: SocketAddr,
     instance: Arc<Instance>,
     transfers: Arc<Transfers>,
-    clients: Arc<Semaphore>,
+    clients: Arc<ClientSlots>,
 ) {
     let accepted = timeout(HANDSHAKE_DEADLINE, accept(stream, &instance, clients)).await;
-    let (link, _slot) = match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
+    let link = match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
         Ok(link) => link,
+        // The client retries, so one burst would fill the log.
+        Err(HandshakeError::TooMany) => {
+            let refused = instance.service.counters.refused_peers.inc() + 1;
+            if refused.is_power_of_two() {
+                warn!(
+                    event = "node_busy",
+                    refused, "too many clients; further ones wait"
+                );
+            }
+            return;
+        }
         Err(error) => {
             instance.service.counters.refused_peers.inc();
             return warn!(%peer, %error, "rejected a direct connection");
@@ -70,12 +90,12 @@ async fn serve_connection(
     debug!(%peer, ?ended, "direct connection closed");
 }
 
-/// Authenticates the peer. Returns its link and, for a client, its connection permit.
+/// Authenticates the peer. Returns its link.
 async fn accept(
     stream: Stream,
     instance: &Instance,
-    clients: Arc<Semaphore>,
-) -> Result<(Link, Option<OwnedSemaphorePermit>), HandshakeError> {
+    clients: Arc<ClientSlots>,
+) -> Result<Link, HandshakeError> {
     stream.set_nodelay(true)?;
     let mut stream = instance.links.accept(stream).await?;
     if stream.binding.is_none() && instance.encrypt_links.borrow().is_required() {
@@ -85,12 +105,14 @@ async fn accept(
     let mut decoder = Decoder::new();
     let first = read(&mut stream, &mut decoder).await?;
     if first.header.kind == Kind::Token {
-        let slot = clients.try_acquire_owned();
-        let slot = slot.map_err(|_| HandshakeError::TooMany)?;
         let mut tokens = Tokens::default();
         tokens.add(&first, identity)?;
-        let link = Link::new(stream, decoder, Rights::Client(tokens));
-        return Ok((link, Some(slot)));
+        let Some(slot) = clients.take() else {
+            write(&mut stream, ByeReason::Busy.to_frame()).await?;
+            let _ = timeout(CLOSE_TIMEOUT, shut_down(&mut stream)).await;
+            return Err(HandshakeError::TooMany);
+        };
+        return Ok(Link::new(stream, decoder, Rights::Client(tokens, slot)));
     }
     let call = DirectCall::from_frame(&first)?;
     let secret = identity.secret.bound_to(stream.binding);
@@ -99,5 +121,5 @@ async fn accept(
     let seal = DirectProof::from_frame(&read(&mut stream, &mut decoder).await?)?;
     seal.check(&call, &answer, &secret)?;
     let rights = Rights::Peer { epoch: call.epoch };
-    Ok((Link::new(stream, decoder, rights), None))
+    Ok(Link::new(stream, decoder, rights))
 }

@@ -39,6 +39,7 @@
 //! - `link`: serves requests on one connection;
 //! - `handshake`: helpers for both ends of a direct link;
 //! - `direct`: the listener for other nodes and clients; `tokens`: the permissions of clients;
+//! - `client_slots`: the limit on clients;
 //! - `transfer`: copies chunks to other nodes;
 //! - `local_link`: in-process access to a node;
 //! - `acceptor`: leases, and the state kept for the next leader;
@@ -50,6 +51,7 @@
 #![forbid(unsafe_code)]
 
 pub mod acceptor;
+mod client_slots;
 mod closed_chunks;
 pub mod config;
 mod deprecated;

@@ -33,7 +33,8 @@ use tokio::{
 use tokio_util::io::poll_read_buf;
 
 use crate::{
-    instance::Instance, session_timer::LinkActivity, spill, tokens::Tokens, transfer::Transfers,
+    client_slots::ClientSlot, instance::Instance, session_timer::LinkActivity, spill,
+    tokens::Tokens, transfer::Transfers,
 };
 
 /// Maximum number of queued replies before reading pauses.
@@ -56,6 +57,10 @@ const BATCH_BYTES: usize = 64 << 10;
 /// How long the peer may make no progress before the link is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a client may be idle while its slot is needed. Clients take a link that closes within a
+/// second for a failure.
+const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Maximum total weight of deferred replies before reading pauses. A chunk copy weighs 1.
 const MAX_DEFERRED: usize = 256;
 
@@ -63,7 +68,7 @@ const MAX_DEFERRED: usize = 256;
 const DISK_WEIGHT: usize = 8;
 
 /// Timeout for writing the last replies and the `Bye`.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a link was lost.
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +81,8 @@ pub(crate) enum LinkError {
     Frame(#[from] FrameError),
     #[error("peer made no progress for {STALL_TIMEOUT:?}")]
     Stalled,
+    #[error("the link was idle, and other clients need its slot")]
+    Idle,
     #[error("the pool now requires encrypted links")]
     Unencrypted,
 }
@@ -88,7 +95,7 @@ pub(crate) enum Rights {
     /// Another node, which may put and get units on behalf of the leader with this epoch.
     Peer { epoch: u64 },
     /// A client, which may put and get the units that it has tokens for.
-    Client(Tokens),
+    Client(Tokens, ClientSlot),
 }
 
 impl Rights {
@@ -113,7 +120,7 @@ impl Rights {
     /// Returns whether the peer may send this particular request now.
     fn allows(&self, request: &Request) -> bool {
         match self {
-            Self::Client(tokens) => tokens.allows(request),
+            Self::Client(tokens, _) => tokens.allows(request),
             _ => true,
         }
     }
@@ -187,7 +194,7 @@ impl Link {
             once(exit.now.cancelled())
                 .map(|()| LinkNotice::Exit)
                 .boxed(),
-            stall_check(STALL_TIMEOUT),
+            stall_check(self.until_stalled()?),
         ]);
         if self.stream.binding.is_none() {
             let mut mode = instance.encrypt_links.subscribe();
@@ -255,7 +262,7 @@ impl Link {
                 }
                 now
             });
-            if let Rights::Client(tokens) = &mut self.rights
+            if let Rights::Client(tokens, _) = &mut self.rights
                 && frame.header.kind == Kind::Token
             {
                 tokens.add(&frame, &instance.identity)?;
@@ -310,13 +317,21 @@ impl Link {
         Ok(())
     }
 
-    /// Returns the time left before the peer counts as stalled, or an error if it already does.
+    /// Returns the time until the next check, or an error if the peer has stalled or must free its slot.
     fn until_stalled(&self) -> Result<Duration, LinkError> {
         if matches!(self.rights, Rights::Proxy) && !self.outbox.has_remaining() {
             return Ok(STALL_TIMEOUT);
         }
-        let left = STALL_TIMEOUT.checked_sub(clock::now() - self.progress);
-        left.filter(|it| !it.is_zero()).ok_or(LinkError::Stalled)
+        let silence = clock::now() - self.progress;
+        let left = STALL_TIMEOUT.saturating_sub(silence);
+        let is_idle =
+            silence >= CROWDED_IDLE_TIMEOUT && !self.outbox.has_remaining() && self.deferred == 0;
+        match &self.rights {
+            _ if left.is_zero() => Err(LinkError::Stalled),
+            Rights::Client(_, slot) if is_idle && slot.is_needed() => Err(LinkError::Idle),
+            Rights::Client(..) => Ok(left.min(CROWDED_IDLE_TIMEOUT / 2)),
+            _ => Ok(left),
+        }
     }
 
     /// Takes one step: collects a deferred reply, reads, or writes.
@@ -386,13 +401,18 @@ impl Link {
     /// Flushes the outbox and closes the connection gracefully, so that the peer reads every byte.
     async fn close(&mut self) -> io::Result<()> {
         self.stream.writer.write_all_buf(&mut self.outbox).await?;
-        self.stream.writer.shutdown().await?;
-        // Closing with unread requests would reset the connection and discard whatever the peer has
-        // not read yet.
-        let mut ignored = Vec::with_capacity(64 << 10);
-        while self.stream.reader.read_buf(&mut ignored).await? > 0 {
-            ignored.clear();
-        }
-        Ok(())
+        shut_down(&mut self.stream).await
     }
+}
+
+/// Closes a link so that the peer reads every byte that was written. There is no timeout.
+pub(crate) async fn shut_down(stream: &mut LinkStream) -> io::Result<()> {
+    stream.writer.shutdown().await?;
+    // Closing with unread requests would reset the connection and discard whatever the peer has
+    // not read yet.
+    let mut ignored = Vec::with_capacity(64 << 10);
+    while stream.reader.read_buf(&mut ignored).await? > 0 {
+        ignored.clear();
+    }
+    Ok(())
 }

@@ -9,7 +9,7 @@ use infinicache_host::{clock, random, task};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_wire::{InstanceId, footprint};
 use tokio::{
-    runtime::Builder,
+    runtime::{Builder, Handle, Runtime},
     task::JoinSet,
     time::{MissedTickBehavior, interval},
 };
@@ -29,11 +29,55 @@ use crate::{
 /// Interval between checks for expired pending and dead chunks.
 const TICK: Duration = Duration::from_secs(1);
 
+/// The memory for which a node gets one thread. Each has its own heap, which a small node cannot afford.
+const BYTES_PER_THREAD: u64 = 384 << 20;
+
+/// The maximum number of threads. At 2 GB/s each, they fill a link of 400 Gbit/s.
+const MAX_THREADS: usize = 32;
+
+/// The threads that serve direct links. Dropping this stops them.
+#[derive(Debug)]
+struct Workers(Option<Runtime>);
+
+impl Workers {
+    /// Starts a thread for each core that a node of `capacity` bytes can use, or none if that is only one.
+    fn start(capacity: u64) -> io::Result<Self> {
+        let cores = task::cores().map_or(1, usize::from);
+        let threads = cores
+            .min((capacity / BYTES_PER_THREAD) as usize)
+            .min(MAX_THREADS);
+        let start = || {
+            Builder::new_multi_thread()
+                .worker_threads(threads)
+                .thread_name("direct-links")
+                .enable_all()
+                .build()
+        };
+        Ok(Self((threads > 1).then(start).transpose()?))
+    }
+
+    fn handle(&self) -> Handle {
+        self.0
+            .as_ref()
+            .map_or_else(Handle::current, |runtime| runtime.handle().clone())
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
 /// A node that has bound its ports but is not serving yet.
 #[derive(Debug)]
 pub struct Node {
     listener: Listener,
     direct: Option<Listener>,
+    workers: Workers,
+    max_clients: Option<usize>,
     supervisor: Arc<Supervisor>,
     secret: SecretSource,
     drain: Duration,
@@ -41,8 +85,8 @@ pub struct Node {
 
 /// Runs a node as the whole process, until a signal stops it.
 ///
-/// The runtime is single-threaded. A node mostly serves one link, so a second thread would only add
-/// latency.
+/// The proxy's link has this thread, because moving between threads would add latency. A large node
+/// serves direct links on further threads.
 ///
 /// # Errors
 ///
@@ -90,8 +134,11 @@ impl Node {
     /// Fails if the configuration is invalid or a port cannot be bound.
     pub async fn bind(config: Config) -> anyhow::Result<Self> {
         let secret = config.secret.load()?;
-        let bind = async |port| {
-            let address = SocketAddr::new(config.listen_address, port);
+        let limits = config.limits()?;
+        let workers = Workers::start(limits.capacity).context("cannot start threads")?;
+        let ip = config.listen_address;
+        let bind = move |port| async move {
+            let address = SocketAddr::new(ip, port);
             infinicache_socket::listen(address, Keepalive::INTERNAL)
                 .await
                 .with_context(|| format!("cannot listen on {address}"))
@@ -99,13 +146,17 @@ impl Node {
         let listener = bind(config.port).await?;
         let direct = match config.direct_port {
             DirectPort::Off => None,
+            // A listener belongs to the runtime that binds it.
+            DirectPort::At(port) if workers.0.is_some() => {
+                Some(workers.handle().spawn(task::scoped(bind(port))).await??)
+            }
             DirectPort::At(port) => Some(bind(port).await?),
         };
         let direct_address = direct.as_ref().map(Listener::local_addr).transpose();
         let direct_address =
             direct_address.context("failed to get the direct listener's address")?;
         let instance = random::u64().context("failed to generate an instance ID")?;
-        let service = Service::new(config.limits()?);
+        let service = Service::new(limits);
         let disk = config.open_disk()?;
         let identity = Identity {
             name: config.name,
@@ -118,6 +169,8 @@ impl Node {
         Ok(Self {
             listener,
             direct,
+            workers,
+            max_clients: config.max_clients,
             supervisor: Arc::new(Supervisor::new(
                 Arc::new(Instance {
                     disk,
@@ -164,6 +217,8 @@ impl Node {
         let Self {
             listener,
             direct,
+            workers,
+            max_clients,
             supervisor,
             secret,
             drain,
@@ -183,11 +238,13 @@ impl Node {
         helpers.spawn(task::scoped(tick(Arc::clone(&supervisor))));
         helpers.spawn(task::scoped(secret.follow(identity.secret.clone())));
         if let Some(direct) = direct {
-            helpers.spawn(task::scoped(direct::serve(
+            let serving = direct::serve(
                 direct,
                 Arc::clone(&supervisor.instance),
                 Arc::clone(&supervisor.transfers),
-            )));
+                max_clients,
+            );
+            helpers.spawn_on(task::scoped(serving), &workers.handle());
         }
         helpers.spawn(task::scoped(Arc::clone(&supervisor).end_sessions()));
         let mut session = JoinSet::new();

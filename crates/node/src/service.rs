@@ -24,6 +24,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Service {
     store: Mutex<Store>,
+    /// A direct put keeps this locked from its checks until it is stored, because the proxy's requests run
+    /// on another thread. Lock it before the others.
     closed: Mutex<ClosedChunks>,
     acceptor: Mutex<Acceptor>,
     pub(crate) counters: Counters,
@@ -55,9 +57,14 @@ impl Service {
     /// It arrives on a separate connection, so later requests from the proxy may have overtaken it.
     /// Never blocks.
     pub(crate) fn handle_direct(&self, now: Instant, request: Request, epoch: u64) -> Reply {
+        if let Request::Get { chunk, .. } = request {
+            stale::touch(&mut self.store(), now, chunk);
+            return self.handle(now, request);
+        }
+        let closed = self.closed();
         match request {
             Request::Put { chunk, .. }
-                if self.closed().contains(chunk, now) && !fail_point("freed_stays_freed") =>
+                if closed.contains(chunk, now) && !fail_point("freed_stays_freed") =>
             {
                 Reply::Conflict
             }
@@ -72,10 +79,7 @@ impl Service {
                     self.try_put(|store| stale::put(store, now, chunk, unit, bytes, checksum));
                 self.put_reply(put, chunk, unit)
             }
-            Request::Get { chunk, .. } => {
-                stale::touch(&mut self.store(), now, chunk);
-                self.handle(now, request)
-            }
+
             _ => self.handle(now, request),
         }
     }
@@ -283,11 +287,13 @@ impl Service {
 
     /// Drops all chunks.
     pub(crate) fn clear(&self) {
+        let _no_direct_put = self.closed();
         self.change(Store::clear);
     }
 
     /// Records that a new leader has taken over, which makes all pending and dead chunks stale.
     pub(crate) fn begin_epoch(&self, now: Instant, epoch: u64) {
+        let _no_direct_put = self.closed();
         self.change(|store| stale::begin_epoch(store, now, epoch));
     }
 

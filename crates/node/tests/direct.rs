@@ -324,3 +324,66 @@ async fn client_with_invalid_token_is_disconnected() {
     .await;
     assert_eq!(next(&mut stream, &mut decoder).await, None);
 }
+
+#[tokio::test]
+async fn small_node_serves_the_ranks_and_fronts_of_128_hosts() {
+    // Both ends are in this process, and the node uses at most half of its descriptors.
+    let count = (infinicache_daemon::files::raise_limit() / 4).min(1152);
+    let node = TestNode::start(&[]).await;
+    let (_proxy, mut link) = node.linked().await;
+    store(&mut link, 1, 1).await;
+    let expected = Some(unit_reply(1, 0, 50_000));
+    let mut clients = Vec::new();
+    for _ in 0..count {
+        let (mut stream, mut decoder) = client(&link, 1, Permission::Get, &secret()).await;
+        assert!(ask(&mut stream, &mut decoder, get(1, 0, 50_000)).await == expected);
+        clients.push(stream);
+    }
+}
+
+#[tokio::test]
+async fn large_node_serves_clients_while_its_first_thread_is_blocked() {
+    let node = TestNode::start(&["--memory=8GiB"]).await;
+    let (_proxy, mut link) = node.linked().await;
+    store(&mut link, 1, 1).await;
+    let read = async {
+        let (mut stream, mut decoder) = client(&link, 1, Permission::Get, &secret()).await;
+        ask(&mut stream, &mut decoder, get(1, 0, 50_000)).await
+    };
+    let reply = if std::thread::available_parallelism().unwrap().get() == 1 {
+        read.await
+    } else {
+        std::thread::scope(|scope| {
+            scope
+                .spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(read))
+                .join()
+                .unwrap()
+        })
+    };
+    assert!(reply == Some(unit_reply(1, 0, 50_000)));
+}
+
+#[tokio::test]
+async fn unit_that_races_with_its_free_is_never_kept() {
+    let node = TestNode::start(&["--memory=8GiB"]).await;
+    let (_proxy, mut link) = node.linked().await;
+    let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
+    stream.set_nodelay(true).unwrap();
+    for sequence in 1..=2000 {
+        send(
+            &mut stream,
+            token(&link, sequence, Permission::Put, &secret()).to_frame(),
+        )
+        .await;
+        let free = Request::Free {
+            chunk: chunk(sequence),
+            removed: 0,
+        };
+        let (stored, _) = tokio::join!(
+            ask(&mut stream, &mut decoder, put(sequence, 0, 100)),
+            link.ask(free)
+        );
+        assert!(matches!(stored, Some(Reply::Done { .. } | Reply::Conflict)));
+    }
+    assert_eq!(link.report().await.used_bytes, 0);
+}

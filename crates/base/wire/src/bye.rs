@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `session_over` | the link and chunks remain, but Knative may now stop the node |
 //! | `terminated` | the node exits once it has been evacuated or its grace period ends |
+//! | `busy` | the node has too many clients, and closes this direct link; the client connects again |
 //!
 //! Unknown reasons are preserved, so a `Bye` frame is never malformed.
 
@@ -21,6 +22,8 @@ pub enum ByeReason {
     SessionOver,
     /// The node received SIGTERM.
     Terminated,
+    /// The node has no room for another client.
+    Busy,
     /// A reason that this version does not know.
     Other(String),
 }
@@ -31,6 +34,7 @@ impl ByeReason {
         match self {
             Self::SessionOver => "session_over",
             Self::Terminated => "terminated",
+            Self::Busy => "busy",
             Self::Other(reason) => reason,
         }
     }
@@ -40,6 +44,7 @@ impl ByeReason {
         match bytes {
             b"session_over" => Self::SessionOver,
             b"terminated" => Self::Terminated,
+            b"busy" => Self::Busy,
             other => {
                 let kept = &other[..other.len().min(MAX_REASON)];
                 Self::Other(String::from_utf8_lossy(kept).into_owned())
@@ -52,6 +57,7 @@ impl ByeReason {
         let payload = match self {
             Self::SessionOver => Bytes::from_static(b"session_over"),
             Self::Terminated => Bytes::from_static(b"terminated"),
+            Self::Busy => Bytes::from_static(b"busy"),
             Self::Other(reason) => Bytes::copy_from_slice(reason.as_bytes()),
         };
         Frame::new(Header::of(Kind::Bye), payload)

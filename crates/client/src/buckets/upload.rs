@@ -31,7 +31,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sends PutObject or UploadPart with retries, and returns the ETag.
 pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<String, Error> {
     let mut retry = gateways.retry();
-    if let Some(nodes) = gateways.usable_nodes()
+    while let Some(nodes) = gateways.usable_nodes()
         && request.body_length() > MAX_INLINE_BYTES
     {
         let connection = gateways.connect(&mut retry).await?;
@@ -41,8 +41,13 @@ pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<Strin
                 Err(error) => retry.after(retry::of_change(error)).await?,
             },
             Err(error) if is_final(&error) => return Err(error),
+            Err(error) if error.is_retryable() && nodes.has_busy_node() => {
+                retry.after(error).await?;
+                continue;
+            }
             Err(error) => debug!(%error, "no direct write; writing through the gateway"),
         }
+        break;
     }
     let etag = gateways.change_with(&request, retry).await?.etag;
     etag.ok_or_else(|| Error::invalid_response("the ETag is missing"))

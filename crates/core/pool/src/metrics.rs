@@ -130,7 +130,7 @@ impl Metrics {
             ByeReason::SessionOver => "session_over",
             ByeReason::Terminated => "terminated",
             // Nodes must not be able to create label values.
-            ByeReason::Other(_) => "other",
+            ByeReason::Busy | ByeReason::Other(_) => "other",
         };
         self.byes.get_or_create(&ByReason { reason }).inc();
     }

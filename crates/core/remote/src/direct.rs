@@ -4,6 +4,8 @@
 //! connects to a node on first use, and uses the relay if that takes too long or fails.
 //! Each token is presented once per link, before the first request that it authorizes.
 //!
+//! A node that is only busy is waited for, because the leader could not carry the overflow of all nodes.
+//!
 //! The relay may belong to a leader that has just failed, or to a newer leader that has renumbered
 //! the members. A request that fails on the relay therefore waits for the direct connection.
 
@@ -24,7 +26,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, ready},
 };
-use infinicache_engine::{MuxLink, NodeLink};
+use infinicache_engine::{MuxLink, NodeLink, mux::CALL_DEADLINE};
 use infinicache_erasure::Geometry;
 use infinicache_host::{
     clock,
@@ -190,6 +192,11 @@ impl Direct {
         !self.must_encrypt || self.last_ignored.lock().is_none_or(is_old)
     }
 
+    /// Returns whether a node has recently refused a link for being busy.
+    pub(crate) fn has_busy_node(&self) -> bool {
+        self.peers.lock().values().any(|peer| peer.is_busy())
+    }
+
     fn may_use(&self, route: &Route) -> bool {
         !self.must_encrypt || route.fingerprint.is_some()
     }
@@ -336,6 +343,42 @@ impl Direct {
         })
     }
 
+    /// Sends `request` to a busy `peer` once that accepts a link. Returns `None` if it is not busy, or has
+    /// become unreachable.
+    async fn call_if_busy(
+        &self,
+        peer: &Peer,
+        member: MemberId,
+        request: &Request,
+    ) -> Option<Reply> {
+        let deadline = clock::now() + CALL_DEADLINE;
+        while peer.wait_if_busy().await {
+            if clock::now() >= deadline {
+                return Some(Reply::Late);
+            }
+            if let Path::Linked(peer, link) = self.path(member, request)?
+                && let Some(reply) = peer.call(&link, request.clone()).await
+            {
+                return Some(reply);
+            }
+        }
+        None
+    }
+
+    /// Sends `request` on `link`, and again on a later one if the node has refused it for being busy.
+    async fn call(
+        &self,
+        peer: &Peer,
+        link: &MuxLink,
+        member: MemberId,
+        request: &Request,
+    ) -> Option<Reply> {
+        match peer.call(link, request.clone()).await {
+            None => self.call_if_busy(peer, member, request).boxed().await,
+            reply => reply,
+        }
+    }
+
     fn peer(&self, key: PeerKey) -> Arc<Peer> {
         let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(&key) {
@@ -393,6 +436,10 @@ impl Routed {
 
 impl NodeLink for Routed {
     async fn call(&self, request: Request) -> Reply {
+        let member = self.relayed.member;
+        let Some(direct) = &self.direct else {
+            return self.relayed.call(request).boxed().await;
+        };
         // All node requests are idempotent. The second attempt presents the token again.
         for _ in 0..2 {
             let mut path = self.path(&request);
@@ -406,7 +453,10 @@ impl NodeLink for Routed {
                 Some(Path::Early(reply)) => {
                     reply.await.filter(|it| matches!(it, Reply::Done { .. }))
                 }
-                Some(Path::Linked(peer, link)) => peer.call(&link, request.clone()).await,
+                Some(Path::Linked(peer, link)) => direct.call(&peer, &link, member, &request).await,
+                Some(Path::Unlinked(peer)) if peer.is_busy() => {
+                    direct.call_if_busy(&peer, member, &request).boxed().await
+                }
                 Some(Path::Unlinked(peer)) => {
                     return self.call_while_dialling(&peer, request).boxed().await;
                 }

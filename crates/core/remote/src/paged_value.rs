@@ -153,7 +153,13 @@ impl Shared {
         self.value.origin.is_some() && !self.has_fetch_failed.load(Relaxed)
     }
 
-    async fn find(&self, leader: &LeaderClient, query: PageQuery) -> Result<Page, Error> {
+    async fn find(&self, leader: &LeaderClient, mut query: PageQuery) -> Result<Page, Error> {
+        // Neither the leader nor the origin could carry the overflow of the nodes.
+        if query.intent == Intent::Bypass
+            && leader.direct().is_some_and(|direct| direct.has_busy_node())
+        {
+            query.intent = Intent::Read;
+        }
         let (page, _) = self.finder.find(leader, &query, self.can_fetch()).await?;
         if query.intent == Intent::Bypass && matches!(page, Page::Relayed(_)) {
             self.bypass.store(true, Relaxed);

@@ -10,7 +10,7 @@ use infinicache_engine::{Mux, MuxLink, NodeLink};
 use infinicache_host::{clock, hash::IdMap, random, task, watch};
 use infinicache_socket::{Keepalive, link::LinkStream};
 use infinicache_wire::{
-    Decoder, Frame, MemberId, Reply, Request, WriteId,
+    ByeReason, Decoder, Frame, MemberId, Reply, Request, WriteId,
     token::{Permission, Token},
 };
 use parking_lot::Mutex;
@@ -24,6 +24,12 @@ const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A link that closes sooner than this counts as a failed connection attempt.
 const STABLE: Duration = Duration::from_secs(1);
+
+/// How long a node counts as busy after it has said so. That is longer than the longest backoff.
+const BUSY_FOR: Duration = Duration::from_secs(4);
+
+/// How often a request checks whether a busy node may be dialed again.
+const BUSY_POLL: Duration = Duration::from_millis(50);
 
 /// The maximum number of presented tokens to remember.
 const MAX_PRESENTED: usize = 16_384;
@@ -39,6 +45,8 @@ pub(crate) struct Peer {
     state: Mutex<PeerState>,
     /// Signaled when a connection attempt finishes.
     dialled: watch::Sender<()>,
+    /// When the node last refused a link because it had too many clients.
+    refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +78,7 @@ impl Peer {
             head_start,
             state: Mutex::default(),
             dialled: watch::Sender::new(()),
+            refused_at: Arc::default(),
         })
     }
 
@@ -127,6 +136,22 @@ impl Peer {
         }
     }
 
+    /// Returns whether the node has recently refused a link because it had too many clients.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.refused_at
+            .lock()
+            .is_some_and(|at| clock::now() < at + BUSY_FOR)
+    }
+
+    /// Waits briefly if the node is busy, and returns whether it is.
+    pub(crate) async fn wait_if_busy(&self) -> bool {
+        let is_busy = self.is_busy();
+        if is_busy {
+            Box::pin(time::sleep(BUSY_POLL)).await;
+        }
+        is_busy
+    }
+
     pub(crate) async fn until_dialled(&self) {
         let mut dialled = self.dialled.subscribe();
         while self.state.lock().dialling && dialled.changed().await.is_ok() {}
@@ -176,8 +201,11 @@ impl Peer {
         match stream {
             Ok(stream) => {
                 let writer = stream.writer.into_copying();
-                let unsolicited =
-                    |frame: Frame| debug!(kind = ?frame.header.kind, "ignoring unsolicited frame");
+                let refused_at = self.refused_at.clone();
+                let unsolicited = move |frame: Frame| match ByeReason::from_frame(&frame) {
+                    Some(ByeReason::Busy) => *refused_at.lock() = Some(clock::now()),
+                    _ => debug!(kind = ?frame.header.kind, "ignoring unsolicited frame"),
+                };
                 let mux = Mux::start(stream.reader, writer, Decoder::new(), unsolicited);
                 mux.post(first);
                 state.linked = Some(Linked {

@@ -93,7 +93,7 @@ impl Departures {
                 node.state().lifecycle.session_ended(member.id);
             }
             // Treat an unknown reason as termination, which is the safe assumption.
-            ByeReason::Terminated | ByeReason::Other(_) => {
+            ByeReason::Terminated | ByeReason::Busy | ByeReason::Other(_) => {
                 if let Some(it) = node.state().lifecycle.current_if(member.id) {
                     it.record_bye();
                 }

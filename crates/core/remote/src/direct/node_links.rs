@@ -47,6 +47,12 @@ impl NodeLinks {
         self.direct.wants_routes()
     }
 
+    /// Returns whether a node has recently refused a link for being busy. A failed transfer should then be
+    /// retried, and not go through the gateway.
+    pub fn has_busy_node(&self) -> bool {
+        self.direct.has_busy_node()
+    }
+
     /// Fills each buffer with the value from its offset.
     ///
     /// # Errors
@@ -171,9 +177,18 @@ impl NodeLink for Unrelayed {
         for _ in 0..3 {
             match self.direct.path(self.member, &request) {
                 Some(Path::Linked(peer, link)) => {
-                    if let Some(reply) = peer.call(&link, request.clone()).await {
+                    if let Some(reply) = self.direct.call(&peer, &link, self.member, &request).await
+                    {
                         return reply;
                     }
+                }
+                Some(Path::Unlinked(peer)) if peer.is_busy() => {
+                    let reply = self
+                        .direct
+                        .call_if_busy(&peer, self.member, &request)
+                        .boxed()
+                        .await;
+                    return reply.unwrap_or(Reply::Unreachable);
                 }
                 Some(Path::Unlinked(peer)) if peer.connects_in_time().boxed().await => {}
                 _ => break,
