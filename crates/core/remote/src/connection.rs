@@ -18,6 +18,8 @@ use tokio::{
     task::unconstrained,
 };
 
+use crate::error_reply::TOO_MANY_CLIENTS;
+
 /// The maximum reply size in bytes, enough for a thousand keys of the maximum length.
 const MAX_REPLY_BYTES: usize = 256 << 20;
 
@@ -194,8 +196,16 @@ async fn receive(reader: &mut MaybeTlsReader, buffer: &mut BytesMut) -> io::Resu
     loop {
         let taken = reply::take(buffer, MAX_REPLY_BYTES);
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        if let Some(answer) = taken.map_err(invalid)? {
-            return Ok(answer);
+        match taken.map_err(invalid)? {
+            // It is no reply: the server has not read the request.
+            Some(BytesFrame::Error(text)) if &*text == TOO_MANY_CLIENTS => {
+                return Err(io::Error::new(
+                    io::ErrorKind::ResourceBusy,
+                    TOO_MANY_CLIENTS,
+                ));
+            }
+            Some(reply) => return Ok(reply),
+            None => {}
         }
         // By itself, the buffer would grow by 64 bytes, and each step would take a read.
         if buffer.capacity() - buffer.len() < MIN_READ_BYTES {

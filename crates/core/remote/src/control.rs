@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use infinicache_engine::Error;
 use infinicache_host::clock;
 use infinicache_wire::{HiddenDatabase, control::ControlCommand};
-use parking_lot::Mutex;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{sync::Semaphore, time};
 use tracing::debug;
@@ -17,11 +16,15 @@ use crate::{
     connection::{Connection, Owner},
     endpoint::Endpoint,
     error_reply::{Interruption, duplicate, explain_unknown_command, parse_error_reply},
+    idle_connections::{IdleConnections, Pooled},
     releases::{Releases, Sending},
 };
 
 /// How often a request is resent to an unchanged leader after its connection broke.
 const MAX_RESENDS: u32 = 2;
+
+/// How long a request that got no connection of its own waits for that of another.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The retry policy for a request that may already have been received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +46,7 @@ pub struct Control {
     endpoint: Arc<Endpoint>,
     /// The hidden database that every connection selects.
     hidden: Option<HiddenDatabase>,
-    /// The idle connections, each with its generation.
-    idle: Mutex<Vec<(Connection, u64)>>,
+    idle: Arc<IdleConnections>,
     slots: Semaphore,
     releases: Releases,
     deadline: Duration,
@@ -61,7 +63,7 @@ impl Control {
         Self {
             endpoint,
             hidden,
-            idle: Mutex::default(),
+            idle: Arc::default(),
             slots: Semaphore::new(connections),
             releases: Releases::default(),
             deadline,
@@ -172,17 +174,29 @@ impl Control {
             let is_used = used.is_some();
             let (mut connection, generation) = match used.take() {
                 Some(idle) => idle,
-                None => Box::pin(self.connect(repeat)).await?,
+                None => match Box::pin(self.connect(repeat)).await {
+                    Ok(connected) => connected,
+                    Err(error) => {
+                        used = Some(Box::pin(self.queue(error)).await?);
+                        continue;
+                    }
+                },
             };
+            let in_use = self.idle.count_in_use();
             let sending = self.send_over(&mut connection, generation, repeat, requests);
             match self.endpoint.unless_stuck(generation, sending).await {
                 Ok(Ok(replies)) => {
                     let owner = connection.owner();
                     // If the pipeline is repeated, closing ends what its first attempt has opened.
                     if replies.len() <= 1 || Interruption::first(&replies).is_none() {
-                        self.idle.lock().push((connection, generation));
+                        self.idle.push((connection, generation));
                     }
                     return Ok((replies, owner));
+                }
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy => {
+                    drop(in_use);
+                    let error = self.endpoint.configured().connection_error(error);
+                    used = Some(Box::pin(self.queue(error)).await?);
                 }
                 // The peer may have just closed the idle connection. Retry once on a new one.
                 Ok(Err(error)) if is_used && repeat != Repeat::Never => {
@@ -201,6 +215,19 @@ impl Control {
                 }
             }
         }
+    }
+
+    /// Returns the connection of another request after `error` has prevented a new one. A full proxy
+    /// refuses TLS without a reason, so this applies to any failure to connect.
+    async fn queue(&self, error: Error) -> Result<Pooled, Error> {
+        if !matches!(error, Error::Connection { .. } | Error::Unreachable(_)) {
+            return Err(error);
+        }
+        let waiting = self.idle.wait(|pooled| self.is_current(pooled));
+        clock::within(QUEUE_TIMEOUT, waiting)
+            .await
+            .flatten()
+            .ok_or(error)
     }
 
     async fn connect(&self, repeat: Repeat) -> Result<(Connection, u64), Error> {
@@ -257,30 +284,28 @@ impl Control {
     pub(crate) async fn check_out(&self) -> Result<(Connection, u64), Error> {
         match self.take_idle() {
             Some(idle) => Ok(idle),
-            None => self.connect(Repeat::Harmless).await,
+            None => match self.connect(Repeat::Harmless).await {
+                Err(error) => self.queue(error).await,
+                connected => connected,
+            },
         }
     }
 
     /// Returns a connection from [`Self::check_out`] to the pool, unless enough are idle.
     pub(crate) fn check_in(&self, connection: Connection, generation: u64) {
-        let mut idle = self.idle.lock();
-        if idle.len() < self.slots.available_permits() {
-            idle.push((connection, generation));
+        if self.idle.len() < self.slots.available_permits() {
+            self.idle.push((connection, generation));
         }
     }
 
-    /// Takes the most recently used idle connection that still appears to be open.
-    fn take_idle(&self) -> Option<(Connection, u64)> {
-        let (mut idle, current) = (self.idle.lock(), self.endpoint.generation());
+    fn take_idle(&self) -> Option<Pooled> {
+        self.idle.take(|pooled| self.is_current(pooled))
+    }
+
+    fn is_current(&self, (connection, generation): &Pooled) -> bool {
         // A socket that was opened while this process took over would otherwise stay in use.
-        let is_local = self.endpoint.configured().is_local();
-        idle.retain(|(it, generation)| *generation == current && (it.is_local() || !is_local));
-        while let Some((connection, generation)) = idle.pop() {
-            if connection.is_reusable() {
-                return Some((connection, generation));
-            }
-        }
-        None
+        *generation == self.endpoint.generation()
+            && (connection.is_local() || !self.endpoint.configured().is_local())
     }
 }
 

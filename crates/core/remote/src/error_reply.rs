@@ -11,6 +11,9 @@ use serde::de::DeserializeOwned;
 /// The reason given when a server does not know the `IC.*` commands.
 const PLAIN_REDIS: &str = "the server is a plain Redis, not infinicache";
 
+/// Redis's reply to a connection beyond its limit, which has no prefix of its own.
+pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
 /// Returns the error for a server that speaks the Redis protocol but is not infinicache.
 pub(crate) fn plain_redis() -> Error {
     Error::Refused(PLAIN_REDIS.into())
@@ -73,6 +76,7 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
         UPSTREAM => Error::Unreachable(rest.into()),
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
         "NOWRITE" => Error::NoWrite,
+        "ERR" if text == TOO_MANY_CLIENTS => Error::Unreachable(rest.into()),
         "ERR" if rejects_our_command(rest) => plain_redis(),
         "ERR" => Error::Refused(rest.into()),
         _ => Error::Refused(text.into()),

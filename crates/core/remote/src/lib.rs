@@ -39,6 +39,7 @@ mod endpoint;
 mod error_reply;
 mod front;
 mod hash_ring;
+mod idle_connections;
 mod interrupted_write;
 mod invalidation;
 mod key_command;
