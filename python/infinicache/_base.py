@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
 from ._buffers import Memory, as_buffer
-from ._native import Connection, Operation
+from ._native import Connection, Operation, Reader
 from ._types import ObjectInfo, Page, WriteOptions
 
 SCHEME = "infinicache://"
@@ -99,7 +99,7 @@ class BaseClient:
         return self._connection.read_into(strip_scheme(path), as_buffer(buffer))
 
     def _read_ranges_into(
-        self, path: str, ranges: Iterable[tuple[int, Memory]], etag: str | None = None
+        self, path: str, ranges: Iterable[tuple[int, Memory]], etag: str | Reader | None = None
     ) -> Operation[ObjectInfo]:
         buffers = [(_offset(offset), as_buffer(buffer)) for offset, buffer in ranges]
         return self._connection.read_ranges_into(strip_scheme(path), buffers, etag)

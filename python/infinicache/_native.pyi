@@ -5,11 +5,26 @@ from typing_extensions import Buffer, Self
 
 from ._types import ObjectInfo, Page, WriteOptions
 
-__all__ = ["VERSION", "Completions", "Connection", "Operation", "Upload", "crc32"]
+__all__ = [
+    "REQUEST_BYTES",
+    "STAGING_BYTES",
+    "VERSION",
+    "WINDOW",
+    "Completions",
+    "Connection",
+    "Operation",
+    "Reader",
+    "Upload",
+    "crc32",
+    "load_order",
+]
 
 _T = TypeVar("_T")
 
 VERSION: str
+REQUEST_BYTES: int
+STAGING_BYTES: int
+WINDOW: int
 
 @final
 class Operation(Generic[_T]):
@@ -22,6 +37,9 @@ class Completions:
     def fileno(self) -> int: ...
     def watch(self, operation: Operation[Any], token: int) -> None: ...
     def take(self) -> list[int]: ...
+
+@final
+class Reader: ...
 
 @final
 class Upload:
@@ -37,8 +55,9 @@ class Connection:
     def get(self, path: str, start: int, end: int | None, etag: str | None) -> Operation[bytes]: ...
     def read_into(self, path: str, buffer: Buffer) -> Operation[int]: ...
     def read_ranges_into(
-        self, path: str, ranges: Sequence[tuple[int, Buffer]], etag: str | None
+        self, path: str, ranges: Sequence[tuple[int, Buffer]], etag: str | Reader | None
     ) -> Operation[ObjectInfo]: ...
+    def reader(self, path: str, etag: str, planned: Sequence[tuple[int, int]]) -> Reader: ...
     def put(self, path: str, pieces: Sequence[Buffer], options: WriteOptions) -> Operation[str]: ...
     def upload(self, path: str, options: WriteOptions) -> Upload: ...
     def copy(self, source: str, destination: str) -> Operation[None]: ...
@@ -47,3 +66,4 @@ class Connection:
     def buckets(self) -> Operation[list[str]]: ...
 
 def crc32(buffer: Buffer) -> int: ...
+def load_order(sizes: Sequence[int]) -> list[int]: ...

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import dataclasses
 import math
@@ -12,14 +13,9 @@ import torch
 
 from ._buffers import check_allocated, is_plain
 from ._client import Client, run_batch
-from ._native import Operation
+from ._native import REQUEST_BYTES, STAGING_BYTES, WINDOW, Operation, Reader, load_order
 from ._types import ObjectInfo
 
-# A request fills about this many bytes. Several run concurrently, so that a load uses several cores.
-REQUEST_BYTES = 128 << 20
-WINDOW = 4
-# The limit on a request's temporary memory, for bytes that cannot go directly to their tensor.
-STAGING_BYTES = 8 << 20
 ARENA_BYTES = 64 << 20
 HUGE_PAGE_BYTES = 2 << 20
 
@@ -119,8 +115,10 @@ def fill(client: Client, reads: Sequence[Read]) -> None:
         read.is_staged = read.target.data_ptr() < end
         (later if read.is_staged else first).append(read)
         end = max(end, read.target.data_ptr() + read.target.nbytes)
-    _run(client, first)
-    _run(client, later)
+    requests = list(_requests(first))
+    order = load_order([sum(read.source.span for read in request) for request in requests])
+    _run(client, [requests[index] for index in order])
+    _run(client, list(_requests(later)))
 
 
 def check_shape(read: Read) -> None:
@@ -188,14 +186,26 @@ def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
         yield request
 
 
-def _run(client: Client, reads: Iterable[Read]) -> None:
+def _versions(client: Client, requests: Sequence[list[Read]]) -> Iterator[str | Reader]:
+    """Yields a reader for each request, which those of one file share. A file's only request gets its ETag."""
+    files = [(request[0].source.file.path, request[0].source.file.etag) for request in requests]
+    planned = collections.defaultdict(list)
+    for file, request in zip(files, requests, strict=True):
+        planned[file] += [(read.source.offset, read.source.offset + read.source.span) for read in request]
+    left = collections.Counter(files)
+    readers = {file: client._connection.reader(*file, planned[file]) for file, count in left.items() if count > 1}
+    for file in files:
+        left[file] -= 1
+        yield readers[file] if left[file] else readers.pop(file, file[1])
+
+
+def _run(client: Client, requests: Sequence[list[Read]]) -> None:
     running: dict[Operation[ObjectInfo], list[tuple[Read, torch.Tensor]]] = {}
 
-    def start(request: list[Read]) -> Operation[ObjectInfo]:
+    def start(request: list[Read], version: str | Reader) -> Operation[ObjectInfo]:
         parts = [(it, _staging_buffer(it.source) if it.is_staged else it.target) for it in request]
         ranges = [(read.source.offset, buffer) for read, buffer in parts if buffer.numel()]
-        file = request[0].source.file
-        operation = client._read_ranges_into(file.path, ranges, file.etag)
+        operation = client._read_ranges_into(request[0].source.file.path, ranges, version)
         running[operation] = parts
         return operation
 
@@ -205,7 +215,7 @@ def _run(client: Client, reads: Iterable[Read]) -> None:
             if read.is_staged:
                 read.target.copy_(buffer.as_strided(read.source.shape, read.source.strides))
 
-    run_batch(map(start, _requests(reads)), finish, WINDOW)
+    run_batch(map(start, requests, _versions(client, requests)), finish, WINDOW)
 
 
 def _staging_buffer(source: Stored) -> torch.Tensor:

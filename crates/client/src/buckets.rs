@@ -5,6 +5,7 @@
 //! - `handle`: the public handles, and the operations that transfer no object;
 //! - `options` and `object_info`: their arguments and results;
 //! - `read`: reads ranges of one version; `windows`: groups the ranges into requests;
+//! - `locations`: remembers where the ranges of a planned read are;
 //! - `writer`: splits an object into parts; `upload`: stores one object or part;
 //! - `request`, `response` and `documents`: what is sent and received;
 //! - `gateways`: the connection pool; `endpoint`: one address; `retry`: when to send again.
@@ -13,9 +14,10 @@ mod documents;
 mod endpoint;
 mod gateways;
 pub(crate) mod handle;
+mod locations;
 pub(crate) mod object_info;
 pub(crate) mod options;
-mod read;
+pub(crate) mod read;
 mod request;
 mod response;
 mod retry;

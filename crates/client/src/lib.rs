@@ -14,6 +14,7 @@ mod get;
 mod handle;
 mod keys;
 mod listing;
+pub mod load;
 mod metadata;
 mod options;
 mod put;
@@ -24,6 +25,7 @@ pub use buckets::{
     handle::{Bucket, BucketClient},
     object_info::{ObjectInfo, ObjectPage},
     options::{BucketOptions, ListOptions, ObjectOptions},
+    read::ObjectReader,
     writer::ObjectWriter,
 };
 #[cfg(feature = "object_store")]

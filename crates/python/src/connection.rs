@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_client::{
-    Bucket, BucketClient, BucketOptions, ListOptions, ObjectOptions, ObjectWriter,
+    Bucket, BucketClient, BucketOptions, ListOptions, ObjectOptions, ObjectReader, ObjectWriter,
 };
 use parking_lot::Mutex;
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -170,21 +170,48 @@ impl Connection {
         py: Python<'_>,
         path: &str,
         ranges: Vec<(u64, Bound<'_, PyAny>)>,
-        etag: Option<String>,
+        etag: Option<Bound<'_, PyAny>>,
     ) -> PyResult<Operation> {
+        let (reader, etag) = match etag {
+            Some(version) => match version.extract::<PyRefMut<'_, Reader>>() {
+                Ok(mut reader) => (Some(reader.0.get()?.clone()), None),
+                Err(_) => (None, Some(version.extract::<String>()?)),
+            },
+            None => (None, None),
+        };
         let (bucket, key) = self.object(py, path)?;
         let mut exports = Exports::default();
         let mut destinations = exports.destinations(&ranges)?;
         Operation::start(py, path, exports, async move {
             let end = destinations.end();
             let mut ranges = destinations.ranges();
-            let reading = bucket.read_ranges_into(&key, etag.as_deref(), &mut ranges);
-            let info = reading.await?;
+            let info = match reader {
+                Some(reader) => reader.read_ranges_into(&mut ranges).await?,
+                None => {
+                    bucket
+                        .read_ranges_into(&key, etag.as_deref(), &mut ranges)
+                        .await?
+                }
+            };
             match info.size {
                 size if size < end => Err(Failure::ObjectTooShort { end, size }),
                 _ => Ok(Output::Info(info)),
             }
         })
+    }
+
+    fn reader(
+        &self,
+        py: Python<'_>,
+        path: &str,
+        etag: &str,
+        planned: Vec<(u64, u64)>,
+    ) -> PyResult<Reader> {
+        let (bucket, key) = self.object(py, path)?;
+        let planned = planned.into_iter().map(|(start, end)| start..end).collect();
+        Ok(Reader(ProcessLocal::new(Arc::new(
+            bucket.reader(&key, etag, planned),
+        ))))
     }
 
     fn put(
@@ -260,6 +287,10 @@ impl Connection {
         })
     }
 }
+
+/// One version of an object, with the locations of its ranges. It takes the place of an ETag.
+#[pyclass(module = "infinicache._native")]
+pub(crate) struct Reader(ProcessLocal<Arc<ObjectReader>>);
 
 /// A write of an object whose size is not known in advance. Dropping it aborts it.
 #[pyclass(module = "infinicache._native")]

@@ -19,13 +19,24 @@ mod operation;
 mod outcome;
 mod runtime;
 
+use infinicache_client::load;
 use pyo3::prelude::*;
+
+#[pyfunction]
+fn load_order(sizes: Vec<u64>) -> Vec<usize> {
+    load::order(&sizes)
+}
 
 #[pymodule(gil_used = true)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
+    module.add("REQUEST_BYTES", load::REQUEST_BYTES)?;
+    module.add("STAGING_BYTES", load::STAGING_BYTES)?;
+    module.add("WINDOW", load::WINDOW)?;
+    module.add_function(wrap_pyfunction!(load_order, module)?)?;
     module.add_class::<completions::Completions>()?;
     module.add_class::<connection::Connection>()?;
+    module.add_class::<connection::Reader>()?;
     module.add_class::<connection::Upload>()?;
     module.add_class::<operation::Operation>()?;
     module.add_function(wrap_pyfunction!(memory::crc32, module)?)

@@ -28,6 +28,13 @@ pub const PARAMETER: &str = "ic-direct";
 /// The header of a response that has extents instead of bytes. Its value is the object's size.
 pub const LOCATED: &str = "x-infinicache-located";
 
+/// The header of a read whose client will continue up to this offset. If the response has extents, it may
+/// also have the following ones, which then count as read.
+pub const LOCATE_UNTIL: &str = "x-infinicache-locate-until";
+
+/// The most bytes that one request locates. 128 hosts at the speed of 64 links then send 750 each second.
+pub const MAX_LOCATED_BYTES: u64 = 1 << 30;
+
 /// The command that asks a Redis port for the S3 port of the same process. It needs no login.
 pub const PORT_COMMAND: &str = "IC.S3PORT";
 

@@ -13,13 +13,14 @@ use infinicache_host::clock;
 use infinicache_remote::try_allocate;
 use infinicache_wire::{
     control::StoredExtent,
-    s3_direct::{LOCATED, PARAMETER},
+    s3_direct::{LOCATE_UNTIL, LOCATED, PARAMETER},
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tracing::debug;
 
 use super::{
     handle::Bucket,
+    locations::Locations,
     object_info::ObjectInfo,
     response::Response,
     retry::Retry,
@@ -129,6 +130,18 @@ impl Bucket {
         }
     }
 
+    /// Returns a reader for the version of `key` that has `etag`, of which the caller will read `planned` in
+    /// many calls.
+    pub fn reader(&self, key: &str, etag: &str, planned: Vec<Range<u64>>) -> ObjectReader {
+        ObjectReader {
+            bucket: self.clone(),
+            key: key.to_owned(),
+            etag: etag.to_owned(),
+            info: OnceCell::new(),
+            locations: Locations::new(planned),
+        }
+    }
+
     /// Chooses the version. Also returns the response for `range`, unless that has no bytes.
     async fn begin(
         &self,
@@ -139,7 +152,7 @@ impl Bucket {
         let mut first = None;
         if !range.is_empty() {
             first = self
-                .request_range(key, etag, range, true, &mut self.gateways.retry())
+                .request_range(key, etag, range, Some(0), &mut self.gateways.retry())
                 .await?;
         }
         let info = match &first {
@@ -150,26 +163,33 @@ impl Bucket {
         let read = Read {
             bucket: self,
             info,
+            locations: None,
             direct_permits: Semaphore::new(CONCURRENT_DIRECT),
         };
         Ok((read, first))
     }
 
-    /// Requests a range that is not empty. Returns `None` if the object ends before it.
+    /// Requests a range that is not empty. Returns `None` if the object ends before it. With
+    /// `locate_until`, the response may have extents instead of bytes, up to that offset if it is further.
     async fn request_range(
         &self,
         key: &str,
         etag: Option<&str>,
         range: Range<u64>,
-        is_direct: bool,
+        locate_until: Option<u64>,
         retry: &mut Retry,
     ) -> Result<Option<Response>, Error> {
         let range = format!("bytes={}-{}", range.start, range.end - 1);
         let mut request = self
             .read_request(Method::GET, key, etag)?
             .header("range", range);
-        if is_direct && self.gateways.usable_nodes().is_some() {
+        if let Some(until) = locate_until
+            && self.gateways.usable_nodes().is_some()
+        {
             request = request.parameter(PARAMETER, 1);
+            if until > 0 {
+                request = request.header(LOCATE_UNTIL, until.to_string());
+            }
         }
         loop {
             let result = match self.gateways.connect(retry).await?.send(&request).await {
@@ -199,11 +219,71 @@ fn restart(error: Error, restarts: &mut ReadRetry) -> Result<(), Error> {
     }
 }
 
+/// A reader of one version of an object. It asks the cache where up to 1 GiB of its planned ranges are, and
+/// then reads them from the nodes alone. Any number of tasks can use it concurrently.
+#[derive(Debug)]
+pub struct ObjectReader {
+    bucket: Bucket,
+    key: String,
+    etag: String,
+    info: OnceCell<ObjectInfo>,
+    locations: Locations,
+}
+
+impl ObjectReader {
+    /// Like [`Bucket::read_ranges_into`]. The ranges need not have been planned.
+    ///
+    /// # Errors
+    ///
+    /// After the object is replaced or deleted, or access is revoked, this may still return the bytes of
+    /// its version for a minute before it fails.
+    pub async fn read_ranges_into(
+        &self,
+        ranges: &mut [(u64, &mut [u8])],
+    ) -> Result<ObjectInfo, Error> {
+        let stat = || {
+            self.bucket
+                .stat_version(&self.key, Some(&self.etag))
+                .boxed()
+        };
+        let read = Read {
+            bucket: &self.bucket,
+            info: self.info.get_or_try_init(stat).await?.clone(),
+            locations: Some(&self.locations),
+            direct_permits: Semaphore::new(CONCURRENT_DIRECT),
+        };
+        read.finish(windows::plan(ranges), None).boxed().await
+    }
+}
+
+/// The way to the next bytes of a window.
+enum Supply {
+    /// The extents in an earlier response.
+    Remembered(Vec<StoredExtent>),
+    Located(Vec<StoredExtent>),
+    Body(Box<Response>),
+}
+
 /// A read of one version.
 struct Read<'a> {
     bucket: &'a Bucket,
     info: ObjectInfo,
     direct_permits: Semaphore,
+    locations: Option<&'a Locations>,
+}
+
+impl Supply {
+    async fn of(mut response: Response, is_direct: bool) -> Self {
+        if !is_direct || !response.headers.contains_key(LOCATED) {
+            return Self::Body(Box::new(response));
+        }
+        let extents = response.message().await;
+        // This only makes the connection reusable.
+        if extents.is_ok() {
+            let _ = response.rest().await;
+        }
+        Self::Located(extents.unwrap_or_default())
+    }
 }
 
 impl Read<'_> {
@@ -223,32 +303,37 @@ impl Read<'_> {
     }
 
     async fn fill(&self, mut window: Window<'_>, mut first: Option<Response>) -> Result<(), Error> {
-        let ObjectInfo {
-            key, etag, size, ..
-        } = &self.info;
-        window.rest.end = window.rest.end.min(*size);
-        let mut retry = self.bucket.gateways.retry();
+        window.rest.end = window.rest.end.min(self.info.size);
+        let gateways = &self.bucket.gateways;
+        let mut retry = gateways.retry();
         let mut is_direct = true;
         while !window.rest.is_empty() {
             let rest = window.rest.clone();
-            let response = match first.take() {
-                None => {
-                    self.bucket
-                        .request_range(key, Some(etag), rest.clone(), is_direct, &mut retry)
-                        .await?
-                }
-                first => first,
+            let supply = match first.take() {
+                Some(response) => Supply::of(response, true).await,
+                None => self.find(&rest, is_direct, &mut retry).await?,
             };
-            let response =
-                response.ok_or_else(|| Error::invalid_response("the size has changed"))?;
-            if is_direct && response.headers.contains_key(LOCATED) {
-                if let Err(error) = self.read_nodes(&mut window, response).await {
-                    debug!(%error, "direct read failed; reading through the gateway");
+            let may_be_stale = matches!(supply, Supply::Remembered(_));
+            let failure = match supply {
+                Supply::Body(response) => self.read_body(&mut window, *response).await.err(),
+                Supply::Remembered(extents) | Supply::Located(extents) => {
+                    let failure = self.read_nodes(&mut window, extents).await.err();
+                    if failure.is_some() || window.rest == rest {
+                        debug!(?failure, "direct read failed");
+                        self.locations.inspect(|locations| locations.clear());
+                    }
+                    // The gateway would only add to the load of a busy node.
+                    let overload = failure.filter(|error| {
+                        error.is_retryable()
+                            && gateways.nodes.iter().any(|nodes| nodes.has_busy_node())
+                    });
+                    is_direct = window.rest != rest || may_be_stale || overload.is_some();
+                    overload
                 }
-                is_direct = window.rest != rest;
-            } else if let Err(error) = self.read_body(&mut window, response).await {
+            };
+            if let Some(error) = failure {
                 if window.rest != rest {
-                    retry = self.bucket.gateways.retry();
+                    retry = gateways.retry();
                 }
                 retry.after(error).await?;
             }
@@ -256,19 +341,63 @@ impl Read<'_> {
         Ok(())
     }
 
-    /// Reads the start of `window` from the extents that `response` lists.
+    /// Returns the supply for the start of `range`. It is a body unless `is_direct`.
+    async fn find(
+        &self,
+        range: &Range<u64>,
+        is_direct: bool,
+        retry: &mut Retry,
+    ) -> Result<Supply, Error> {
+        let mut permit = None;
+        let mut until = 0;
+        if let Some(locations) = self.locations
+            && is_direct
+        {
+            match locations.find(range).await {
+                Ok(extents) => return Ok(Supply::Remembered(extents)),
+                Err(None) => {}
+                Err(granted) => {
+                    permit = granted;
+                    until = locations.end_of_span(range.start);
+                }
+            }
+        }
+        let ObjectInfo { key, etag, .. } = &self.info;
+        let response = self
+            .bucket
+            .request_range(
+                key,
+                Some(etag),
+                range.clone(),
+                is_direct.then_some(until),
+                retry,
+            )
+            .await?;
+        let response = response.ok_or_else(|| Error::invalid_response("the size has changed"))?;
+        let supply = Supply::of(response, is_direct).await;
+        match (self.locations, &supply) {
+            (Some(locations), Supply::Located(extents)) => {
+                locations.record(range.start..until, extents);
+            }
+            (Some(locations), _) => locations.record(0..0, &[]),
+            (None, _) => {}
+        }
+        drop(permit);
+        Ok(supply)
+    }
+
+    /// Reads the start of `window` from `extents`.
     async fn read_nodes(
         &self,
         window: &mut Window<'_>,
-        mut response: Response,
+        extents: Vec<StoredExtent>,
     ) -> Result<(), Error> {
         let gateways = &self.bucket.gateways;
-        let extents: Vec<StoredExtent> = response.message().await?;
-        response.rest().await?;
         let _permit = self.direct_permits.acquire().await;
         for StoredExtent { range, located, .. } in extents {
-            let is_next =
-                range.contains(&window.rest.start) && range.end - range.start == located.size;
+            let is_next = !window.rest.is_empty()
+                && range.contains(&window.rest.start)
+                && range.end - range.start == located.size;
             let Some(nodes) = gateways.nodes.as_ref().filter(|_| is_next) else {
                 break;
             };

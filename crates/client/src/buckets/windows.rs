@@ -6,7 +6,7 @@ use std::{mem, ops::Range};
 pub(super) const WINDOW_BYTES: u64 = 32 << 20;
 
 /// The longest gap within a window. Unless the window is cached, its gaps are transferred too.
-const MAX_GAP: u64 = 1 << 20;
+pub(super) const MAX_GAP: u64 = 1 << 20;
 
 /// Buffers for neighbouring ranges of an object.
 pub(super) struct Window<'a> {

@@ -36,6 +36,10 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 /// How long an unused location keeps its read lease, which delays the value's eviction.
 const READ_LEASE_IDLE: Duration = Duration::from_millis(250);
 
+/// How far ahead the extents of a larger object are located, if clients read it in consecutive ranges.
+/// Otherwise 128 hosts with ranges of 8 MiB would send the leader 100,000 lookups each second.
+const AHEAD_BYTES: u64 = 256 << 20;
+
 /// The approximate size of a location without its routes, and of one route, in bytes.
 const LOCATION_BYTES: usize = 768;
 const ROUTE_BYTES: usize = 160;
@@ -58,7 +62,8 @@ impl LeaderClient {
             let range = range.start.min(end)..end;
             found.covers(&range).then(|| (range, found.clone()))
         });
-        if leased.is_some() {
+        if let Some(found) = &leased {
+            self.locate_ahead(key, found, range);
             return Ok(leased);
         }
         let holder = self
@@ -70,11 +75,43 @@ impl LeaderClient {
         // Beside a long read from the nodes, a lookup costs too little to delay an eviction for.
         if let Some(found) = &found
             && holder.is_some()
-            && (!found.has_read_lease() || range.is_empty() || self.is_hot(found, range.start))
+            && (!found.has_read_lease()
+                || range.is_empty()
+                || is_one_of_many(found, range)
+                || self.is_hot(found, range.start))
         {
             self.keep(&name, found.without_early_reads(), now);
+            self.locate_ahead(key, found, range);
         }
         Ok(found)
+    }
+
+    /// Adds the next extents to the lease on `key` in the background, if `range` continues earlier reads.
+    fn locate_ahead(&self, key: &Bytes, found: &LocatedValue, range: &Range<u64>) -> Option<()> {
+        if !is_one_of_many(found, range) {
+            return None;
+        }
+        let size = found.located().size;
+        let start = found.located_until(range.start.checked_sub(1)?);
+        let is_due = (range.end..size.min(range.end.saturating_add(AHEAD_BYTES))).contains(&start);
+        if !is_due || mem::replace(&mut self.holder()?.lock().is_locating, true) {
+            return None;
+        }
+        let client = self.clone();
+        let key = key.clone();
+        let found = found.without_early_reads();
+        task::spawn(async move {
+            let batch = client.locate_extents(&key, &found, start..size).await;
+            let mut holder = client.holder()?.lock();
+            holder.is_locating = false;
+            // A lookup may have replaced the entry meanwhile.
+            let current = holder.table.peek(&client.leased_key(&key))?;
+            if current.located().record == found.located().record {
+                current.extents()?.add(batch.ok()?);
+            }
+            Some(())
+        });
+        Some(())
     }
 
     /// Returns the value of `key` for a client in `scope`, if it is leased and entirely in the hot
@@ -220,6 +257,12 @@ impl LeaderClient {
         let reply = clock::within(RENEWAL_TIMEOUT, Box::pin(exchange)).await;
         reply.ok_or_else(|| Error::TimedOut("the proxy did not respond".into()))?
     }
+}
+
+/// Returns whether `range` is a small part of a large object, as the ranges of a parallel download are.
+fn is_one_of_many(found: &LocatedValue, range: &Range<u64>) -> bool {
+    found.located().size > AHEAD_BYTES
+        && (1 << 20..AHEAD_BYTES / 2).contains(&range.end.saturating_sub(range.start))
 }
 
 /// Returns the memory that a location may come to use, in bytes.

@@ -132,6 +132,11 @@ impl<T> LeaseTable<T> {
         before
     }
 
+    /// Returns the value of a lease, whether it is valid or not.
+    pub(crate) fn peek(&self, key: &LeasedKey) -> Option<&T> {
+        Some(&self.entries.get(key)?.value)
+    }
+
     pub(crate) fn remove(&mut self, key: &LeasedKey) -> Option<T> {
         let entry = self.entries.remove(key)?;
         self.bytes -= entry.bytes;

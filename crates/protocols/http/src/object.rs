@@ -94,14 +94,31 @@ impl Object {
         self.found.located_until(offset)
     }
 
-    /// Returns the extents from which a client can read the start of `range` itself, if any.
+    /// Returns the extents from which a client can read the start of `range` itself, if any. They
+    /// may continue up to `until`.
     ///
     /// # Errors
     ///
     /// Fails if the leader does.
-    pub async fn extents(&self, range: Range<u64>) -> Result<Vec<StoredExtent>, Error> {
+    pub async fn extents(&self, range: Range<u64>, until: u64) -> Result<Vec<StoredExtent>, Error> {
         let leader = &self.readers.leader;
-        leader.delegate_read(&self.key, &self.found, range).await
+        let mut extents = leader
+            .delegate_read(&self.key, &self.found, range.clone())
+            .await?;
+        if until > range.end
+            && extents
+                .last()
+                .is_some_and(|last| last.range.end >= range.end)
+        {
+            Box::pin(leader.delegate_following(
+                &self.key,
+                &self.found,
+                &mut extents,
+                range.end..until,
+            ))
+            .await?;
+        }
+        Ok(extents)
     }
 
     /// Returns the bytes of `range`, which is clamped to the size. The first of them have arrived,

@@ -8,7 +8,9 @@ use std::{ops::Range, sync::Arc};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{StatusCode, header};
 use infinicache_http::{Body, ByteStream, DirectUpload, Object, Response};
-use infinicache_wire::s3_direct::{self, LOCATED, PARAMETER, WriteReply};
+use infinicache_wire::s3_direct::{
+    self, LOCATE_UNTIL, LOCATED, MAX_LOCATED_BYTES, PARAMETER, WriteReply,
+};
 use parking_lot::Mutex;
 use tokio::time;
 
@@ -51,7 +53,16 @@ pub(crate) async fn locate(
     if !is_allowed(call) || range.end - range.start <= MAX_INLINE_BYTES {
         return false;
     }
-    let extents = object.extents(range).await.unwrap_or_default();
+    let until = call
+        .header(LOCATE_UNTIL)
+        .and_then(|offset| offset.parse().ok())
+        .unwrap_or(0);
+    let until = object
+        .located()
+        .size
+        .min(range.start + MAX_LOCATED_BYTES)
+        .min(until);
+    let extents = object.extents(range, until).await.unwrap_or_default();
     if extents.is_empty() {
         return false;
     }

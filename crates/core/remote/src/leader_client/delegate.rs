@@ -6,11 +6,14 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Upload, take_over};
 use infinicache_erasure::Code;
 use infinicache_wire::{
-    control::{ControlCommand, Located, Opened, PageReply, StoredExtent},
+    control::{ControlCommand, ExtentBatch, Located, Opened, PageReply, StoredExtent},
     pages::{BatchRequest, FindPage, Intent, Offsets, Record, Wanted},
 };
 
 use super::{LeaderClient, located_value::LocatedValue};
+
+/// The number of extents after which no further batch is located, in case they are tiny.
+const MAX_DELEGATED: usize = 256;
 
 impl LeaderClient {
     /// Opens a write whose units another process sends. Dropping the upload aborts it.
@@ -66,18 +69,74 @@ impl LeaderClient {
             .collect())
     }
 
+    /// Appends the extents of `ahead` that follow `extents`, and counts that range as read as far as they go.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader does.
+    pub async fn delegate_following(
+        &self,
+        key: &Bytes,
+        found: &LocatedValue,
+        extents: &mut Vec<StoredExtent>,
+        ahead: Range<u64>,
+    ) -> Result<(), Error> {
+        let end_of = |extents: &[StoredExtent]| {
+            extents
+                .last()
+                .map_or(0, |last| last.range.end)
+                .min(ahead.end)
+        };
+        while end_of(extents) < ahead.end && extents.len() < MAX_DELEGATED {
+            let start = end_of(extents);
+            let batch = self.locate_extents(key, found, start..ahead.end).await?;
+            extents.extend(
+                batch
+                    .stored
+                    .into_iter()
+                    .take_while(|extent| is_whole(extent) && !extent.located.routes.is_empty()),
+            );
+            if end_of(extents) <= start {
+                break;
+            }
+        }
+        if end_of(extents) > ahead.start {
+            self.locate_again(key, (ahead.start..end_of(extents)).into(), false)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Locates a value again, because `found` has not kept its routes.
     async fn only_extent(
         &self,
         key: &Bytes,
         found: &LocatedValue,
     ) -> Result<Option<StoredExtent>, Error> {
+        let Some(located) = self.locate_again(key, Offsets::NONE, true).await? else {
+            return Ok(None);
+        };
+        let is_same = located.version == found.located().version && located.record.is_none();
+        Ok(is_same.then_some(StoredExtent {
+            range: 0..located.size,
+            skip: 0,
+            located,
+        }))
+    }
+
+    /// Locates the current value of `key` without keeping a lease. `offsets` count as read.
+    async fn locate_again(
+        &self,
+        key: &Bytes,
+        offsets: Offsets,
+        direct: bool,
+    ) -> Result<Option<Located>, Error> {
         let locate = ControlCommand::Locate {
             key: key.clone(),
-            direct: true,
+            direct,
             peek: false,
             wanted: Some(Wanted {
-                offsets: Offsets::NONE,
+                offsets,
                 database: None,
             }),
             holder: None,
@@ -94,12 +153,7 @@ impl LeaderClient {
         )?);
         located.lease = None;
         located.attributes = None;
-        let is_same = located.version == found.located().version && located.record.is_none();
-        Ok(is_same.then_some(StoredExtent {
-            range: 0..located.size,
-            skip: 0,
-            located,
-        }))
+        Ok(Some(located))
     }
 
     /// Returns the first extents of `range`, each with all of its bytes that the value has.
@@ -124,15 +178,28 @@ impl LeaderClient {
         if known.iter().all(is_whole) {
             return Ok(known);
         }
+        Ok(self.locate_extents(key, found, widened).await?.stored)
+    }
+
+    /// Returns a batch of the extents of `range` that are on the nodes. Nothing is fetched.
+    pub(crate) async fn locate_extents(
+        &self,
+        key: &Bytes,
+        found: &LocatedValue,
+        range: Range<u64>,
+    ) -> Result<ExtentBatch, Error> {
+        let Some(record) = found.located().record.as_deref() else {
+            return Ok(ExtentBatch::default());
+        };
         let request = Box::new(FindPage {
             database: None,
             record: record.clone(),
-            index: record.pages_of(&widened).start,
-            intent: Intent::Read,
+            index: record.pages_of(&range).start,
+            intent: Intent::Peek,
             length: range.end - range.start,
             direct: true,
             batch: Some(BatchRequest {
-                range: widened,
+                range,
                 write: Some(found.located().write),
             }),
         });
@@ -142,8 +209,8 @@ impl LeaderClient {
             .query(&ControlCommand::Page { key, request })
             .await?
         {
-            PageReply::Extents(batch) => Ok(batch.stored),
-            _ => Ok(Vec::new()),
+            PageReply::Extents(batch) => Ok(batch),
+            _ => Ok(ExtentBatch::default()),
         }
     }
 }

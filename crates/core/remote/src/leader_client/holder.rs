@@ -21,6 +21,8 @@ pub(crate) struct Holder {
     pub(crate) may_start_at: Option<Instant>,
     /// The last time at which the reads reached the threshold.
     pub(crate) busy_at: Instant,
+    /// True while extents are located ahead of a reader.
+    pub(crate) is_locating: bool,
     /// The reads per second from which a session saves more requests than it costs.
     threshold: NonZero<u32>,
     /// The start of the current second.
@@ -36,6 +38,7 @@ impl Holder {
             ended: None,
             may_start_at: Some(now),
             busy_at: now,
+            is_locating: false,
             threshold,
             counting_since: now,
             reads: 0,

@@ -67,8 +67,11 @@ impl LocatedValue {
         if self.located().record.is_none() {
             return offset.max(self.located().size);
         }
-        while let Some(extent) = self.extents().and_then(|known| known.at(offset)) {
-            offset = extent.range.end;
+        while let Some(end) = self
+            .extents()
+            .and_then(|known| known.find(offset, |extent, _| extent.range.end))
+        {
+            offset = end;
         }
         offset
     }
