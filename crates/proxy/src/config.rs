@@ -102,7 +102,8 @@ pub struct Config {
     pub survive_host: bool,
 
     /// Store values on as few as this many nodes (at least parity + 1) while they fit, and widen
-    /// the code as the data grows. By default, large values always use data + parity nodes
+    /// the code as the data grows. Large content uses at least this many. By default, large values
+    /// always use data + parity nodes
     #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
     pub min_nodes: Option<usize>,
 
@@ -119,9 +120,9 @@ pub struct Config {
     )]
     pub rebalance_bytes_per_second: ByteSize,
 
-    /// Maximum size of a value
-    #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES", default_value = "16GiB")]
-    pub max_object_bytes: ByteSize,
+    /// Maximum size of a value. Default: 5TiB for a multipart object, and 16GiB for others
+    #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES")]
+    pub max_object_bytes: Option<ByteSize>,
 
     /// Memory limit for buffering values in transit
     #[arg(long, env = "INFINICACHE_BUFFER_BYTES", default_value = "512MiB")]
@@ -200,9 +201,10 @@ pub struct Config {
     #[arg(long, env = "INFINICACHE_TCP_KEEPALIVE", default_value = "300s", value_parser = parse_duration)]
     pub tcp_keepalive: Duration,
 
-    /// Maximum number of client connections. Lowered if the limit on open files requires it
-    #[arg(long, env = "INFINICACHE_MAX_CONNECTIONS", default_value_t = 10_000)]
-    pub max_connections: usize,
+    /// Maximum number of client connections. Lowered if the limit on open files requires it. Default:
+    /// one for each 64 KiB of memory, and at least 10000
+    #[arg(long, env = "INFINICACHE_MAX_CONNECTIONS")]
+    pub max_connections: Option<usize>,
 
     /// Rate limit for repair, in bytes of values per second. Client traffic counts against it
     #[arg(

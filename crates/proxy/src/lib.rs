@@ -22,13 +22,13 @@
 //! - `hot_cache`: the size and the metrics of the hot cache;
 //! - `admin`: the HTTP port for probes, metrics and the status page;
 //! - `certificate` and `last_good`: reloading files, and starting while one is invalid;
-//! - `connection_limit`: fitting the number of clients to the limit on open files.
+//! - `connection_limit`: fitting the number of clients to the memory and the limit on open files.
 #![forbid(unsafe_code)]
 
 mod admin;
 mod certificate;
 pub mod config;
-mod connection_limit;
+pub mod connection_limit;
 mod deprecated;
 pub mod gateway;
 mod hot_cache;

@@ -270,3 +270,95 @@ async fn stalled_connections_are_limited_and_then_closed() {
     .await;
     assert_eq!(s3.status("GET /b/k").await, 404);
 }
+
+#[tokio::test]
+async fn idle_connections_make_room_on_a_full_port() {
+    let (_cluster, s3) = S3::start("b", |up| up.env("INFINICACHE_MAX_CONNECTIONS", 20)).await;
+    let mut idle = Vec::new();
+    for _ in 0..20 {
+        let mut stream = TcpStream::connect(s3.0).await.unwrap();
+        stream.write_all(b"HEAD /b HTTP/1.1\r\n\r\n").await.unwrap();
+        idle.push(stream);
+    }
+    // An idle connection otherwise stays for 100 s.
+    let status = time::timeout(std::time::Duration::from_secs(60), s3.status("GET /b/k"));
+    assert_eq!(status.await, Ok(404));
+}
+
+#[tokio::test]
+async fn size_limit_refuses_the_first_part_beyond_it() {
+    let (_cluster, s3) = S3::start("b", |up| up.max_object_bytes("12MiB")).await;
+    let value = value(10 * MIB);
+    let upload = s3.upload_parts("/b/k", &value).await;
+    let (status, body) = s3
+        .call(&format!("PUT {upload}&partNumber=3"), &value[..3 * MIB])
+        .await;
+    assert!(status == 400 && String::from_utf8_lossy(&body).contains("at most 12582912 bytes"));
+    // A repeated part does not count twice.
+    assert_eq!(
+        s3.call(&format!("PUT {upload}&partNumber=2"), &value[5 * MIB..])
+            .await
+            .0,
+        200
+    );
+    s3.complete(&upload).await;
+    s3.assert_has("/b/k", &value).await;
+}
+
+#[tokio::test]
+async fn multipart_object_may_exceed_the_limit_of_other_values() {
+    let (cluster, s3) = S3::start("b", |up| up.memory("32GiB")).await;
+    let client = crate::uploads::client::S3::new(s3.0);
+    let value = value(40 * MIB);
+    s3.complete(&s3.upload_parts("/b/0", &value).await).await;
+    // Copies share their bytes.
+    let mut size = value.len() as u64;
+    for (source, key) in [("b/0", "b/1"), ("b/1", "b/2")] {
+        let mut upload = client.create(key).await;
+        for _ in 0..21 {
+            upload.copy_part(source, 0..size).await;
+        }
+        upload.complete().await.unwrap();
+        size *= 21;
+    }
+    assert!(size > 17 << 30);
+    cluster.restart_proxy().await;
+    assert_eq!(s3.status("HEAD /b/2").await, 200);
+    assert!(client.get_range("b/2", size - MIB as u64..size).await == value[39 * MIB..]);
+}
+
+#[tokio::test]
+async fn put_in_segments_evicts_and_is_refused_like_any_other() {
+    let buckets = "b\nq,quota=60MiB\nkept,quota=50MiB,evict=never";
+    let (cluster, s3) = S3::start(buckets, |up| up.nodes(10).memory("48MiB")).await;
+    let value = value(200 * MIB);
+    for (line, mib, status) in [
+        ("q/1", 40, 200),
+        ("q/2", 40, 200),
+        ("q/3", 70, 507),
+        ("kept/1", 34, 200),
+        ("kept/2", 34, 507),
+        ("b/huge", 200, 507),
+    ] {
+        assert_eq!(
+            s3.call(&format!("PUT /{line}"), &value[..mib * MIB])
+                .await
+                .0,
+            status,
+            "{line}"
+        );
+    }
+    assert_eq!(s3.texts("GET /q", b"", "Key").await, ["2"]);
+    for key in 1..=4 {
+        assert_eq!(
+            s3.call(&format!("PUT /b/{key}"), &value[..100 * MIB])
+                .await
+                .0,
+            200,
+            "{key}"
+        );
+    }
+    cluster.restart_proxy().await;
+    s3.assert_has("/b/4", &value[..100 * MIB]).await;
+    s3.assert_has("/kept/1", &value[..34 * MIB]).await;
+}

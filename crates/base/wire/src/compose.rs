@@ -60,3 +60,12 @@ pub enum ComposeReply {
     /// The bytes cannot be shared, so the caller has to read and write them.
     MustCopy,
 }
+
+/// The default limit on a value with one placement, which is repaired and moved as a whole.
+pub const MAX_VALUE_BYTES: u64 = 16 << 30;
+
+/// The default limit on a value that is composed of parts, as in S3.
+pub const MAX_COMPOSED_BYTES: u64 = 5 << 40;
+
+/// The reason with which a leader refuses a value for its size. Like Redis's, it has no prefix of its own.
+pub const TOO_LARGE: &str = "string exceeds maximum allowed size (max-object-bytes)";

@@ -12,7 +12,7 @@ pub fn is_staged(key: &[u8]) -> bool {
     is_in(STAGED, key)
 }
 
-/// Like [`STAGED`], for the pieces of a large put that is being written back.
+/// Like [`STAGED`], for the pieces of a large put.
 pub const SEGMENTS: &str = "segments/";
 
 /// Returns whether a key in [`HiddenDatabase::Uploads`] is among the [`SEGMENTS`].

@@ -11,6 +11,7 @@ use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
 use infinicache_proxy::{
     config::HotCacheOptions,
+    connection_limit::max_http_connections,
     gateway::{Gateway, GatewayContext, GatewayOptions},
 };
 use infinicache_socket::Keepalive;
@@ -123,7 +124,7 @@ impl Front {
             let ports = self
                 .gateway
                 .bind(self.listen.ip(), Keepalive::INTERNAL, None);
-            let context = GatewayContext {
+            let mut context = GatewayContext {
                 fetches_first_pages: false,
                 leader,
                 failover_wait,
@@ -132,6 +133,7 @@ impl Front {
                 has_secret,
                 server: Default::default(),
             };
+            context.server.max_connections = max_http_connections();
             let gateway = Gateway::new(&self.gateway, ports.await?, context)?;
             let stopping = CancellationToken::new();
             let gateway = gateway.run(stopping.clone());

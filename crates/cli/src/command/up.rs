@@ -131,7 +131,7 @@ pub struct Up {
     )]
     bind: IpAddr,
 
-    /// Maximum size of a value
+    /// Maximum size of a value. Default: 5TiB for a multipart object, and 16GiB for others
     #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES", value_name = "SIZE")]
     max_object_bytes: Option<ByteSize>,
 

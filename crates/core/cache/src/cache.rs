@@ -134,6 +134,8 @@ pub struct Settings {
     pub code: Code,
     /// The maximum size of a value.
     pub max_object_bytes: u64,
+    /// The maximum size of a value that is composed of parts.
+    pub max_composed_bytes: u64,
     /// The epoch of this leader.
     pub epoch: Epoch,
     /// Node capacity in bytes to assume until a node reports its own.
@@ -254,6 +256,7 @@ impl Cache {
             reclaimer: reclaimer.clone(),
             metrics: metrics.clone(),
             max_object_bytes: settings.max_object_bytes,
+            max_composed_bytes: settings.max_composed_bytes,
         };
         let holders = ChunkHolders {
             tolerance: Arc::default(),

@@ -7,6 +7,7 @@
 
 use std::cmp::Ordering;
 
+use infinicache_erasure::Code;
 use infinicache_host::hash::IdMap;
 
 /// A node that chunks can be placed on.
@@ -39,12 +40,45 @@ pub fn place(
     parity: usize,
     seed: u64,
 ) -> Option<Vec<usize>> {
+    select(candidates, draw(candidates, seed), existing, width, parity)
+}
+
+/// Like [`place`], for extent `number` of the object that `seed` stands for. The data chunks of consecutive
+/// extents take turns on the candidates of rank 0, so the readers of any few extents use all nodes evenly.
+/// With random draws, the busiest of 64 nodes would have twice its share of each GiB.
+pub fn place_in_turn(
+    candidates: &[Candidate],
+    code: Code,
+    seed: u64,
+    number: u64,
+) -> Option<Vec<usize>> {
+    let preferred = candidates
+        .iter()
+        .filter(|candidate| candidate.rank == 0)
+        .count() as u64;
+    // Each round has another order, so that the parity does not stay on the same nodes.
+    let mut random = seed ^ number.checked_div(preferred)?;
+    let mut drawn = Vec::from_iter(0..candidates.len());
+    drawn.sort_by_cached_key(|&index| (candidates[index].rank, next_random(&mut random)));
+    let first = number % preferred * code.data() as u64 % preferred;
+    drawn[..preferred as usize].rotate_left(first as usize);
+    select(candidates, drawn, &[], code.width(), code.parity())
+}
+
+/// Takes the first of the `drawn` candidates that the limits on failure domains allow.
+fn select(
+    candidates: &[Candidate],
+    drawn: Vec<usize>,
+    existing: &[Candidate],
+    width: usize,
+    parity: usize,
+) -> Option<Vec<usize>> {
     if candidates.len() < width {
         return None;
     }
     let placement = Placement {
         candidates,
-        drawn: draw(candidates, seed),
+        drawn,
         existing,
         width,
     };

@@ -42,6 +42,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// close idle connections earlier, so that their next request does not race with this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(100);
 
+/// How long a connection may start no request while the port is nearly full. It then closes, after its
+/// response if it has one in progress.
+const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How many connections beyond the limit get a response at a time. Others are just closed.
 const MAX_REJECTING: usize = 64;
 
@@ -176,8 +180,12 @@ impl Server {
         }
         let result = {
             let is_interim_due = transport.is_interim_due.clone();
-            let service =
-                service_fn(|request| self.clone().respond(request, is_tls, &is_interim_due));
+            let was_used = AtomicBool::new(true);
+            let service = service_fn(|request| {
+                was_used.store(true, Relaxed);
+                self.clone().respond(request, is_tls, &is_interim_due)
+            });
+            let unwanted = stop.run_until_cancelled(self.until_slot_is_needed(&was_used));
             let mut builder = http1::Builder::new();
             builder
                 .timer(TokioTimer::new())
@@ -189,7 +197,7 @@ impl Server {
             tokio::select! {
                 biased;
                 result = &mut serving => result,
-                () = stop.cancelled() => {
+                _ = unwanted => {
                     serving.as_mut().graceful_shutdown();
                     serving.await
                 }
@@ -199,6 +207,15 @@ impl Server {
             transport.close(b"").await;
         }
         result.map_err(io::Error::other)
+    }
+
+    /// Completes once the port is nearly full, and a connection has not set `was_used` for a while.
+    async fn until_slot_is_needed(&self, was_used: &AtomicBool) {
+        while was_used.swap(false, Relaxed)
+            || self.slots.available_permits() > self.options.max_connections / 8
+        {
+            time::sleep(CROWDED_IDLE_TIMEOUT).await;
+        }
     }
 
     async fn respond(

@@ -233,6 +233,7 @@ fn cache_settings(sizes: Sizes, epoch: Epoch) -> Settings {
     Settings {
         code: Code::new(1, 0).unwrap(),
         max_object_bytes: sizes.max_object,
+        max_composed_bytes: sizes.max_object,
         epoch,
         presumed_capacity: sizes.node,
         min_nodes: None,

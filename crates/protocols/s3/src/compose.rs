@@ -20,7 +20,7 @@ use crate::{
 /// The description of a value that is composed.
 pub(crate) struct Composed {
     pub(crate) composition: Composition,
-    pub(crate) size: u64,
+
     pub(crate) metadata: Metadata,
     pub(crate) digests: Digests,
 }
@@ -57,7 +57,7 @@ impl Composed {
         options: &WriteOptions,
     ) -> Result<Outcome> {
         let store = &call.services.objects;
-        write::check_size(store, self.size).await?;
+
         self.metadata.add_digests(&self.digests);
         let attributes = self.metadata.to_attributes()?;
         let leader = store.connect().await?;
@@ -78,7 +78,7 @@ impl Composed {
             Ok(ComposeReply::ConditionFailed) => Err(write::condition_failed(call)),
             Ok(ComposeReply::SourceChanged) => Ok(Outcome::SourceChanged),
             Ok(ComposeReply::MustCopy) => Ok(Outcome::MustCopy),
-            Err(error) => Err(write::explain(call, Some(self.size), error).await),
+            Err(error) => Err(write::explain(call, error).await),
         }
     }
 }

@@ -23,6 +23,7 @@ pub(crate) struct Segments {
     /// `None` after the last segment.
     offset: Option<u64>,
     length: u64,
+    segment_bytes: u64,
 }
 
 struct Unread {
@@ -41,6 +42,15 @@ impl Segments {
             unread: Arc::new(Mutex::new(unread)),
             offset: Some(0),
             length,
+            segment_bytes: SEGMENT_BYTES,
+        }
+    }
+
+    /// Sets another size than [`SEGMENT_BYTES`].
+    pub(crate) fn of_size(self, segment_bytes: u64) -> Self {
+        Self {
+            segment_bytes,
+            ..self
         }
     }
 }
@@ -50,11 +60,11 @@ impl Iterator for Segments {
 
     fn next(&mut self) -> Option<Self::Item> {
         let start = self.offset?;
-        let end = self.length.min(start + SEGMENT_BYTES);
+        let end = self.length.min(start + self.segment_bytes);
         self.offset = (end < self.length).then_some(end);
         // The last one reads to the end of the body, which is where a wrong checksum shows.
         let mut left = if end < self.length {
-            SEGMENT_BYTES as usize
+            self.segment_bytes as usize
         } else {
             usize::MAX
         };

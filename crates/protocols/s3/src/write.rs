@@ -5,7 +5,11 @@ use http::{HeaderMap, Method, header};
 use infinicache_engine::{Condition, Error, WriteOptions};
 use infinicache_host::{clock, fail_point};
 use infinicache_http::{Conditions, Store, Uncommitted, UploadFailure, etag_matches};
-use infinicache_wire::{Version, write_back::UNFLUSHED};
+use infinicache_wire::{
+    Version,
+    compose::{MAX_VALUE_BYTES, TOO_LARGE},
+    write_back::UNFLUSHED,
+};
 
 use crate::{
     buckets::WriteMode,
@@ -181,7 +185,6 @@ pub(crate) enum Attempt {
 pub(crate) struct Sent {
     uncommitted: Uncommitted,
     digests: Digests,
-    length: Option<u64>,
 }
 
 /// Sends `content` to the nodes, as the next value of `key`.
@@ -206,13 +209,12 @@ pub(crate) async fn send(
         Ok(uncommitted) => Ok(Attempt::Sent(Box::new(Sent {
             uncommitted,
             digests: content.digests.get()?,
-            length,
         }))),
         Err(UploadFailure {
             error: Error::OutOfMemory(_),
             body: Some(stream),
         }) => Ok(Attempt::NoRoom(Content { stream, ..content })),
-        Err(UploadFailure { error, .. }) => Err(explain(call, length, error).await),
+        Err(UploadFailure { error, .. }) => Err(explain(call, error).await),
     }
 }
 
@@ -233,7 +235,7 @@ impl Sent {
             .await
         {
             Ok(version) => Ok(version.map(|version| Stored::in_cache(digests, version))),
-            Err(error) => Err(explain(call, self.length, error).await),
+            Err(error) => Err(explain(call, error).await),
         }
     }
 }
@@ -258,13 +260,18 @@ fn too_large(limit: u64) -> S3Error {
     S3Error::ENTITY_TOO_LARGE.because(message)
 }
 
-/// Converts the error of a write of `length` bytes.
-pub(crate) async fn explain(call: &Call, length: Option<u64>, error: Error) -> S3Error {
-    if matches!(error, Error::Refused(_) | Error::OutOfMemory(_))
-        && let Ok(status) = call.services.objects.leader().fetch_status().await
-        && length > Some(status.max_object_bytes)
-    {
-        return too_large(status.max_object_bytes);
+/// Converts the error of a write.
+pub(crate) async fn explain(call: &Call, error: Error) -> S3Error {
+    if matches!(&error, Error::Refused(reason) if reason == TOO_LARGE) {
+        return match call.services.objects.leader().fetch_status().await {
+            Ok(status) if status.max_object_bytes != MAX_VALUE_BYTES => {
+                too_large(status.max_object_bytes)
+            }
+            // The status does not tell whether this limit was set, and so also applies to multipart objects.
+            _ => S3Error::ENTITY_TOO_LARGE.because(
+                "The object exceeds --max-object-bytes, which by default allows 5 TiB in parts",
+            ),
+        };
     }
     match error {
         Error::OutOfMemory(_) => no_room(call),

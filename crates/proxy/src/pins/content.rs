@@ -271,6 +271,13 @@ impl<'a> Content<'a> {
         });
         let mut missing = wanted.clone();
         missing.retain(|object| self.cached_bytes_of(object) < object.size);
+        if let Some(first) = missing.first() {
+            let bytes = missing
+                .iter()
+                .map(|object| object.size.saturating_sub(self.cached_bytes_of(object)));
+            self.cache
+                .expect_bytes(first.name.text().as_bytes(), bytes.sum());
+        }
         let mut missing = missing.into_iter();
         let mut fetches = FuturesUnordered::new();
         loop {

@@ -22,6 +22,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::ports::Ports;
 use crate::{
     config::Config,
+    connection_limit::max_http_connections,
     gateway::{Gateway, GatewayContext, GatewayPorts},
     pins::{PinKeeper, Preloads, Sources},
 };
@@ -128,7 +129,7 @@ impl<'a> ProxyGateway<'a> {
 
     pub(crate) fn create(self, ports: GatewayPorts) -> anyhow::Result<Gateway> {
         let (config, failover_wait) = (self.config, self.failover_wait);
-        let server = ServerOptions::default();
+
         let context = GatewayContext {
             // Separate from the leader's budget, which must be able to relay while this is used up.
             leader: self.leader(config.buffer_bytes.0 / 2)?,
@@ -138,7 +139,8 @@ impl<'a> ProxyGateway<'a> {
             has_secret: true,
             fetches_first_pages: self.is_front_only,
             server: ServerOptions {
-                max_connections: server.max_connections.min(config.max_connections),
+                max_connections: max_http_connections()
+                    .min(config.max_connections.unwrap_or(usize::MAX)),
                 stall_timeout: config.stall_timeout,
                 drain_timeout: self.drain_timeout,
                 is_tls_only: config.tls.is_tls_only(),

@@ -12,7 +12,10 @@ use infinicache_platform::witness::Witness;
 use infinicache_pool::{LifecycleTimings, PoolClock};
 use infinicache_redis::{ClientLimits, PlainAccess, ServerConfig};
 use infinicache_tiers::{Log, TierMetrics};
-use infinicache_wire::{RunId, Secret};
+use infinicache_wire::{
+    RunId, Secret,
+    compose::{MAX_COMPOSED_BYTES, MAX_VALUE_BYTES},
+};
 
 use super::term::Term;
 use crate::config::{Config, Predecessor};
@@ -123,7 +126,10 @@ pub(super) fn cache(
         proxies: term.map_or_else(|| watch::channel(Vec::new()).1, |it| it.proxies.clone()),
         peer_format: term.map_or_else(|| watch::channel(u8::MAX).1, |it| it.peer_format.clone()),
         code,
-        max_object_bytes: config.max_object_bytes.0,
+        max_object_bytes: max_value_bytes(config),
+        max_composed_bytes: config
+            .max_object_bytes
+            .map_or(MAX_COMPOSED_BYTES, |limit| limit.0),
         epoch,
         presumed_capacity: config.node_memory.0,
         min_nodes: config.min_nodes,
@@ -221,9 +227,15 @@ pub(super) fn server(config: &Config, max_connections: usize, has_peers: bool) -
 /// Returns the client limits that `INFO` and `CONFIG` report.
 pub(super) fn client_limits(config: &Config, max_connections: usize) -> ClientLimits {
     ClientLimits {
-        max_object_bytes: config.max_object_bytes.0,
+        max_object_bytes: max_value_bytes(config),
         max_clients: max_connections as u64,
         idle_timeout: config.idle_timeout,
         keepalive: config.tcp_keepalive,
     }
+}
+
+fn max_value_bytes(config: &Config) -> u64 {
+    config
+        .max_object_bytes
+        .map_or(MAX_VALUE_BYTES, |limit| limit.0)
 }

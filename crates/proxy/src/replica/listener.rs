@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use infinicache_daemon::files;
 use infinicache_host::{task, watch};
 use infinicache_socket::{Listener, Stream};
 use infinicache_wire::Secret;
@@ -20,15 +21,17 @@ pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum length of a nonce in bytes, including a line ending.
 const MAX_NONCE: usize = 65;
 
-/// The maximum number of concurrent connections. Every proxy and every front keeps one.
-const MAX_CONNECTIONS: usize = 1024;
+/// The range of the limit on connections, which is an eighth of that on open files. Every proxy and every
+/// front keeps one, and each of 1,024 ranks may have a front.
+const CONNECTIONS: (u64, u64) = (1024, 16_384);
 
 /// How long a peer may take to send its nonce, and to receive each line.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends the status to every peer that connects. Never returns.
 pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secret: Secret) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let limit = (files::limit() / 8).clamp(CONNECTIONS.0, CONNECTIONS.1);
+    let slots = Arc::new(Semaphore::new(limit as usize));
     loop {
         let slot = slots
             .clone()

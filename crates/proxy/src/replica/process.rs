@@ -8,7 +8,7 @@ use futures_util::{
     future::{BoxFuture, select},
 };
 use infinicache_connection::Timeouts;
-use infinicache_daemon::memory;
+use infinicache_daemon::{files, memory};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
 use infinicache_platform::witness::Witness;
@@ -31,7 +31,7 @@ use super::{
     state::{KnownLeader, Replica},
     status::{Leadership, Role},
 };
-use crate::{Certificate, Ports, gateway::Gateway, process::ProxyGateway};
+use crate::{Certificate, Ports, connection_limit, gateway::Gateway, process::ProxyGateway};
 
 /// How long the clients of a draining replica may take to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -232,7 +232,7 @@ fn follow_secret(replica: &Replica) -> impl Future<Output = ()> + use<> {
 fn front_options(replica: &Replica) -> FrontOptions {
     let config = &replica.options.proxy;
     FrontOptions {
-        max_connections: config.max_connections,
+        max_connections: connection_limit::wanted_connections(config, files::limit()),
         timeouts: Timeouts {
             stall: config.stall_timeout,
             idle: (!config.idle_timeout.is_zero()).then_some(config.idle_timeout),

@@ -32,6 +32,7 @@ impl OneNode {
         let settings = Settings {
             code: code(),
             max_object_bytes: 1 << 30,
+            max_composed_bytes: 1 << 30,
             epoch: Epoch::new(1, 0),
             presumed_capacity: 1 << 30,
             min_nodes: None,

@@ -61,6 +61,13 @@ impl Cache {
         room
     }
 
+    /// Starts all nodes that `bytes` of further values like `key` need, without waiting for them.
+    pub fn expect_bytes(&self, key: &[u8], bytes: u64) {
+        if bytes > 0 && self.writes().placement.classes_for(key)[0].is_memory() {
+            self.writes().growth.expect(bytes);
+        }
+    }
+
     /// Returns whether the pages of `key` in `database` are pinned.
     pub fn is_pinned(&self, database: Database, key: &[u8]) -> bool {
         self.metadata()

@@ -9,23 +9,28 @@ use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_pool::Member;
 use infinicache_wire::{
     ChunkId, MemberId, NodeClass, WriteId,
+    compose::TOO_LARGE,
     control::{Opened, Placed},
 };
 use tokio::time;
 use tracing::debug;
 
-use super::{delete::Deletes, eviction::Evictor, placement::Placement, reservation::Reservations};
+use super::{
+    delete::Deletes,
+    eviction::Evictor,
+    placement::{Placement, in_turn::Position},
+    reservation::Reservations,
+};
 use crate::{
     capacity::{
         InsufficientCapacity, Outlook, Share,
         growth::Growth,
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
+        sizing::LARGE_BYTES,
     },
     gc_queue::{GcQueue, GcTask},
-    keys::database::Database,
-    keys::page_key::is_page,
-    metadata::catalog::Object,
-    metadata::catalog::retention::Worth,
+    keys::{database::Database, page_key::is_page},
+    metadata::catalog::{Object, retention::Worth},
     metrics::Metrics,
 };
 
@@ -49,6 +54,8 @@ pub(crate) struct Writes {
     pub(super) metrics: Arc<Metrics>,
     /// The maximum size of a value.
     pub(super) max_object_bytes: u64,
+    /// The maximum size of a value that is composed of parts.
+    pub(super) max_composed_bytes: u64,
 }
 
 impl Writes {
@@ -66,8 +73,32 @@ impl Writes {
         if size <= self.max_object_bytes {
             return Ok(());
         }
-        let text = "string exceeds maximum allowed size (max-object-bytes)";
-        Err(Error::Refused(text.into()))
+        Err(Error::Refused(TOO_LARGE.into()))
+    }
+
+    /// Like [`Self::check_length`], for a value that is composed of parts.
+    pub(crate) fn check_composed_length(&self, size: u64) -> Result<(), Error> {
+        if size <= self.max_composed_bytes {
+            return Ok(());
+        }
+        Err(Error::Refused(TOO_LARGE.into()))
+    }
+
+    /// Checks that its upload stays within the maximum size if the part with the stored `key` gets `size`
+    /// bytes. An origin takes larger objects.
+    pub(crate) fn check_part_length(&self, key: &[u8], size: u64) -> Result<(), Error> {
+        let metadata = &self.deletes.metadata;
+        // The key of a part starts with the name of its bucket.
+        if metadata.policies.origin(Database::key(key)).is_some() {
+            return Ok(());
+        }
+        let replaced = metadata.catalog.peek(key).map_or(0, |part| part.size());
+        let others = metadata
+            .uploads
+            .of_part(key)
+            .bytes()
+            .saturating_sub(replaced);
+        self.check_composed_length(others.saturating_add(size))
     }
 
     /// Opens a write, on the members in `proposal` if they are suitable. A `blind` write may evict
@@ -82,15 +113,26 @@ impl Writes {
         part: Option<PartWrite>,
     ) -> Result<Opened, Error> {
         self.check_length(size.unwrap_or(0))?;
+        if let Some(part) = &part {
+            self.check_part_length(&part.key, size.unwrap_or(0))?;
+        }
         let mut classes = self.placement.classes_for(&key);
         if classes.len() > 1 && size.is_some_and(|size| self.is_overbooked(classes[0], size)) {
             classes.rotate_left(1);
         }
         let narrowed = self.placement.code_if_narrowed(&key, classes[0], size);
-        let mut admitted = match narrowed {
-            Some(code) => Some(Box::pin(self.growth.admit(code, size)).await),
-            None => None,
+        let is_large = size >= Some(LARGE_BYTES);
+        let needs_nodes = is_large && classes[0].is_memory() && self.growth.may_wait(None);
+        let position = match &part {
+            _ if !is_large => None,
+            Some(part) => Position::of_part(&part.key),
+            None => Position::of_page(&key),
         };
+        let mut admitted =
+            match narrowed.or_else(|| needs_nodes.then(|| self.placement.full_code(&key, size))) {
+                Some(code) => Some(Box::pin(self.growth.admit(code, size)).await),
+                None => None,
+            };
         let mut refusal = None;
         // Pages arrive faster than demotion makes space, so they first look for free space anywhere.
         let has_choice = classes.len() > 1 && is_page(&key);
@@ -99,10 +141,12 @@ impl Writes {
         for attempt in first..2 * classes.len() {
             let class = classes[attempt % classes.len()];
             let opening = async {
-                let (code, members) = match self.current_placement(&key, size, class) {
-                    Some(placed) => placed,
-                    None => Box::pin(self.place(&key, size, class, proposal)).await?,
-                };
+                let in_turn = || self.placement.in_turn(&key, size, class, position?);
+                let (code, members) =
+                    match self.current_placement(&key, size, class).or_else(in_turn) {
+                        Some(placed) => placed,
+                        None => Box::pin(self.place(&key, size, class, proposal)).await?,
+                    };
                 let mut write = OpenWrite::new(
                     self.open.next_id_for(&key),
                     key.clone(),

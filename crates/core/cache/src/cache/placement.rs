@@ -1,5 +1,6 @@
 //! Chooses the class, code and members for a write or a single chunk.
 
+pub(super) mod in_turn;
 mod promise;
 
 use std::{

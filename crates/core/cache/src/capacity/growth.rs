@@ -21,7 +21,7 @@ use tokio::{sync::Notify, time};
 use tracing::info;
 
 use super::{
-    sizing::{Sizing, Supply, Widths, chunk_fits, within},
+    sizing::{BYTES_PER_LINK, Sizing, Supply, Widths, chunk_fits, within},
     startup::Startup,
 };
 use crate::metrics::Metrics;
@@ -38,6 +38,10 @@ const CROWDED_PERCENT: u64 = 90;
 
 /// How long after progress the freed memory may take to appear, or the next attempt to start.
 const SETTLING: Duration = Duration::from_secs(1);
+
+/// Writes that wait are taken for the start of a save: the more there are, the more are expected to follow
+/// each, up to this many. 1,024 ranks have a quarter to a sixteenth of their 1 TB in flight.
+const MAX_FORECAST: u64 = 16;
 
 /// The settings for growing a pool.
 #[derive(Clone, Copy, Debug)]
@@ -62,8 +66,8 @@ pub(crate) struct Growth {
     width: AtomicUsize,
     is_exhausted: AtomicBool,
     has_backlog: AtomicBool,
-    /// Bytes of the large values in flight, while the code is narrow.
-    incoming: Arc<AtomicU64>,
+    incoming: Arc<Incoming>,
+    wake_nodes: Notify,
     wake_rebalancer: Notify,
     wake_reencoder: Notify,
 }
@@ -75,6 +79,15 @@ struct State {
     blocked: Option<Blocked>,
     is_reencoding: bool,
     last_progress: Option<Instant>,
+    /// When the sizing last got the state of the nodes.
+    observed_at: Option<Instant>,
+}
+
+/// The large values in flight, while the pool can grow.
+#[derive(Debug, Default)]
+struct Incoming {
+    bytes: AtomicU64,
+    writes: AtomicU64,
 }
 
 /// The space that a waiting write needs on one member.
@@ -86,11 +99,12 @@ pub(crate) struct Blocked {
 
 /// Counts a value as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Admission(Arc<AtomicU64>, u64);
+pub(crate) struct Admission(Arc<Incoming>, u64);
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
+        self.0.bytes.fetch_sub(self.1, Relaxed);
+        self.0.writes.fetch_sub(1, Relaxed);
     }
 }
 
@@ -105,6 +119,7 @@ impl Growth {
             is_exhausted: AtomicBool::new(false),
             has_backlog: AtomicBool::new(false),
             incoming: Arc::default(),
+            wake_nodes: Notify::new(),
             wake_rebalancer: Notify::new(),
             wake_reencoder: Notify::new(),
             state: Mutex::new(State {
@@ -113,6 +128,7 @@ impl Growth {
                 blocked: None,
                 is_reencoding: false,
                 last_progress: None,
+                observed_at: None,
             }),
         }
     }
@@ -136,6 +152,7 @@ impl Growth {
                 .platform()
                 .max_nodes()
                 .saturating_sub(nodes.len()),
+            incoming: self.incoming.bytes.load(Relaxed),
             ..Supply::default()
         };
         let mut capacity = 0;
@@ -158,8 +175,21 @@ impl Growth {
 
     /// Applies `change` to the sizing, with the current state of the nodes.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Sizing) -> T) -> T {
+        self.update_within(Duration::ZERO, change)
+    }
+
+    /// Like [`Self::update`], with a state that is younger than `max_age`. Thousands of writes may be asking.
+    fn update_within<T>(&self, max_age: Duration, change: impl FnOnce(&mut Sizing) -> T) -> T {
         let mut state = self.state();
-        let (sizing, supply) = (&mut state.sizing, self.supply());
+        let now = clock::now();
+        let supply = if state.observed_at.is_some_and(|at| now < at + max_age) {
+            state.sizing.supply()
+        } else {
+            state.observed_at = Some(now);
+            self.supply()
+        };
+        let sizing = &mut state.sizing;
+        sizing.expire(now);
         sizing.observe(supply);
         let result = change(sizing);
         sizing.observe(supply);
@@ -177,7 +207,7 @@ impl Growth {
     }
 
     /// Waits up to the wait limit until the pool is wide enough for a value whose full code is
-    /// `code`. A value of unknown size needs the full width.
+    /// `code`, and has the nodes for all values in flight. A value of unknown size needs the full width.
     ///
     /// Returns the admission, and when the wait began if there was one.
     pub(crate) async fn admit(
@@ -186,25 +216,72 @@ impl Growth {
         size: Option<u64>,
     ) -> (Admission, Option<Instant>) {
         let bytes = size.unwrap_or(0);
+        self.incoming.writes.fetch_add(1, Relaxed);
         let incoming = self
             .incoming
+            .bytes
             .fetch_add(bytes, Relaxed)
             .saturating_add(bytes);
         let admission = Admission(self.incoming.clone(), bytes);
-        let needed = size.map_or(code.width(), |size| self.width_for(code, size, incoming));
-        if needed <= self.width() {
-            return (admission, None);
-        }
-        let expects_more = |sizing: &mut Sizing| {
-            sizing.request_width(self.policy.widths.smallest(|width| width >= needed));
+        let is_narrow = self.width() < code.width().min(self.policy.widths.full);
+        let width = match size {
+            _ if !is_narrow => 0,
+            Some(size) => self.width_for(code, size, incoming),
+            None => code.width().min(self.policy.widths.full),
+        };
+        let must_wait = |sizing: &mut Sizing| {
+            if sizing.width() < width {
+                sizing.request_width(self.policy.widths.smallest(|step| step >= width));
+            } else if !lacks_nodes(sizing, code, incoming) {
+                let in_view = self.nodes.membership().view().members;
+                let is_joining = sizing.awaits_min_nodes(in_view, clock::now());
+                if is_joining {
+                    self.expect_in(sizing, incoming);
+                }
+                return is_joining;
+            }
+            self.expect_more_writes(sizing);
             sizing.expects_node(clock::now())
         };
         let mut since = None;
-        while self.update(expects_more) && self.width() < needed && self.may_wait(since) {
+        while self.update_within(POLL / 5, must_wait) && self.may_wait(since) {
             self.start_waiting(&mut since);
             time::sleep(POLL).await;
         }
         (admission, since)
+    }
+
+    /// Requests the nodes for the writes in flight, and for those that are likely to follow.
+    fn expect_more_writes(&self, sizing: &mut Sizing) {
+        let factor = self.incoming.writes.load(Relaxed).min(MAX_FORECAST);
+        self.expect_in(
+            sizing,
+            self.incoming.bytes.load(Relaxed).saturating_mul(factor),
+        );
+    }
+
+    /// Requests the width and all nodes for `bytes` of further values.
+    pub(crate) fn expect(&self, bytes: u64) {
+        self.update(|sizing| self.expect_in(sizing, bytes));
+    }
+
+    fn expect_in(&self, sizing: &mut Sizing, bytes: u64) {
+        let before = sizing.requested_nodes();
+        sizing.expect(bytes, clock::now());
+        if sizing.requested_nodes() > before {
+            self.wake_nodes.notify_one();
+        }
+    }
+
+    /// Waits up to `timeout` until more nodes should be woken.
+    pub(crate) async fn until_nodes_wanted(&self, timeout: Duration) {
+        let _ = time::timeout(timeout, self.wake_nodes.notified()).await;
+    }
+
+    /// Returns the number of nodes over which `percent` of the current content should spread.
+    pub(crate) fn nodes_for_bandwidth(&self, percent: u64) -> usize {
+        let sizing = &self.state().sizing;
+        sizing.nodes_for_bandwidth(sizing.supply().used / 100 * percent)
     }
 
     /// Records how many memory members are in the view, and returns that number.
@@ -263,7 +340,9 @@ impl Growth {
             let code = within(full, width);
             let chunks = (incoming / code.data() as u64).saturating_mul(code.width() as u64);
             let needed = supply.nodes_for(supply.used.saturating_add(chunks), CROWDED_PERCENT);
-            code.width().max(needed) <= width && chunk_fits(size, code, supply.node_bytes)
+            code.width().max(needed) <= width
+                && incoming / BYTES_PER_LINK <= code.data() as u64
+                && chunk_fits(size, code, supply.node_bytes)
         });
         width.min(full.width())
     }
@@ -314,7 +393,12 @@ impl Growth {
             state.is_reencoding || state.last_progress.is_some_and(|at| now < at + SETTLING)
         };
         if !is_busy {
-            self.update(|sizing| sizing.blocked(now));
+            self.update(|sizing| {
+                sizing.blocked(now);
+                if !sizing.is_exhausted() {
+                    self.expect_more_writes(sizing);
+                }
+            });
         }
     }
 
@@ -353,4 +437,16 @@ impl Growth {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
+}
+
+/// Returns whether `incoming` bytes with the full code `code` need more memory or links than are awake.
+/// The nodes of the current width do not count, because placement wakes them.
+fn lacks_nodes(sizing: &Sizing, code: Code, incoming: u64) -> bool {
+    let supply = sizing.supply();
+    let chunks = (incoming / code.data() as u64).saturating_mul(code.width() as u64);
+    let for_memory = supply.nodes_for(supply.used.saturating_add(chunks), 100);
+    let for_bandwidth = sizing
+        .nodes_for_bandwidth(incoming)
+        .min((incoming / BYTES_PER_LINK) as usize);
+    supply.coming > 0 && for_memory.max(for_bandwidth) > supply.awake.max(sizing.width())
 }

@@ -15,6 +15,16 @@ use infinicache_erasure::Code;
 /// The code widens by one step when the nodes of the current width are this full.
 const WIDEN_PERCENT: u64 = 60;
 
+/// The content for which one more link is worth a node. The code of larger nodes widens as if they had this
+/// size, or 140 GB would have the bandwidth of three.
+pub(super) const BYTES_PER_LINK: u64 = 1 << 30;
+
+/// The size from which a write or the content matters for the pool's size and bandwidth.
+pub(crate) const LARGE_BYTES: u64 = 1 << 20;
+
+/// How long large writes wait for the user's minimum of nodes. Those that already run join within this time.
+const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The target utilization when requesting nodes from the operator.
 const REQUEST_PERCENT: u64 = 70;
 
@@ -32,6 +42,8 @@ pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Widths {
     min: usize,
     pub(crate) full: usize,
+    parity: usize,
+    min_nodes: Option<usize>,
 }
 
 impl Widths {
@@ -39,7 +51,12 @@ impl Widths {
     pub(crate) fn new(code: Code, min_nodes: Option<usize>) -> Self {
         let full = code.width();
         let min = min_nodes.map_or(full, |nodes| nodes.clamp(code.parity() + 1, full));
-        Self { min, full }
+        Self {
+            min,
+            full,
+            parity: code.parity(),
+            min_nodes,
+        }
     }
 
     /// Returns whether there is more than one width.
@@ -82,6 +99,8 @@ pub(crate) struct Supply {
     pub(crate) node_bytes: u64,
     /// Bytes on all nodes, parity included.
     pub(crate) used: u64,
+    /// Bytes of the large writes that are open or waiting.
+    pub(crate) incoming: u64,
 }
 
 impl Supply {
@@ -89,6 +108,15 @@ impl Supply {
     pub(crate) fn nodes_for(&self, bytes: u64, percent: u64) -> usize {
         let nodes = bytes.div_ceil((self.node_bytes / 100 * percent).max(1));
         usize::try_from(nodes).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the width that `bytes` would fill to `percent`.
+    pub(crate) fn width_for(&self, bytes: u64, percent: u64) -> usize {
+        Self {
+            node_bytes: self.node_bytes.min(BYTES_PER_LINK),
+            ..*self
+        }
+        .nodes_for(bytes, percent)
     }
 
     fn has_more_nodes_than(&self, before: &Self) -> bool {
@@ -107,6 +135,13 @@ pub(crate) struct Sizing {
     target: usize,
     /// The node count that a blocked write has requested, until that many are awake.
     requested: usize,
+    /// The node count for content that is on its way, until that many are awake or the time has passed.
+    expected: Option<(usize, Instant)>,
+    /// The supply when the content last had the nodes for its bandwidth. Those that got no chunk sleep
+    /// again, and are not woken until the content or the pool changes.
+    spread: Supply,
+    /// When writes began to wait for the minimum of nodes, until those are awake.
+    joining_since: Option<Instant>,
     /// The time since which the content has fit a width below the target, and the largest such.
     narrower: Option<(Instant, usize)>,
     /// The time when writes started waiting for a node, and the supply at that time.
@@ -123,6 +158,9 @@ impl Sizing {
             width: widths.min,
             target: widths.min,
             requested: 0,
+            expected: None,
+            joining_since: None,
+            spread: Supply::default(),
             narrower: None,
             waiting: None,
             exhausted: None,
@@ -142,7 +180,77 @@ impl Sizing {
     pub(crate) fn wanted_nodes(&self) -> usize {
         let spare = SPARE_NODES * usize::from(self.target == self.widths.full);
         let for_content = self.supply.nodes_for(self.supply.used, REQUEST_PERCENT);
-        (self.target + spare).max(for_content).max(self.requested)
+        (self.target + spare)
+            .max(for_content)
+            .max(self.requested_nodes())
+    }
+
+    /// Returns how many nodes the waiting and expected writes need.
+    pub(crate) fn requested_nodes(&self) -> usize {
+        self.expected
+            .map_or(0, |(nodes, _)| nodes)
+            .max(self.requested)
+    }
+
+    pub(crate) fn supply(&self) -> Supply {
+        self.supply
+    }
+
+    /// Returns the number of nodes over which `bytes` should spread, even if they fit on fewer.
+    pub(crate) fn nodes_for_bandwidth(&self, bytes: u64) -> usize {
+        let links = (bytes / BYTES_PER_LINK) as usize;
+        let Some(min_nodes) = self.widths.min_nodes else {
+            return links;
+        };
+        // Further nodes cost money, so only the user's minimum asks for them.
+        let links = links.min(self.widths.full + SPARE_NODES);
+        if min_nodes > self.widths.full && bytes >= LARGE_BYTES {
+            links.max(min_nodes)
+        } else {
+            links
+        }
+    }
+
+    /// Requests the width and all nodes for `bytes` of further values.
+    pub(crate) fn expect(&mut self, bytes: u64, now: Instant) {
+        let Self { supply, widths, .. } = *self;
+        let total = |width: usize| {
+            (bytes / (width - widths.parity) as u64)
+                .saturating_mul(width as u64)
+                .saturating_add(supply.used)
+        };
+        self.request_width(
+            widths.smallest(|width| supply.width_for(total(width), WIDEN_PERCENT) <= width),
+        );
+        let total = total(self.target);
+        let nodes = supply
+            .nodes_for(total, WAKE_PERCENT)
+            .max(self.nodes_for_bandwidth(total))
+            .min(supply.awake + supply.coming);
+        if nodes > supply.awake.max(self.requested_nodes()) {
+            self.expected = Some((nodes, now + NODE_TIMEOUT));
+        }
+    }
+
+    /// Returns whether a large write should wait briefly for the user's minimum of nodes. Otherwise the start
+    /// of a model would stay on the first few. The loss of some nodes delays no write. `in_view` counts the
+    /// members, because a node that is awake takes no chunks before it is in the view.
+    pub(crate) fn awaits_min_nodes(&mut self, in_view: usize, now: Instant) -> bool {
+        let wanted = self.nodes_for_bandwidth(LARGE_BYTES);
+        let wanted = wanted.min(self.supply.awake + self.supply.coming);
+        let joined = in_view.min(self.supply.awake);
+        if joined >= wanted {
+            self.joining_since = None;
+        } else if joined < wanted * 3 / 4 {
+            self.joining_since.get_or_insert(now);
+        }
+        self.joining_since
+            .is_some_and(|since| now < since + JOIN_TIMEOUT)
+    }
+
+    /// Gives up on expected nodes that have not started in time.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.expected.take_if(|(_, until)| now >= *until);
     }
 
     /// Returns how many nodes should be woken now.
@@ -150,19 +258,36 @@ impl Sizing {
         let for_width = self.target * usize::from(self.width < self.target);
         // An empty or small pool wakes its nodes with its writes, not here.
         let for_content = self.supply.nodes_for(self.supply.used, WAKE_PERCENT);
-        let needed = for_width.max(for_content).max(self.requested);
+        let content = self.supply.used.saturating_add(self.supply.incoming);
+        let has_changed = content.abs_diff(self.spread.used) >= LARGE_BYTES.max(content / 16)
+            || self.supply.awake + self.supply.coming > self.spread.awake + self.spread.coming;
+        let for_bandwidth = if has_changed {
+            self.nodes_for_bandwidth(content)
+        } else {
+            0
+        };
+        let needed = for_width
+            .max(for_content)
+            .max(for_bandwidth)
+            .max(self.requested_nodes());
         needed.saturating_sub(self.supply.awake)
     }
 
     /// Records the current state of the nodes.
     pub(crate) fn observe(&mut self, supply: Supply) {
         self.supply = supply;
-        let needed = supply.nodes_for(supply.used, WIDEN_PERCENT);
+        let needed = supply.width_for(supply.used, WIDEN_PERCENT);
         let step = self.widths.smallest(|width| width >= needed);
         if step > self.target {
             self.request_width(step);
         }
         self.width = self.width.max(self.target.min(supply.awake));
+        self.expected.take_if(|(nodes, _)| supply.awake >= *nodes);
+        match self.nodes_for_bandwidth(supply.used) {
+            0 => self.spread = Supply::default(),
+            nodes if supply.awake >= nodes || supply.coming == 0 => self.spread = supply,
+            _ => {}
+        }
         if supply.awake >= self.requested {
             self.requested = 0;
         }

@@ -189,7 +189,8 @@ impl Composer<'_> {
         for quota in metadata.quotas.of(self.key) {
             let others = catalog.tally(&quota.prefix).bytes.saturating_sub(replaced);
             if catalog.retention().never.contains(&quota.prefix)
-                && quota.prefix.strip(Database::key(prefix)).is_none()
+                && (Database::is_segment(prefix)
+                    || quota.prefix.strip(Database::key(prefix)).is_none())
                 && quota.max_bytes.is_some_and(|most| others + size > most)
             {
                 return Err(quota.used_up());
@@ -265,6 +266,11 @@ impl Composer<'_> {
         let (cache, metadata, key) = (self.cache, self.cache.metadata(), self.key);
         let upload =
             (Database::of(key) == Database::UPLOADS).then(|| metadata.uploads.of_part(key));
+        if upload.is_some() {
+            cache
+                .writes()
+                .check_part_length(key, slices.iter().map(Slice::len).sum())?;
+        }
         let extents = Vec::from_iter(slices.iter().map(|it| it.extent.clone()));
         let list = ExtentList::compose(&metadata.extents, key, slices, consumed, upload);
         let is_storable = |list: &ExtentList| {
@@ -279,7 +285,7 @@ impl Composer<'_> {
         if !extents.iter().all(|it| is_stored(it.key())) && !fail_point("lists_are_complete") {
             return Ok(Err(ComposeReply::SourceChanged));
         }
-        cache.writes().check_length(list.size())?;
+        cache.writes().check_composed_length(list.size())?;
         metadata.quotas.check_size(key, list.size())?;
         cache
             .upload_head(key, Some(list), self.attributes)

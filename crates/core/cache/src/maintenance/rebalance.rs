@@ -1,18 +1,20 @@
-//! Moves chunks from full nodes to emptier ones, so that added memory is usable.
+//! Moves chunks from full nodes to emptier ones, so that added memory and links are usable.
 //!
 //! A value needs space on as many nodes as it has chunks, so a few empty nodes are of little use
 //! while the others are full. Chunks are moved the same way as during evacuation.
 
 use std::{
+    cmp::Reverse,
+    collections::BTreeSet,
     future::ready,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use futures_util::{StreamExt, stream};
-use infinicache_host::backoff::Backoff;
+use infinicache_host::{backoff::Backoff, clock};
 use infinicache_pool::Member;
-use infinicache_wire::NodeClass;
+use infinicache_wire::{MemberId, NodeClass};
 use tokio::time;
 use tracing::debug;
 
@@ -36,10 +38,21 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 const TOLERANCE: u64 = 10;
 const TOLERANCE_WHEN_BLOCKED: u64 = 200;
 
+/// Large content is even if the nodes differ by less than the fuller one's usage divided by this number.
+const SPREAD_TOLERANCE: u64 = 8;
+
+/// The smallest chunk that is moved for bandwidth.
+const MIN_SPREAD_BYTES: u64 = 64 << 10;
+
+/// The pause after a search of all objects has found none to spread.
+const SPREAD_PAUSE: Duration = Duration::from_secs(30);
+
 /// Rebalances the pool, unless `limiter` is `None`. Never returns.
 pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<RateLimiter>) {
     let growth = &cache.writes().growth;
     let (mut scan, mut idle_rounds) = (Scan::default(), None);
+    // The number of members at that search, and its time.
+    let mut fruitless = None;
     loop {
         let pause = idle_rounds.map_or(Duration::ZERO, |rounds| IDLE.wait(rounds));
         let blocked = growth.next_blocked(pause).await;
@@ -49,9 +62,22 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<R
             for class in cache.writes().placement.classes() {
                 let needed = needed.filter(|_| class.is_memory()).unwrap_or(0);
                 let throttle = limiter.begin();
-                let bytes = Balance::of(&cache, class, needed)
-                    .move_batch(&cache, &queue, &mut scan)
-                    .await;
+                let mut balance = Balance::of(&cache, class, needed);
+                let members = balance.members.len();
+                if class.is_memory()
+                    && fruitless.is_none_or(|(then, at)| {
+                        then != members || clock::now() >= at + SPREAD_PAUSE
+                    })
+                {
+                    balance.spread_over(growth.nodes_for_bandwidth(100));
+                }
+                if !balance.is_uneven() {
+                    continue;
+                }
+                let bytes = balance.move_batch(&cache, &queue, &mut scan).await;
+                if bytes == 0 && !balance.spread.is_empty() {
+                    fruitless = Some((members, clock::now()));
+                }
                 if bytes > 0 && class.is_memory() {
                     growth.record_progress();
                 }
@@ -76,6 +102,8 @@ struct Balance {
     members: Vec<Arc<Member>>,
     /// Free bytes that a waiting write needs on each member.
     needed: u64,
+    /// The members that should have equal shares of large content.
+    spread: BTreeSet<MemberId>,
 }
 
 impl Balance {
@@ -89,11 +117,59 @@ impl Balance {
         Self {
             members,
             needed: if is_attainable { needed } else { 0 },
+            spread: BTreeSet::new(),
         }
+    }
+
+    /// Also evens out the fullest `count` members. Any others can scale down.
+    fn spread_over(&mut self, count: usize) {
+        let mut fullest = Vec::from_iter(&self.members);
+        fullest.sort_by_cached_key(|member| Reverse(member.memory.used()));
+        self.spread = fullest.iter().take(count).map(|member| member.id).collect();
+    }
+
+    /// Returns the best targets among `members`: one for memory, and one for bandwidth.
+    fn emptiest<'a>(
+        &self,
+        members: impl Iterator<Item = &'a Arc<Member>> + Clone,
+    ) -> Vec<&'a Arc<Member>> {
+        let for_memory = members.clone().max_by_key(|member| member.memory.free());
+        let for_bandwidth = members
+            .filter(|member| self.may_spread_to(member, 0))
+            .min_by_key(|member| member.memory.used());
+        for_memory.into_iter().chain(for_bandwidth).collect()
+    }
+
+    fn is_uneven(&self) -> bool {
+        let helps = |source: &Member, target: &Member| {
+            self.frees_memory(source, target, 0)
+                || self.adds_bandwidth(source, target, MIN_SPREAD_BYTES)
+        };
+        self.emptiest(self.members.iter())
+            .iter()
+            .any(|target| self.members.iter().any(|source| helps(source, target)))
+    }
+
+    /// Returns whether `target` would stay well below the usage at which it gives chunks away.
+    fn may_spread_to(&self, target: &Member, bytes: u64) -> bool {
+        self.spread.contains(&target.id)
+            && target.memory.used() + bytes + self.needed
+                < target.memory.planned() / 100 * (WAKE_PERCENT - 10)
+    }
+
+    fn adds_bandwidth(&self, source: &Member, target: &Member, bytes: u64) -> bool {
+        let used = source.memory.used();
+        bytes >= MIN_SPREAD_BYTES
+            && self.may_spread_to(target, bytes)
+            && used >= target.memory.used() + 2 * bytes + used / SPREAD_TOLERANCE
     }
 
     /// Returns whether moving `bytes` from `source` to `target` is worthwhile.
     fn improves(&self, source: &Member, target: &Member, bytes: u64) -> bool {
+        self.frees_memory(source, target, bytes) || self.adds_bandwidth(source, target, bytes)
+    }
+
+    fn frees_memory(&self, source: &Member, target: &Member, bytes: u64) -> bool {
         let memory = &source.memory;
         let tolerance = if memory.free() < self.needed {
             TOLERANCE_WHEN_BLOCKED
@@ -114,15 +190,17 @@ impl Balance {
             chunk.map(|(index, _)| usize::from(*index))
         };
         let others = self.members.iter().filter(|it| index_on(it).is_none());
-        let Some(emptiest) = others.max_by_key(|it| it.memory.free()) else {
-            return Vec::new();
-        };
+        let emptiest = self.emptiest(others);
         let chunks = self
             .members
             .iter()
             .filter_map(|it| Some((index_on(it)?, it)));
         let mut sources: Vec<_> = chunks
-            .filter(|(index, holder)| self.improves(holder, emptiest, object.footprint(*index)))
+            .filter(|(index, holder)| {
+                emptiest
+                    .iter()
+                    .any(|target| self.improves(holder, target, object.footprint(*index)))
+            })
             .collect();
         sources.sort_by_cached_key(|(_, holder)| holder.memory.free());
         sources
@@ -130,12 +208,6 @@ impl Balance {
 
     /// Moves a batch of chunks and returns their total size in bytes.
     async fn move_batch(&self, cache: &Cache, queue: &RepairQueue, scan: &mut Scan) -> u64 {
-        let emptiest = self.members.iter().max_by_key(|it| it.memory.free());
-        let is_uneven = emptiest
-            .is_some_and(|target| self.members.iter().any(|it| self.improves(it, target, 0)));
-        if !is_uneven {
-            return 0;
-        }
         let cost = |object: &Object| self.plan(cache, object).map(|it| it.bytes);
         let batch = scan.batch(&cache.metadata().catalog, cost).await;
         stream::iter(batch)

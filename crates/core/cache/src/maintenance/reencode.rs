@@ -184,7 +184,7 @@ fn survey(cache: &Cache, percent: u64) -> Survey {
         }
     });
     let holds_all = |(width, total): &&(usize, Option<u64>)| {
-        total.is_some_and(|bytes| supply.nodes_for(bytes, percent) <= *width)
+        total.is_some_and(|bytes| supply.width_for(bytes, percent) <= *width)
     };
     Survey {
         width: codes.width,

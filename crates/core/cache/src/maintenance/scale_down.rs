@@ -86,7 +86,11 @@ impl ClassSize {
             }
         };
         let min_nodes = cache.settings().min_nodes.filter(|_| class.is_memory());
-        let floor = widest.max(min_nodes.unwrap_or(0));
+        let mut floor = widest.max(min_nodes.unwrap_or(0));
+        if class.is_memory() {
+            // With a margin, so that content near a threshold does not move back and forth.
+            floor = floor.max(cache.writes().growth.nodes_for_bandwidth(125));
+        }
         match self.consolidation.observe(now, policy, &awake, floor) {
             Decision::Nothing => {}
             Decision::Release(member) => {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use infinicache_host::clock;
 use infinicache_pool::{HostId, Usable};
 use infinicache_wire::NodeClass;
-use tokio::time;
 
 use crate::{cache::Cache, hosts::awake::AwakeHosts};
 
@@ -15,7 +14,7 @@ const TICK: Duration = Duration::from_millis(200);
 pub(crate) async fn run(cache: Cache) {
     let (growth, availability) = (&cache.writes().growth, cache.nodes().availability());
     loop {
-        time::sleep(TICK).await;
+        growth.until_nodes_wanted(TICK).await;
         growth.observe_startup();
         if cache.check_open().is_err() {
             continue;

@@ -19,6 +19,8 @@ use bytes::Bytes;
 use infinicache_host::{clock, hash::DashMap};
 use parking_lot::Mutex;
 
+use crate::keys::database::Database;
+
 /// How long an upload stays active after it has received bytes. This is short, because the parts of
 /// a client that was killed must make room for its next attempt.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);
@@ -40,6 +42,8 @@ pub(crate) struct UnfinishedUpload {
     group_bytes: Arc<AtomicU64>,
     /// The total size of the recently used only copies that it has evicted.
     displaced: AtomicU64,
+    /// True if its parts are the segments of one put, which is known to fit.
+    is_put: bool,
 }
 
 #[derive(Debug)]
@@ -64,6 +68,7 @@ impl Uploads {
             }),
             group_bytes: self.active_bytes.entry(group).or_default().clone(),
             displaced: AtomicU64::new(0),
+            is_put: Database::is_segment(key),
         };
         let upload = self
             .by_prefix
@@ -113,6 +118,11 @@ impl UnfinishedUpload {
         self.update(|activity| activity.until = clock::now() + ACTIVE_FOR);
     }
 
+    /// Returns the size of its parts.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.activity.lock().bytes
+    }
+
     pub(super) fn add_part(&self, bytes: u64) {
         self.update(|activity| activity.bytes += bytes);
     }
@@ -143,7 +153,7 @@ impl UnfinishedUpload {
     /// Returns whether it may evict another recently used only copy from a pool or quota that holds
     /// `capacity` bytes of values.
     pub(crate) fn may_displace(&self, capacity: u64) -> bool {
-        self.displaced.load(Relaxed) < capacity / 4
+        self.is_put || self.displaced.load(Relaxed) < capacity / 4
     }
 
     pub(crate) fn count_displaced(&self, bytes: u64) {

@@ -160,7 +160,7 @@ impl Inquiry<'_> {
     /// Returns whether an empty backlog would take `load`.
     fn could_hold(&self, load: Load, bound: Load) -> bool {
         self.cache.metadata().backlog_for_writes(self.key).is_some()
-            && load.bytes <= self.cache.settings().max_object_bytes
+            && load.bytes <= self.cache.settings().max_composed_bytes
             && load.is_within(bound)
     }
 

@@ -66,7 +66,7 @@ async fn commit(cache: &Cache, backlog: &Backlog, change: Change) -> Result<Vers
     clear_tail(cache, &mut tail).await?;
 
     let size = change.slices.iter().map(Slice::len).sum();
-    cache.writes().check_length(size)?;
+    cache.writes().check_composed_length(size)?;
     let extents = Vec::from_iter(change.slices.iter().map(|it| it.extent.key().clone()));
     let risk_of_extents = || extents.iter().find_map(|it| risk(cache, backlog, it));
     let reason = obstacle(cache, backlog, size).or_else(risk_of_extents);

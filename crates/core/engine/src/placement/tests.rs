@@ -289,3 +289,25 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn consecutive_extents_spread_their_data_evenly_and_survive_a_host() {
+    let pool = |hosts: usize| {
+        Vec::from_iter((0..64).map(|node| Candidate {
+            host: format!("h{}", node % hosts),
+            zone: String::new(),
+            free: 1000,
+            rank: 0,
+        }))
+    };
+    let code = Code::new(10, 2).unwrap();
+    let mut chunks = [0; 64];
+    for number in 0..32 {
+        place_in_turn(&pool(64), code, 7, number).unwrap()[..10]
+            .iter()
+            .for_each(|&node| chunks[node] += 1);
+        let placed = place_in_turn(&pool(6), code, 7, number).unwrap();
+        assert!((0..6).all(|host| placed.iter().filter(|&node| node % 6 == host).count() == 2));
+    }
+    assert_eq!(chunks, [5; 64]);
+}

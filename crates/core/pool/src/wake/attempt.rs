@@ -33,8 +33,9 @@ use crate::{
     settings::Settings,
 };
 
-/// The maximum number of concurrent wakes.
-const PARALLEL_WAKES: usize = 32;
+/// The maximum number of concurrent wakes. A wake lasts until its pod has started, so all 500 nodes of the
+/// largest pool need one to start together, and to leave room for keeping members awake.
+const PARALLEL_WAKES: usize = 512;
 
 /// How much earlier a wake request times out than its node's deadline to connect, so that the more
 /// specific error is reported.

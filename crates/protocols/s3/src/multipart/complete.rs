@@ -171,7 +171,6 @@ async fn assemble(call: &Call, listed: &[Record], declared: Option<Checksum>) ->
         };
         let composed = Composed {
             composition: upload.composition(&parts),
-            size,
             metadata: metadata.clone(),
             digests: finish(digests),
         };

@@ -164,7 +164,6 @@ async fn share(
             checksum: None,
         },
         composition: Composition::Range(value, range.clone()),
-        size,
         metadata: Metadata::default(),
     };
     let key = upload.part_key(number.into());

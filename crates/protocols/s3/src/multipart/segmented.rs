@@ -1,5 +1,5 @@
-//! Writes a large put back as a hidden upload of [segments](crate::segments), so that the object can be
-//! evicted in part after its flush.
+//! Stores a large put as a hidden upload of [segments](crate::segments). The object then spreads over all
+//! nodes, and can be evicted in part after a flush.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -28,6 +28,12 @@ use crate::{
     write_back,
 };
 
+/// The size of a segment in a bucket without an origin. Each costs the put three round trips.
+const SPREAD_SEGMENT_BYTES: u64 = 32 << 20;
+
+/// The size beyond which a put is cut even in a small pool, which may grow later.
+const ALWAYS_SPREAD_BYTES: u64 = 256 << 20;
+
 /// The hidden values of one put. Dropping it deletes those that are left.
 struct HiddenUpload {
     store: Store,
@@ -49,13 +55,7 @@ pub(crate) async fn put(
 ) -> Result<Stored> {
     let key = call.stored_key();
     let size = content.length.ok_or(S3Error::MISSING_LENGTH)?;
-    let mut upload = HiddenUpload {
-        store: call.services.hidden.for_parts_of(&key),
-        prefix: call
-            .bucket
-            .stored_key(&format!("{SEGMENTS}{}/", Upload::new_id()?)),
-        parts: Vec::new(),
-    };
+    let mut upload = HiddenUpload::new(call)?;
     // The user of a front need not have access to the hidden database.
     if metadata.may_be_refused_by(&reservation.key) || upload.begin().await.is_err() {
         let destination = Destination::Backlog(reservation);
@@ -66,12 +66,11 @@ pub(crate) async fn put(
     let options = write::options(call).await?;
     let unsent = match upload.send(Segments::new(content.stream, size)).await {
         Ok(unsent) => unsent,
-        Err(error) => return Err(write::explain(call, Some(size), error).await),
+        Err(error) => return Err(write::explain(call, error).await),
     };
     if unsent.is_none() {
         let mut composed = Composed {
             composition: upload.composition(),
-            size,
             metadata: metadata.clone(),
             digests: content.digests.get()?,
         };
@@ -87,18 +86,103 @@ pub(crate) async fn put(
 
     let origin = reservation.key.clone();
     drop(reservation);
-    let store = upload.store.clone();
-    let sent = stream::iter(upload.parts.clone()).then(move |part| open_part(store.clone(), part));
-    // The client must get an error that it retries, not one about a part.
-    let sent = sent
-        .try_flatten()
-        .map_err(|_| std::io::Error::from(S3Error::UNAVAILABLE));
-    content.stream = sent.chain(stream::iter(unsent).flatten()).boxed();
+    content.stream = upload.read().chain(stream::iter(unsent).flatten()).boxed();
     content.in_pool = upload::in_pool(&upload.parts);
     Box::pin(write::object_at_origin(call, origin, content, &metadata)).await
 }
 
+/// Returns whether a body of `length` bytes is cut in a bucket without an origin.
+pub(crate) async fn spreads(call: &Call, length: Option<u64>) -> Result<bool> {
+    if length <= Some(SPREAD_SEGMENT_BYTES) {
+        return Ok(false);
+    }
+    let status = Box::pin(call.services.objects.connect().await?.fetch_status()).await?;
+    let nodes = status
+        .nodes
+        .iter()
+        .filter(|node| node.class.is_memory())
+        .count();
+    // One placement already uses most nodes of a pool that has only its code and spares.
+    let usual_nodes = usize::from(status.data) + 2 * usize::from(status.parity);
+    Ok(nodes > usual_nodes || length > Some(ALWAYS_SPREAD_BYTES))
+}
+
+/// Stores the request's object in a bucket without an origin.
+pub(crate) async fn put_in_cache(
+    call: &Call,
+    mut content: Content,
+    metadata: Metadata,
+) -> Result<Stored> {
+    let key = call.stored_key();
+    let size = content.length.ok_or(S3Error::MISSING_LENGTH)?;
+    let options = write::options(call).await?;
+    // An object that can never fit must not empty the cache first. Opening a write of its whole size checks
+    // that, and starts the nodes for it.
+    if let Err(error) = call
+        .services
+        .objects
+        .leader()
+        .delegate_write(&key, size)
+        .await
+        .map(drop)
+    {
+        return Err(write::explain(call, error).await);
+    }
+    let mut upload = HiddenUpload::new(call)?;
+    // The user of a front need not have access to the hidden database.
+    if upload.begin().await.is_ok() {
+        match upload
+            .send(Segments::new(content.stream, size).of_size(SPREAD_SEGMENT_BYTES))
+            .await
+        {
+            Ok(None) => {}
+            Ok(Some(_)) => return Err(S3Error::INSUFFICIENT_STORAGE),
+            Err(error) => return Err(write::explain(call, error).await),
+        }
+        let composed = Composed {
+            composition: upload.composition(),
+            metadata: metadata.clone(),
+            digests: content.digests.get()?,
+        };
+        match composed.store(call, &key, &options).await? {
+            Outcome::Stored(stored) => return Ok(stored),
+            Outcome::SourceChanged => return Err(S3Error::UNAVAILABLE),
+            Outcome::MustCopy => content.stream = upload.read(),
+        }
+    }
+    Box::pin(write::object(
+        call,
+        Destination::Cache,
+        content,
+        metadata,
+        Ok,
+    ))
+    .await
+}
+
 impl HiddenUpload {
+    fn new(call: &Call) -> Result<Self> {
+        Ok(Self {
+            store: call.services.hidden.for_parts_of(&call.stored_key()),
+            prefix: call
+                .bucket
+                .stored_key(&format!("{SEGMENTS}{}/", Upload::new_id()?)),
+            parts: Vec::new(),
+        })
+    }
+
+    /// Returns the bytes that have been stored.
+    fn read(&self) -> ByteStream {
+        let store = self.store.clone();
+        let parts =
+            stream::iter(self.parts.clone()).then(move |part| open_part(store.clone(), part));
+        // The client must get an error that it retries, not one about a part.
+        parts
+            .try_flatten()
+            .map_err(|_| S3Error::UNAVAILABLE.into())
+            .boxed()
+    }
+
     fn key(&self, name: &str) -> Bytes {
         [&self.prefix, name.as_bytes()].concat().into()
     }

@@ -158,7 +158,6 @@ async fn store(
     if let Some(etag) = etag.clone().filter(|_| is_local && has_checksum) {
         let composed = Composed {
             composition: Composition::Copy(source.version_of(&object)),
-            size,
             metadata: metadata.clone(),
             digests: Digests {
                 etag,

@@ -38,6 +38,12 @@ pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
         Destination::Backlog(reservation) if segmented::applies(&content) => {
             Box::pin(segmented::put(&call, reservation, content, metadata)).await?
         }
+        Destination::Cache
+            if segmented::applies(&content)
+                && segmented::spreads(&call, content.length).await? =>
+        {
+            Box::pin(segmented::put_in_cache(&call, content, metadata)).await?
+        }
         destination => write::object(&call, destination, content, metadata, Ok).await?,
     };
     Ok(acknowledge(&stored.digests))

@@ -13,6 +13,7 @@ fn supply(awake: usize, used: u64) -> Supply {
         coming: 14 - awake,
         node_bytes: 1000,
         used,
+        incoming: 0,
     }
 }
 
@@ -114,4 +115,54 @@ fn full_pool_evicts_until_it_can_grow_or_shrinks() {
         sizing.observe(relief);
         assert!(!sizing.is_exhausted());
     }
+}
+
+/// Returns a supply of 64 nodes of 64 GiB each.
+fn large_nodes(awake: usize, used: u64) -> Supply {
+    Supply {
+        awake,
+        coming: 64 - awake,
+        node_bytes: 64 << 30,
+        used,
+        incoming: 0,
+    }
+}
+
+#[test]
+fn large_content_gets_nodes_for_its_bandwidth() {
+    let nodes = |min_nodes, used| {
+        let mut sizing = Sizing::new(widths(10, 2, min_nodes));
+        sizing.observe(large_nodes(3, used));
+        3 + sizing.nodes_to_wake()
+    };
+    assert_eq!(
+        [Some(0), Some(64), None].map(|min| nodes(min, 100 << 20)),
+        [3, 64, 3]
+    );
+    assert_eq!(
+        [Some(0), Some(64), None].map(|min| nodes(min, 40 << 30)),
+        [14, 64, 40]
+    );
+}
+
+#[test]
+fn nodes_that_got_no_chunk_sleep_until_the_content_changes() {
+    let mut sizing = Sizing::new(widths(10, 2, Some(64)));
+    sizing.observe(large_nodes(64, 2 << 30));
+    sizing.observe(large_nodes(12, 2 << 30));
+    assert_eq!(sizing.nodes_to_wake(), 0);
+    sizing.observe(large_nodes(12, 3 << 30));
+    assert_eq!(sizing.nodes_to_wake(), 52);
+}
+
+#[test]
+fn expected_content_requests_its_nodes_at_once_but_not_forever() {
+    let mut sizing = Sizing::new(widths(10, 2, Some(0)));
+    let now = Instant::now();
+    sizing.observe(large_nodes(0, 0));
+    sizing.expect(1300 << 30, now);
+    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (31, 31));
+    sizing.expire(now + NODE_TIMEOUT);
+    sizing.content_fits(now, 3, Duration::ZERO);
+    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (3, 0));
 }
