@@ -16,6 +16,7 @@
 //! - `s3` sends commands as S3 requests, and `mirror` makes the page requests of a mirror.
 //! - `saves` has the random scenarios of write-back and write-through, with their own checks.
 //! - `directed` has scripted scenarios for specific histories.
+//! - [`scale`] measures large clusters with limited links instead, without faults.
 //! - `history` checks the replies, and `etags` the ETags in them.
 //! - `successor` checks what a new leader would recover at any moment.
 //! - `audit` checks at the end that all values are complete and no chunks have leaked.
@@ -42,6 +43,7 @@ mod redis;
 mod rules;
 mod s3;
 mod saves;
+pub mod scale;
 mod scenario;
 mod successor;
 mod swarm;

@@ -47,9 +47,9 @@ const LEADERS: &str = "proxies:6379";
 const FAILOVER_WAIT: Duration = Duration::from_secs(15);
 
 #[derive(Parser)]
-struct ProxyFlags {
+pub(crate) struct ProxyFlags {
     #[command(flatten)]
-    options: ReplicaOptions,
+    pub(crate) options: ReplicaOptions,
 }
 
 /// Starts the background tasks that route wakes and restart crashed proxies.
@@ -132,6 +132,11 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
     ];
     let mut config = infinicache_node::Config::parse_from(flags);
     config.host.extend(world.swarm.host(name));
+    if world.has_gateway && world.directed.is_none() && world.plan.is_none() && id.is_multiple_of(4)
+    {
+        // So that links are refused and taken back during faults.
+        config.max_clients = Some(2);
+    }
     if world.swarm.has_disk(name) {
         // This uses a real file, whose I/O takes no virtual time.
         config.directory = Some(std::env::temp_dir());

@@ -1,0 +1,246 @@
+//! The hosts of a cluster, and their processes.
+
+use std::{
+    future::pending,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use clap::Parser;
+use infinicache_client::{Bucket, BucketOptions};
+use infinicache_host::{
+    blank,
+    simulation::{self, Process},
+};
+use infinicache_node::Node;
+use infinicache_proxy::replica::{self, ReplicaOptions};
+use infinicache_socket::simulation::{
+    self as network,
+    links::{self, Links, Rates},
+};
+use tokio::time::sleep;
+
+use super::{
+    model::{Content, Model},
+    origin::{self, Origin},
+};
+use crate::{
+    platform::{PROXIES, ProxyFlags},
+    witness::SimulatedWitness,
+    world::{ADMIN, NODES, PEERS, REDIS, S3, WAKES},
+};
+
+const SECRET: &str = "--secret=the-secret-of-the-simulation";
+const DIRECT: u16 = 9001;
+
+/// The number of proxies, as the operator's default.
+pub(super) const REPLICAS: usize = 2;
+
+/// The time in which the proxies elect a leader, and the fronts find it.
+const START_TIME: Duration = Duration::from_secs(15);
+
+/// The buffer memory that the Python package gives the library.
+const CLIENT_BUDGET: usize = 128 << 20;
+
+/// The size and speed of a cluster. Every node and proxy has a host of its own.
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    /// The number of nodes, which have 64 GiB each.
+    pub nodes: usize,
+    /// The number of client hosts, each with a front.
+    pub hosts: usize,
+    /// The link of a node, in bytes per second and each direction.
+    pub node_link: f64,
+    /// The link of any other host.
+    pub host_link: f64,
+    /// The files.
+    pub model: Model,
+    /// True if their bytes are real, and checked by their readers.
+    pub has_real_bytes: bool,
+    /// Further flags of the proxies, but not of the fronts.
+    pub flags: &'static str,
+    /// A lower limit on the clients of a node.
+    pub max_clients: Option<usize>,
+    /// The random seed.
+    pub seed: u64,
+}
+
+impl Shape {
+    /// The reference cluster.
+    pub const REFERENCE: Self = Self {
+        nodes: 64,
+        hosts: 128,
+        node_link: 12.5e9,
+        host_link: 12.5e9,
+        model: Model {
+            files: 4,
+            file_bytes: 4 << 30,
+        },
+        has_real_bytes: false,
+        flags: "",
+        max_clients: None,
+        seed: 1,
+    };
+
+    /// Starts a cluster, and runs `work` with it.
+    pub fn run<T>(self, work: impl AsyncFnOnce(&Cluster) -> T) -> T {
+        blank::set_enabled(!self.has_real_bytes);
+        let run = simulation::run(self.seed, [], async || {
+            work(&Cluster::start(self).await).await
+        });
+        blank::set_enabled(false);
+        run.output
+    }
+}
+
+/// The role of a host.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    Node = 1,
+    Proxy,
+    Client,
+}
+
+impl Role {
+    pub(super) fn address(self, number: usize) -> IpAddr {
+        [10, self as u8, (number >> 8) as u8, number as u8].into()
+    }
+
+    pub(super) fn process(self, number: usize) -> Process {
+        Process::new(format!("{self:?} {number}"), self.address(number), 0)
+    }
+}
+
+/// A running cluster. Its bucket `cache` has no origin, and `origin` has the model in S3.
+#[derive(Debug)]
+pub struct Cluster {
+    pub(super) shape: Shape,
+    pub(super) content: Content,
+}
+
+impl Cluster {
+    async fn start(shape: Shape) -> Self {
+        network::begin(false);
+        links::start(Links {
+            round_trip: Duration::from_micros(500),
+            rates: rates(shape.host_link),
+            frame_ports: vec![NODES, DIRECT],
+        });
+        links::set_rates(origin::ADDRESS, origin::RATES);
+        let cluster = Self {
+            shape,
+            content: Content::new(),
+        };
+        (0..shape.nodes).for_each(|node| cluster.start_node(node));
+        cluster.start_proxies();
+        for host in 0..shape.hosts {
+            let options = cluster.options(Role::Client.address(host), "--front-only");
+            Role::Client.process(host).spawn(async {
+                replica::run(options, Box::pin(pending()))
+                    .await
+                    .expect("a front failed");
+            });
+        }
+        sleep(START_TIME).await;
+        cluster
+    }
+
+    /// Changes the link of one node, in bytes per second.
+    pub fn set_node_link(&self, node: usize, link: f64) {
+        links::set_rates(Role::Node.address(node), rates(link));
+    }
+
+    /// Sets whether the proxies reach a node.
+    pub fn set_reachable(&self, node: usize, is_reachable: bool) {
+        let change = if is_reachable {
+            network::heal_partition
+        } else {
+            network::partition
+        };
+        (0..REPLICAS)
+            .for_each(|proxy| change(Role::Proxy.address(proxy), Role::Node.address(node)));
+    }
+
+    /// Returns the number of connections to the Redis ports of the proxies.
+    pub fn proxy_connections(&self) -> usize {
+        network::connections()
+            .iter()
+            .filter(|(_, [_, server])| server.port() == REDIS)
+            .count()
+    }
+
+    fn start_node(&self, node: usize) {
+        self.set_node_link(node, self.shape.node_link);
+        let address = Role::Node.address(node);
+        // That capacity is what a limit of 64 GiB leaves.
+        let flags = format!(
+            "node --name=n{node} --host=h{node} --listen-address={address} --port={WAKES} \
+             --direct-port={DIRECT} --memory=56GiB {SECRET}"
+        );
+        let mut config = infinicache_node::Config::parse_from(flags.split_whitespace());
+        config.max_clients = self.shape.max_clients;
+        Role::Node.process(node).spawn(async {
+            let node = Node::bind(config).await.expect("its ports are free");
+            node.run(Box::pin(pending())).await.expect("a node failed");
+        });
+    }
+
+    fn start_proxies(&self) {
+        let Shape { nodes, flags, .. } = self.shape;
+        let peer = |proxy| SocketAddr::new(Role::Proxy.address(proxy), PEERS);
+        network::register_name(PROXIES, (0..REPLICAS).map(peer).collect());
+        let entry = |node| format!("n{node}=http://{}:{WAKES}", Role::Node.address(node));
+        let list = Vec::from_iter((0..nodes).map(entry)).join(",");
+        let witness = Arc::new(SimulatedWitness::new());
+        for proxy in 0..REPLICAS {
+            let address = Role::Proxy.address(proxy);
+            let flags = format!(
+                "--node-listen={address}:{NODES} --peer-listen={address}:{PEERS} --nodes={list} \
+                 --node-memory=56GiB --min-nodes={nodes} {flags}"
+            );
+            let options = self.options(address, &flags);
+            let witness = witness.clone();
+            Role::Proxy.process(proxy).spawn(async {
+                replica::run_with_witness(options, witness, Box::pin(pending()))
+                    .await
+                    .expect("a proxy failed");
+            });
+        }
+    }
+
+    fn options(&self, address: IpAddr, flags: &str) -> ReplicaOptions {
+        let flags = format!(
+            "proxy --listen={address}:{REDIS} --admin-listen={address}:{ADMIN} --peers={PROXIES} \
+             --s3-port={S3} --bucket=cache --bucket=origin=s3://origin,write=through {SECRET} {flags}"
+        );
+        let mut options = ProxyFlags::parse_from(flags.split_whitespace()).options;
+        let origin = Origin {
+            model: self.shape.model,
+            content: self.content.clone(),
+        };
+        options.proxy.tiers.origins.origin_source = Some(Arc::new(origin));
+        drop(options.proxy.resolve().expect("there is no password file"));
+        options
+    }
+}
+
+fn rates(link: f64) -> Rates {
+    Rates { link, flow: 1e9 }
+}
+
+/// Returns the S3 port of the front on the current process's host.
+pub(super) fn front() -> SocketAddr {
+    SocketAddr::new(
+        Process::current().expect("clients are processes").address(),
+        S3,
+    )
+}
+
+/// Returns a new client of the library.
+pub(super) fn connect(bucket: &str) -> Bucket {
+    let client = BucketOptions::default()
+        .budget(CLIENT_BUDGET)
+        .build([format!("http://{}", front())]);
+    client.expect("the address is valid").bucket(bucket)
+}

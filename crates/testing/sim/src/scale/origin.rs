@@ -1,0 +1,102 @@
+//! An S3 with its rates and delays. It has the files of a model, and discards what is written to it.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    ops::Range,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::{Method, StatusCode};
+use infinicache_host::simulation::Process;
+use infinicache_origin::{
+    OriginError,
+    source::{Request, Response, Source, empty_response},
+};
+use infinicache_socket::simulation::links::{self, Rates};
+use tokio::time::sleep;
+
+use super::model::{Content, Model};
+
+pub(super) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 5, 0, 1));
+pub(super) const RATES: Rates = Rates {
+    link: 20e9,
+    flow: 80e6,
+};
+
+const REQUEST_TIME: Duration = Duration::from_millis(30);
+const COMPLETION_TIME: Duration = Duration::from_millis(150);
+
+/// The bytes of a body that arrive together.
+const PIECE_BYTES: usize = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct Origin {
+    pub(super) model: Model,
+    pub(super) content: Content,
+}
+
+fn caller() -> IpAddr {
+    Process::current()
+        .expect("only processes send requests")
+        .address()
+}
+
+#[async_trait]
+impl Source for Origin {
+    async fn send(&self, request: &Request) -> Result<Response, OriginError> {
+        sleep(REQUEST_TIME).await;
+        let Some(file) = request
+            .name
+            .parse()
+            .ok()
+            .filter(|file| *file < self.model.files)
+        else {
+            return Ok(empty_response(StatusCode::NOT_FOUND));
+        };
+        let host = caller();
+        let content = self.content.clone();
+        let body = |range: Range<u64>| {
+            let end = range.end as usize;
+            let starts = (range.start as usize..end).step_by(PIECE_BYTES);
+            let pieces = starts
+                .flat_map(move |start| content.pieces(file, start..end.min(start + PIECE_BYTES)));
+            let send = move |piece: Bytes| async move {
+                links::transfer(ADDRESS, host, piece.len() as u32).await;
+                Ok(piece)
+            };
+            stream::iter(pieces).then(send).boxed()
+        };
+        Ok(request.respond("\"1\"", self.model.file_bytes as u64, body))
+    }
+
+    async fn write(
+        &self,
+        _: &str,
+        request: http::Request<Bytes>,
+    ) -> Result<http::Response<Bytes>, OriginError> {
+        links::transfer(caller(), ADDRESS, request.body().len() as u32).await;
+        let names_upload = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("uploadId="));
+        let (time, document) = match *request.method() {
+            Method::POST if names_upload => (
+                COMPLETION_TIME,
+                "<CompleteMultipartUploadResult><ETag>\"1\"</ETag></CompleteMultipartUploadResult>",
+            ),
+            Method::POST => (
+                REQUEST_TIME,
+                "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>",
+            ),
+            _ => (REQUEST_TIME, ""),
+        };
+        sleep(time).await;
+        Ok(http::Response::builder()
+            .header("etag", "\"1\"")
+            .body(document.into())
+            .expect("the header is valid"))
+    }
+}
