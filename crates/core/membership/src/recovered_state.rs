@@ -142,7 +142,7 @@ impl<M: Copy + PartialEq> ChunkInventories<M> {
     }
 }
 
-impl<M: Copy> RecoveredState<M> {
+impl<M: Copy + PartialEq> RecoveredState<M> {
     /// Returns the keys whose value may have been lost with `absent` members that did not reply.
     ///
     /// Unfinished writes and deletes leave too few chunks as well, so a key is returned only if the
@@ -171,6 +171,7 @@ impl<M: Copy> RecoveredState<M> {
     fn assemble(&mut self, chunks: &[(M, InventoryEntry)]) -> Option<RecoveredObject<M>> {
         let mut object: Option<RecoveredObject<M>> = None;
         let mut last = Expiry::default();
+        let mut duplicates = Vec::new();
         let mut decoded: Option<(&Bytes, _)> = None;
         for (member, entry) in chunks {
             // The chunks of a write usually have the same label, so decode it only when it changes.
@@ -197,11 +198,31 @@ impl<M: Copy> RecoveredState<M> {
                 object.version = object.version.max(label.version);
                 last = later(later(last, label.expiry), entry.expiry);
             }
-            if !is_same_object || !object.hold(entry.chunk.index, *member) {
+            if !is_same_object {
                 self.orphans.push((*member, entry.chunk));
+            } else if !object.hold(entry.chunk.index, *member) {
+                duplicates.push((*member, entry.chunk));
             }
         }
         let mut object = object?;
+        for (mut member, chunk) in duplicates {
+            // A member may still have a chunk that has moved away, beside another that it got later.
+            let count = |holder| {
+                object
+                    .holders
+                    .iter()
+                    .filter(|other| **other == Some(holder))
+                    .count()
+            };
+            if let Some(first) = object.holders[usize::from(chunk.index)]
+                && count(first) > 1
+                && count(member) == 0
+            {
+                object.holders[usize::from(chunk.index)] = Some(member);
+                member = first;
+            }
+            self.orphans.push((member, chunk));
+        }
         object.expires_at = Some(last.at_ms).filter(|&at| at > 0);
         object.expiry_sequence = last.sequence;
         Some(object)
@@ -514,5 +535,16 @@ mod tests {
             .map(|(member, it)| (it.write.sequence, *member))
             .collect();
         assert_eq!(superseded, [(1, 0), (1, 1), (2, 0), (2, 1)]);
+    }
+
+    #[test]
+    fn duplicate_chunk_is_kept_on_the_member_that_has_no_other() {
+        let state = decide([
+            (7, entry("key", 1, 0)),
+            (7, entry("key", 1, 1)),
+            (9, entry("key", 1, 0)),
+        ]);
+        assert_eq!(state.recovered[0].holders, [Some(9), Some(7), None, None]);
+        assert_eq!(state.orphans, [(7, entry("key", 1, 0).chunk)]);
     }
 }
