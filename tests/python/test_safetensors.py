@@ -75,7 +75,7 @@ def test_only_selected_rows_are_requested(path: str) -> None:
     requested: list[tuple[int, int]] = []
 
     class Recording(Client):
-        def _read_ranges_into(self, path: str, ranges: Any, etag: str | None = None) -> Any:
+        def _read_ranges_into(self, path: str, ranges: Any, etag: Any = None) -> Any:
             requested.extend((it.data_ptr(), it.nbytes) for _, it in ranges)
             return super()._read_ranges_into(path, ranges, etag)
 

@@ -17,6 +17,7 @@ use futures_util::{
 };
 use infinicache_cache::{Collection, Policies};
 use infinicache_daemon::exposition;
+use infinicache_host::clock;
 use infinicache_http::{Handler, HttpMetrics, ServerOptions, Store};
 use infinicache_mirror::{Mirror, MirrorMetrics, MirrorOptions, MirrorSpec};
 use infinicache_origin::OriginOptions;
@@ -270,7 +271,7 @@ impl Gateway {
 async fn heartbeat(store: Store, servers: Vec<HttpMetrics>) {
     let mut before = 0;
     loop {
-        time::sleep(HEARTBEAT_INTERVAL).await;
+        time::sleep(clock::until_tick(HEARTBEAT_INTERVAL)).await;
         let started = servers.iter().map(|it| it.activity().0).sum();
         if started != before || servers.iter().any(|it| it.activity().1) {
             let _ = store.leader().control().exists(b"").await;

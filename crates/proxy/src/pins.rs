@@ -35,7 +35,7 @@ use self::{
 };
 
 /// How often the list's version and the size of the pinned pages are checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The backoff after rounds that have left a pin incomplete.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -91,7 +91,7 @@ impl PinKeeper {
                 }
                 (seen, failures) = (version, 0);
             }
-            time::sleep(POLL_INTERVAL).await;
+            time::sleep(clock::until_tick(POLL_INTERVAL)).await;
         }
     }
 

@@ -17,7 +17,7 @@ use infinicache_cache::{BackgroundTasks, Cache};
 use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
 use infinicache_erasure::{Code, Kernel};
-use infinicache_host::{task, watch};
+use infinicache_host::{clock, task, watch};
 use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
 use infinicache_redis::{Access, Metrics as RedisMetrics, Server, ServerSettings, SlowLog};
@@ -257,7 +257,7 @@ async fn report_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
     while !nodes.lease().has_resigned() {
         changes.mark_unchanged();
         term.report(&nodes, &cache);
-        let _ = time::timeout(REPORT_INTERVAL, changes.changed()).await;
+        let _ = time::timeout(clock::until_tick(REPORT_INTERVAL), changes.changed()).await;
     }
 }
 

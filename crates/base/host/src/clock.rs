@@ -6,6 +6,7 @@
 use std::{
     future::poll_fn,
     pin::pin,
+    sync::LazyLock,
     task::Poll,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -22,6 +23,18 @@ pub async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> 
         Poll::Ready(output) => Some(output),
         Poll::Pending => tokio::time::timeout(limit, future).await.ok(),
     }
+}
+
+/// Returns the time until the next multiple of `period`. Periodic tasks that wait for this share their
+/// wake-ups, which are most of an idle process's CPU time.
+pub fn until_tick(period: Duration) -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    #[cfg(feature = "simulation")]
+    if crate::simulation::is_running() {
+        return period;
+    }
+    let elapsed = now().saturating_duration_since(*START);
+    period - Duration::from_nanos((elapsed.as_nanos() % period.as_nanos().max(1)) as u64)
 }
 
 /// Returns the time for leases: monotonic, but including the time that the machine was suspended.

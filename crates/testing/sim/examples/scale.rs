@@ -142,6 +142,7 @@ fn measure(row: Row, shape: Shape) -> bool {
             let shape = Shape {
                 nodes: 14,
                 hosts: 8,
+                has_min_nodes: false,
                 node_link: node_mbit * 1e6 / 8.0,
                 host_link: 300e6 / 8.0,
                 model: Model {

@@ -241,7 +241,7 @@ impl Sizing {
         let joined = in_view.min(self.supply.awake);
         if joined >= wanted {
             self.joining_since = None;
-        } else if joined < wanted * 3 / 4 {
+        } else if joined < wanted * 3 / 4 || self.supply.used < LARGE_BYTES {
             self.joining_since.get_or_insert(now);
         }
         self.joining_since

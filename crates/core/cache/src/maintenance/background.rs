@@ -184,11 +184,9 @@ pub(crate) async fn finish_flushes(cache: Cache) {
 /// Removes expired values, enforces quotas, and times out idle writes, overdue deletes and read
 /// leases. Never returns.
 pub(crate) async fn expire_idle(cache: Cache) {
-    let mut ticks = time::interval(EXPIRY_TICK);
-    ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     let mut idle_at = clock::now();
     loop {
-        ticks.tick().await;
+        time::sleep(clock::until_tick(EXPIRY_TICK)).await;
         // Quotas are set before recovery has filled the catalog.
         let evict = || cache.check_open().is_ok() && cache.writes().reservations.evict_over_quota();
         while cache.expire() || evict() {

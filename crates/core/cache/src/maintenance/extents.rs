@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use infinicache_host::{backoff::Backoff, stall_point};
+use infinicache_host::{backoff::Backoff, clock, stall_point};
 use tokio::time;
 use tracing::debug;
 
@@ -31,9 +31,17 @@ pub(crate) async fn run(cache: Cache) {
 
 async fn collect(cache: &Cache) {
     let (metadata, deletes) = (cache.metadata(), cache.deletes());
+    let mut is_busy = false;
     loop {
-        time::sleep(COLLECT_PAUSE).await;
-        let _ = time::timeout(COLLECT_EVERY, metadata.extents.changed.notified()).await;
+        if is_busy {
+            time::sleep(COLLECT_PAUSE).await;
+        }
+        is_busy = time::timeout(
+            clock::until_tick(COLLECT_EVERY),
+            metadata.extents.changed.notified(),
+        )
+        .await
+        .is_ok();
         for extent in metadata.extents.take_removed() {
             stall_point("drop_incomplete").await;
             if drop_values_without(cache, &extent) {

@@ -51,7 +51,7 @@ pub(crate) async fn run(cache: Cache) {
 async fn survey_all(cache: &Cache, crowded: &Mutex<Vec<Weak<Object>>>) {
     let mut elapsed = Duration::ZERO;
     loop {
-        time::sleep(TICK.max(elapsed * PAUSE_FACTOR)).await;
+        time::sleep(clock::until_tick(TICK).max(elapsed * PAUSE_FACTOR)).await;
         let backlogs = cache.metadata().backlogs.all();
         if backlogs.is_empty() || cache.check_open().is_err() {
             continue;

@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(200);
 pub(crate) async fn run(cache: Cache) {
     let (growth, availability) = (&cache.writes().growth, cache.nodes().availability());
     loop {
-        growth.until_nodes_wanted(TICK).await;
+        growth.until_nodes_wanted(clock::until_tick(TICK)).await;
         growth.observe_startup();
         if cache.check_open().is_err() {
             continue;

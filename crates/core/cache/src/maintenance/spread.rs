@@ -42,7 +42,7 @@ async fn survey(cache: &Cache) {
     let mut surveyed = BTreeMap::<MemberId, HostId>::new();
     let mut due = clock::now();
     loop {
-        time::sleep(TICK).await;
+        time::sleep(clock::until_tick(TICK)).await;
         let members = cache.nodes().members().all().into_iter();
         let hosts: BTreeMap<_, _> = members.filter_map(|it| Some((it.id, it.host()?))).collect();
         let is_due = hosts != surveyed || clock::now() >= due;

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, task};
+use infinicache_host::{backoff::Backoff, clock, task};
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 use tokio::{task::JoinSet, time};
@@ -30,7 +30,7 @@ const HEADROOM_PERCENT: u64 = 10;
 const BATCH_BYTES: u64 = 4 << 20;
 
 /// The interval between checks while no write is waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The backoff after rounds in which nothing was demoted.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
@@ -82,7 +82,13 @@ impl Demotion {
                 .then(|| self.coldest(class, pressure.take_wanted()))
                 .flatten()
             {
-                None => drop(time::timeout(POLL_INTERVAL, pressure.waiting.notified()).await),
+                None => drop(
+                    time::timeout(
+                        clock::until_tick(POLL_INTERVAL),
+                        pressure.waiting.notified(),
+                    )
+                    .await,
+                ),
                 Some(cold) => {
                     if self.demote_all(cold, &lower).await {
                         failures = 0;

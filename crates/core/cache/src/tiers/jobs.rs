@@ -17,7 +17,7 @@ use super::policy_file::PolicyFile;
 use crate::{cache::Cache, keys::tenant::Prefix, metadata::catalog::ObjectRef};
 
 /// The interval between checks for a replaced policy file and for jobs that have ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The delay before retrying after a failure to delete values or set their TTL.
 const RETRY: Duration = Duration::from_secs(5);
@@ -83,17 +83,19 @@ pub(crate) async fn run(cache: Cache, mut file: Option<PolicyFile>, reloader: Re
         tasks: JoinSet::new(),
     };
     loop {
-        time::sleep(POLL_INTERVAL).await;
-        let reloader = reloader.clone();
-        let checking = task::spawn_blocking(move || {
-            // The periodic reload reports an invalid file.
-            let is_new = file.as_mut().is_some_and(PolicyFile::lock_if_replaced)
-                && reloader.reload().is_ok();
-            (file, is_new)
-        });
-        let Ok(checked) = checking.await else { return };
-        let is_new;
-        (file, is_new) = checked;
+        time::sleep(clock::until_tick(POLL_INTERVAL)).await;
+        let mut is_new = false;
+        if file.is_some() {
+            let reloader = reloader.clone();
+            let checking = task::spawn_blocking(move || {
+                // The periodic reload reports an invalid file.
+                let is_new = file.as_mut().is_some_and(PolicyFile::lock_if_replaced)
+                    && reloader.reload().is_ok();
+                (file, is_new)
+            });
+            let Ok(checked) = checking.await else { return };
+            (file, is_new) = checked;
+        }
         if jobs.cache.check_open().is_ok() {
             jobs.apply().await;
         }

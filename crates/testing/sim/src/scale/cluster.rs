@@ -48,6 +48,8 @@ const CLIENT_BUDGET: usize = 128 << 20;
 pub struct Shape {
     /// The number of nodes, which have 64 GiB each.
     pub nodes: usize,
+    /// True if `--min-nodes` is that number. Otherwise it is not set.
+    pub has_min_nodes: bool,
     /// The number of client hosts, each with a front.
     pub hosts: usize,
     /// The link of a node, in bytes per second and each direction.
@@ -70,6 +72,7 @@ impl Shape {
     /// The reference cluster.
     pub const REFERENCE: Self = Self {
         nodes: 64,
+        has_min_nodes: true,
         hosts: 128,
         node_link: 12.5e9,
         host_link: 12.5e9,
@@ -197,9 +200,10 @@ impl Cluster {
             let address = Role::Proxy.address(proxy);
             let flags = format!(
                 "--node-listen={address}:{NODES} --peer-listen={address}:{PEERS} --nodes={list} \
-                 --node-memory=56GiB --min-nodes={nodes} {flags}"
+                 --node-memory=56GiB {flags}"
             );
-            let options = self.options(address, &flags);
+            let mut options = self.options(address, &flags);
+            options.proxy.min_nodes = self.shape.has_min_nodes.then_some(nodes);
             let witness = witness.clone();
             Role::Proxy.process(proxy).spawn(async {
                 replica::run_with_witness(options, witness, Box::pin(pending()))
