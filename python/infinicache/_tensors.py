@@ -189,7 +189,7 @@ def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
 def _versions(client: Client, requests: Sequence[list[Read]]) -> Iterator[str | Reader]:
     """Yields a reader for each request, which those of one file share. A file's only request gets its ETag."""
     files = [(request[0].source.file.path, request[0].source.file.etag) for request in requests]
-    planned = collections.defaultdict(list)
+    planned: dict[tuple[str, str], list[tuple[int, int]]] = collections.defaultdict(list)
     for file, request in zip(files, requests, strict=True):
         planned[file] += [(read.source.offset, read.source.offset + read.source.span) for read in request]
     left = collections.Counter(files)
