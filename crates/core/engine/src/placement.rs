@@ -56,11 +56,15 @@ pub fn place_in_turn(
         .iter()
         .filter(|candidate| candidate.rank == 0)
         .count() as u64;
-    // Each round has another order, so that the parity does not stay on the same nodes.
+    // Each round has another order, so that no node always has the same neighbours.
     let mut random = seed ^ number.checked_div(preferred)?;
     let mut drawn = Vec::from_iter(0..candidates.len());
     drawn.sort_by_cached_key(|&index| (candidates[index].rank, next_random(&mut random)));
-    let first = number % preferred * code.data() as u64 % preferred;
+    let start = |turn: u64| turn * code.data() as u64 % preferred;
+    let turn = number % preferred;
+    // Move on by one whenever the starts would repeat, or the same few nodes would get all parity.
+    let repeats = (1..=turn).filter(|&earlier| start(earlier) == 0).count() as u64;
+    let first = (start(turn) + repeats) % preferred;
     drawn[..preferred as usize].rotate_left(first as usize);
     select(candidates, drawn, &[], code.width(), code.parity())
 }
