@@ -136,7 +136,13 @@ class Containerd:
         # containerd ignores a file that it cannot decode, and goes to the registry.
         assert "hosts.toml" not in result.stdout, result.stdout
         blobs = self.directory / "root/io.containerd.content.v1.content/blobs/sha256"
-        contents = {path.read_bytes() for path in blobs.glob("*")}
+        contents = set()
+        for path in blobs.glob("*"):
+            try:
+                contents.add(path.read_bytes())
+            except FileNotFoundError:
+                # containerd deletes the blobs of a failed pull in the background.
+                continue
         self.ctr("images", "remove", "--sync", reference, check=False)
         until(lambda: self.collect() or not any(blobs.glob("*")), "containerd has deleted the image")
         return result, contents
