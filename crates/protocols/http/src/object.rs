@@ -10,6 +10,7 @@ use infinicache_remote::{LeaderClient, LocatedValue, ReadFailure, ReadOptions, V
 use infinicache_wire::{
     control::{Located, StoredExtent},
     pages::PageSource,
+    write_back::UNFLUSHED,
 };
 
 use crate::body::ByteStream;
@@ -135,6 +136,8 @@ impl Object {
             pages: Some(readers.pages.clone()),
             ..ReadOptions::new(READ_TIMEOUT)
         };
+        let attributes = self.found.located().attributes.as_ref();
+        let is_unflushed = attributes.is_some_and(|attributes| attributes.get(UNFLUSHED).is_some());
         let leader = readers.leader.clone();
         let mut download = Download {
             is_sequential: record.is_some_and(|it| it.source() == PageSource::OriginInOnePass),
@@ -142,8 +145,15 @@ impl Object {
             readers,
             pieces: Vec::new().into_iter(),
         };
-        download.refill().await?;
-        Ok(stream::try_unfold(download, Download::next).fuse().boxed())
+        match download.refill().await {
+            Ok(()) => Ok(stream::try_unfold(download, Download::next).fuse().boxed()),
+            // Only the leader may declare an acknowledged write lost. Until then its nodes may return.
+            Err(ReadFailure::Failed(Error::Lost { .. })) if is_unflushed => {
+                let reason = "the nodes that hold this unflushed object are unreachable";
+                Err(Error::Unreachable(reason.into()).into())
+            }
+            Err(failure) => Err(failure),
+        }
     }
 }
 
