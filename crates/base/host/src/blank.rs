@@ -12,7 +12,7 @@ pub const MIN_BYTES: usize = 4 << 10;
 /// The length of the longest blank slice.
 pub const MAX_BYTES: usize = 32 << 20;
 
-/// What a simulated link delivers in place of a frame's blank payload.
+/// The bytes that a simulated link delivers in place of a frame's blank payload.
 pub const PLACEHOLDER: &[u8] = b"<blank payload>\xff";
 
 #[cfg(feature = "simulation")]

@@ -21,7 +21,7 @@ const SMALL: Shape = Shape {
 
 const LINKS: f64 = SMALL.nodes as f64 * SMALL.node_link;
 
-/// The same with a model that is large enough to be located ahead, and to be spread.
+/// A small cluster with a model that is large enough to be located ahead, and to be spread.
 const BLANK: Shape = Shape {
     node_link: 2e9,
     model: Model {

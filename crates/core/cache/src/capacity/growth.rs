@@ -233,8 +233,7 @@ impl Growth {
             if sizing.width() < width {
                 sizing.request_width(self.policy.widths.smallest(|step| step >= width));
             } else if !lacks_nodes(sizing, code, incoming) {
-                let in_view = self.nodes.membership().view().members;
-                let is_joining = sizing.awaits_min_nodes(in_view, clock::now());
+                let is_joining = sizing.awaits_min_nodes(clock::now());
                 if is_joining {
                     self.expect_in(sizing, incoming);
                 }

@@ -233,12 +233,11 @@ impl Sizing {
     }
 
     /// Returns whether a large write should wait briefly for the user's minimum of nodes. Otherwise the start
-    /// of a model would stay on the first few. The loss of some nodes delays no write. `in_view` counts the
-    /// members, because a node that is awake takes no chunks before it is in the view.
-    pub(crate) fn awaits_min_nodes(&mut self, in_view: usize, now: Instant) -> bool {
+    /// of a model would stay on the first few. The loss of some nodes delays no write.
+    pub(crate) fn awaits_min_nodes(&mut self, now: Instant) -> bool {
         let wanted = self.nodes_for_bandwidth(LARGE_BYTES);
         let wanted = wanted.min(self.supply.awake + self.supply.coming);
-        let joined = in_view.min(self.supply.awake);
+        let joined = self.supply.awake;
         if joined >= wanted {
             self.joining_since = None;
         } else if joined < wanted * 3 / 4 || self.supply.used < LARGE_BYTES {

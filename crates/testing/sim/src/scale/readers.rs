@@ -22,7 +22,7 @@ const RANGE_BYTES: usize = 8 << 20;
 pub enum Reader {
     /// The library, as the Python package uses it for tensors in main memory.
     Library,
-    /// The same for tensors on a GPU.
+    /// The package, when it loads tensors for a GPU.
     Staged,
     /// An S3 client that reads one file after another in order, this many ranges at a time.
     Ranges(usize),
