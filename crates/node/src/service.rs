@@ -121,7 +121,9 @@ impl Service {
                 Finish::Incomplete => Reply::Incomplete,
                 Finish::Full => Reply::Full,
             },
-            Request::Get { chunk, unit, want } => self.get_reply(self.unit(chunk, unit), want),
+            Request::Get { chunk, unit, want } => {
+                self.get_reply(chunk, unit, self.unit(chunk, unit), want)
+            }
             Request::Delete { chunk, removed } => {
                 self.removed.fetch_max(removed, Relaxed);
                 self.change(|store| store.delete(now, chunk));
@@ -165,8 +167,18 @@ impl Service {
         }
     }
 
-    /// Builds the reply to a `Get` for a unit of at most `want` bytes.
-    pub(crate) fn get_reply(&self, held: Option<StoredUnit>, want: u32) -> Reply {
+    /// Builds the reply to a `Get` for a unit of at most `want` bytes. With 0, it only verifies the unit.
+    pub(crate) fn get_reply(
+        &self,
+        chunk: ChunkId,
+        unit: u32,
+        held: Option<StoredUnit>,
+        want: u32,
+    ) -> Reply {
+        let is_intact = |held: &StoredUnit| checksum(chunk, unit, &held.bytes) == held.checksum;
+        if want == 0 && held.as_ref().is_some_and(is_intact) {
+            return Reply::DONE;
+        }
         // A relay has reserved only `want` bytes, so never send more.
         let Some(StoredUnit { bytes, checksum }) =
             held.filter(|it| it.bytes.len() <= want as usize)

@@ -56,11 +56,11 @@ pub(crate) fn handle(
             let reading = read(&instance, chunk, unit);
             return async move {
                 let counted = disk.reserve_reply(want.min(MAX_PAYLOAD as u32)).await;
-                let unit = reading.await.map(|it| StoredUnit {
+                let held = reading.await.map(|it| StoredUnit {
                     bytes: counted(it.bytes),
                     ..it
                 });
-                instance.service.get_reply(unit, want)
+                instance.service.get_reply(chunk, unit, held, want)
             }
             .boxed();
         }

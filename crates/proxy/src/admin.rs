@@ -2,6 +2,7 @@
 
 mod metrics;
 pub(crate) mod throughput;
+pub(crate) mod transfers;
 
 use std::sync::Arc;
 
@@ -12,14 +13,14 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use infinicache_cache::Cache;
+use infinicache_cache::{Cache, Rate};
 use infinicache_daemon::pages::{self, status};
 use infinicache_host::watch;
 use infinicache_pool::Nodes;
 use infinicache_redis::{Metrics as RedisMetrics, SlowLog};
 use infinicache_wire::{
     LinkEncryption, Secret,
-    cache_report::{CacheReport, LinkReport, ThroughputSample},
+    cache_report::{CacheReport, LinkReport, ThroughputSample, TransferReport},
 };
 
 use crate::{certificate::Certificate, gateway::GatewayMetrics, pins::Preloads};
@@ -34,12 +35,13 @@ pub(crate) struct Admin {
     pub(crate) nodes: Nodes,
     pub(crate) redis_metrics: Arc<RedisMetrics>,
     /// The maximum repair rate, for estimating how long repair takes.
-    pub(crate) repair_bytes_per_second: u64,
+    pub(crate) repair_bytes_per_second: Rate,
     /// The pool's secret. Only its fingerprint is reported.
     pub(crate) secret: Secret,
     pub(crate) encrypt_links: LinkEncryption,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) throughput: watch::Receiver<Vec<ThroughputSample>>,
+    pub(crate) transfers: watch::Receiver<Vec<TransferReport>>,
     pub(crate) certificate: Option<Certificate>,
     pub(crate) gateway: GatewayMetrics,
     pub(crate) preloads: Preloads,
@@ -95,6 +97,7 @@ impl Admin {
             },
             key: self.secret.fingerprint(),
             throughput: self.throughput.borrow(),
+            transfers: self.transfers.borrow(),
             slow_commands: self.slow_log.report(SLOW_COMMANDS),
             idle_seconds: self.redis_metrics.idle_time().as_secs(),
             preload: self.preloads.report(),

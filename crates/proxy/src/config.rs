@@ -112,13 +112,10 @@ pub struct Config {
     pub scale_up_wait: Duration,
 
     /// Rate limit for moving chunks to emptier nodes, and separately for re-encoding values. Client
-    /// traffic counts against it; 0 disables both
-    #[arg(
-        long,
-        env = "INFINICACHE_REBALANCE_BYTES_PER_SECOND",
-        default_value = "256MiB"
-    )]
-    pub rebalance_bytes_per_second: ByteSize,
+    /// traffic counts against it; 0 disables both.
+    /// Default: 256MiB for each 16GiB of awake nodes
+    #[arg(long, env = "INFINICACHE_REBALANCE_BYTES_PER_SECOND")]
+    pub rebalance_bytes_per_second: Option<ByteSize>,
 
     /// Maximum size of a value. Default: 5TiB for a multipart object, and 16GiB for others
     #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES")]
@@ -206,30 +203,23 @@ pub struct Config {
     #[arg(long, env = "INFINICACHE_MAX_CONNECTIONS")]
     pub max_connections: Option<usize>,
 
-    /// Rate limit for repair, in bytes of values per second. Client traffic counts against it
-    #[arg(
-        long,
-        env = "INFINICACHE_REPAIR_BYTES_PER_SECOND",
-        default_value = "256MiB"
-    )]
-    pub repair_bytes_per_second: ByteSize,
+    /// Rate limit for repair, in bytes of values per second. Client traffic counts against it.
+    /// Default: 256MiB for each 16GiB of awake nodes
+    #[arg(long, env = "INFINICACHE_REPAIR_BYTES_PER_SECOND")]
+    pub repair_bytes_per_second: Option<ByteSize>,
 
-    /// Number of objects to move concurrently off draining nodes
+    /// Number of objects to move concurrently off draining nodes. Default: 16, and more in a large pool
     #[arg(
         long,
         env = "INFINICACHE_EVACUATIONS",
-        default_value_t = 16,
         value_parser = clap::value_parser!(u64).range(1..=64)
     )]
-    pub evacuations: u64,
+    pub evacuations: Option<u64>,
 
-    /// Rate limit for moving chunks off draining nodes, in bytes per second
-    #[arg(
-        long,
-        env = "INFINICACHE_EVACUATION_BYTES_PER_SECOND",
-        default_value = "2GiB"
-    )]
-    pub evacuation_bytes_per_second: ByteSize,
+    /// Rate limit for moving chunks off draining nodes, in bytes per second.
+    /// Default: 2GiB for each 16GiB of awake nodes
+    #[arg(long, env = "INFINICACHE_EVACUATION_BYTES_PER_SECOND")]
+    pub evacuation_bytes_per_second: Option<ByteSize>,
 
     /// Flags that were renamed.
     // This must precede `reencode_after`: parsing a field removes the record of where it came from.
@@ -255,13 +245,10 @@ pub struct Config {
     pub consolidate_after: Duration,
 
     /// Rate at which objects that no client reads are verified in the background, in bytes per
-    /// second; 0 disables scrubbing
-    #[arg(
-        long,
-        env = "INFINICACHE_SCRUB_BYTES_PER_SECOND",
-        default_value = "1MiB"
-    )]
-    pub scrub_bytes_per_second: ByteSize,
+    /// second; 0 disables scrubbing.
+    /// Default: 1MiB for each 16GiB of awake nodes
+    #[arg(long, env = "INFINICACHE_SCRUB_BYTES_PER_SECOND")]
+    pub scrub_bytes_per_second: Option<ByteSize>,
 
     /// The backing store, origins and policies.
     #[command(flatten)]

@@ -13,7 +13,7 @@ use anyhow::Context;
 use clap::Args;
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, join_all},
+    future::{BoxFuture, OptionFuture, join, join_all},
 };
 use infinicache_cache::{Collection, Policies};
 use infinicache_daemon::exposition;
@@ -28,6 +28,8 @@ use prometheus_client::registry::Registry;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+
+use crate::{pins::Sources, worker::Worker};
 
 /// The maximum number of concurrent requests to the leader, besides those of configured buckets.
 const LEADER_CONNECTIONS: usize = 256;
@@ -71,6 +73,8 @@ pub struct GatewayContext {
     pub has_secret: bool,
     /// True if the leader should not even fetch the first page of an origin's object.
     pub fetches_first_pages: bool,
+    /// A client without the pool secret, if the address of `leader` may be that of a hibernating cache.
+    pub probe: Option<LeaderClient>,
     /// The limits of each port.
     pub server: ServerOptions,
 }
@@ -172,6 +176,7 @@ pub struct Gateway {
     /// Tasks that run as long as the servers do.
     tasks: Vec<BoxFuture<'static, ()>>,
     pub(crate) metrics: GatewayMetrics,
+    worker: Option<Worker>,
 }
 
 struct Api {
@@ -237,7 +242,20 @@ impl Gateway {
             tasks.push(mirror.follow_credentials());
             add("mirror", &mut registry, ports.mirror, mirror);
         }
+        let sources = Sources {
+            mirrors: options.mirror.clone(),
+            origins: context.origins,
+        };
+        let worker = context.has_secret.then(|| {
+            Worker::new(
+                &store,
+                context.policies.unwrap_or_default(),
+                sources,
+                context.probe,
+            )
+        });
         Ok(Self {
+            worker: worker.flatten(),
             store,
             server: context.server,
             apis,
@@ -246,7 +264,7 @@ impl Gateway {
         })
     }
 
-    /// Serves until `stop` is canceled and the requests in progress have finished.
+    /// Serves, and takes bulk transfers, until `stop` is canceled and the requests in progress have finished.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         let metrics = self.apis.iter().map(|it| it.metrics.clone()).collect();
         let mut tasks = self.tasks;
@@ -255,7 +273,8 @@ impl Gateway {
             let (server, stop) = (self.server.clone(), stop.clone());
             infinicache_http::serve(api.listeners, api.handler, server, api.metrics, stop)
         };
-        let servers = join_all(self.apis.into_iter().map(serve));
+        let working = OptionFuture::from(self.worker.map(|worker| worker.run(stop.clone())));
+        let servers = join(join_all(self.apis.into_iter().map(serve)), working);
         Box::pin(async {
             tokio::select! {
                 biased;

@@ -38,6 +38,7 @@ mod pins;
 mod process;
 pub mod replica;
 mod session_options;
+mod worker;
 
 pub use infinicache_pool::{NodeAddress, PreVote, pre_vote};
 pub use infinicache_redis::AccessOptions;

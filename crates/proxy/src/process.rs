@@ -162,6 +162,7 @@ async fn serve(
     };
     let draining = async {
         tiers.begin(shutdown).await;
+        cache.dismiss_workers();
         // While their holders are still connected, and can acknowledge it.
         cache.key_leases().end().await;
     };
@@ -315,18 +316,26 @@ fn admin_state(
         nodes.clone(),
         samples,
     ));
+    let preloads = Preloads::new(&config.tiers);
+    let (reports, transfers) = watch::channel(Vec::new());
+    tasks.spawn(admin::transfers::sample(
+        cache.clone(),
+        preloads.clone(),
+        reports,
+    ));
     admin::Admin {
         cache: cache.clone(),
         nodes: nodes.clone(),
         redis_metrics: Arc::default(),
-        repair_bytes_per_second: config.repair_bytes_per_second.0,
+        repair_bytes_per_second: settings::maintenance(config).repair_bytes_per_second,
         secret: secret.clone(),
         encrypt_links: config.tls.encrypt_links,
         slow_log: Arc::default(),
         throughput,
         certificate: None,
         gateway: GatewayMetrics::default(),
-        preloads: Preloads::new(&config.tiers),
+        preloads,
+        transfers,
     }
 }
 

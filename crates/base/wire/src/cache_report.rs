@@ -105,6 +105,11 @@ pub struct CacheReport {
     pub wanted_nodes: Option<usize>,
     /// Throughput over the last few minutes, oldest sample first.
     pub throughput: Vec<ThroughputSample>,
+    /// The flushes, pins, preloads and repairs that were unfinished at the last sample.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<TransferReport>,
+    /// Number of proxies and fronts that take bulk transfers from the leader.
+    pub workers: usize,
     /// Recent slow commands, newest first.
     pub slow_commands: Vec<SlowCommandReport>,
 }
@@ -149,6 +154,28 @@ pub struct PreloadReport {
     pub loaded_bytes: u64,
     /// The error of the last attempt, if it failed.
     pub failure: Option<String>,
+}
+
+/// The progress of one bulk transfer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TransferReport {
+    /// `repair`, or `flush`, `pin` or `preload` followed by its bucket or source.
+    pub name: String,
+    /// Bytes that are done.
+    pub done_bytes: u64,
+    /// Bytes that are left.
+    pub left_bytes: u64,
+    /// The recent rate.
+    pub bytes_per_second: u64,
+}
+
+impl TransferReport {
+    /// Returns the time left at the recent rate, or `None` without progress.
+    pub fn time_left(&self) -> Option<Duration> {
+        (self.bytes_per_second > 0)
+            .then(|| Duration::from_secs(self.left_bytes.div_ceil(self.bytes_per_second)))
+    }
 }
 
 /// The state of a backing store.
@@ -245,6 +272,10 @@ pub struct ThroughputSample {
     pub bytes_in: u64,
     /// Bytes sent by nodes.
     pub bytes_out: u64,
+    /// Bytes received from origins.
+    pub bytes_fetched: u64,
+    /// Bytes flushed to origins.
+    pub bytes_flushed: u64,
 }
 
 impl ThroughputSample {
@@ -288,9 +319,24 @@ impl CacheReport {
 
 /// Commands that clients send on connecting or as health checks. A cache that receives only these
 /// is idle.
-const PROBES: [&str; 16] = [
-    "acl", "auth", "client", "command", "config", "echo", "hello", "ic.front", "ic.link",
-    "ic.nodes", "ic.peer", "info", "ping", "quit", "reset", "select",
+const PROBES: [&str; 17] = [
+    "acl",
+    "auth",
+    "client",
+    "command",
+    "config",
+    "echo",
+    "hello",
+    "ic.front",
+    "ic.link",
+    "ic.nodes",
+    "ic.peer",
+    "ic.transfer",
+    "info",
+    "ping",
+    "quit",
+    "reset",
+    "select",
 ];
 
 /// Returns whether the lowercase `command` is a probe, which does not need the cache to be awake.

@@ -18,6 +18,7 @@
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.LEASE renewal                                -> Renewed       see the module `key_lease`
+//! IC.TRANSFER request, IC.WARM key ranges                          see the module `transfers`
 //! IC.LIST prefix                                  -> [[rest of key, size], ...], or null
 //! IC.REVALIDATE key                               -> OK            checks a cached key at its origin
 //! IC.KEYS prefix limit [AFTER key] [DELIMITER bytes] [ALL] [CACHED]

@@ -67,6 +67,7 @@ pub mod protocol;
 pub mod s3_direct;
 pub mod secret;
 pub mod token;
+pub mod transfers;
 pub mod view;
 pub mod wake;
 pub mod wake_answer;

@@ -104,7 +104,8 @@ pub enum Request {
         chunk: ChunkId,
         /// The unit number.
         unit: u32,
-        /// The unit's length in bytes.
+        /// The unit's length in bytes. With 0, the node verifies the unit's checksum, and replies with an
+        /// empty `Done`. Nodes of 0.2 reply `NotFound`.
         want: u32,
     },
     /// Marks a chunk as dead. Reads in progress may continue until it is freed.

@@ -32,6 +32,9 @@ pub const LOCATED: &str = "x-infinicache-located";
 /// also have the following ones, which then count as read.
 pub const LOCATE_UNTIL: &str = "x-infinicache-locate-until";
 
+/// The header of a `HEAD` request with the [ranges](crate::transfers::encode_ranges) that its client will read.
+pub const WILL_READ: &str = "x-infinicache-will-read";
+
 /// The most bytes that one request locates. 128 hosts at the speed of 64 links then send 750 each second.
 pub const MAX_LOCATED_BYTES: u64 = 1 << 30;
 

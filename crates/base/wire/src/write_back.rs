@@ -16,6 +16,12 @@ use crate::{
 /// The attribute of an object that its origin does not have yet.
 pub const UNFLUSHED: &str = "unflushed";
 
+/// The value of [`UNFLUSHED`] in the commit of a write that needs no order relative to other such writes.
+pub const UNORDERED: &str = "unordered";
+
+/// The header with which a client declares that. Its value is `any`.
+pub const ORDER_HEADER: &str = "x-infinicache-order";
+
 /// The attribute of a flushed object that has the origin's ETag. Clients see the one of their write.
 pub const ORIGIN_ETAG: &str = "origin-etag";
 
@@ -128,6 +134,8 @@ pub enum BacklogRequest {
     AdmitPart(u64),
     /// Queues a delete, unless the key has another version than this one.
     Delete(Option<Version>),
+    /// Like [`Self::Delete`], but needs no order relative to other such deletes.
+    DeleteUnordered(Option<Version>),
     /// Asks whether the write with this version may be acknowledged.
     Acknowledge(Version),
     /// Counts a write that the sender makes at the origin, and asks whether it may begin.

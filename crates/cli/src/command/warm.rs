@@ -1,15 +1,18 @@
-//! `infinicache warm`: reads the objects under a prefix, a model or an image, so that the cache
-//! fetches them.
+//! `infinicache warm`: makes the cache fetch the objects under a prefix, a model or an image.
 
 mod mirrored;
 
-use std::{collections::BTreeMap, mem};
+use std::{collections::BTreeMap, future::ready, mem, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use clap::Args;
+use futures_util::{StreamExt, stream};
 use infinicache_client::Client;
 use infinicache_mirror::warm::Artifact;
-use infinicache_remote::ProxySet;
+use infinicache_remote::{LeaderClient, ProxySet};
+use infinicache_wire::pages::PAGE_BYTES;
+use tokio::time;
 
 use self::mirrored::Mirrored;
 use super::pin;
@@ -28,6 +31,9 @@ const EXAMPLES: &str = "  \
   infinicache warm web/config.json web/model.safetensors
   infinicache warm --pin 'hf://openai-community/gpt2/*.safetensors'
   infinicache warm hf://openai-community/gpt2 oci://docker.io/library/redis:8";
+
+/// How often the progress of an object is requested. The leader's timeouts bound its fetches.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 #[command(
@@ -142,32 +148,74 @@ impl Warm {
             }
             Ok(())
         })?;
-        let fetch = async |client: &Client| self.fetch(client, &objects).await;
-        self.servers.run_parallel(self.concurrency.jobs, fetch)?;
-        Ok(objects.len())
+        let count = objects.len();
+        let progress = Progress::new("warm".into(), objects.values().copied().sum(), self.quiet);
+        let mut unfinished = Vec::new();
+        self.servers.inspect(async |proxies| {
+            let warming = stream::iter(objects).map(async |(key, size)| {
+                let key = Bytes::from(key);
+                let cached =
+                    warm_in_cache(proxies.owner(&key), &key, size.unwrap_or(0), &progress).await;
+                (cached == 0 || Some(cached) != size).then_some((key, cached))
+            });
+            unfinished = warming
+                .buffer_unordered(self.concurrency.jobs)
+                .filter_map(ready)
+                .collect()
+                .await;
+            Ok(())
+        })?;
+        let read = async |client: &Client| self.read(client, &unfinished, &progress).await;
+        self.servers.run_parallel(self.concurrency.jobs, read)?;
+        progress.finish();
+        Ok(count)
     }
 
-    async fn fetch(&self, client: &Client, objects: &Objects) -> Result<()> {
-        let progress = Progress::new("warm".into(), objects.values().copied().sum(), self.quiet);
-        let read = async |key: &[u8]| {
+    /// Reads the `objects` that the cache has not fetched by itself, each with the bytes that `progress` has counted.
+    async fn read(
+        &self,
+        client: &Client,
+        objects: &[(Bytes, u64)],
+        progress: &Progress,
+    ) -> Result<()> {
+        let read = async |key: &[u8], mut counted: usize| {
             let mut download = client.open(key).await?;
             while let Some(piece) = download.try_next().await? {
-                progress.advance(piece.len());
+                progress.advance(piece.len().saturating_sub(counted));
+                counted = counted.saturating_sub(piece.len());
             }
             Ok(())
         };
-        let reads = objects.keys().map(async |key| {
+        let reads = objects.iter().map(async |(key, counted)| {
             let what = || format!("cannot warm {}", Key::from_bytes(&key[..]));
-            with_retries(async || read(key).await)
+            with_retries(async || read(key, *counted as usize).await)
                 .await
                 .with_context(what)
         });
-        Batch::new(objects.len(), &progress)
+        Batch::new(objects.len(), progress)
             .run(self.concurrency, reads)
-            .await?;
-        progress.finish();
-        Ok(())
+            .await
     }
+}
+
+/// Makes the cache fetch an object of `size` bytes, and returns how many it has in the end. After any failure, a
+/// read of the object gives the reason.
+async fn warm_in_cache(leader: &LeaderClient, key: &Bytes, size: u64, progress: &Progress) -> u64 {
+    let mut ranges = Vec::from_iter(Some(0..u64::MAX));
+    let mut cached = 0;
+    // A read of one page takes one request to the origin, and this would take two.
+    while size > PAGE_BYTES
+        && let Ok(Some(warming)) = leader.warm(key, mem::take(&mut ranges)).await
+    {
+        let now = size.saturating_sub(warming.missing);
+        progress.advance(now.saturating_sub(cached) as usize);
+        cached = now;
+        if !warming.is_running {
+            break;
+        }
+        time::sleep(POLL_INTERVAL).await;
+    }
+    cached
 }
 
 async fn list(proxies: &ProxySet, prefix: &Key) -> Result<Objects> {

@@ -56,6 +56,8 @@ pub(super) struct Gateways {
     /// `None` if all bytes pass through the gateways.
     pub(super) nodes: Option<NodeLinks>,
     pub(super) runtime: Handle,
+    /// Held during an announcement, so that the cache gets the files of a model in order.
+    pub(super) announcing: tokio::sync::Mutex<()>,
     endpoints: Vec<Endpoint>,
     next_endpoint: AtomicUsize,
     tls: Option<TlsClient>,
@@ -95,6 +97,7 @@ impl Gateways {
                 .then(|| NodeLinks::new(Budget::new(options.budget), is_tls)),
             options,
             runtime,
+            announcing: tokio::sync::Mutex::default(),
             endpoints,
             next_endpoint: AtomicUsize::new(random::u32().unwrap_or(0) as usize),
             idle: Arc::default(),

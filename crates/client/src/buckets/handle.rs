@@ -4,6 +4,7 @@ use std::{env, sync::Arc};
 
 use http::Method;
 use infinicache_sigv4::IN_PATH;
+use infinicache_wire::write_back::ORDER_HEADER;
 use percent_encoding::utf8_percent_encode;
 use quick_xml::escape::escape;
 
@@ -161,7 +162,11 @@ impl Bucket {
         key: &str,
         etag: Option<&str>,
     ) -> Result<ObjectInfo, Error> {
-        let request = self.read_request(Method::HEAD, key, etag)?;
+        self.head(key, self.read_request(Method::HEAD, key, etag)?)
+            .await
+    }
+
+    pub(super) async fn head(&self, key: &str, request: Request) -> Result<ObjectInfo, Error> {
         let (headers, _) = self.gateways.query(&request).await?;
         ObjectInfo::parse(key, &headers)
             .ok_or_else(|| Error::invalid_response("headers are missing"))
@@ -191,6 +196,16 @@ impl Bucket {
     /// After [`ErrorKind::OutcomeUnknown`], it may or may not have been deleted.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         let request = Request::new(Method::DELETE, self.path(key)?);
+        self.gateways.change(&request).await.map(drop)
+    }
+
+    /// Like [`Self::delete`], but a write-back bucket flushes it in any order relative to other such deletes.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::delete`].
+    pub async fn delete_unordered(&self, key: &str) -> Result<(), Error> {
+        let request = Request::new(Method::DELETE, self.path(key)?).header(ORDER_HEADER, "any");
         self.gateways.change(&request).await.map(drop)
     }
 

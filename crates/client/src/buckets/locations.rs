@@ -66,6 +66,10 @@ impl Locations {
         }
     }
 
+    pub(super) fn planned(&self) -> &[Range<u64>] {
+        &self.planned
+    }
+
     /// Returns the extents from the start of `range`. Otherwise returns the permit, if it is free soon.
     pub(super) async fn find(
         &self,

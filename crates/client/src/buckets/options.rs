@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
+use infinicache_wire::write_back::ORDER_HEADER;
+
 /// Options for a [`BucketClient`](crate::BucketClient).
 #[derive(Clone, Debug)]
 #[must_use]
@@ -115,6 +117,13 @@ impl ObjectOptions {
     pub fn metadata(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         let name = format!("x-amz-meta-{}", name.into().to_ascii_lowercase());
         self.headers.insert(name, value.into());
+        self
+    }
+
+    /// Lets a write-back bucket flush this write in any order relative to other such writes, as for the data
+    /// files of a checkpoint. It keeps its order relative to all other changes, and to those of its own key.
+    pub fn unordered(mut self) -> Self {
+        self.conditions.insert(ORDER_HEADER.into(), "any".into());
         self
     }
 

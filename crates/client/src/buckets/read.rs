@@ -3,19 +3,24 @@
 //! The first response chooses the version, and all later requests name its ETag. The gateway answers
 //! each with the bytes, or with their location on the nodes.
 
-use std::ops::{Range, RangeBounds};
+use std::{
+    ops::{Range, RangeBounds},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
 use infinicache_engine::ReadRetry;
-use infinicache_host::clock;
+use infinicache_host::{clock, task};
 use infinicache_remote::try_allocate;
 use infinicache_wire::{
     control::StoredExtent,
-    s3_direct::{LOCATE_UNTIL, LOCATED, PARAMETER},
+    s3_direct::{LOCATE_UNTIL, LOCATED, PARAMETER, WILL_READ},
+    transfers::encode_ranges,
 };
 use tokio::sync::{OnceCell, Semaphore};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::{
@@ -37,6 +42,9 @@ const CONCURRENT_WINDOWS: usize = 4;
 /// How many of them read from the nodes. Each has several stripes in flight, and more would only
 /// leave the CPU cache before they are copied.
 const CONCURRENT_DIRECT: usize = 2;
+
+/// The size from which a planned read is announced: one page.
+const MIN_ANNOUNCED_BYTES: u64 = 8 << 20;
 
 impl Bucket {
     /// Returns the bytes of an object.
@@ -131,15 +139,52 @@ impl Bucket {
     }
 
     /// Returns a reader for the version of `key` that has `etag`, of which the caller will read `planned` in
-    /// many calls.
+    /// many calls. If much of that is not cached, the cache starts to fetch it from the bucket's origin now.
     pub fn reader(&self, key: &str, etag: &str, planned: Vec<Range<u64>>) -> ObjectReader {
+        let locations = Locations::new(planned);
+        let info = Arc::new(OnceCell::new());
         ObjectReader {
             bucket: self.clone(),
             key: key.to_owned(),
             etag: etag.to_owned(),
-            info: OnceCell::new(),
-            locations: Locations::new(planned),
+            _announcing: self.announce(key, etag, locations.planned(), info.clone()),
+            info,
+            locations,
         }
+    }
+
+    /// Tells the cache in the background that `ranges` will be read, and sets `info` from its response.
+    fn announce(
+        &self,
+        key: &str,
+        etag: &str,
+        ranges: &[Range<u64>],
+        info: Arc<OnceCell<ObjectInfo>>,
+    ) -> Option<AbortOnDropHandle<()>> {
+        if ranges
+            .iter()
+            .map(|range| range.end - range.start)
+            .sum::<u64>()
+            < MIN_ANNOUNCED_BYTES
+        {
+            return None;
+        }
+        let request = self
+            .read_request(Method::HEAD, key, Some(etag))
+            .ok()?
+            .header(WILL_READ, encode_ranges(ranges));
+        let bucket = self.clone();
+        let key = key.to_owned();
+        let announcing = task::scoped(async move {
+            let _permit = bucket.gateways.announcing.lock().await;
+            // The reads report any error.
+            if let Ok(found) = bucket.head(&key, request).await {
+                let _ = info.set(found);
+            }
+        });
+        Some(AbortOnDropHandle::new(
+            self.gateways.runtime.spawn(announcing),
+        ))
     }
 
     /// Chooses the version. Also returns the response for `range`, unless that has no bytes.
@@ -226,7 +271,8 @@ pub struct ObjectReader {
     bucket: Bucket,
     key: String,
     etag: String,
-    info: OnceCell<ObjectInfo>,
+    info: Arc<OnceCell<ObjectInfo>>,
+    _announcing: Option<AbortOnDropHandle<()>>,
     locations: Locations,
 }
 

@@ -2,6 +2,8 @@
 
 use std::{mem, ops::Range};
 
+use infinicache_host::blank;
+
 /// The maximum length of a window. Windows end at its multiples, as pages and parts usually do.
 pub(super) const WINDOW_BYTES: u64 = 32 << 20;
 
@@ -86,8 +88,10 @@ impl Window<'_> {
             .rest
             .end
             .min(self.rest.start.saturating_add(bytes.len() as u64));
-        for (at, buffer) in self.buffers_until(end, self.rest.start) {
-            buffer.copy_from_slice(&bytes[at as usize..][..buffer.len()]);
+        if blank::bytes(bytes.len()).is_none() {
+            for (at, buffer) in self.buffers_until(end, self.rest.start) {
+                buffer.copy_from_slice(&bytes[at as usize..][..buffer.len()]);
+            }
         }
         self.rest.start = end;
     }

@@ -30,6 +30,7 @@
 //! - `pieces`: changes part of a value without rewriting it;
 //! - `duplicate`: copies a value to another key, on the members that hold it;
 //! - `handover`: commits a value that a front has sent to the nodes;
+//! - `delegation`: lets a worker read values, and fill a write;
 //! - `migration`: rewrites a value on another class of nodes or with another code.
 //!
 //! Membership changes and recovery:
@@ -44,6 +45,7 @@ mod backlog_room;
 mod chunk_holders;
 mod commit;
 pub(crate) mod copies;
+mod delegation;
 mod delete;
 pub(crate) mod duplicate;
 mod eviction;
@@ -108,20 +110,22 @@ use crate::{
     capacity::{
         growth::{Growth, GrowthPolicy},
         open_writes::{OpenWrites, ReserveMode},
+        pace::Pace,
         sizing::Widths,
     },
     gc_queue::GcQueue,
-    metadata::key_leases::KeyLeases,
     metadata::{
         Metadata,
         catalog::{Object, ObjectRef},
         key_changes::Change,
+        key_leases::KeyLeases,
         key_locks::HeldKeys,
         tombstones::Tombstones,
     },
     metrics::Metrics,
     policies::Policies,
     repair_queue::RepairQueue,
+    transfers::Transfers,
 };
 
 /// The number of objects that expiration or a flush handles in one batch.
@@ -178,6 +182,8 @@ pub struct Cache {
 
 struct Shared {
     repair_queue: Arc<RepairQueue>,
+    transfers: Transfers,
+    pace: Arc<Pace>,
     settings: Settings,
     nodes: Nodes,
     metadata: Arc<Metadata>,
@@ -286,6 +292,8 @@ impl Cache {
         };
         let shared = Shared {
             repair_queue: Arc::default(),
+            transfers: Transfers::new(settings.buffer_bytes, metrics.clone()),
+            pace: Arc::default(),
             settings,
             nodes,
             metadata,
@@ -350,6 +358,14 @@ impl Cache {
 
     pub(crate) fn repair_queue(&self) -> &Arc<RepairQueue> {
         &self.shared.repair_queue
+    }
+
+    pub(crate) fn transfers(&self) -> &Transfers {
+        &self.shared.transfers
+    }
+
+    pub(crate) fn pace(&self) -> &Arc<Pace> {
+        &self.shared.pace
     }
 
     pub(crate) fn settings(&self) -> &Settings {

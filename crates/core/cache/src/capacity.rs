@@ -11,6 +11,7 @@
 pub(crate) mod backup_requests;
 pub(crate) mod growth;
 pub(crate) mod open_writes;
+pub(crate) mod pace;
 pub(crate) mod pressure;
 pub(crate) mod sizing;
 pub(crate) mod startup;

@@ -16,6 +16,7 @@ mod origin_listing;
 mod prefix_listing;
 mod remote_pages;
 pub(crate) mod smart_client;
+mod transfers;
 mod watch;
 
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};

@@ -17,6 +17,7 @@
 //! - `gc_queue`, `repair_queue` and `maintenance`: freeing, repairing and moving chunks;
 //! - `policies`, `tier_options`, `origin_source` and `tiers`: node classes, the backing store and
 //!   origins;
+//! - `transfers`: handing bulk transfers to other processes;
 //! - `write_back`: acknowledging writes before their origin has them;
 //! - `tasks`: starting the background tasks;
 //! - `status`, `collection`, `metrics` and `per_thread_counter`: reports and metrics.
@@ -42,6 +43,7 @@ mod status;
 mod tasks;
 mod tier_options;
 mod tiers;
+mod transfers;
 mod write_back;
 
 pub use infinicache_origin::OriginOptions;
@@ -50,6 +52,7 @@ pub use infinicache_origin::OriginOptions;
 pub use crate::metadata::written_label::check_written_label;
 pub use crate::{
     cache::{Cache, Closed, Settings},
+    capacity::pace::Rate,
     collection::Collection,
     keys::{
         database::Database,
@@ -74,4 +77,5 @@ pub use crate::{
     tasks::{BackgroundTasks, MaintenanceSettings, TierShutdown},
     tier_options::TierOptions,
     tiers::TieredReader,
+    transfers::PartBody,
 };

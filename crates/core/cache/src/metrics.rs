@@ -6,6 +6,7 @@ mod origins;
 mod recovery;
 mod requests;
 mod tiers;
+mod transfers;
 pub(crate) mod write_back;
 
 use std::sync::atomic::AtomicU64;
@@ -35,6 +36,7 @@ pub(crate) struct Metrics {
     recovery: recovery::RecoveryMetrics,
     maintenance: maintenance::MaintenanceMetrics,
     pub(crate) tiers: tiers::TieringMetrics,
+    pub(crate) transfers: transfers::TransferMetrics,
     pub(crate) write_back: write_back::WriteBackMetrics,
     pub(crate) origins: origins::OriginMetrics,
     pub(crate) collections: collections::CollectionMetrics,
@@ -86,6 +88,7 @@ impl Metrics {
             maintenance: maintenance::MaintenanceMetrics::default(),
             tiers: tiers::TieringMetrics::new(tier_requests),
             origins: origins::OriginMetrics::default(),
+            transfers: transfers::TransferMetrics::default(),
             write_back: write_back::WriteBackMetrics::default(),
             collections: collections::CollectionMetrics::new(collections),
         }
@@ -97,6 +100,7 @@ impl Metrics {
         self.tiers.register(registry);
         self.origins.register(registry);
         self.write_back.register(registry);
+        self.transfers.register(registry);
         self.collections.register(registry);
         self.maintenance.register(registry);
         register_metrics! { registry, self;

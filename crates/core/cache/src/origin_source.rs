@@ -25,6 +25,7 @@ use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     Attributes,
     pages::{Intent, Record},
+    transfers::OriginObject,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -97,6 +98,22 @@ struct SourceState {
     probed_at: Mutex<Option<Instant>>,
     listings: Mutex<ListingCache>,
     busy_keys: Mutex<BusyKeys>,
+    fetch_order: FetchOrder,
+}
+
+/// The locks that an object holds until its last page has started, so that objects arrive one after another.
+#[derive(Debug, Default)]
+pub(crate) struct FetchOrder {
+    pub(crate) announced: tokio::sync::Mutex<()>,
+    pub(crate) required: tokio::sync::Mutex<()>,
+    waiting: Arc<()>,
+}
+
+impl FetchOrder {
+    /// Returns a guard that counts an announced object, unless too many are waiting.
+    pub(crate) fn reserve(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.waiting) <= MAX_PENDING).then(|| self.waiting.clone())
+    }
 }
 
 /// Returns the error for a request that [`OriginSource::begin_lookup`] does not admit.
@@ -165,6 +182,7 @@ impl OriginSource {
             probed_at: Mutex::default(),
             listings: Mutex::default(),
             busy_keys: Mutex::default(),
+            fetch_order: FetchOrder::default(),
         }))
     }
 
@@ -188,6 +206,19 @@ impl OriginSource {
     /// Returns a number that is the same in all processes that have the same origin.
     pub(crate) fn id(&self) -> u64 {
         self.0.id
+    }
+
+    pub(crate) fn fetch_order(&self) -> &FetchOrder {
+        &self.0.fetch_order
+    }
+
+    /// Names the object with a stored `key` for a worker.
+    pub(crate) fn object(&self, key: &[u8], name: &[u8]) -> OriginObject {
+        OriginObject {
+            key: key.into(),
+            origin: self.id(),
+            name: name.into(),
+        }
     }
 
     /// Returns how long an expired object may be served while the origin is unavailable.

@@ -13,14 +13,15 @@ use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt};
 use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_origin::{KeyOrigins, Origin, OriginOptions, Origins};
-use infinicache_pages::{OpenRange, PageError};
+use infinicache_pages::{Body, OpenRange, PageError};
 use infinicache_tiers::{
     TierMetrics,
     policy::{self, KeyPolicy},
 };
 use infinicache_wire::{
     NodeClass,
-    pages::{PAGE_BYTES, PageSource, Record},
+    pages::{Intent, PAGE_BYTES, PageSource, Record},
+    transfers::OriginObject,
     write_back::WriteBackOptions,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -318,6 +319,28 @@ impl Policies {
         self.look_up(key, |policy, origin| {
             Some((origin?.clone(), &Database::key(key)[policy.prefix.len()..]))
         })
+    }
+
+    /// Returns the hashes of all origins.
+    pub fn origin_ids(&self) -> Vec<u64> {
+        self.table()
+            .iter()
+            .filter_map(|(_, source)| Some(source.as_ref()?.id()))
+            .collect()
+    }
+
+    /// Returns the origin of `object`, if this process has the same for its key as the leader.
+    pub fn same_origin(&self, object: &OriginObject) -> Option<Arc<Origin>> {
+        let (source, name) = self.origin(&object.key)?;
+        (source.object(&object.key, name) == *object).then(|| source.origin().clone())
+    }
+
+    /// Requests page `index` of `object` from its [origin](Self::same_origin).
+    pub fn read_page(&self, object: &OriginObject, record: &Record, index: u64) -> Option<Body> {
+        let database = Database::of(&object.key).number();
+        let open =
+            infinicache_pages::Origins::open(self, database, Database::key(&object.key), record)?;
+        Some(open(record.page(index), Intent::ReadAhead))
     }
 
     fn look_up<T>(

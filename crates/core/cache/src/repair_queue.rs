@@ -1,6 +1,7 @@
 //! Queues the objects that are degraded or have chunks on draining members.
 //!
-//! Objects that tolerate the fewest further losses come first, and among those the recently used.
+//! Unflushed writes come first, then the objects that tolerate the fewest further losses, and among those
+//! the recently used.
 //! There are two queues, because evacuation must not wait behind rebuilds. An object is in at most
 //! one queue and is processed by at most one worker, so that two of its chunks never end up on the
 //! same node.
@@ -26,7 +27,10 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::metadata::catalog::{Object, ObjectRef};
+use crate::{
+    hosts::protection::awaits_flush,
+    metadata::catalog::{Object, ObjectRef},
+};
 
 /// The reason why an object is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,9 +52,9 @@ impl QueueKind {
     }
 }
 
-/// The sort key: the number of further losses tolerated, whether the object is cold, and the
-/// arrival order.
-type QueuePosition = (usize, bool, u64);
+/// The sort key: whether the object awaits no flush, the number of further losses tolerated, whether the
+/// object is cold, and the arrival order.
+type QueuePosition = (bool, usize, bool, u64);
 
 /// The objects that await repair or evacuation, most degraded first.
 #[derive(Default)]
@@ -143,7 +147,12 @@ impl QueueState {
     fn add(&mut self, object: &Arc<Object>, kind: QueueKind) -> Option<QueueKind> {
         self.arrivals += 1;
         let margin = object.chunks_left().saturating_sub(object.code().data());
-        let place = (margin, !object.reference_bit().is_set(), self.arrivals);
+        let place = (
+            !awaits_flush(object),
+            margin,
+            !object.reference_bit().is_set(),
+            self.arrivals,
+        );
         let missing = missing_bytes(object);
         let entry = self.entries.entry(address(object)).or_default();
         self.bytes = self.bytes - entry.bytes + missing;

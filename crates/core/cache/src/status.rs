@@ -8,13 +8,16 @@ use infinicache_pool::Member;
 use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     NodeClass,
-    cache_report::{CacheReport, ClosedReason, HostReport, OriginReport, StoreReport},
+    cache_report::{
+        CacheReport, ClosedReason, HostReport, OriginReport, StoreReport, TransferReport,
+    },
     control::{ClassUsage, NodeState},
 };
 use prometheus_client::registry::Registry;
 
 use crate::{
     cache::{Cache, Closed},
+    capacity::pace::Rate,
     hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance},
     keys::{database::Database, tenant::Prefix},
     metadata::{TenantUsage, catalog::KeyCount},
@@ -105,6 +108,7 @@ impl Cache {
                 .class_capacity(NodeClass::Memory, self.settings().presumed_capacity),
             evicted_objects: self.metrics().removals("evicted"),
             released: released(self),
+            workers: self.transfers().workers(),
             wanted_nodes: Some(self.writes().growth.update(|it| it.wanted_nodes())),
             last_eviction_seconds: last_eviction.map(|it| it.as_secs()),
             nodes,
@@ -136,6 +140,16 @@ impl Cache {
             .filter(|it| nodes.availability().responds(it.id) && nodes.membership().is_in_view(it));
         HostCounts::from_iter(working.map(|it| it.host()))
             .losses_leaving(read_quorum(voters.len(), self.settings().code.parity()))
+    }
+
+    /// Returns the bytes that repair has restored since this leader took over, and those that are left.
+    pub fn repair_progress(&self) -> TransferReport {
+        TransferReport {
+            name: "repair".into(),
+            done_bytes: self.metrics().maintenance().repaired_bytes(),
+            left_bytes: self.repair_queue().bytes(),
+            bytes_per_second: 0,
+        }
     }
 
     /// Returns usage statistics.
@@ -227,7 +241,7 @@ impl Cache {
     }
 
     /// Updates the cache's gauges. Call it before encoding the registry.
-    pub fn refresh_metrics(&self, repair_bytes_per_second: u64) {
+    pub fn refresh_metrics(&self, repair_rate: Rate) {
         let (metrics, metadata, queue) = (self.metrics(), self.metadata(), self.repair_queue());
         let (gauges, tiers) = (metrics.gauges(), &metrics.tiers);
         let all = metadata.catalog.tally(&Prefix::default());
@@ -256,7 +270,11 @@ impl Cache {
         tiers.store_full.set(is_full.into());
         metrics
             .maintenance()
-            .set_repair_backlog(queue.bytes(), repair_bytes_per_second);
+            .set_repair_backlog(queue.bytes(), self.pace().yielding(repair_rate));
+        metrics
+            .transfers
+            .workers
+            .set(self.transfers().workers() as i64);
     }
 }
 

@@ -5,37 +5,45 @@ mod tiers;
 
 use std::time::Duration;
 
+use infinicache_host::clock;
 use infinicache_membership::prepare::PrepareTimeouts;
+use tokio::time;
 use tokio_util::sync::CancellationToken;
 
 pub use self::{set::BackgroundTasks, tiers::TierShutdown};
 use crate::{
     cache::Cache,
-    maintenance,
-    maintenance::{background, consolidation::ScaleDownPolicy, rate_limiter::RateLimiter},
+    capacity::pace::Rate,
+    maintenance::{self, background, consolidation::ScaleDownPolicy, rate_limiter::RateLimiter},
     recovery,
     tier_options::TierOptions,
     tiers::load,
 };
 
-/// The number of concurrent repairs.
-const PARALLEL_REPAIRS: u64 = 2;
+/// The number of concurrent repairs in a small pool.
+const MIN_REPAIRS: usize = 2;
+
+/// The default number of concurrent evacuations, from a small pool to one of 4 TiB.
+const EVACUATIONS: (u64, u64) = (16, 256);
+
+/// How often the rates and the number of loops follow the pool.
+const PACE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Rate limits and timing of background maintenance.
 #[derive(Clone, Copy, Debug)]
 pub struct MaintenanceSettings {
     /// The maximum rate of repair.
-    pub repair_bytes_per_second: u64,
+    pub repair_bytes_per_second: Rate,
     /// How long the pool must be too small for a value's code before the value is re-encoded.
     pub reencode_after: Duration,
-    /// The number of concurrent evacuations. Must not be 0.
-    pub evacuations: u64,
+    /// The number of concurrent evacuations. Must not be 0. By default it grows with the pool.
+    pub evacuations: Option<u64>,
     /// The maximum rate of all evacuations together.
-    pub evacuation_bytes_per_second: u64,
+    pub evacuation_bytes_per_second: Rate,
     /// The maximum rate of rebalancing and re-encoding. 0 disables both.
-    pub rebalance_bytes_per_second: u64,
+    pub rebalance_bytes_per_second: Rate,
     /// The rate of scrubbing. 0 disables it.
-    pub scrub_bytes_per_second: u64,
+    pub scrub_bytes_per_second: Rate,
     /// The policy for draining nodes that the pool no longer needs.
     pub scale_down: ScaleDownPolicy,
 }
@@ -103,26 +111,9 @@ impl Cache {
     /// Spawns the tasks that repair, evacuate, rebalance and scrub chunks, and resize the pool.
     pub fn spawn_maintenance(&self, tasks: &mut BackgroundTasks, settings: MaintenanceSettings) {
         let (cache, queue) = (|| self.clone(), || self.repair_queue().clone());
-        let limiter = RateLimiter::new(
-            self.metrics().clone(),
-            settings.repair_bytes_per_second,
-            PARALLEL_REPAIRS,
-        );
-        for _ in 0..PARALLEL_REPAIRS {
-            let (limiter, reencode_after) = (limiter.clone(), settings.reencode_after);
-            tasks.spawn(maintenance::repair::run(
-                cache(),
-                queue(),
-                limiter,
-                reencode_after,
-            ));
-        }
-        let rate = settings.evacuation_bytes_per_second / settings.evacuations;
-        for _ in 0..settings.evacuations {
-            tasks.spawn(maintenance::evacuation::run(cache(), queue(), rate));
-        }
+        tasks.spawn(cache().restore_redundancy(settings));
         let (scale_down, rate) = (settings.scale_down, settings.rebalance_bytes_per_second);
-        let limiter = (rate > 0).then(|| RateLimiter::new(self.metrics().clone(), rate, 1));
+        let limiter = (rate != Rate::Fixed(0)).then(|| self.limiter(rate));
         // A code that was narrowed for few hosts widens again when there are more.
         let follows_hosts = self.settings().survive_host
             || self
@@ -148,6 +139,53 @@ impl Cache {
             cache(),
             settings.scrub_bytes_per_second,
         ));
+    }
+
+    fn limiter(&self, rate: Rate) -> RateLimiter {
+        RateLimiter::new(self.metrics().clone(), self.pace().clone(), rate)
+    }
+
+    /// Runs as many loops of repair and evacuation as the pool needs. Never returns.
+    async fn restore_redundancy(self, settings: MaintenanceSettings) {
+        let repair = self.limiter(settings.repair_bytes_per_second);
+        let evacuation = self.limiter(settings.evacuation_bytes_per_second);
+        let queue = self.repair_queue();
+        let mut loops = BackgroundTasks::default();
+        let mut requests_before = 0;
+        loop {
+            let members = self.nodes().members().all().into_iter();
+            let capacity = members
+                .filter(|member| member.class.is_memory())
+                .map(|member| member.memory.capacity());
+            let (hits, misses) = self.metrics().requests().reads();
+            let requests = hits + misses + self.metrics().requests().writes();
+            self.pace()
+                .observe(capacity.sum(), requests != requests_before);
+            requests_before = requests;
+
+            let repairs = repair
+                .concurrency(self.max_pool_transfers())
+                .max(MIN_REPAIRS);
+            while let Some(limiter) = repair.add_worker(repairs as u64) {
+                loops.spawn(maintenance::repair::run(
+                    self.clone(),
+                    queue.clone(),
+                    limiter,
+                    settings.reencode_after,
+                ));
+            }
+            let by_default = self.pace().factor().clamp(EVACUATIONS.0, EVACUATIONS.1);
+            while let Some(limiter) =
+                evacuation.add_worker(settings.evacuations.unwrap_or(by_default))
+            {
+                loops.spawn(maintenance::evacuation::run(
+                    self.clone(),
+                    queue.clone(),
+                    limiter,
+                ));
+            }
+            time::sleep(clock::until_tick(PACE_INTERVAL)).await;
+        }
     }
 
     /// Spawns the tasks that move values between classes of nodes and the backing store.

@@ -88,14 +88,9 @@ pub struct TierOptions {
     )]
     pub store_max_objects: u64,
 
-    /// Maximum backup rate, in value bytes per second
-    #[arg(
-        long,
-        env = "INFINICACHE_STORE_BYTES_PER_SECOND",
-        default_value = "256MiB",
-        value_name = "SIZE"
-    )]
-    pub store_bytes_per_second: ByteSize,
+    /// Maximum backup rate, in value bytes per second. Default: 256MiB for each 16GiB of awake nodes
+    #[arg(long, env = "INFINICACHE_STORE_BYTES_PER_SECOND", value_name = "SIZE")]
+    pub store_bytes_per_second: Option<ByteSize>,
 
     /// Minimum number of log batches between checkpoints in the backing store
     #[arg(long, env = "INFINICACHE_CHECKPOINT_EVERY", default_value_t = 256, hide = true,
@@ -242,7 +237,7 @@ impl TierOptions {
             ),
             (
                 "INFINICACHE_STORE_BYTES_PER_SECOND",
-                Some(self.store_bytes_per_second.to_string()),
+                self.store_bytes_per_second.map(|rate| rate.to_string()),
             ),
             (
                 "INFINICACHE_CHECKPOINT_EVERY",

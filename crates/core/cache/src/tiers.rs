@@ -36,6 +36,7 @@ pub(crate) mod page_lease;
 pub(crate) mod parked;
 pub(crate) mod parking;
 pub(crate) mod policy_file;
+pub(crate) mod prefetch;
 pub(crate) mod promotion;
 mod read;
 mod restore;

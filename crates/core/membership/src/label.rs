@@ -75,7 +75,11 @@ pub enum Kind {
 }
 
 /// The newest format that this release can recover.
-pub const NEWEST_FORMAT: u8 = WRITE_BACK;
+pub const NEWEST_FORMAT: u8 = GROUP_COMMIT;
+
+/// The format of a backlog whose entries are committed and published in groups. Their labels keep the layout
+/// of [`WRITE_BACK`], but a leader without this format takes an interrupted group for a lost write.
+pub const GROUP_COMMIT: u8 = 8;
 
 /// The format of a [marked](mark) label.
 pub const WRITE_BACK: u8 = 7;

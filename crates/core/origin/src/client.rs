@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::{
     error::OriginError,
     health::Health,
-    limiter::{Limiter, Slot},
+    limiter::{Limiter, MAX_PAUSE, Slot},
     metrics::OriginMetrics,
     object::Priority,
     quirks::Quirks,
@@ -67,6 +67,8 @@ pub(crate) struct Client {
     /// When a request last gave up.
     gave_up: Mutex<Option<Instant>>,
     pub(crate) health: Health,
+    /// The time of the last timeout or throttled request, or the end of its pause.
+    pub(crate) overloaded_until: Mutex<Option<Instant>>,
     /// The memory for bodies that wait for their MD5.
     pub(crate) held_bytes: tokio::sync::Semaphore,
 }
@@ -129,6 +131,7 @@ impl Client {
             pauses: true,
             gave_up: Mutex::default(),
             health: Health::default(),
+            overloaded_until: Mutex::default(),
             held_bytes: tokio::sync::Semaphore::new(MAX_HELD_BYTES),
         }
     }
@@ -164,6 +167,7 @@ impl Client {
             self.record_health(status, began);
             let error = match response {
                 None => {
+                    self.record_overload(Duration::ZERO);
                     // If other requests progress, only this connection may be dead.
                     if !attempts.record_silence() || !self.has_progressed_since(began) {
                         return Err(self.give_up(silence(self.timeout)));
@@ -214,6 +218,9 @@ impl Client {
         self.metrics
             .record_request(result_label(Some(response.map(|it| it.0))));
         self.record_health(Some(response.map(|it| it.0)), clock::now());
+        if response.is_err() {
+            self.record_overload(Duration::ZERO);
+        }
         if let Ok((status, headers)) = response
             && self.pause_if_asked(status, headers, &mut Attempts::new(Priority::Demand))
                 == Ok(false)
@@ -303,7 +310,13 @@ impl Client {
             || self.metadata_limiter.has_progressed_since(instant)
     }
 
+    fn record_overload(&self, pause: Duration) {
+        let mut until = self.overloaded_until.lock();
+        *until = (*until).max(Some(clock::now() + pause.min(MAX_PAUSE)));
+    }
+
     fn slow_down(&self, pause: Duration) {
+        self.record_overload(pause);
         self.limiter.slow_down(pause);
         self.metadata_limiter.slow_down(pause);
     }

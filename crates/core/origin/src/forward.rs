@@ -10,7 +10,7 @@ use hyper::{
     body::Frame,
     header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, HeaderName, HeaderValue},
 };
-use infinicache_host::clock;
+use infinicache_host::{blank, clock};
 use infinicache_sigv4::CONTENT_SHA256;
 use tokio::sync::{Notify, mpsc};
 
@@ -218,8 +218,12 @@ pub(crate) async fn buffered<E>(
     let frames = pin!(frames);
     let mut body = CheckedBody::new(frames, request.length);
     let mut bytes = BytesMut::new();
+    let blank = blank::bytes(request.length as usize);
     while !body.is_finished() {
-        bytes.put(body.next().await?);
+        let piece = body.next().await?;
+        if blank.is_none() {
+            bytes.put(piece);
+        }
     }
     let query: String = request
         .query
@@ -230,7 +234,7 @@ pub(crate) async fn buffered<E>(
         .method(&request.method)
         .uri(format!("/?{query}"));
     let mut buffered = head
-        .body(bytes.freeze())
+        .body(blank.map_or(bytes.freeze(), Bytes::from_static))
         .map_err(|_| WriteError::Unsupported)?;
     buffered.headers_mut().clone_from(&request.headers);
     buffered.headers_mut().extend(body.trailers);

@@ -22,7 +22,7 @@ const READ_AHEAD_DELAY: Duration = Duration::from_secs(2);
 const MAX_UNREAD: Duration = Duration::from_secs(2);
 
 /// The longest pause. If an origin asks for more, requests fail for this long instead of waiting.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// How long an origin may answer only with pauses before requests stop waiting.
 const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use infinicache_daemon::units::format_duration;
 
 use crate::{config::parse_timeout, hosts::HostPattern, http::Proxy, source::Source};
 
-const CONCURRENCY: NonZero<u16> = NonZero::new(64).unwrap();
+pub(crate) const CONCURRENCY: NonZero<u16> = NonZero::new(64).unwrap();
 
 /// Options for all origins.
 #[derive(Args, Clone, Debug)]
@@ -30,9 +30,10 @@ pub struct OriginOptions {
     )]
     pub origin_proxy: Option<Proxy>,
 
-    /// Maximum number of concurrent requests from this process to each origin
-    #[arg(long, env = "INFINICACHE_ORIGIN_CONCURRENCY", default_value_t = CONCURRENCY, value_name = "COUNT")]
-    pub origin_concurrency: NonZero<u16>,
+    /// Maximum number of concurrent requests from this process to each origin, and of the bulk transfers of all
+    /// processes together. Default: 64, and as many bulk transfers as raise the throughput
+    #[arg(long, env = "INFINICACHE_ORIGIN_CONCURRENCY", value_name = "COUNT")]
+    pub origin_concurrency: Option<NonZero<u16>>,
 
     /// How long an origin may send nothing; a transfer that makes progress has no time limit
     #[arg(long, env = "INFINICACHE_ORIGIN_TIMEOUT", default_value = "10s", value_name = "TIME", value_parser = parse_timeout)]
@@ -49,7 +50,7 @@ impl Default for OriginOptions {
         Self {
             origin_redirect_hosts: Vec::new(),
             origin_proxy: None,
-            origin_concurrency: CONCURRENCY,
+            origin_concurrency: None,
             origin_timeout: Duration::from_secs(10),
             origin_source: None,
         }
@@ -62,7 +63,10 @@ impl OriginOptions {
         let hosts = self.origin_redirect_hosts.iter().map(ToString::to_string);
         let hosts = hosts.collect::<Vec<_>>().join(",");
         let proxy = self.origin_proxy.as_ref().map(Proxy::encode);
-        let concurrency = self.origin_concurrency.to_string();
+        let concurrency = self
+            .origin_concurrency
+            .map(|limit| limit.to_string())
+            .unwrap_or_default();
         let timeout = format_duration(self.origin_timeout);
         let variables = [
             ("INFINICACHE_ORIGIN_REDIRECT_HOST", hosts),

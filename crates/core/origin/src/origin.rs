@@ -1,6 +1,12 @@
 //! The operations on one origin.
 
-use std::{fmt, sync::Arc, time::Instant};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use infinicache_host::clock;
 
 use crate::{
     body::{Body, Transfer},
@@ -13,7 +19,7 @@ use crate::{
     metrics::OriginMetrics,
     negotiate,
     object::{Access, ObjectInfo, ReadRequest, Revalidation},
-    options::OriginOptions,
+    options::{CONCURRENCY, OriginOptions},
     source::Source,
     store::Store,
     template::{self, Location, Naming},
@@ -27,6 +33,7 @@ use crate::{
 /// that read are cancel safe.
 pub struct Origin {
     config: OriginConfig,
+    limit: Option<usize>,
     pub(crate) naming: Naming,
     pub(crate) client: Arc<Client>,
     pub(crate) backend: Backend,
@@ -94,11 +101,13 @@ impl Origin {
                 (Arc::new(directory.clone()), Backend::Directory(directory))
             }
         };
-        let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
+        let limit = settings.concurrency.or(options.origin_concurrency);
+        let concurrency = limit.unwrap_or(CONCURRENCY);
         let timeout = settings.timeout.unwrap_or(options.origin_timeout);
         let client = Client::new(kind, source, concurrency.get().into(), timeout, metrics);
         Ok(Self {
             config: config.clone(),
+            limit: limit.map(|limit| limit.get().into()),
             naming,
             client: Arc::new(client),
             backend,
@@ -114,6 +123,18 @@ impl Origin {
     /// The result is the time of the last failure, or the end of the wait that the origin asks for.
     pub fn down_until(&self) -> Option<Instant> {
         self.client.health.down_until()
+    }
+
+    /// Returns the limit on concurrent requests, if the user has set one.
+    pub fn limit(&self) -> Option<usize> {
+        self.limit
+    }
+
+    /// Returns `Some` if the origin has throttled a request or left one unanswered after `since`. The result
+    /// is the rest of the pause that it has asked for.
+    pub fn overloaded_since(&self, since: Instant) -> Option<Duration> {
+        let until = (*self.client.overloaded_until.lock())?;
+        (until > since).then(|| until.saturating_duration_since(clock::now()))
     }
 
     /// Starts reading an object. A well-behaved origin gets one request, so there is no need to

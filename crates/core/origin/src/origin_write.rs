@@ -55,7 +55,15 @@ impl Origin {
             Backend::Store(store) => store,
             Backend::Simulated(source) => {
                 let request = forward::buffered(request, body).await?;
-                return Ok(source.write(&String::from_utf8_lossy(key), request).await?);
+                let slot = self.client.acquire().await?;
+                let response = source.write(&String::from_utf8_lossy(key), request).await;
+                self.client.record_once(
+                    &slot,
+                    response
+                        .as_ref()
+                        .map(|response| (response.status(), response.headers())),
+                );
+                return Ok(response?);
             }
             _ => return Err(WriteError::Unsupported),
         };

@@ -12,7 +12,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use hyper::{HeaderMap, Response, body::Frame, header::HeaderValue};
-use infinicache_host::{clock, task};
+use infinicache_host::{blank, clock, task};
 use md5::{Digest, Md5};
 
 use crate::{
@@ -49,7 +49,10 @@ impl ContentMd5 {
         while let Some(batch) = batches.next().await {
             let hashing = task::spawn_blocking(move || {
                 for piece in batch {
-                    md5.update(piece?);
+                    let piece = piece?;
+                    if !blank::is_blank(&piece) {
+                        md5.update(piece);
+                    }
                 }
                 io::Result::Ok(md5)
             });

@@ -22,7 +22,7 @@ use crate::{
     hosts::HostPattern,
     http::HttpPool,
     metrics::OriginMetrics,
-    options::OriginOptions,
+    options::{CONCURRENCY, OriginOptions},
     source::{Request, Response, Source},
     web::{MAX_REDIRECTS, Target, too_many_redirects},
     web_request::{Prepared, WebRequest},
@@ -45,7 +45,10 @@ impl WebClient {
             pool: HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref())),
             hosts: [&settings.redirect_hosts[..], &options.origin_redirect_hosts].concat(),
         });
-        let concurrency = settings.concurrency.unwrap_or(options.origin_concurrency);
+        let concurrency = settings
+            .concurrency
+            .or(options.origin_concurrency)
+            .unwrap_or(CONCURRENCY);
         let timeout = settings.timeout.unwrap_or(options.origin_timeout);
         let source = sender.clone();
         let mut client = Client::new(

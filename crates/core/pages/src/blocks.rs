@@ -67,6 +67,34 @@ impl Blocks {
     }
 }
 
+/// A [`Source`] that streams one page from its origin. It yields the last bytes only once the body has ended
+/// without an error. Its errors wrap a [`PageError`].
+pub struct StreamedPage {
+    blocks: Blocks,
+    left: usize,
+}
+
+impl StreamedPage {
+    /// Wraps a body that must have `length` bytes.
+    pub fn new(body: Body, length: u64) -> Self {
+        Self {
+            blocks: Blocks::new(body),
+            left: length as usize,
+        }
+    }
+}
+
+impl Source for StreamedPage {
+    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
+        let length = length.min(self.left);
+        self.left -= length;
+        self.blocks
+            .exactly(length, self.left == 0)
+            .await
+            .map_err(io::Error::other)
+    }
+}
+
 /// A [`Source`] for writing the bytes of a page or a reader to the nodes.
 pub struct ChunkSource {
     rest: Option<Fuse<Chunks>>,

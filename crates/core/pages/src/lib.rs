@@ -34,7 +34,7 @@ mod runs;
 mod tests;
 
 pub use crate::{
-    blocks::{Blocks, ChunkSource},
+    blocks::{Blocks, ChunkSource, StreamedPage},
     directory::{
         Body, Chunks, Directory, Lease, OpenRange, Origins, Page, PageError, PageQuery, from_nodes,
     },

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_wire::{
+    Version,
     control::ControlCommand,
     write_back::{BacklogReply, BacklogRequest, Claim, Purpose},
 };
@@ -29,6 +30,27 @@ impl LeaderClient {
             Purpose::Object | Purpose::Completion(_) => BacklogRequest::Admit(claim.size),
         };
         self.backlog(key, request).await
+    }
+
+    /// Queues a delete that needs no order among its like. An older leader queues an ordinary one.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::backlog`].
+    pub async fn delete_unordered(
+        &self,
+        key: &Bytes,
+        version: Option<Version>,
+    ) -> Result<BacklogReply, Error> {
+        match self
+            .backlog(key, BacklogRequest::DeleteUnordered(version))
+            .await
+        {
+            Err(error) if is_syntax_error(&error) => {
+                self.backlog(key, BacklogRequest::Delete(version)).await
+            }
+            reply => reply,
+        }
     }
 
     /// Sends `request` for `key`. A leader that is too old to have backlogs declines it.

@@ -86,6 +86,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Backlog {
             request:
                 BacklogRequest::Delete(_)
+                | BacklogRequest::DeleteUnordered(_)
                 | BacklogRequest::GiveUp(_)
                 | BacklogRequest::SkipLost
                 | BacklogRequest::DiscardHeld,
@@ -95,6 +96,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         ControlCommand::Abort { .. }
         | ControlCommand::Release { .. }
         | ControlCommand::Lease(_)
+        | ControlCommand::Transfer(_)
         | ControlCommand::Fetch { .. } => SameLeader,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }
@@ -102,6 +104,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Replace { .. }
         | ControlCommand::Locate { .. }
         | ControlCommand::Page { .. }
+        | ControlCommand::Warm { .. }
         | ControlCommand::Revalidate { .. }
         | ControlCommand::List { .. }
         | ControlCommand::Backlog { .. }

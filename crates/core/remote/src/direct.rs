@@ -186,6 +186,10 @@ impl Direct {
         })
     }
 
+    pub(crate) fn must_encrypt(&self) -> bool {
+        self.must_encrypt
+    }
+
     /// Returns whether routes are worth requesting. The leader signs a token for each.
     pub(crate) fn wants_routes(&self) -> bool {
         let is_old = |at| clock::now() >= at + PLAIN_POOL_PAUSE;

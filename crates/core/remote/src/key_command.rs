@@ -40,7 +40,7 @@ impl Control {
     }
 
     /// Returns a section of `INFO`.
-    pub(crate) async fn info(&self, section: &'static str) -> Result<String, Error> {
+    pub async fn info(&self, section: &'static str) -> Result<String, Error> {
         match self
             .request(Harmless, vec![word("INFO"), word(section)])
             .await?

@@ -41,7 +41,7 @@ use crate::{
     connection::Owner,
     connector::{Connector, DIAL_DEADLINE, MAX_BACKOFF},
     control::Control,
-    direct::{Direct, Registration},
+    direct::{Direct, Registration, node_links::NodeLinks},
     encryption::PeerEncryption,
     endpoint::Endpoint,
     error_reply::plain_redis,
@@ -289,6 +289,14 @@ impl LeaderClient {
         self.0.direct.as_ref().filter(|it| it.wants_routes())
     }
 
+    /// Returns links of their own to the same nodes, unless direct links are disabled.
+    pub fn node_links(&self, budget: Budget) -> Option<NodeLinks> {
+        Some(NodeLinks::new(
+            budget,
+            self.0.direct.as_ref()?.must_encrypt(),
+        ))
+    }
+
     /// Returns the key leases, if this client takes any.
     pub(crate) fn holder(&self) -> Option<&Mutex<Holder>> {
         self.0.holder.as_ref()
@@ -333,7 +341,7 @@ impl LeaderClient {
     }
 
     /// Returns the highest version that the leader has reported. Later commits get higher ones.
-    pub(crate) fn latest_version(&self) -> Version {
+    pub fn latest_version(&self) -> Version {
         *self.0.latest.lock()
     }
 

@@ -21,6 +21,7 @@
 //! - `page_finder` and `known_extents`: ask the leader for batches of extents, and remember them;
 //! - `pins`: the list of pins;
 //! - `supplied_object`: objects whose pages only their readers can fetch;
+//! - `transfers`: the requests of workers, and fetching ahead;
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
 //! - `endpoint` and `known_proxies`: finding the next leader;
@@ -64,6 +65,7 @@ mod releases;
 mod stat;
 mod streamed_reply;
 mod supplied_object;
+mod transfers;
 mod value_reader;
 mod write_batch;
 
@@ -83,6 +85,7 @@ pub use paged_value::FindLeader;
 pub use proxies::ProxySet;
 pub use stat::{ChunkStat, Stat};
 pub use supplied_object::{SuppliedObject, Supplier};
+pub use transfers::WorkerConnection;
 pub use value_reader::{ReadFailure, ReadOptions, ValueReader, try_allocate};
 pub use write_batch::BatchedWrite;
 

@@ -96,6 +96,11 @@ pub struct MirrorSpec {
 }
 
 impl MirrorSpec {
+    /// Returns whether the user has limited the concurrent requests to the upstream.
+    pub fn has_limit(&self) -> bool {
+        self.settings.concurrency.is_some()
+    }
+
     /// Returns the protocol.
     pub fn kind(&self) -> MirrorKind {
         self.kind

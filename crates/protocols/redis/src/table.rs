@@ -137,12 +137,17 @@ const fn smart(
 ) -> Spec {
     let needs_values = !matches!(
         verb,
-        control::Verb::Nodes | control::Verb::Select | control::Verb::Link
+        control::Verb::Nodes
+            | control::Verb::Select
+            | control::Verb::Link
+            | control::Verb::Transfer
     );
     let flags: &[&str] = match verb {
         control::Verb::Nodes
         | control::Verb::Locate
         | control::Verb::Lease
+        | control::Verb::Transfer
+        | control::Verb::Warm
         | control::Verb::Page
         | control::Verb::Revalidate
         | control::Verb::List
@@ -509,6 +514,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.delete", control::Verb::Delete, keys(ONE, DELETE), "", "Delete a key if it has a given version"),
     smart("ic.backlog", control::Verb::Backlog, ANY_KEY, "", "Wait for or change the backlog of a write-back bucket"),
     smart("ic.reserve", control::Verb::Reserve, ANY_KEY, "", "Reserve capacity for a write"),
+    smart("ic.transfer", control::Verb::Transfer, ANY_KEY, "", "Take bulk transfers from the leader"),
+    smart("ic.warm", control::Verb::Warm, keys(ONE, INSPECT.requiring(Access::READ)), "", "Fetch ranges from an origin in the background"),
     smart("ic.lease", control::Verb::Lease, ANY_KEY, "", "Renew the key leases of a front"),
     smart("ic.release", control::Verb::Release, ANY_KEY, "", "Finish a read"),
     smart("ic.replace", control::Verb::Replace, ANY_KEY, "", "Move a chunk of a write to another node"),

@@ -39,7 +39,7 @@ impl Composed {
     pub(crate) async fn store_object(mut self, call: &Call) -> Result<Outcome> {
         let options = write::options(call).await?;
         if call.bucket.mode == WriteMode::Back {
-            self.metadata.add(UNFLUSHED, "");
+            self.metadata.add(UNFLUSHED, write_back::order(call));
         }
         let key = call.stored_key();
         let outcome = self.store(call, &key, &options).await?;

@@ -8,8 +8,9 @@ use std::{ops::Range, sync::Arc};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{StatusCode, header};
 use infinicache_http::{Body, ByteStream, DirectUpload, Object, Response};
-use infinicache_wire::s3_direct::{
-    self, LOCATE_UNTIL, LOCATED, MAX_LOCATED_BYTES, PARAMETER, WriteReply,
+use infinicache_wire::{
+    s3_direct::{self, LOCATE_UNTIL, LOCATED, MAX_LOCATED_BYTES, PARAMETER, WILL_READ, WriteReply},
+    transfers::{MAX_WARM_RANGES, parse_ranges},
 };
 use parking_lot::Mutex;
 use tokio::time;
@@ -79,6 +80,29 @@ pub(crate) async fn locate(
     *response.status_mut() = StatusCode::OK;
     *response.body_mut() = s3_direct::encode(&extents).into();
     true
+}
+
+/// Makes the cache fetch the ranges that the client will read.
+pub(crate) async fn announce(call: &Call, object: &Object) -> Result<()> {
+    let ranges = call
+        .header(WILL_READ)
+        .and_then(|text| parse_ranges(text.as_bytes()));
+    let invalid = || {
+        S3Error::INVALID_ARGUMENT.because(format!(
+            "{WILL_READ} must be a list of at most {MAX_WARM_RANGES} [start,end] pairs"
+        ))
+    };
+    let ranges = ranges.ok_or_else(invalid)?;
+    if object.located().has_origin && is_allowed(call) {
+        // If this fails, the reads fetch the pages themselves.
+        let _ = call
+            .services
+            .objects
+            .leader()
+            .warm(&call.stored_key(), ranges)
+            .await;
+    }
+    Ok(())
 }
 
 /// Runs `operation`, which is PutObject or UploadPart, while it exchanges messages with the client.

@@ -121,7 +121,7 @@ pub(crate) async fn object(
             ) {
                 (Attempt::Sent(sent), destination) => {
                     if matches!(destination, Destination::Backlog(_)) {
-                        metadata.add(UNFLUSHED, "");
+                        metadata.add(UNFLUSHED, write_back::order(call));
                     }
                     let stored = sent.commit(call, metadata, finish, &options).await?;
                     // The entry has the room now.

@@ -8,7 +8,10 @@ use infinicache_host::clock;
 use infinicache_http::{Heartbeat, Object, Store};
 use infinicache_wire::{
     Version,
-    write_back::{BacklogReply, BacklogRequest, ORIGIN_ETAG, Pending, ThroughReason, UNFLUSHED},
+    write_back::{
+        BacklogReply, BacklogRequest, ORDER_HEADER, ORIGIN_ETAG, Pending, ThroughReason, UNFLUSHED,
+        UNORDERED,
+    },
 };
 use tokio::time;
 
@@ -37,6 +40,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the reason why the request's write of `key` goes through, whatever the backlog's state.
 pub(crate) fn through_reason(call: &Call, key: &OriginKey) -> Result<Option<ThroughReason>> {
+    if call.header(ORDER_HEADER).is_some() && order(call) != UNORDERED {
+        return Err(S3Error::INVALID_ARGUMENT.because(format!("{ORDER_HEADER} must be any")));
+    }
     let mode = call.header(MODE).or(call.header(MODE_METADATA));
     let is_requested = match mode.map(str::to_ascii_lowercase).as_deref() {
         None | Some("back") => false,
@@ -66,6 +72,18 @@ pub(crate) fn through_reason(call: &Call, key: &OriginKey) -> Result<Option<Thro
     } else {
         (!key.origin.is_portable_key(&key.name)).then_some(ThroughReason::Key)
     })
+}
+
+/// Returns the value of [`UNFLUSHED`] for the request's change.
+pub(crate) fn order(call: &Call) -> &'static str {
+    if call
+        .header(ORDER_HEADER)
+        .is_some_and(|order| order.eq_ignore_ascii_case("any"))
+    {
+        UNORDERED
+    } else {
+        ""
+    }
 }
 
 /// What the client of a write does while that waits.
@@ -211,7 +229,11 @@ pub(crate) async fn until_safe(call: &Call, key: &Bytes, version: Version) -> Re
 /// Deletes a stored key, unless it has another version than `version`. Returns whether it did.
 pub(crate) async fn delete(call: &Call, key: &Bytes, version: Option<Version>) -> Result<bool> {
     let leader = call.services.objects.leader();
-    match Box::pin(leader.backlog(key, BacklogRequest::Delete(version))).await? {
+    let reply = match order(call) {
+        UNORDERED => Box::pin(leader.delete_unordered(key, version)).await?,
+        _ => Box::pin(leader.backlog(key, BacklogRequest::Delete(version))).await?,
+    };
+    match reply {
         BacklogReply::Deleted(Some(version)) => until_safe(call, key, version).await.map(|()| true),
         BacklogReply::Deleted(None) => Ok(false),
         _ => Err(S3Error::UNAVAILABLE),

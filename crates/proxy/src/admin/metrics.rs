@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use infinicache_cache::{Cache, TenantUsage};
+use infinicache_cache::{Cache, Rate, TenantUsage};
 use infinicache_daemon::{exposition, process_metrics};
 use infinicache_engine::Pool;
 use infinicache_pool::{Member, Nodes};
@@ -49,7 +49,7 @@ pub(super) fn render(
     cache: &Cache,
     nodes: &Nodes,
     certificate: Option<&Certificate>,
-    repair_bytes_per_second: u64,
+    repair_bytes_per_second: Rate,
 ) -> String {
     let mut registry = Registry::with_prefix("infinicache_proxy");
     redis.register(&mut registry);

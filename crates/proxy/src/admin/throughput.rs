@@ -18,6 +18,8 @@ struct CounterReading {
     reads: u64,
     writes: u64,
     evictions: u64,
+    fetched: u64,
+    flushed: u64,
     /// Bytes in and out.
     members: BTreeMap<MemberId, [u64; 2]>,
 }
@@ -51,6 +53,12 @@ impl CounterReading {
             reads: usage.hits + usage.misses,
             writes: usage.writes,
             evictions: usage.evicted,
+            fetched: usage.origins.fetched_bytes,
+            flushed: cache
+                .flush_progress()
+                .iter()
+                .map(|flush| flush.done_bytes)
+                .sum(),
             members: reported
                 .map(|(id, it)| (id, [it.bytes_in, it.bytes_out]))
                 .collect(),
@@ -71,6 +79,8 @@ impl CounterReading {
             reads: rate(self.reads - before.reads),
             writes: rate(self.writes - before.writes),
             evictions: rate(self.evictions - before.evictions),
+            bytes_fetched: rate(self.fetched - before.fetched),
+            bytes_flushed: rate(self.flushed.saturating_sub(before.flushed)),
             bytes_in,
             bytes_out,
         }
@@ -89,6 +99,8 @@ mod tests {
             reads: u64::from(spans) * 50,
             writes: u64::from(spans) * 10,
             evictions: u64::from(spans) * 5,
+            fetched: 0,
+            flushed: 0,
             members: members.map(|(id, bytes)| (MemberId(id), bytes)).into(),
         };
         let before = reading(0, [(1, [9_000, 9_000]), (2, [100, 200])]);

@@ -14,20 +14,24 @@ use infinicache_daemon::units::format_size;
 use infinicache_engine::Error;
 use infinicache_http::{Object, Store};
 use infinicache_mirror::{
-    MirrorOptions,
+    MirrorOptions, MirrorSpec,
     warm::{Artifact, Item, WarmError, Warmer},
 };
 use infinicache_origin::KeyOrigins;
 use infinicache_wire::{HiddenDatabase, pins::PinState, write_back::UNFLUSHED};
-use tokio::time;
+use tokio::{sync::Semaphore, time};
+use twox_hash::XxHash3_64;
 
 use super::failures::{Failures, NoObject};
 
 /// The number of objects that are looked up concurrently.
-const LOOKUPS: usize = 8;
+const LOOKUPS: usize = 32;
 
-/// The number of objects that are fetched concurrently.
-const FETCHES: usize = 4;
+/// The number of objects whose transfers run or wait. With one page each, they still keep S3 busy.
+const FETCHES: usize = 512;
+
+/// The number of objects that are read through the leader concurrently, because transfers cannot fetch them.
+const READS: usize = 4;
 
 /// The progress is counted once a second, and less often beyond this many objects.
 const COUNTED_PER_SECOND: u64 = 5000;
@@ -38,12 +42,29 @@ pub(crate) struct Sources {
     pub(crate) origins: OriginOptions,
 }
 
+impl Sources {
+    /// Returns a hash of the mirrors. It is `None` if they take no part in bulk transfers, because several
+    /// processes together would exceed the user's limit.
+    pub(crate) fn id(&self) -> Option<u64> {
+        let mirrors = &self.mirrors.mirrors;
+        let upstreams = Vec::from_iter(mirrors.iter().map(MirrorSpec::upstream)).join(" ");
+        let is_limited =
+            self.origins.origin_concurrency.is_some() || mirrors.iter().any(MirrorSpec::has_limit);
+        (self.mirrors.is_enabled() && !is_limited)
+            .then(|| XxHash3_64::oneshot(upstreams.as_bytes()))
+    }
+}
+
 /// The current objects of a pin.
 pub(super) struct Content<'a> {
     cache: &'a Cache,
     store: &'a Store,
     /// `None` for a prefix.
     warmer: Option<Warmer>,
+    /// See [`Sources::id`].
+    mirrors: Option<u64>,
+    reads: Semaphore,
+    lookups: Semaphore,
     pub(super) objects: Vec<PinnedObject>,
     /// False if the origin has given no listing, so that only unflushed objects are known.
     pub(super) is_listed: bool,
@@ -128,6 +149,9 @@ impl<'a> Content<'a> {
             cache,
             store,
             warmer: None,
+            mirrors: sources.id(),
+            reads: Semaphore::new(READS),
+            lookups: Semaphore::new(LOOKUPS),
             objects: Vec::new(),
             is_listed: true,
         };
@@ -308,7 +332,23 @@ impl<'a> Content<'a> {
     fn fetch<'b>(&'b self, object: &'b PinnedObject) -> BoxFuture<'b, Result<()>> {
         let fetching = async move {
             match &object.name {
-                Name::File(item, _) => Ok(self.warmer().fetch(item, |_| ()).await?),
+                Name::File(item, _) => {
+                    let is_cached = || self.cached_bytes_of(object) == object.size;
+                    let in_leader = async {
+                        let _permit = self.reads.acquire().await;
+                        self.warmer().fetch(item, |_| ()).await
+                    };
+                    Ok(self
+                        .cache
+                        .fetch_mirrored(
+                            self.mirrors,
+                            item.target(),
+                            item.size,
+                            is_cached,
+                            in_leader.boxed(),
+                        )
+                        .await?)
+                }
                 Name::Key(key) => self.fetch_pages(key).await,
             }
         };
@@ -317,12 +357,16 @@ impl<'a> Content<'a> {
 
     async fn fetch_pages(&self, key: &Bytes) -> Result<()> {
         // The leader may have forgotten an object without pages since it was listed.
+        let permit = self.lookups.acquire().await;
         let _found = self.store.find(key, 0..0).await?.ok_or(NoObject)?;
+        drop(permit);
+        self.cache.fetch_missing_pages(key).await?;
         for range in self
             .cache
             .missing_ranges(Database::default(), key)
             .unwrap_or_default()
         {
+            let _permit = self.reads.acquire().await;
             let object = self.store.find(key, range.clone()).await?.ok_or(NoObject)?;
             let mut pieces = object.read(range).await.map_err(std::io::Error::from)?;
             while pieces.try_next().await?.is_some() {}

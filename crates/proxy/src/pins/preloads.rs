@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use infinicache_cache::TierOptions;
+use infinicache_origin::redact_url;
 use infinicache_wire::{
-    cache_report::PreloadReport,
+    cache_report::{PreloadReport, TransferReport},
     pins::{MAX_PINS, Pin},
 };
 use parking_lot::Mutex;
@@ -26,6 +27,7 @@ pub(crate) struct Preloads {
     reports: Arc<Mutex<Vec<PreloadReport>>>,
     /// The errors of the pins that have no report, because clients have added them.
     pin_failures: Arc<Mutex<BTreeMap<String, String>>>,
+    pin_progress: Arc<Mutex<Vec<TransferReport>>>,
 }
 
 /// A handle to the report of one source. It does nothing for a pin that is not configured.
@@ -50,6 +52,7 @@ impl Preloads {
             platform: options.preload_platform.clone(),
             reports: Arc::new(reports.into()),
             pin_failures: Arc::default(),
+            pin_progress: Arc::default(),
         }
     }
 
@@ -61,13 +64,31 @@ impl Preloads {
         self.pin_failures.lock().clone()
     }
 
-    /// Takes the errors of the clients' pins from the current list.
+    /// Returns the bytes that each pin and each other source has and lacks.
+    pub(crate) fn progress(&self) -> Vec<TransferReport> {
+        let unpinned = self.report().into_iter().filter(|report| !report.pinned);
+        let unpinned = unpinned.map(|report| {
+            transfer(
+                "preload",
+                &report.source,
+                report.loaded_bytes,
+                report.total_bytes,
+            )
+        });
+        unpinned.chain(self.pin_progress.lock().clone()).collect()
+    }
+
+    /// Takes the progress of all pins, and the errors of the clients' ones, from the current list.
     pub(super) fn record_pins(&self, pins: &[Pin]) {
         let failures = pins
             .iter()
             .filter(|pin| pin.is_accepted && !self.of_pin(&pin.name).is_configured())
             .filter_map(|pin| Some((pin.name.clone(), pin.state.error()?.to_owned())));
         *self.pin_failures.lock() = failures.collect();
+        let accepted = pins.iter().filter(|pin| pin.is_accepted);
+        *self.pin_progress.lock() = accepted
+            .map(|pin| transfer("pin", &pin.name, pin.cached_bytes, pin.bytes))
+            .collect();
     }
 
     /// Returns the progress of the pin called `name`.
@@ -114,6 +135,15 @@ impl Preloads {
             });
         }
         pins.len() > before
+    }
+}
+
+fn transfer(kind: &str, source: &str, done_bytes: u64, total: u64) -> TransferReport {
+    TransferReport {
+        name: format!("{kind} {}", redact_url(source)),
+        done_bytes,
+        left_bytes: total.saturating_sub(done_bytes),
+        bytes_per_second: 0,
     }
 }
 

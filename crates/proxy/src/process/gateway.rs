@@ -33,9 +33,6 @@ const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// How long requests may take to finish before a proxy without peers begins its own shutdown.
 const SINGLE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum buffer memory for fetching pinned content.
-const PIN_BUFFER_BYTES: u64 = 64 << 20;
-
 /// What a proxy shares with its gateway.
 pub(crate) struct ProxyGateway<'a> {
     pub(crate) config: &'a Config,
@@ -114,7 +111,7 @@ impl<'a> ProxyGateway<'a> {
     ) -> anyhow::Result<PinKeeper> {
         let config = self.config;
         self.hot_cache = None;
-        let leader = self.leader(PIN_BUFFER_BYTES.min(config.buffer_bytes.0 / 2))?;
+        let leader = self.leader(config.buffer_bytes.0 / 2)?;
         Ok(PinKeeper {
             cache: cache.clone(),
             store: Store::new(leader, Some(self.policies), self.failover_wait),
@@ -137,6 +134,7 @@ impl<'a> ProxyGateway<'a> {
             policies: Some(self.policies),
             origins: config.tiers.origins.clone(),
             has_secret: true,
+            probe: None,
             fetches_first_pages: self.is_front_only,
             server: ServerOptions {
                 max_connections: max_http_connections()

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use infinicache_cache::{MaintenanceSettings, Policies, ScaleDownPolicy};
+use infinicache_cache::{MaintenanceSettings, Policies, Rate, ScaleDownPolicy};
 use infinicache_connection::Timeouts;
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
@@ -180,12 +180,12 @@ pub(super) fn discovery_timeout(config: &Config) -> Option<Duration> {
 /// Returns the settings of background maintenance.
 pub(super) fn maintenance(config: &Config) -> MaintenanceSettings {
     MaintenanceSettings {
-        repair_bytes_per_second: config.repair_bytes_per_second.0,
+        repair_bytes_per_second: Rate::new(config.repair_bytes_per_second, 256 << 20),
         reencode_after: config.reencode_after,
         evacuations: config.evacuations,
-        evacuation_bytes_per_second: config.evacuation_bytes_per_second.0,
-        rebalance_bytes_per_second: config.rebalance_bytes_per_second.0,
-        scrub_bytes_per_second: config.scrub_bytes_per_second.0,
+        evacuation_bytes_per_second: Rate::new(config.evacuation_bytes_per_second, 2 << 30),
+        rebalance_bytes_per_second: Rate::new(config.rebalance_bytes_per_second, 256 << 20),
+        scrub_bytes_per_second: Rate::new(config.scrub_bytes_per_second, 1 << 20),
         scale_down: ScaleDownPolicy {
             low_percent: config.consolidate_below.into(),
             delay: config.consolidate_after,

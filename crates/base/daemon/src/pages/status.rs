@@ -1,13 +1,12 @@
 //! The status page, which shows a cache's report to people. It has no scripts and loads nothing.
 
+mod nodes;
+
 use axum::{
     http::header,
     response::{Html, IntoResponse, Response},
 };
-use infinicache_wire::{
-    cache_report::{CacheReport, ThroughputSample},
-    control::NodeStatus,
-};
+use infinicache_wire::cache_report::{CacheReport, ThroughputSample};
 
 use super::html::{cards, chart, escape, table};
 use crate::units::format_size;
@@ -31,6 +30,7 @@ pub fn leader_page(report: &CacheReport) -> Response {
     let sections = [
         ("Capacity", capacity(report)),
         ("Traffic", traffic(report)),
+        ("Transfers", transfers(report)),
         ("Origins", origins(report)),
         ("Buckets and mirrors", collections(report)),
         ("Write-back", write_back(report)),
@@ -38,7 +38,7 @@ pub fn leader_page(report: &CacheReport) -> Response {
         ("Incomplete pins and preloads", incomplete(report)),
         ("Redundancy", redundancy(report)),
         ("Backing store", backing_store(report)),
-        ("Nodes", nodes(report)),
+        ("Nodes", nodes::render(&report.nodes)),
         ("Slow commands", slow_commands(report)),
     ];
     let sections = sections.iter().filter(|(_, body)| !body.is_empty());
@@ -98,6 +98,16 @@ fn traffic(report: &CacheReport) -> String {
         chart("evictions", &series(|it| it.evictions), count_rate),
         chart("read from nodes", &series(|it| it.bytes_out), byte_rate),
         chart("written to nodes", &series(|it| it.bytes_in), byte_rate),
+        chart(
+            "fetched from origins",
+            &series(|sample| sample.bytes_fetched),
+            byte_rate,
+        ),
+        chart(
+            "flushed to origins",
+            &series(|sample| sample.bytes_flushed),
+            byte_rate,
+        ),
     ];
     let totals = cards(&[
         (
@@ -112,6 +122,31 @@ fn traffic(report: &CacheReport) -> String {
         "{totals}<section>{}</section>\
          <small>Charts show the last {seconds} s. Totals count since this proxy became leader.</small>",
         charts.concat()
+    )
+}
+
+fn transfers(report: &CacheReport) -> String {
+    if report.transfers.is_empty() {
+        return String::new();
+    }
+    let rows = report.transfers.iter().map(|transfer| {
+        [
+            transfer.name.clone(),
+            percent(
+                transfer.done_bytes,
+                transfer.done_bytes.saturating_add(transfer.left_bytes),
+            ),
+            format_size(transfer.left_bytes),
+            format!("{}/s", format_size(transfer.bytes_per_second)),
+            transfer
+                .time_left()
+                .map_or("unknown".into(), |time| duration(time.as_secs())),
+        ]
+    });
+    let table = table(["transfer", "done", "left", "rate", "time left"], rows);
+    format!(
+        "{table}<small>Proxies and fronts that help the leader: {}.</small>",
+        report.workers
     )
 }
 
@@ -297,38 +332,6 @@ fn backing_store(report: &CacheReport) -> String {
     format!("{failure}{totals}")
 }
 
-fn nodes(report: &CacheReport) -> String {
-    let awake = report.nodes.iter().filter(|it| it.member.is_some()).count();
-    let (all, list) = (report.nodes.len(), report.nodes.iter().map(node));
-    let list: String = list.collect();
-    format!("<p>{awake} of {all} awake. Nodes without data sleep.</p><ul>{list}</ul>")
-}
-
-fn node(node: &NodeStatus) -> String {
-    let NodeStatus {
-        used,
-        capacity,
-        chunks,
-        ..
-    } = *node;
-    let (name, state) = (escape(&node.name), node.state.as_str());
-    let class = Some(node.class)
-        .filter(|it| !it.is_memory())
-        .map_or(String::new(), String::from);
-    let place = escape(format!("{class} {} {}", node.host, node.zone).trim());
-    let problem = match node.wake_failure {
-        Some(reason) => format!(", wake failed: {}", reason.as_str()),
-        None if node.slow => ", slow".into(),
-        None => String::new(),
-    };
-    format!(
-        "<li class=\"{state}\"><b>{name}</b> <span>{state}{problem}</span> \
-         <progress value=\"{used}\" max=\"{capacity}\"></progress> \
-         <small>{}, chunks: {chunks}</small> <small>{place}</small></li>",
-        format_size(used)
-    )
-}
-
 fn slow_commands(report: &CacheReport) -> String {
     if report.slow_commands.is_empty() {
         return "<p>None.</p>".into();
@@ -345,10 +348,14 @@ fn slow_commands(report: &CacheReport) -> String {
 }
 
 fn ago(seconds: u64) -> String {
+    format!("{} ago", duration(seconds))
+}
+
+fn duration(seconds: u64) -> String {
     match seconds {
-        ..120 => format!("{seconds} s ago"),
-        120..7_200 => format!("{} min ago", seconds / 60),
-        _ => format!("{} h ago", seconds / 3_600),
+        ..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3_600),
     }
 }
 

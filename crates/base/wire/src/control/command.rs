@@ -1,5 +1,7 @@
 //! Encodes and parses the `IC.*` commands.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -11,6 +13,7 @@ use crate::{
     key_lease::{self, Renewal},
     listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
+    transfers::{self, WorkerRequest},
     write_back::BacklogRequest,
     write_options::{WriteOptions, WriteOptionsError},
 };
@@ -93,6 +96,15 @@ pub enum ControlCommand {
     },
     /// `IC.LEASE`: renews the session of a holder of key leases.
     Lease(Box<Renewal>),
+    /// `IC.TRANSFER`: asks for bulk transfers, or reports on one.
+    Transfer(Box<WorkerRequest>),
+    /// `IC.WARM`: fetches the missing pages of an origin's object in the background.
+    Warm {
+        /// The key.
+        key: Bytes,
+        /// The bytes that will be read. Without any, the command only reports the progress.
+        ranges: Vec<Range<u64>>,
+    },
     /// `IC.PAGE`: returns the location of a page.
     Page {
         /// The key of the page's object.
@@ -177,6 +189,8 @@ pub enum Verb {
     Release,
     Link,
     Backlog,
+    Transfer,
+    Warm,
 }
 
 /// An error from parsing an `IC.*` command.
@@ -206,7 +220,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -226,6 +240,8 @@ impl Verb {
         Self::Release,
         Self::Link,
         Self::Backlog,
+        Self::Transfer,
+        Self::Warm,
     ];
 
     /// Returns the command name.
@@ -250,6 +266,8 @@ impl Verb {
             Self::Release => "IC.RELEASE",
             Self::Link => "IC.LINK",
             Self::Backlog => "IC.BACKLOG",
+            Self::Transfer => "IC.TRANSFER",
+            Self::Warm => "IC.WARM",
         }
     }
 
@@ -262,10 +280,11 @@ impl Verb {
             | Self::List
             | Self::Select
             | Self::Release
-            | Self::Lease => 2,
+            | Self::Lease
+            | Self::Transfer => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
-            Self::Delete | Self::Backlog => 3,
+            Self::Delete | Self::Backlog | Self::Warm => 3,
             Self::Compose => -5,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
@@ -301,6 +320,8 @@ impl ControlCommand {
             Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
             Self::Backlog { .. } => Verb::Backlog,
+            Self::Transfer(_) => Verb::Transfer,
+            Self::Warm { .. } => Verb::Warm,
         }
     }
 
@@ -378,6 +399,10 @@ impl ControlCommand {
                 );
             }
             Self::Lease(renewal) => words.push(json(renewal)),
+            Self::Transfer(request) => words.push(json(request)),
+            Self::Warm { key, ranges } => {
+                words.extend([key.clone(), transfers::encode_ranges(ranges).into()]);
+            }
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::Backlog { key, request } => words.extend([key.clone(), json(request)]),
@@ -484,6 +509,12 @@ impl ControlCommand {
                     return Err(CommandError::SYNTAX);
                 }
                 (Self::Lease(renewal), rest)
+            }
+            (Verb::Transfer, [request, rest @ ..]) => (Self::Transfer(document(request)?), rest),
+            (Verb::Warm, [key, ranges, rest @ ..]) => {
+                let key = key.clone();
+                let ranges = transfers::parse_ranges(ranges).ok_or(CommandError::SYNTAX)?;
+                (Self::Warm { key, ranges }, rest)
             }
             (Verb::Page, [key, request, rest @ ..]) => {
                 let (key, request) = (key.clone(), document(request)?);

@@ -9,11 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Upload, WriteOptions, upload};
 use infinicache_host::{fail_point, stall_point};
-use infinicache_wire::NodeClass;
+use infinicache_wire::{NodeClass, transfers::Task};
 use tracing::{Instrument, debug_span};
 
 use super::{Cache, open::Migration, value_reader::ValueReader};
-use crate::metadata::catalog::Object;
+use crate::{
+    metadata::catalog::{Object, ObjectRef},
+    transfers::Demand,
+};
 
 /// Rewrites `object` on nodes of `class`, with the widest code that they allow. Returns whether the
 /// copy replaced it.
@@ -50,13 +53,13 @@ async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Resul
         return Ok(false);
     }
     let (from, size) = (cache.holders().class_of(object), object.stored_size());
-    let source = ValueReader::new(cache, object, 0..size)?.into_source();
+
     let target = Cache {
         migration: Some(migration),
         ..cache.without_locks()
     };
     let span = debug_span!("migration", write = %object.write(), size, %class);
-    let sending = Box::pin(upload(&target, object.key(), Some(size), source)).instrument(span);
+    let sending = Box::pin(copy(cache, &target, object)).instrument(span);
     let pressure = cache.writes().reservations.pressures.of(from);
     // Reading pins the object, so give up if a write to its class finds nothing else to evict.
     let upload = tokio::select! {
@@ -69,6 +72,35 @@ async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Resul
         cache.metrics().tiers.migrated(from < class);
     }
     Ok(is_moved)
+}
+
+/// Sends the bytes of `object` to a new write of `target`.
+async fn copy(cache: &Cache, target: &Cache, object: &Arc<Object>) -> Result<Upload<Cache>, Error> {
+    let size = object.stored_size();
+    let in_leader = Box::pin(async {
+        let source = ValueReader::new(cache, object, 0..size)?.into_source();
+        upload(target, object.key(), Some(size), source).await
+    });
+    if !cache.is_bulk(size) {
+        return in_leader.await;
+    }
+    let mut permit = cache.transfers().acquire(Demand::POOL).await;
+    let task = |write| Task::Rewrite {
+        source: cache.locate_chunks(&ObjectRef(object.clone())),
+        write,
+    };
+    let upload = match target
+        .delegate_write(&mut permit, object.key(), size, task)
+        .await?
+    {
+        Some(upload) => upload,
+        None => {
+            permit = permit.for_leader().await;
+            in_leader.await?
+        }
+    };
+    permit.succeed(size);
+    Ok(upload)
 }
 
 /// Commits a copy of `object` under the same version. Returns whether `object` was still current.

@@ -66,6 +66,23 @@ impl EntryKey {
         })
     }
 
+    /// Returns an entry that only fills its place: an unacknowledged write without content, which every
+    /// release drops.
+    pub(crate) fn placeholder(bucket: &str, sequence: u64, version: Version) -> Self {
+        Self {
+            owner: format!("{bucket}/").into(),
+            sequence,
+            version,
+            is_through: true,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether it names no object, but only its bucket.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        bucket_of(&self.owner).is_some_and(|bucket| bucket.len() + 1 == self.owner.len())
+    }
+
     /// Returns the object's name for operators.
     pub(crate) fn name(&self) -> String {
         String::from_utf8_lossy(&self.owner).into_owned()
@@ -81,6 +98,11 @@ pub(crate) fn entry_owner(stored: &[u8]) -> Option<&[u8]> {
         (owner, [END_OF_KEY, .., ENTRY]) => Some(owner),
         _ => None,
     }
+}
+
+/// Returns the start of the stored keys of all entries of an object.
+pub(crate) fn entry_prefix(owner: &[u8]) -> Bytes {
+    [&START, owner, &[END_OF_KEY]].concat().into()
 }
 
 pub(crate) fn cursor_key(bucket: &str) -> Bytes {

@@ -10,7 +10,7 @@ use infinicache_wire::{
     compose::{ComposeReply, Composition, ValueVersion},
     control::CommitReply,
     pages::Offsets,
-    write_back::{BacklogReply, BacklogRequest, UNFLUSHED},
+    write_back::{BacklogReply, BacklogRequest, UNFLUSHED, UNORDERED},
 };
 
 use super::Keyspace;
@@ -18,15 +18,13 @@ use crate::{
     cache::Cache,
     keys::{backlog_key::bucket_of, database::Database, internal_key::InternalKey},
     metadata::{
+        backlog::{group::Change, queue::Order},
         catalog::ObjectRef,
         extent_list::ExtentList,
         extents::{Extent, Slice},
     },
     tiers::belongs_to_origin,
-    write_back::{
-        append::{Change, append},
-        status::Inquiry,
-    },
+    write_back::{append::append, status::Inquiry},
 };
 
 impl Keyspace {
@@ -56,7 +54,13 @@ impl Keyspace {
             BacklogRequest::Release(claim) => inquiry.release(claim),
             BacklogRequest::Admit(size) => inquiry.admit(size),
             BacklogRequest::AdmitPart(size) => inquiry.admit_part(size),
-            BacklogRequest::Delete(version) => self.delete_back(key, version).await?,
+            BacklogRequest::Delete(version) => {
+                self.delete_back(key, version, Order::Strict).await?
+            }
+            BacklogRequest::DeleteUnordered(version) => {
+                self.delete_back(key, version, Order::UnorderedDelete)
+                    .await?
+            }
             BacklogRequest::Acknowledge(version) => inquiry.acknowledge(version)?,
             BacklogRequest::Bypass(reason) => {
                 cache
@@ -202,11 +206,13 @@ impl Keyspace {
         &self,
         key: &[u8],
         replaces: Option<Version>,
+        order: Order,
     ) -> Result<BacklogReply, Error> {
         let change = Change {
             owner: Bytes::copy_from_slice(key),
             began: self.cache.next_version(),
             is_delete: true,
+            order,
             attributes: Attributes::new([(UNFLUSHED, "")]).expect("the name is valid"),
             ..Change::default()
         };
@@ -224,9 +230,12 @@ impl Keyspace {
     async fn append_if(
         &self,
         held: Cache,
-        change: Change,
+        mut change: Change,
         options: &WriteOptions,
     ) -> Result<Option<Version>, Error> {
+        if change.attributes.get(UNFLUSHED) == Some(UNORDERED) {
+            change.order = Order::UnorderedWrite;
+        }
         let key = &change.owner;
         let backlog = held
             .metadata()

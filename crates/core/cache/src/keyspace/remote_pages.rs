@@ -27,7 +27,7 @@ use crate::{
     tiers::{
         TieredReader,
         origin_pages::{self, RemotePage},
-        supplied,
+        prefetch, supplied,
     },
 };
 
@@ -74,7 +74,14 @@ impl Keyspace {
                     owned.add_fetch(lease.clone());
                     lease.id
                 })),
-                RemotePage::Busy => PageReply::Busy,
+                RemotePage::Busy => {
+                    if let Some(batch) = &request.batch
+                        && intent == Intent::Read
+                    {
+                        prefetch::contend(cache, &record, &batch.range);
+                    }
+                    PageReply::Busy
+                }
                 RemotePage::Relayed(end) => PageReply::Relayed(end),
             },
         )

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The interval between checks for expired objects.
-const EXPIRY_TICK: Duration = Duration::from_millis(100);
+const EXPIRY_TICK: Duration = Duration::from_millis(200);
 
 /// The pause between checks for flushed values. It grows while deleting them fails.
 const FLUSH_PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -166,7 +166,7 @@ pub(crate) async fn handle_pool_events(cache: Cache) {
 pub(crate) async fn finish_flushes(cache: Cache) {
     let mut failures = 0;
     loop {
-        time::sleep(FLUSH_PAUSE.wait(failures)).await;
+        time::sleep(clock::until_tick(FLUSH_PAUSE.wait(failures))).await;
         if cache.metadata().catalog.flushes().is_empty() || cache.check_open().is_err() {
             continue;
         }

@@ -22,7 +22,10 @@ use infinicache_wire::{Reply, Request, copy::Target};
 use tokio::time;
 use tracing::{Instrument, debug, info_span};
 
-use super::repair::{holders, rebuild_chunks, reencode, register_or_free, taken_nodes};
+use super::{
+    rate_limiter::RateLimiter,
+    repair::{holders, rebuild_chunks, reencode, register_or_free, taken_nodes},
+};
 use crate::{
     cache::Cache,
     capacity::Share,
@@ -48,8 +51,8 @@ const MAX_REWRITE_BYTES: u64 = 500 << 20;
 /// Extra time for the reply to arrive.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Evacuates the objects in the queue at up to `bytes_per_second`. Never returns.
-pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second: u64) {
+/// Evacuates the objects in the queue at the full rate of `limiter`. Never returns.
+pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: RateLimiter) {
     let mut worker = Worker::new(queue.clone(), QueueKind::Draining);
     loop {
         let object = worker.next().await;
@@ -70,10 +73,15 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
                 continue;
             }
         };
-        let fair_share = bytes.saturating_mul(1_000_000) / bytes_per_second.max(1);
+
         // Drop the reference before sleeping, so that evicting the object frees its memory.
         drop(object);
-        time::sleep(Duration::from_micros(fair_share).saturating_sub(clock::now() - started)).await;
+        time::sleep(
+            limiter
+                .time_for(bytes)
+                .saturating_sub(clock::now() - started),
+        )
+        .await;
     }
 }
 

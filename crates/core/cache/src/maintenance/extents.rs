@@ -13,7 +13,7 @@ use crate::{
     metadata::{catalog::Object, extents::Extent},
 };
 
-const COLLECT_EVERY: Duration = Duration::from_millis(100);
+const COLLECT_EVERY: Duration = Duration::from_millis(200);
 
 /// The minimum time between collections, so that each handles many changes.
 const COLLECT_PAUSE: Duration = Duration::from_millis(5);

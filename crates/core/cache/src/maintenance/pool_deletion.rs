@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use infinicache_host::clock;
 use tokio::time;
 use tracing::info;
 
@@ -20,10 +21,8 @@ const GRACE: Duration = Duration::from_secs(30);
 
 /// Empties the pool whenever it has been deleted. Never returns.
 pub(crate) async fn run(cache: Cache) {
-    let mut ticks = time::interval(TICK);
-    ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        time::sleep(clock::until_tick(TICK)).await;
         let all = cache.metadata().catalog.tally(&Prefix::default());
         let objects = all.on_nodes;
         let is_deleted = cache.nodes().platform().empty_for() >= GRACE;

@@ -38,7 +38,7 @@ const PAUSE_FACTOR: u32 = 20;
 /// The pause after rounds in which every object failed.
 const RETRY: Backoff = Backoff::new(TICK, Duration::from_secs(10));
 
-/// The number of objects that are restored concurrently. All their bytes pass through the leader.
+/// The number of objects that are restored concurrently in a small pool.
 const PARALLEL: usize = 4;
 
 /// Surveys the backlogs, and spreads their objects over the hosts. Never returns.
@@ -125,13 +125,18 @@ fn objects_of(cache: &Cache, key: &EntryKey) -> Vec<Arc<Object>> {
 async fn restore_all(cache: &Cache, crowded: &Mutex<Vec<Weak<Object>>>) {
     let mut failures = 0;
     loop {
-        time::sleep(RETRY.wait(failures)).await;
+        time::sleep(clock::until_tick(RETRY.wait(failures))).await;
         let objects = std::mem::take(&mut *crowded.lock());
         let mut has_progressed = objects.is_empty();
         // The flush starts at the front, so the last writes are exposed for longest.
         let mut outcomes = stream::iter(objects.into_iter().rev())
             .map(|object| restore(cache, object))
-            .buffer_unordered(PARALLEL);
+            .buffer_unordered(
+                cache
+                    .max_pool_transfers()
+                    .min(cache.pace().factor() as usize)
+                    .max(PARALLEL),
+            );
         while let Some(outcome) = outcomes.next().await {
             match outcome {
                 Ok(is_improved) => has_progressed |= is_improved,

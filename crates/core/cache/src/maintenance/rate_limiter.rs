@@ -4,11 +4,20 @@
 //! cache and slows down as soon as clients are served. A fraction of the rate is always reserved,
 //! because a busy cache would otherwise never be repaired.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use tokio::time::{self, Instant};
 
-use crate::metrics::Metrics;
+use crate::{
+    capacity::pace::{Pace, Rate},
+    metrics::Metrics,
+};
 
 /// Background work always gets at least the rate divided by this number.
 const RESERVED_DIVISOR: u64 = 4;
@@ -19,22 +28,49 @@ const MAX_DEBT: Duration = Duration::from_secs(1);
 /// The interval at which client traffic is sampled.
 const TICK: Duration = Duration::from_millis(50);
 
+/// The bytes per second that one transfer is expected to reach.
+const TRANSFER_RATE: u64 = 256 << 20;
+
 /// The rate limiter for one of several concurrent workers.
 #[derive(Clone, Debug)]
 pub(crate) struct RateLimiter {
     metrics: Arc<Metrics>,
-    bytes_per_second: u64,
-    workers: u64,
+    pace: Arc<Pace>,
+    rate: Rate,
+    workers: Arc<AtomicU64>,
 }
 
 impl RateLimiter {
-    /// Creates a limiter for `workers` that share `bytes_per_second`.
-    pub(crate) fn new(metrics: Arc<Metrics>, bytes_per_second: u64, workers: u64) -> Self {
+    pub(crate) fn new(metrics: Arc<Metrics>, pace: Arc<Pace>, rate: Rate) -> Self {
         Self {
             metrics,
-            bytes_per_second,
-            workers,
+            pace,
+            rate,
+            workers: Arc::default(),
         }
+    }
+
+    /// Returns the limiter for one more worker that shares the rate, unless there are `wanted` already.
+    pub(crate) fn add_worker(&self, wanted: u64) -> Option<Self> {
+        self.workers
+            .fetch_update(Relaxed, Relaxed, |count| {
+                (count < wanted).then_some(count + 1)
+            })
+            .ok()?;
+        Some(self.clone())
+    }
+
+    /// Returns the number of concurrent transfers that can use up the rate, up to `max`.
+    pub(crate) fn concurrency(&self, max: usize) -> usize {
+        ((self.pace.full(self.rate) / TRANSFER_RATE) as usize)
+            .min(max)
+            .max(1)
+    }
+
+    /// Returns how long one worker needs for `bytes` at the full rate.
+    pub(crate) fn time_for(&self, bytes: u64) -> Duration {
+        let rate = self.pace.full(self.rate) / self.workers.load(Relaxed).max(1);
+        Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
     }
 
     /// Starts accumulating credit for one unit of work.
@@ -69,18 +105,24 @@ impl Throttle<'_> {
             if self.credit >= bytes {
                 return;
             }
-            time::sleep(TICK).await;
+            time::sleep(
+                self.limiter
+                    .time_for(bytes - self.credit)
+                    .clamp(Duration::from_millis(1), TICK),
+            )
+            .await;
         }
     }
 
     fn collect(&mut self) {
         let (now, served) = (Instant::now(), self.limiter.metrics.requests().bytes());
         let (elapsed, moved) = (now - self.at, served - self.served);
-        let all = bytes_in(self.limiter.bytes_per_second, elapsed);
+        let rate = self.limiter.pace.yielding(self.limiter.rate);
+        let all = bytes_in(rate, elapsed);
         let (earned, debt) = earned(all, self.debt.saturating_add(moved));
-        let own = (earned / self.limiter.workers.max(1)).max(1);
+        let own = (earned / self.limiter.workers.load(Relaxed).max(1)).max(1);
         self.credit = self.credit.saturating_add(own);
-        self.debt = debt.min(bytes_in(self.limiter.bytes_per_second, MAX_DEBT));
+        self.debt = debt.min(bytes_in(rate, MAX_DEBT));
         (self.at, self.served) = (now, served);
     }
 }
@@ -113,11 +155,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_completes_at_any_rate() {
         let metrics = Arc::new(Metrics::new(Default::default(), &[]));
-        RateLimiter::new(metrics.clone(), 0, 4)
+        RateLimiter::new(metrics.clone(), Arc::default(), Rate::Fixed(0))
             .begin()
             .throttle(10)
             .await;
-        RateLimiter::new(metrics, u64::MAX, 1)
+        RateLimiter::new(metrics, Arc::default(), Rate::Fixed(u64::MAX))
             .begin()
             .throttle(u64::MAX)
             .await;
@@ -126,7 +168,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_slows_down_while_clients_are_served() {
         let metrics = Arc::new(Metrics::new(Default::default(), &[]));
-        let limiter = RateLimiter::new(metrics.clone(), 16_000, 1);
+        let limiter = RateLimiter::new(metrics.clone(), Arc::default(), Rate::Fixed(16_000));
         let began = Instant::now();
         limiter.begin().throttle(16_000).await;
         let alone = began.elapsed();

@@ -24,7 +24,7 @@ use crate::{
     repair_queue::RepairQueue,
 };
 
-/// The number of chunks that move concurrently.
+/// The number of chunks that move concurrently in a small pool.
 const PARALLEL: usize = 4;
 
 /// The pause after rounds in which nothing moved. A write that is blocked on space ends it early.
@@ -74,6 +74,7 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<R
                 if !balance.is_uneven() {
                     continue;
                 }
+                scan.scale = limiter.concurrency(members / PARALLEL);
                 let bytes = balance.move_batch(&cache, &queue, &mut scan).await;
                 if bytes == 0 && !balance.spread.is_empty() {
                     fruitless = Some((members, clock::now()));
@@ -212,7 +213,7 @@ impl Balance {
         let batch = scan.batch(&cache.metadata().catalog, cost).await;
         stream::iter(batch)
             .map(|object| self.move_one(cache, queue, object))
-            .buffer_unordered(PARALLEL)
+            .buffer_unordered(PARALLEL * scan.scale)
             .fold(0, |sum, bytes| ready(sum + bytes.unwrap_or(0)))
             .await
     }

@@ -19,7 +19,7 @@ use crate::{
     metadata::catalog::Object,
 };
 
-/// The number of values that are rewritten concurrently.
+/// The number of values that are rewritten concurrently in a small pool.
 const PARALLEL: usize = 2;
 
 /// The maximum interval between surveys of all values.
@@ -49,7 +49,10 @@ pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy, limiter: Option<R
         let codes = Codes::of(&cache);
         let cost = |object: &Object| codes.is_outdated(object).then_some(object.stored_size());
         let batch = match &limiter {
-            Some(_) if growth.has_backlog() => scan.batch(&cache.metadata().catalog, cost).await,
+            Some(limiter) if growth.has_backlog() => {
+                scan.scale = limiter.concurrency(cache.max_pool_transfers() / PARALLEL);
+                scan.batch(&cache.metadata().catalog, cost).await
+            }
             _ => Vec::new(),
         };
         let Some(limiter) = limiter.as_ref().filter(|_| !batch.is_empty()) else {
@@ -61,7 +64,7 @@ pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy, limiter: Option<R
         let throttle = limiter.begin();
         let bytes = stream::iter(batch)
             .map(|object| rewrite(&cache, object))
-            .buffer_unordered(PARALLEL)
+            .buffer_unordered(PARALLEL * scan.scale)
             .fold(0, |sum, bytes| ready(sum + bytes.unwrap_or(0)))
             .await;
         if bytes > 0 {

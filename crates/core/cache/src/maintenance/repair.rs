@@ -1,7 +1,7 @@
 //! Rebuilds the missing chunks of degraded objects in the background.
 //!
 //! A repair reads any k chunks and rebuilds the missing ones on members that hold no chunk of the
-//! object. It registers them if the object is still the current value of its key. The most degraded
+//! object. It registers them if the object is still the current value of its key. Unflushed and the most degraded
 //! objects come first. Chunks on draining members are not missing yet: see
 //! [`evacuation`](super::evacuation).
 //!
@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 use infinicache_engine::{Error, Holders, rebuild::rebuild};
 use infinicache_host::clock;
 use infinicache_pool::Member;
-use infinicache_wire::NodeClass;
+use infinicache_wire::{MemberId, NodeClass, token::Permission, transfers::Task};
 use tracing::{Instrument, info, info_span};
 
 use super::rate_limiter::RateLimiter;
@@ -26,9 +26,9 @@ use crate::{
         migration::{migrate, reencode_in_free_space},
     },
     capacity::Share,
-    metadata::catalog::retention::Worth,
-    metadata::catalog::{ChunkReclaimer, Object, ObjectRef},
+    metadata::catalog::{ChunkReclaimer, Object, ObjectRef, retention::Worth},
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
+    transfers::Demand,
 };
 
 /// Repairs the objects in the queue. Never returns.
@@ -267,7 +267,7 @@ pub(crate) async fn rebuild_chunks(
     let found = ObjectRef(object.clone());
     let to_id = |(index, target): &(usize, Arc<Member>)| (*index, target.id);
     let ids: Vec<_> = targets.iter().map(to_id).collect();
-    let rebuilt = rebuild(cache, &found, &ids, 0..found.geometry().stripes()).await;
+    let rebuilt = Box::pin(send_chunks(cache, &found, &ids)).await;
     let failed = match &rebuilt {
         Ok(failed) => failed.clone(),
         Err(_) => ids.iter().map(|(index, _)| *index).collect(),
@@ -280,6 +280,42 @@ pub(crate) async fn rebuild_chunks(
     }
     rebuilt?;
     Ok(registered)
+}
+
+/// Reconstructs chunks on their `targets`, and returns the indexes of those whose member has failed.
+async fn send_chunks(
+    cache: &Cache,
+    found: &ObjectRef,
+    targets: &[(usize, MemberId)],
+) -> Result<Vec<usize>, Error> {
+    let size = found.0.stored_size();
+    let in_leader = rebuild(cache, found, targets, 0..found.geometry().stripes());
+    if !cache.is_bulk(size) {
+        return in_leader.await;
+    }
+    let mut permit = cache.transfers().acquire(Demand::POOL).await;
+    let members = targets.iter().map(|(_, member)| *member);
+    let task = || Task::Rebuild {
+        source: cache.locate_chunks(found),
+        targets: targets.to_vec(),
+        routes: cache
+            .nodes()
+            .routes()
+            .to(members, found.write(), Permission::Put),
+    };
+    let mut failed = Vec::new();
+    // Every attempt sends the same units, so it does not matter whose arrive.
+    if !permit.has_worker()
+        || permit
+            .delegate(cache.next_version(), task(), drop)
+            .await
+            .is_none()
+    {
+        permit = permit.for_leader().await;
+        failed = in_leader.await?;
+    }
+    permit.succeed(size);
+    Ok(failed)
 }
 
 /// Registers a chunk that was sent to `target`, or frees it if it is incomplete or no longer
@@ -347,7 +383,7 @@ mod tests {
     async fn rewrite_does_not_evict_while_the_pool_can_grow() {
         let node = full_cache(14).await;
         let object = node.object(100);
-        let lost = infinicache_wire::MemberId(99);
+        let lost = MemberId(99);
         object.move_to(1, lost);
         object.lose(lost);
         node.cache.metadata().catalog.insert(object.clone());

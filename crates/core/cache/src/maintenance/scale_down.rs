@@ -27,12 +27,10 @@ const MAX_BACKLOG_AGE: Duration = Duration::from_secs(600);
 
 /// Scales the pool down as `policy` allows. Never returns.
 pub(crate) async fn run(cache: Cache, policy: ScaleDownPolicy) {
-    let mut ticks = time::interval(TICK);
-    ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     let mut classes = BTreeMap::<NodeClass, ClassSize>::new();
     let mut last = clock::now();
     loop {
-        ticks.tick().await;
+        time::sleep(clock::until_tick(TICK)).await;
         let (now, nodes) = (clock::now(), cache.nodes());
         let viable = nodes.list().viable();
         nodes.shortage().observe(&viable);

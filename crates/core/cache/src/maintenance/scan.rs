@@ -18,6 +18,8 @@ const BATCH_BYTES: u64 = 16 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     slot: usize,
+    /// The factor by which batches are larger than usual, if it is above 1.
+    pub(super) scale: usize,
 }
 
 impl Scan {
@@ -37,7 +39,7 @@ impl Scan {
                 let Some(cost) = cost(&object) else { continue };
                 batch.push(Arc::downgrade(&object));
                 bytes += cost;
-                if bytes >= BATCH_BYTES || batch.len() >= STEP {
+                if bytes >= BATCH_BYTES * self.scale.max(1) as u64 || batch.len() >= STEP {
                     self.slot = object.slot() + 1;
                     return batch;
                 }

@@ -1,8 +1,8 @@
 //! Periodically verifies data that clients do not read, so that it is intact when they do.
 //!
-//! The scrubber cycles slowly through all objects and reads every unit of those that were not used
-//! recently. If a unit is missing or does not match its writer's checksum, the chunk is treated as
-//! lost and repair rebuilds it.
+//! The scrubber cycles slowly through all objects and has the nodes verify every unit of those that were
+//! not used recently. It reads a unit only if its node does not confirm it. If the unit is missing or does not
+//! match its writer's checksum, the chunk is treated as lost and repair rebuilds it.
 
 use std::{
     sync::{Arc, Weak},
@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, stream};
 use infinicache_engine::{Holders, Incident, NodeLink, Pool};
 use infinicache_pool::Member;
 use infinicache_wire::{ChunkId, Reply, Request, checksum};
@@ -19,11 +20,15 @@ use tracing::warn;
 use super::repair::holders;
 use crate::{
     cache::Cache,
+    capacity::pace::Rate,
     metadata::catalog::{Object, ObjectRef},
 };
 
 /// The number of catalog slots to fetch at a time.
 const BATCH: usize = 100;
+
+/// The rate for one object, at which the round trip for each unit adds little.
+const OBJECT_RATE: u64 = 16 << 20;
 
 /// The pause between rounds, and while the cache is not serving requests.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -41,9 +46,9 @@ enum Finding {
     Unknown,
 }
 
-/// Scrubs continuously at `bytes_per_second`. Returns immediately if that is 0.
-pub(crate) async fn run(cache: Cache, bytes_per_second: u64) {
-    if bytes_per_second == 0 {
+/// Scrubs continuously at `rate`. Returns immediately if that is 0.
+pub(crate) async fn run(cache: Cache, rate: Rate) {
+    if rate == Rate::Fixed(0) {
         return;
     }
     loop {
@@ -53,9 +58,14 @@ pub(crate) async fn run(cache: Cache, bytes_per_second: u64) {
             && cache.check_open().is_ok()
         {
             let (objects, next) = cache.metadata().catalog.walk_weak(slot, BATCH);
-            for object in objects {
-                scrub(&cache, &object, bytes_per_second).await;
-            }
+            let total = cache.pace().yielding(rate);
+            let parallel = (total / OBJECT_RATE).clamp(1, BATCH as u64);
+            let cache = &cache;
+            let scrubbing =
+                stream::iter(objects).for_each_concurrent(parallel as usize, |object| async move {
+                    scrub(cache, &object, total / parallel).await;
+                });
+            scrubbing.boxed().await;
             from = next;
             // Parked objects never reach an await point, so yield here.
             tokio::task::coop::consume_budget().await;
@@ -131,6 +141,17 @@ async fn check_unit(
     let (Some(link), Some(_memory)) = (member.link(), memory) else {
         return Finding::Unknown;
     };
+    if link
+        .call(Request::Get {
+            chunk,
+            unit,
+            want: 0,
+        })
+        .await
+        == Reply::DONE
+    {
+        return Finding::Sound;
+    }
     let want = length as u32;
     classify_reply(
         chunk,

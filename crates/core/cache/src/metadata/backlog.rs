@@ -1,17 +1,19 @@
 //! The leader's record of what write-back buckets have yet to flush.
 //!
 //! - [`queue`]: the entries of one bucket;
+//! - [`group`]: the entries that are being committed;
 //! - [`bypasses`]: the keys that are being changed at its origin;
 //! - [`ledger`]: who has its room, and who waits for some;
 //! - [`flushed`]: what is known about objects after their flush.
 
 pub(crate) mod bypasses;
 pub(crate) mod flushed;
+pub(crate) mod group;
 pub(crate) mod ledger;
 pub(crate) mod queue;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -19,7 +21,6 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
 use infinicache_host::{clock, fail_point, watch};
 use infinicache_membership::recovered_state::RecoveredObject;
 use infinicache_wire::{MemberId, write_back::WriteBackOptions};
@@ -42,9 +43,10 @@ pub(crate) struct Backlog {
     pub(crate) bucket: String,
     /// `None` if the bucket no longer has `write=back`.
     pub(crate) options: Option<WriteBackOptions>,
-    /// Held while an entry is committed. It has the stored key of a failed entry or of the old cursor,
-    /// which must be durably deleted before a sequence number is used again.
-    pub(crate) tail: tokio::sync::Mutex<Option<Bytes>>,
+    /// Held while a group is committed.
+    pub(crate) tail: tokio::sync::Mutex<group::Tail>,
+    /// There is one for each request in progress.
+    pub(crate) waiting: Mutex<VecDeque<group::Waiting>>,
     /// Locked before `queue`.
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) bypasses: Mutex<bypasses::Bypasses>,
@@ -54,6 +56,7 @@ pub(crate) struct Backlog {
     pub(crate) progress: AtomicU64,
     queue: Mutex<Queue>,
     changed: watch::Sender<()>,
+    given_up: watch::Sender<u64>,
 }
 
 impl Backlogs {
@@ -76,6 +79,8 @@ impl Backlogs {
             progress: AtomicU64::new(0),
             queue: Mutex::default(),
             changed: watch::Sender::new(()),
+            given_up: watch::Sender::new(0),
+            waiting: Mutex::default(),
         };
         self.has_any.store(true, SeqCst);
         let mut all = self.by_bucket.write();
@@ -93,14 +98,28 @@ impl Backlogs {
             {
                 let (cursor, keys) = found.entry(bucket).or_default();
                 match EntryKey::decode(&object.key) {
-                    Some(key) => keys.push(key),
+                    Some(key) => keys.push((key, object.attributes.as_ref())),
                     None => *cursor = object.attributes.as_ref(),
                 }
             }
         }
-        for (bucket, (cursor, keys)) in found {
-            let queue = Queue::recover(bucket, cursor, keys, clock::now());
-            self.get_or_add(bucket, None).change(|it| *it = queue);
+        for (bucket, (cursor, mut entries)) in found {
+            let mut holes = group::find_holes(bucket, &mut entries);
+            if fail_point("interrupted_group_is_no_loss") {
+                holes.clear();
+            }
+            let keys = entries.into_iter().map(|(key, _)| key).chain(holes.clone());
+            let recovered = Queue::recover(bucket, cursor, keys.collect(), clock::now());
+            let backlog = self.get_or_add(bucket, None);
+            backlog.change(|queue| {
+                *queue = recovered;
+                holes.iter().for_each(|hole| queue.skip(hole.sequence));
+            });
+            backlog
+                .tail
+                .try_lock()
+                .expect("nothing commits during recovery")
+                .holes = holes;
         }
     }
 
@@ -122,13 +141,25 @@ impl Backlog {
     }
 
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
-        let result = change(&mut self.queue());
+        let mut queue = self.queue();
+        let result = change(&mut queue);
+        self.given_up
+            .send_if_modified(|seen| std::mem::replace(seen, queue.given_up) != queue.given_up);
+        drop(queue);
         self.changed.send_replace(());
         result
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
+    }
+
+    /// Like [`Self::until`], for a condition that changes only when an entry is lost or abandoned.
+    pub(crate) async fn until_given_up(&self, holds: impl Fn(&Queue) -> bool) {
+        let mut changes = self.given_up.subscribe();
+        while !holds(&self.queue()) {
+            let _ = changes.changed().await;
+        }
     }
 
     /// Waits until `holds` returns `true`.

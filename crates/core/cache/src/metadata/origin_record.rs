@@ -54,6 +54,10 @@ pub(crate) struct RecordState {
     /// The pages that are being fetched.
     pub(crate) leases: BTreeMap<u64, LeaseState>,
     pub(crate) last_lease: u64,
+    /// The pages that readers have announced, while a task is fetching them.
+    pub(crate) announced: Option<BTreeSet<u64>>,
+    /// When a waiting reader last caused an announcement.
+    pub(crate) contended_at: Option<Instant>,
     /// The [group](super::probation) that its readers have named.
     pub(crate) group: Option<u64>,
     /// True if the last attempt to store a page failed.
@@ -115,6 +119,8 @@ pub(crate) struct LeaseState {
     pub(crate) number: u64,
     /// `None` for a fetch in this process, which cannot stop without ending its lease.
     pub(crate) until: Option<Instant>,
+    /// True if the page goes straight to the nodes, so that the leader cannot serve it before it is stored.
+    pub(crate) is_streamed: bool,
 }
 
 impl OriginRecord {

@@ -126,9 +126,7 @@ impl Probation {
             groups,
         } = &mut *self.0.lock();
         let (group, now) = (group_of(record), next_stamp());
-        let is_current = |it: &(u64, u64)| now.saturating_sub(it.1) < GROUP_PAUSE.as_nanos() as u64;
-        let began = groups.get(group).filter(is_current).map_or(now, |it| it.0);
-        let began = began.max(now.saturating_sub(MAX_GROUP_AGE.as_nanos() as u64));
+        let began = group_start(groups, group, now);
         groups.insert(group, (began, now), MIN_HISTORY);
 
         let page = record.record.page(index);
@@ -172,6 +170,26 @@ impl Probation {
             window.bytes += page.bytes;
             window.pages.push_front(page);
         }
+    }
+
+    /// Returns whether a new page would displace something, and so outlast the window in a full arena.
+    pub(crate) fn would_accept(
+        &self,
+        catalog: &Catalog,
+        arena: &Arena,
+        record: &OriginRecord,
+        index: u64,
+    ) -> bool {
+        let state = self.0.lock();
+        let since = state.stays.get(hash((&record.key, index)));
+        let since =
+            since.unwrap_or_else(|| group_start(&state.groups, group_of(record), next_stamp()));
+        catalog
+            .oldest_use(
+                Scope::Prefix(&arena.prefix),
+                MIN_WINDOW.0 * arena.page_bytes,
+            )
+            .is_some_and(|oldest| oldest < since)
     }
 
     /// Forgets the pages of deleted objects, which would otherwise stay until new ones arrive.
@@ -255,6 +273,16 @@ impl<T: Copy> History<T> {
         }
         self.newer.insert(hash, value);
     }
+}
+
+/// Returns the stamp at which the current reading of `group` began.
+fn group_start(groups: &History<(u64, u64)>, group: u64, now: u64) -> u64 {
+    let current = groups
+        .get(group)
+        .filter(|(_, last)| now.saturating_sub(*last) < GROUP_PAUSE.as_nanos() as u64);
+    current
+        .map_or(now, |(first, _)| first)
+        .max(now.saturating_sub(MAX_GROUP_AGE.as_nanos() as u64))
 }
 
 /// Returns the group that the object's readers have named, or else its directory.

@@ -73,6 +73,10 @@ impl MaintenanceMetrics {
         self.repaired_bytes.inc_by(bytes);
     }
 
+    pub(crate) fn repaired_bytes(&self) -> u64 {
+        self.repaired_bytes.get()
+    }
+
     pub(crate) fn repaired_chunks(&self) -> u64 {
         self.repaired.get()
     }

@@ -51,6 +51,30 @@ pub(super) fn admits(cache: &Cache, origin: &OriginRecord) -> bool {
         && (!metadata.catalog.retention().is_pinned(&origin.key) || metadata.may_keep(page_bytes))
 }
 
+/// Returns whether page `index` would stay until a reader that is far behind arrives.
+pub(super) fn would_keep(cache: &Cache, origin: &OriginRecord, index: u64) -> bool {
+    let metadata = cache.metadata();
+    let arena = arena(cache, origin);
+    let code = cache.settings().code;
+    let members = cache.nodes().members().all();
+    let on_nodes = members
+        .iter()
+        .map(|member| member.memory.used())
+        .sum::<u64>()
+        / code.width() as u64
+        * code.data() as u64;
+    // The leased pages may not have reserved their space yet.
+    let leased = origin.state().leases.len() as u64 * arena.page_bytes;
+    let is_within = |used: u64, capacity: u64| used + leased < capacity / 100 * FITS_PERCENT;
+    let is_free = is_within(on_nodes, cache.max_room())
+        && (arena.prefix.is_empty()
+            || is_within(metadata.catalog.tally(&arena.prefix).bytes, arena.capacity));
+    is_free
+        || metadata
+            .probation
+            .would_accept(&metadata.catalog, &arena, origin, index)
+}
+
 /// Counts the written extents of a new record toward its quotas and its pin.
 pub(super) fn admit_extents(cache: &Cache, origin: &OriginRecord) {
     let metadata = cache.metadata();

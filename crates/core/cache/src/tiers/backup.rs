@@ -22,7 +22,10 @@ use tracing::{Instrument, debug_span, warn};
 use super::store_limits::StoreLimits;
 use crate::{
     cache::{Cache, value_reader::ValueReader},
-    capacity::backup_requests::{BackupClaim, BackupRequests},
+    capacity::{
+        backup_requests::{BackupClaim, BackupRequests},
+        pace::Rate,
+    },
     metadata::catalog::Object,
     tier_options::TierOptions,
 };
@@ -61,7 +64,7 @@ impl Backups {
             log: log.clone(),
             limits: StoreLimits::new(options).into(),
             pace: Arc::new(Pace {
-                bytes_per_second: options.store_bytes_per_second.0,
+                rate: Rate::new(options.store_bytes_per_second, 256 << 20),
                 next: Mutex::new(clock::now()),
             }),
             share,
@@ -202,7 +205,7 @@ async fn read(
         while reader.remaining() > 0 {
             let permit = stripes.reserve().await.ok()?;
             let pieces = reader.next().await.ok()??;
-            pace.spend(pieces.iter().map(Bytes::len).sum()).await;
+            pace.spend(cache, pieces.iter().map(Bytes::len).sum()).await;
             permit.send(pieces);
         }
         Some(())
@@ -221,17 +224,19 @@ async fn read(
 
 /// A rate limiter shared by all backups.
 struct Pace {
-    bytes_per_second: u64,
+    rate: Rate,
     next: Mutex<Instant>,
 }
 
 impl Pace {
-    async fn spend(&self, bytes: usize) {
+    async fn spend(&self, cache: &Cache, bytes: usize) {
         let turn = {
             let mut next = self.next.lock();
             let turn = clock::now().max(*next);
-            *next =
-                turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.max(1) as f64);
+            *next = turn
+                + Duration::from_secs_f64(
+                    bytes as f64 / cache.pace().yielding(self.rate).max(1) as f64,
+                );
             turn
         };
         time::sleep_until(turn.into()).await;

@@ -60,7 +60,7 @@ impl Demotion {
             {
                 tasks.spawn(task::scoped(self.clone().run_class(class)));
             }
-            time::sleep(Duration::from_secs(1)).await;
+            time::sleep(clock::until_tick(Duration::from_secs(1))).await;
         }
     }
 

@@ -17,7 +17,7 @@ use super::policy_file::PolicyFile;
 use crate::{cache::Cache, keys::tenant::Prefix, metadata::catalog::ObjectRef};
 
 /// The interval between checks for a replaced policy file and for jobs that have ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The delay before retrying after a failure to delete values or set their TTL.
 const RETRY: Duration = Duration::from_secs(5);

@@ -25,9 +25,9 @@ use super::{
     restore::Restores,
 };
 use crate::{
-    cache::Cache,
-    cache::{copies::is_expendable, stored_extents::StoredExtent},
+    cache::{Cache, copies::is_expendable, stored_extents::StoredExtent},
     metadata::{catalog::ObjectRef, origin_record::OriginRecord},
+    transfers::Lane,
 };
 
 /// How long the error of a pass is reported to the readers that were waiting for it.
@@ -129,7 +129,7 @@ pub(crate) fn find_remote(
             .state()
             .leases
             .get(&0)
-            .is_some_and(|it| it.until.is_none())
+            .is_some_and(|lease| lease.until.is_none() && !lease.is_streamed)
     {
         return RemotePage::Relayed(page_end);
     }
@@ -149,6 +149,7 @@ fn claim(
     match intent {
         Intent::Bypass => return Some(None),
         Intent::Peek => return None,
+        Intent::ReadAhead | Intent::Speculate if is_throttled(cache, record) => return None,
         Intent::Read | Intent::ReadAhead | Intent::Speculate => {}
     }
     match PageLease::claim(cache, record, index) {
@@ -156,6 +157,13 @@ fn claim(
         Claim::Uncached if intent != Intent::Speculate => Some(None),
         Claim::Uncached | Claim::Busy => None,
     }
+}
+
+/// Returns whether readers should stop fetching ahead, because the origin has asked the cache for less.
+fn is_throttled(cache: &Cache, record: &OriginRecord) -> bool {
+    let lane = Lane::Fetch(record.record.origin.unwrap_or(0));
+    let leases = record.state().leases.len();
+    cache.transfers().is_overloaded(lane) && leases >= cache.transfers().limit(lane)
 }
 
 /// The pages of one object, for one read in the leader's process.

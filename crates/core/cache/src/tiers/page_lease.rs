@@ -59,7 +59,14 @@ impl PageLease {
         }
         state.last_lease += 1;
         let (number, until) = (state.last_lease, None);
-        state.leases.insert(index, LeaseState { number, until });
+        state.leases.insert(
+            index,
+            LeaseState {
+                number,
+                until,
+                is_streamed: false,
+            },
+        );
         Claim::Granted(Self {
             cache: cache.without_locks(),
             record: record.clone(),
@@ -78,6 +85,15 @@ impl PageLease {
         self.record.state().pages.insert(self.index);
         let page = self.record.record.page(self.index);
         (self.record.page_key(self.index), page.end - page.start)
+    }
+
+    /// Sets [`LeaseState::is_streamed`].
+    pub(super) fn mark_streamed(&self) {
+        self.record
+            .state()
+            .leases
+            .entry(self.index)
+            .and_modify(|lease| lease.is_streamed = true);
     }
 
     /// Makes the lease expire unless this is called again in time. Returns `false` if it has ended.

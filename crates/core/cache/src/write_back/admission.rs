@@ -17,6 +17,7 @@ use crate::{
     metadata::backlog::{
         Backlog,
         ledger::{Ledger, Load, SMALL_BYTES},
+        queue::OLD_WINDOW,
     },
 };
 
@@ -178,8 +179,12 @@ impl Inquiry<'_> {
         if has_room {
             return BacklogReply::Ready;
         }
-        // The next room comes from the window, and thousands of writers may be asking.
+        // The next room comes from the first entries, and thousands of writers may be asking.
         let queue = self.backlog.queue();
-        self.pending(&queue, self.cache.next_version(), queue.window().count())
+        self.pending(
+            &queue,
+            self.cache.next_version(),
+            queue.window().take(OLD_WINDOW).count(),
+        )
     }
 }

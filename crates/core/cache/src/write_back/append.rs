@@ -1,20 +1,29 @@
-//! Commits an entry, and decides whether its writer has to wait for the flush.
+//! Commits entries in [groups](crate::metadata::backlog::group), and decides whether their writers have to wait for the flush.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::{FutureExt, future::join_all};
 use infinicache_engine::Error;
-use infinicache_host::{clock, task};
+use infinicache_host::{clock, stall_point, task};
 use infinicache_membership::label;
-use infinicache_wire::{Attributes, Version, write_back::ThroughReason};
+use infinicache_wire::{Version, write_back::ThroughReason};
+use tokio::sync::oneshot;
 
-use super::{admission::may_append, risk::risk, store::Head};
+use super::{
+    admission::may_append,
+    risk::risk,
+    store::{Head, store_name},
+};
 use crate::{
     cache::Cache,
     keys::backlog_key::EntryKey,
     metadata::{
-        backlog::{Backlog, queue::Entry},
-        catalog::Object,
+        backlog::{
+            Backlog,
+            group::{self, Change, MAX_GROUP, Tail},
+            queue::Entry,
+        },
         extent_list::ExtentList,
         extents::Slice,
     },
@@ -22,22 +31,6 @@ use crate::{
 
 /// How long a commit waits for the earlier ones of its bucket.
 const TAIL_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A write or delete whose conditions hold.
-#[derive(Default)]
-pub(crate) struct Change {
-    /// The stored key of the object.
-    pub(crate) owner: Bytes,
-    /// See [`EntryKey::began`].
-    pub(crate) began: Version,
-    pub(crate) is_delete: bool,
-    pub(crate) slices: Vec<Slice>,
-    pub(crate) attributes: Attributes,
-    /// The stored key of the upload that it completes, and the prefix of that upload's parts.
-    pub(crate) upload: Vec<Bytes>,
-    /// The parts and then the record of that upload.
-    pub(crate) consumed: Vec<Arc<Object>>,
-}
 
 /// Commits `change`, and returns its version. `held` must have the lock of its object.
 ///
@@ -57,77 +50,189 @@ pub(crate) async fn append(
     committing.await.map_err(interrupted)?
 }
 
+/// Queues `change`, and commits groups whenever it gets the tail, until one of them has included `change`.
 async fn commit(cache: &Cache, backlog: &Backlog, change: Change) -> Result<Version, Error> {
-    let metadata = cache.metadata();
-    let busy = || Error::Unreachable("earlier writes of the bucket are still committing".into());
-    let mut tail = clock::within(TAIL_TIMEOUT, backlog.tail.lock())
-        .await
-        .ok_or_else(busy)?;
-    clear_tail(cache, &mut tail).await?;
-
-    let size = change.slices.iter().map(Slice::len).sum();
-    cache.writes().check_composed_length(size)?;
-    let extents = Vec::from_iter(change.slices.iter().map(|it| it.extent.key().clone()));
-    let risk_of_extents = || extents.iter().find_map(|it| risk(cache, backlog, it));
-    let reason = obstacle(cache, backlog, size).or_else(risk_of_extents);
-    let key = EntryKey {
-        owner: change.owner,
-        sequence: backlog.queue().next_sequence(),
-        size,
-        version: cache.next_version(),
-        began: change.began,
-        is_delete: change.is_delete,
-        is_through: reason.is_some(),
-    };
-    let stored = key.encode();
-    let upload = Vec::from_iter(change.upload.iter().map(|it| &it[..]));
-    let head = Head {
-        list: ExtentList::compose(&metadata.extents, &stored, change.slices, &upload, None),
-        attributes: change.attributes,
-        version: Some(key.version),
-        consumed: change.consumed,
-    };
-    // From here on the list keeps its extents from being evicted.
-    if extents.iter().any(|it| metadata.catalog.peek(it).is_none()) {
-        return Err(Error::NoWrite);
-    }
-    let result = head.store(cache, &stored).await;
-    if metadata.catalog.peek(&stored).is_none() {
-        *tail = Some(stored);
-        return result.and(Err(Error::NoWrite));
-    }
-
-    // Only now is it known where the entry itself is.
-    let reason = reason
-        .or_else(|| risk(cache, backlog, &stored))
-        .or_else(risk_of_extents);
     cache
-        .metrics()
-        .write_back
-        .count_write(&backlog.bucket, reason);
-    let version = key.version;
-    let entry = Entry {
-        is_through: reason.is_some(),
-        ..Entry::new(key)
+        .writes()
+        .check_composed_length(change.slices.iter().map(Slice::len).sum())?;
+    let owner = change.owner.clone();
+    let (sender, mut committed) = oneshot::channel();
+    backlog.waiting.lock().push_back((change, sender));
+    let interrupted = || Err(Error::TimedOut("the commit was interrupted".into()));
+    let error = loop {
+        let tail = tokio::select! {
+            biased;
+            result = &mut committed => return result.unwrap_or_else(|_| interrupted()),
+            tail = clock::within(TAIL_TIMEOUT, backlog.tail.lock()) => tail,
+        };
+        let Some(mut tail) = tail else {
+            break Error::Unreachable("earlier writes of the bucket are still committing".into());
+        };
+        if let Err(error) = clear_tail(cache, backlog, &mut tail).await {
+            break error;
+        }
+        commit_group(cache, backlog, &mut tail).await;
     };
-    backlog.change(|it| it.push(entry));
-    result.map(|()| version)
+    // If a group has taken the change meanwhile, its key must stay locked until that has ended.
+    backlog
+        .waiting
+        .lock()
+        .retain(|(change, _)| change.owner != owner);
+    committed.await.unwrap_or(Err(error))
 }
 
-/// Deletes the object in [`Backlog::tail`].
-pub(super) async fn clear_tail(cache: &Cache, tail: &mut Option<Bytes>) -> Result<(), Error> {
-    if let Some(key) = tail {
-        cache.delete(key).await?;
+async fn commit_group(cache: &Cache, backlog: &Backlog, tail: &mut Tail) {
+    let limit = if cache.peers_recover(label::GROUP_COMMIT) {
+        MAX_GROUP
+    } else {
+        1
+    };
+    let first = backlog.queue().next_sequence();
+    let mut stores = Vec::new();
+    while stores.len() < limit {
+        let Some((change, sender)) = backlog.waiting.lock().pop_front() else {
+            break;
+        };
+        let (entry, head) =
+            NewEntry::prepare(cache, backlog, change, first, first + stores.len() as u64);
+        stores.push(async move { (entry.store(cache, head).await, entry, sender) }.boxed());
     }
-    *tail = None;
+    let mut failed = Vec::new();
+    for (result, entry, sender) in join_all(stores).await {
+        let EntryKey {
+            sequence, version, ..
+        } = entry.key;
+        let stored = entry.key.encode();
+        if cache.metadata().catalog.peek(&stored).is_none() {
+            tail.obsolete.push(stored);
+            failed.push(EntryKey::placeholder(&backlog.bucket, sequence, version));
+            let _ = sender.send(result.and(Err(Error::NoWrite)));
+            continue;
+        }
+        // The numbers of failed entries at the end of a group are used again.
+        for hole in failed.drain(..) {
+            let mut queue = backlog.queue();
+            queue.push(Entry::new(hole.clone()));
+            queue.skip(hole.sequence);
+            tail.holes.push(hole);
+        }
+        entry.push(cache, backlog);
+        let _ = sender.send(result.map(|()| version));
+    }
+    backlog.change(|_| ());
+}
+
+/// An entry that is not in the queue yet.
+struct NewEntry {
+    key: EntryKey,
+    extents: Vec<Bytes>,
+    reason: Option<ThroughReason>,
+}
+
+impl NewEntry {
+    /// Makes `change` the entry `sequence` of the group that starts at `first`.
+    fn prepare(
+        cache: &Cache,
+        backlog: &Backlog,
+        change: Change,
+        first: u64,
+        sequence: u64,
+    ) -> (Self, Head) {
+        let size = change.slices.iter().map(Slice::len).sum();
+        let extents = Vec::from_iter(change.slices.iter().map(|slice| slice.extent.key().clone()));
+        let reason = obstacle(cache, backlog, size, &extents);
+        let version = cache.next_version();
+        let key = EntryKey {
+            owner: change.owner,
+            sequence,
+            size,
+            version,
+            began: backlog.queue().begin(change.order, change.began, version),
+            is_delete: change.is_delete,
+            is_through: reason.is_some(),
+        };
+        let upload = Vec::from_iter(change.upload.iter().map(|key| &key[..]));
+        let head = Head {
+            list: ExtentList::compose(
+                &cache.metadata().extents,
+                &key.encode(),
+                change.slices,
+                &upload,
+                None,
+            ),
+            attributes: group::mark(change.attributes, first),
+            version: Some(version),
+            consumed: change.consumed,
+        };
+        (
+            Self {
+                key,
+                extents,
+                reason,
+            },
+            head,
+        )
+    }
+
+    async fn store(&self, cache: &Cache, head: Head) -> Result<(), Error> {
+        // From here on the head's list keeps its extents from being evicted.
+        if self
+            .extents
+            .iter()
+            .any(|key| cache.metadata().catalog.peek(key).is_none())
+        {
+            return Err(Error::NoWrite);
+        }
+        stall_point("store_entry").await;
+        head.store(cache, &self.key.encode()).await
+    }
+
+    fn push(self, cache: &Cache, backlog: &Backlog) {
+        // Only now is it known where the entry itself is, and how much room the rest of its group has taken.
+        let reason = self
+            .reason
+            .or_else(|| risk(cache, backlog, &self.key.encode()))
+            .or_else(|| obstacle(cache, backlog, self.key.size, &self.extents));
+        cache
+            .metrics()
+            .write_back
+            .count_write(&backlog.bucket, reason);
+        backlog.queue().push(Entry {
+            is_through: reason.is_some(),
+            ..Entry::new(self.key)
+        });
+    }
+}
+
+/// Does the work in `tail`.
+pub(super) async fn clear_tail(
+    cache: &Cache,
+    backlog: &Backlog,
+    tail: &mut Tail,
+) -> Result<(), Error> {
+    while let Some(key) = tail.obsolete.last() {
+        cache.delete(key).await?;
+        tail.obsolete.pop();
+    }
+    while let Some(hole) = tail.holes.first() {
+        store_name(cache, backlog, hole).await?;
+        tail.holes.remove(0);
+    }
     Ok(())
 }
 
-/// Returns why no write of `size` bytes can be acknowledged from the pool, wherever its chunks are.
-fn obstacle(cache: &Cache, backlog: &Backlog, size: u64) -> Option<ThroughReason> {
+/// Returns why no write of `size` bytes in `extents` can be acknowledged from the pool.
+fn obstacle(
+    cache: &Cache,
+    backlog: &Backlog,
+    size: u64,
+    extents: &[Bytes],
+) -> Option<ThroughReason> {
     if !cache.peers_recover(label::WRITE_BACK) {
         Some(ThroughReason::OldProxy)
+    } else if !may_append(cache, backlog, size) {
+        Some(ThroughReason::Backlog)
     } else {
-        (!may_append(cache, backlog, size)).then_some(ThroughReason::Backlog)
+        extents.iter().find_map(|key| risk(cache, backlog, key))
     }
 }

@@ -1,7 +1,6 @@
 //! Drives the backlog of each bucket: starts transfers, detects losses, and removes finished entries.
 
 use std::{
-    slice,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -9,6 +8,7 @@ use std::{
 use futures_util::{FutureExt, future::join_all};
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point, task};
+use infinicache_membership::label;
 use infinicache_wire::Version;
 use tokio::{task::JoinSet, time};
 use tracing::{debug, error, warn};
@@ -17,16 +17,17 @@ use super::{
     append::clear_tail,
     cached::replace_cached,
     decisions,
-    store::{Head, intact, is_pool_stopping},
-    transfer::{ConditionForms, PartLimit, SETTLE_TIMEOUTS, Transfer},
+    store::{Head, intact, is_pool_stopping, store_name},
+    transfer::{ConditionForms, SETTLE_TIMEOUTS, Transfer},
 };
 use crate::{
     cache::Cache,
-    keys::backlog_key::cursor_key,
+    keys::backlog_key::{EntryKey, cursor_key},
     metadata::backlog::{
         Backlog,
-        queue::{Entry, State},
+        queue::{Entry, OLD_WINDOW, State},
     },
+    transfers::Lane,
 };
 
 /// The interval between checks for losses, and between attempts while the nodes fail.
@@ -34,6 +35,19 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// The minimum interval between warnings about a failing flush.
 const WARN_EVERY: Duration = Duration::from_secs(30);
+
+/// The number of entries that are flushed concurrently, unless the origin takes more parts than that. Their
+/// lookups and publications use up the leader's default of 64 requests each.
+const MIN_WINDOW: usize = 256;
+
+/// The memory for the small entries among them.
+const MAX_HELD_BYTES: u64 = 32 << 20;
+
+/// The number of finished entries that are cached, or deleted from the nodes, concurrently.
+const BATCH: usize = 128;
+
+/// The pause after a search for losses as a multiple of its duration, which limits it to a twentieth of a core.
+const PAUSE_FACTOR: u32 = 20;
 
 /// Flushes all backlogs, once the cache is open. Never returns.
 pub(crate) async fn run(cache: Cache) {
@@ -61,23 +75,19 @@ struct Flusher<'a> {
 
 impl Flusher<'_> {
     async fn flush(self) {
-        let mut limit = Arc::new(PartLimit::new(self.cache));
+        let starting = Arc::default();
         let forms = Arc::new(ConditionForms::default());
         let mut changes = self.backlog.changes();
         let mut transfers = JoinSet::new();
-        let mut started = Vec::<Version>::new();
+        let mut started = Version::default();
         loop {
             changes.mark_unchanged();
             while transfers.try_join_next().is_some() {}
-            let window = Vec::from_iter(self.backlog.queue().window().map(|it| it.key.clone()));
-            if window.is_empty() && !started.is_empty() {
-                limit = Arc::new(PartLimit::new(self.cache));
-            }
-            for key in window.iter().filter(|it| !started.contains(&it.version)) {
-                let transfer = Transfer::new(self.cache, self.backlog, &limit, &forms, key);
+            for key in self.next_to_start(started) {
+                started = key.version;
+                let transfer = Transfer::new(self.cache, self.backlog, &starting, &forms, &key);
                 transfers.spawn(task::scoped(transfer.run()));
             }
-            started = window.iter().map(|it| it.version).collect();
 
             if let Err(error) = self.remove_finished().await {
                 debug!(bucket = self.backlog.bucket, %error, "cannot record the progress of a flush");
@@ -88,13 +98,52 @@ impl Flusher<'_> {
         }
     }
 
+    /// Returns the entries beyond the version `started` whose transfers may begin.
+    fn next_to_start(self, started: Version) -> Vec<EntryKey> {
+        let Self { cache, backlog } = self;
+        let prefix = format!("{}/", backlog.bucket);
+        let limit = match cache.metadata().policies.origin(prefix.as_bytes()) {
+            Some((source, _))
+                if cache.peers_recover(label::GROUP_COMMIT) && !source.origin().is_directory() =>
+            {
+                cache
+                    .transfers()
+                    .limit(Lane::Flush(source.id()))
+                    .max(source.origin().limit().unwrap_or(0))
+                    .max(MIN_WINDOW)
+            }
+            _ => OLD_WINDOW,
+        };
+        let queue = backlog.queue();
+        let mut held_bytes = 0;
+        let mut early = 0;
+        let fits = |entry: &&Entry| {
+            // A small entry waits in memory, and can send nothing before its turn.
+            if !cache.is_bulk(entry.key.size) {
+                held_bytes += entry.key.size;
+                early += usize::from(!queue.is_in_turn(&entry.key));
+            }
+            held_bytes <= MAX_HELD_BYTES && early < OLD_WINDOW
+        };
+        let window = queue.window().take(limit).take_while(fits);
+        // A placeholder may share its version with the next entry.
+        let new = window.filter(|entry| entry.key.version > started && !entry.key.is_placeholder());
+        new.map(|entry| entry.key.clone()).collect()
+    }
+
     async fn remove_finished(self) -> Result<(), Error> {
         let Self { cache, backlog } = self;
         let cursor = cursor_key(&backlog.bucket);
         let finished = backlog.queue().finished();
         decisions::record(cache, backlog, &finished).await?;
-        for entry in &finished {
-            replace_cached(cache, entry).await?;
+        // At most one entry of an object has changed its origin, so their order does not matter.
+        for batch in finished.chunks(BATCH) {
+            let replaced = join_all(
+                batch
+                    .iter()
+                    .map(|entry| replace_cached(cache, entry).boxed()),
+            );
+            replaced.await.into_iter().collect::<Result<(), _>>()?;
         }
         if !finished.is_empty() || backlog.queue().has_cursor() {
             let attributes = backlog.queue().cursor_after(&finished, clock::now());
@@ -119,16 +168,18 @@ impl Flusher<'_> {
             backlog.change(|it| it.remove(&finished));
         }
 
-        let next = || backlog.queue().garbage.last().cloned();
-        while let Some(key) = next() {
-            cache.delete(&key).await?;
-            backlog.change(|it| it.garbage.pop());
+        let garbage = Vec::from_iter(backlog.queue().garbage.clone());
+        for batch in garbage.chunks(BATCH) {
+            let deleted = join_all(batch.iter().map(|key| cache.delete(key).boxed()));
+            deleted.await.into_iter().collect::<Result<Vec<_>, _>>()?;
+            backlog.change(|queue| batch.iter().for_each(|key| _ = queue.garbage.remove(key)));
         }
         // The cursor goes last, so that an idle bucket keeps no node awake.
         if let Ok(mut tail) = backlog.tail.try_lock() {
-            clear_tail(cache, &mut tail).await?;
-            *tail = backlog.queue().reset().then_some(cursor);
-            clear_tail(cache, &mut tail).await?;
+            clear_tail(cache, backlog, &mut tail).await?;
+            tail.obsolete
+                .extend(backlog.queue().reset().then_some(cursor));
+            clear_tail(cache, backlog, &mut tail).await?;
         }
         Ok(())
     }
@@ -139,8 +190,11 @@ impl Flusher<'_> {
         let prefix = format!("{bucket}/");
         let mut warned = None;
         loop {
+            let mut pause = TICK;
             if cache.check_open().is_ok() {
-                self.find_losses().await;
+                pause = pause
+                    .max(self.find_losses().await * PAUSE_FACTOR)
+                    .min(TICK * 10);
             }
             let now = clock::now();
             let origin = cache.metadata().policies.origin(prefix.as_bytes());
@@ -162,11 +216,13 @@ impl Flusher<'_> {
                     key, error, "cannot flush a write; will retry"
                 );
             }
-            time::sleep(TICK).await;
+            time::sleep(pause).await;
         }
     }
 
-    async fn find_losses(self) {
+    /// Marks the entries whose bytes are gone, and returns how long the search took.
+    async fn find_losses(self) -> Duration {
+        let began = clock::now();
         let Self { cache, backlog } = self;
         let entries = Vec::from_iter(backlog.queue().entries().cloned());
         let mut unnamed = Vec::new();
@@ -185,18 +241,14 @@ impl Flusher<'_> {
                 unnamed.push(entry.key);
             }
         }
-        // The next leader needs the names. The lock orders this before the entry's deletion.
+        let elapsed = clock::now() - began;
+        // The next leader needs the names.
         for key in unnamed {
-            let stored = key.encode();
-            let held = cache.lock(slice::from_ref(&stored)).await;
-            let is_queued = backlog
-                .queue()
-                .get(key.sequence)
-                .is_some_and(|it| it.key == key);
-            if is_queued && Head::default().store(&held, &stored).await.is_err() {
-                return;
+            if store_name(cache, backlog, &key).await.is_err() {
+                break;
             }
         }
+        elapsed
     }
 }
 

@@ -1,11 +1,15 @@
 //! Tells writers whether they have to wait, and operators what a backlog contains.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use infinicache_engine::Error;
 use infinicache_host::fail_point;
 use infinicache_wire::{
     Version,
+    cache_report::TransferReport,
     write_back::{BacklogReply, BacklogReport, Pending},
 };
 
@@ -146,6 +150,31 @@ impl Cache {
             held_objects: after_loss.filter(|it| it.state == State::Unflushed).count() as u64,
             ..self.metrics().write_back.counters(&backlog.bucket)
         }
+    }
+
+    /// Returns the bytes that each flush has sent since this leader took over, and those that are left.
+    pub fn flush_progress(&self) -> Vec<TransferReport> {
+        let progress = |backlog: Arc<Backlog>| {
+            let queue = backlog.queue();
+            let sent: u64 = queue.window().map(|entry| entry.sent_bytes).sum();
+            TransferReport {
+                name: format!("flush {}", backlog.bucket),
+                done_bytes: self
+                    .metrics()
+                    .write_back
+                    .counters(&backlog.bucket)
+                    .flushed_bytes
+                    + sent,
+                left_bytes: queue.bytes().saturating_sub(sent),
+                bytes_per_second: 0,
+            }
+        };
+        self.metadata()
+            .backlogs
+            .all()
+            .into_iter()
+            .map(progress)
+            .collect()
     }
 
     /// Returns the age of the oldest unflushed write, if there is one.

@@ -8,7 +8,7 @@ use infinicache_wire::{Attributes, Expiry, Version};
 use crate::{
     cache::Cache,
     keys::backlog_key::EntryKey,
-    metadata::{catalog::Object, extent_list::ExtentList},
+    metadata::{backlog::Backlog, catalog::Object, extent_list::ExtentList},
 };
 
 /// An empty object to store. It never expires.
@@ -42,6 +42,25 @@ impl Head {
         };
         Box::pin(upload.commit(&options)).await.map(drop)
     }
+}
+
+/// Stores the entry `key` without content, unless it has left the queue.
+pub(super) async fn store_name(
+    cache: &Cache,
+    backlog: &Backlog,
+    key: &EntryKey,
+) -> Result<(), Error> {
+    let stored = key.encode();
+    // The lock orders this before the entry's deletion.
+    let held = cache.lock(std::slice::from_ref(&stored)).await;
+    if backlog
+        .queue()
+        .get(key.sequence)
+        .is_none_or(|entry| entry.key != *key)
+    {
+        return Ok(());
+    }
+    Head::default().store(&held, &stored).await
 }
 
 /// Returns the object of an entry, unless that or any of its bytes are lost.

@@ -3,7 +3,7 @@
 //! - `state`: what the steps share; `attempt`: runs them until the entry is published;
 //! - `content`: reads the bytes; `progress`: counts each only once;
 //! - `sources`: finds the bytes that the origin can copy itself;
-//! - `parts`, `limit`: the multipart upload;
+//! - `parts`: the multipart upload;
 //! - `publish`, `conditions`: the request that makes the entry visible, and its condition;
 //! - `confirm`: finds out whether such a request took effect although it failed.
 
@@ -11,13 +11,11 @@ mod attempt;
 mod conditions;
 mod confirm;
 mod content;
-mod limit;
+
 mod parts;
 mod progress;
 mod publish;
 mod sources;
 mod state;
 
-pub(super) use self::{
-    conditions::ConditionForms, confirm::SETTLE_TIMEOUTS, limit::PartLimit, state::Transfer,
-};
+pub(super) use self::{conditions::ConditionForms, confirm::SETTLE_TIMEOUTS, state::Transfer};

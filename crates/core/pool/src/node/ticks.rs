@@ -63,8 +63,6 @@ struct TickState {
 impl Ticker {
     /// Ticks until the leader must step down.
     pub(crate) async fn run(&self) {
-        let mut ticks = time::interval(TICK);
-        ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
         let now = clock::now();
         let mut last = TickState {
             tick: now,
@@ -75,10 +73,10 @@ impl Ticker {
             fenced: Duration::ZERO,
         };
         loop {
-            ticks.tick().await;
             if let Err(why) = self.tick(&mut last) {
                 return self.termination.end(why);
             }
+            time::sleep(clock::until_tick(TICK)).await;
         }
     }
 

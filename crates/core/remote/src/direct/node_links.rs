@@ -3,22 +3,23 @@
 //! Such a client has no relay, and cannot replace a member. After any failure it sends or requests
 //! the bytes through the gateway, which can.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, NodeLink, Pool, Source,
-    WriteOptions, read::read_ranges_into, upload,
+    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, NodeLink, Pool, Reader,
+    Source, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload,
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
+use infinicache_pages::from_nodes;
 use infinicache_wire::{
     MemberId, Reply, Request, WriteId,
-    control::{Located, Opened, Placed},
+    control::{Located, Opened, Placed, Route},
     token::Permission,
 };
 use tracing::debug;
 
-use super::{Direct, Path};
+use super::{Direct, Path, Registration};
 
 /// How long requests wait for the first connection to a node.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -64,6 +65,57 @@ impl NodeLinks {
         ranges: Vec<(u64, &mut [u8])>,
         timeout: Duration,
     ) -> Result<(), Error> {
+        let chunks = self.register(located)?;
+        read_ranges_into(&self.transfer(None), &chunks, ranges, timeout).await
+    }
+
+    /// Returns the bytes of `range`, one stripe after another.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the location is invalid.
+    pub fn stream(
+        &self,
+        located: Located,
+        range: Range<u64>,
+    ) -> Result<infinicache_pages::Chunks, Error> {
+        Ok(from_nodes(Reader::new(
+            self.transfer(None),
+            self.register(located)?,
+            range,
+        )))
+    }
+
+    /// Reconstructs the chunks with the indexes in `targets`, and sends them to their members over `routes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless all targets have all units.
+    pub async fn rebuild(
+        &self,
+        located: Located,
+        targets: &[(usize, MemberId)],
+        routes: Vec<Route>,
+    ) -> Result<(), Error> {
+        let chunks = self.register(located)?;
+        let _routes = self
+            .direct
+            .register(chunks.write, Permission::Put, routes, &[]);
+        match rebuild(
+            &self.transfer(None),
+            &chunks,
+            targets,
+            0..chunks.geometry.stripes(),
+        )
+        .await?
+        .first()
+        {
+            Some(index) => Err(Error::Unreachable(format!("the node for chunk {index}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn register(&self, located: Located) -> Result<Chunks, Error> {
         let Located {
             write,
             members,
@@ -73,16 +125,16 @@ impl NodeLinks {
         let code = Code::new(located.data.into(), located.parity.into()).ok();
         let code = code.filter(|it| it.width() == members.len());
         let code = code.ok_or_else(|| Error::Protocol("the value's code is invalid".into()))?;
-        let _routes = self
+        let routes = self
             .direct
             .register(write, Permission::Get, routes, &members);
-        let chunks = Chunks {
+        Ok(Chunks {
             write,
             geometry: Geometry::new(located.size, code),
             level: located.level,
             members: members.into(),
-        };
-        read_ranges_into(&self.transfer(None), &chunks, ranges, timeout).await
+            _routes: Arc::new(routes),
+        })
     }
 
     /// Sends `size` bytes as the units of a write, and waits until all are acknowledged. `source` must
@@ -204,6 +256,7 @@ struct Chunks {
     geometry: Geometry,
     level: u8,
     members: Arc<[Option<MemberId>]>,
+    _routes: Arc<Registration>,
 }
 
 impl Holders for Chunks {

@@ -247,6 +247,10 @@ pub struct CacheFigures {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preload: Vec<PreloadStatus>,
 
+    /// Progress, rate and time left of the unfinished flushes, pins, preloads and repairs
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<String>,
+
     /// Fraction of reads that found a value
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hit_ratio: Option<String>,

@@ -4,7 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use infinicache_wire::{NodeClass, cache_report::CacheReport};
+use infinicache_wire::{
+    NodeClass,
+    cache_report::{CacheReport, TransferReport},
+};
 use k8s_openapi::jiff::Timestamp;
 
 use super::{conditions::seconds, view::View};
@@ -17,6 +20,9 @@ use crate::{
 
 /// The minimum interval between writes that only change statistics, in seconds.
 const MIN_UPDATE_SECONDS: i64 = 30;
+
+/// The most transfers that the status lists. The status page has all.
+const MAX_TRANSFERS: usize = 16;
 
 pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     let now = Some(seconds(view.observed.at).to_string());
@@ -62,9 +68,32 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
         hosts: hosts.map(|it| it.count.into()),
         code: hosts.map(|it| it.code.clone()),
         hit_ratio: hit_ratio(report),
+        transfers: report
+            .transfers
+            .iter()
+            .take(MAX_TRANSFERS)
+            .map(transfer)
+            .collect(),
         figures_at: now,
         ..unknown
     }
+}
+
+fn transfer(report: &TransferReport) -> String {
+    let total = report.done_bytes.saturating_add(report.left_bytes);
+    let pace = report.time_left().map_or("no progress".into(), |left| {
+        format!(
+            "{}/s, {}s left",
+            size(report.bytes_per_second),
+            left.as_secs()
+        )
+    });
+    format!(
+        "{}: {} of {}, {pace}",
+        report.name,
+        size(report.done_bytes),
+        size(total)
+    )
 }
 
 /// Returns how many values are missing chunks, excluding those that only await evacuation.

@@ -20,6 +20,23 @@ pub struct Item {
     pub(super) headers: Arc<HeaderMap>,
 }
 
+impl Item {
+    /// Returns the item with the path and query `target`, for a client without logins.
+    pub fn at(target: String) -> Self {
+        Self {
+            name: String::new(),
+            size: 0,
+            target,
+            headers: Arc::default(),
+        }
+    }
+
+    /// Returns its path and query at the mirror.
+    pub fn target(&self) -> &str {
+        &self.target
+    }
+}
+
 /// A list of items whose memory is limited.
 #[derive(Default)]
 pub(super) struct Items {

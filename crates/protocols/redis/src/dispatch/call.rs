@@ -41,11 +41,16 @@ pub(crate) async fn call_in_session<R: Input, W: Output>(
             Flow::Continue,
         ));
     }
-    // Every reader trusts a stored page.
+    // Every reader trusts a stored page, and a task has tokens for the values of any user.
     let is_pool_process = session.is_pool_process();
-    let is_fetch = || args[0].eq_ignore_ascii_case(control::Verb::Fetch.name().as_bytes());
-    if matches!(verb, Verb::Smart(_)) && !is_pool_process && is_fetch() {
-        return Err(ErrorReply::text("NOPERM IC.FETCH requires the pool secret"));
+    if matches!(verb, Verb::Smart(_)) && !is_pool_process {
+        for name in [control::Verb::Fetch.name(), control::Verb::Transfer.name()] {
+            if args[0].eq_ignore_ascii_case(name.as_bytes()) {
+                return Err(ErrorReply::quoting(format!(
+                    "NOPERM {name} requires the pool secret"
+                )));
+            }
+        }
     }
     if matches!(verb, Verb::Smart(_)) && !is_pool_process && hidden::selects_mirrors(args) {
         return Err(ErrorReply::text(

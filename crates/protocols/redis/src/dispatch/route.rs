@@ -112,7 +112,10 @@ async fn route<R: Input, W: Output>(
             report(session, name, flow)
         }
     };
-    if let Some(args) = monitored {
+    // Workers wait for tasks even in an idle cache.
+    if let Some(args) = monitored
+        && spec.name != "ic.transfer"
+    {
         session.feed_monitors(&args);
     }
     flow
@@ -157,8 +160,8 @@ async fn run_session_command<R: Input, W: Output>(
         Ok((reply, flow)) => (Ok(reply), flow),
         Err(refused) => (Err(refused), Flow::Continue),
     };
-    // `IC.LEASE` waits on purpose.
-    if spec.verb.is_logged() && spec.name != "ic.lease" {
+    // These two wait on purpose.
+    if spec.verb.is_logged() && !matches!(spec.name, "ic.lease" | "ic.transfer") {
         session.record_slow_log_with(spec, &args, args.len(), clock::now() - session.begun);
     }
     let is_unsubscribed = matches!(

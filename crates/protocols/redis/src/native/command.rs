@@ -33,6 +33,7 @@ pub(crate) async fn run(
         }
         ControlCommand::Locate { key: name, .. }
         | ControlCommand::Revalidate { key: name }
+        | ControlCommand::Warm { key: name, .. }
         | ControlCommand::Backlog { key: name, .. }
         | ControlCommand::Delete { key: name, .. }
         | ControlCommand::Page { key: name, .. }

@@ -103,6 +103,12 @@ pub(crate) async fn run(
             ..
         } => location(keyspace.locate(owned, &key, direct, wanted, holder).await?),
         ControlCommand::Lease(renewal) => document(&keyspace.renew_key_leases(&renewal).await),
+        ControlCommand::Transfer(request) => {
+            document(&Box::pin(keyspace.serve_worker(*request)).await?)
+        }
+        ControlCommand::Warm { key, ranges } => {
+            document(&Box::pin(keyspace.warm_ranges(&key, &ranges)).await?)
+        }
         ControlCommand::Page { key, request } => {
             document(&keyspace.find_page(owned, &key, &request, false)?)
         }

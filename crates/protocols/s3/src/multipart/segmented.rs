@@ -74,7 +74,7 @@ pub(crate) async fn put(
             metadata: metadata.clone(),
             digests: content.digests.get()?,
         };
-        composed.metadata.add(UNFLUSHED, "");
+        composed.metadata.add(UNFLUSHED, write_back::order(call));
         let Outcome::Stored(stored) = composed.store(call, &key, &options).await? else {
             return Err(S3Error::UNAVAILABLE);
         };

@@ -9,6 +9,7 @@ use infinicache_http::{
     Body, ByteRange, Conditions, Object, Precondition, ReadFailure, Response, content_range,
     etag_matches, http_date,
 };
+use infinicache_wire::s3_direct::WILL_READ;
 
 use super::origin_checksum;
 use crate::{
@@ -49,6 +50,9 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
             object
         };
         let (mut response, range) = head(&call, &object, &conditions, range)?;
+        if is_head && call.header(WILL_READ).is_some() {
+            Box::pin(direct::announce(&call, &object)).await?;
+        }
         if is_head || range.is_empty() {
             return Ok(response);
         }

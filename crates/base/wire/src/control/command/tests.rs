@@ -42,6 +42,18 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
     prop_oneof![
         Just(ControlCommand::Nodes),
         Just(ControlCommand::Link),
+        any::<(u64, u16, Vec<u64>)>().prop_map(
+            |(worker, slots, origins)| ControlCommand::Transfer(
+                WorkerRequest::Offer(transfers::Offer {
+                    worker,
+                    slots,
+                    origins
+                })
+                .into()
+            )
+        ),
+        (keys(), any::<Vec<Range<u64>>>())
+            .prop_map(|(key, ranges)| ControlCommand::Warm { key, ranges }),
         (keys(), any::<u64>().prop_map(BacklogRequest::Admit))
             .prop_map(|(key, request)| ControlCommand::Backlog { key, request }),
         keys().prop_map(|key| ControlCommand::Revalidate { key }),

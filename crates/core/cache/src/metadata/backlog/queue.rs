@@ -3,7 +3,7 @@
 mod decisions;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Bound::{Included, Unbounded},
     time::{Duration, Instant},
 };
@@ -13,12 +13,15 @@ use infinicache_host::fail_point;
 use infinicache_wire::{Attributes, Version};
 use twox_hash::XxHash3_64;
 
-use crate::keys::backlog_key::{EntryKey, entry_owner};
+use crate::keys::backlog_key::{EntryKey, entry_prefix};
 
-/// The number of entries at the front that are uploaded concurrently.
-const WINDOW: usize = 32;
+/// The most entries at the front that are flushed concurrently. 20 GB/s in files of 64 MiB need about 120.
+pub(crate) const MAX_WINDOW: usize = 1024;
 
-/// The number of keys in doubt at which the flush pauses. With a window more, they fit in a cursor.
+/// The number of entries that release 0.2 flushes concurrently, and so suspects after a failover.
+pub(crate) const OLD_WINDOW: usize = 32;
+
+/// The number of keys in doubt that a cursor names. With that many, all keys are in doubt for the next leader.
 const MAX_DOUBTS: usize = 128;
 
 /// The number of finished entries whose writers can still ask for the outcome.
@@ -76,6 +79,18 @@ impl Entry {
     }
 }
 
+/// The earlier entries that an entry must follow to the origin, besides those of its own key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// All that were committed before it began.
+    #[default]
+    Strict,
+    /// All of those except other unordered writes.
+    UnorderedWrite,
+    /// All of those except other unordered deletes.
+    UnorderedDelete,
+}
+
 /// The entries of a bucket, in the order of their commits.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
@@ -83,6 +98,17 @@ pub(crate) struct Queue {
     entries: BTreeMap<u64, Entry>,
     /// The sequence number of each object's last entry that is not abandoned.
     latest: BTreeMap<Bytes, u64>,
+    /// The stored key and the sequence number of each entry.
+    by_object: BTreeSet<(Bytes, u64)>,
+    /// The sequence numbers of the [gaps](Entry::is_gap).
+    gaps: BTreeSet<u64>,
+    /// The order of the last entries, and the version of the last one before them that had another.
+    run: (Order, Version),
+    last_version: Version,
+    /// A number that changes whenever an entry is lost or abandoned.
+    pub(super) given_up: u64,
+    /// When a cursor was recovered that could not name all keys in doubt.
+    all_in_doubt: Option<Instant>,
     bytes: u64,
     /// The sequence number of the last entry that was removed.
     finished: u64,
@@ -91,7 +117,7 @@ pub(crate) struct Queue {
     /// The recently removed entries.
     outcomes: BTreeMap<Version, Entry>,
     /// The stored keys of removed entries that may still be on the nodes.
-    pub(crate) garbage: Vec<Bytes>,
+    pub(crate) garbage: BTreeSet<Bytes>,
     /// The entries that were given up, and that a new leader would still flush, by sequence number.
     unrecorded: BTreeMap<u64, EntryKey>,
 }
@@ -111,10 +137,11 @@ impl Queue {
             doubts: field(DOUBTS).split(' ').filter_map(doubt).collect(),
             ..Self::default()
         };
+        queue.all_in_doubt = (queue.doubts.len() >= MAX_DOUBTS).then_some(now);
         keys.sort_by_key(|it| it.sequence);
         for key in keys {
             if key.sequence < queue.next_sequence() {
-                queue.garbage.push(key.encode());
+                queue.garbage.insert(key.encode());
                 continue;
             } else if key.sequence > queue.next_sequence() {
                 queue.push(Entry::new(EntryKey {
@@ -123,6 +150,7 @@ impl Queue {
                     ..EntryKey::default()
                 }));
             }
+            queue.last_version = key.version;
             queue.push(Entry::new(key));
         }
         // The previous leader may have sent these.
@@ -137,7 +165,27 @@ impl Queue {
         self.entries.keys().next_back().unwrap_or(&self.finished) + 1
     }
 
+    /// Registers the next entry, which has `version`, and returns its [`EntryKey::began`]. An unordered one counts as
+    /// having begun together with those before it, so every release gives it the same order.
+    pub(crate) fn begin(&mut self, order: Order, began: Version, version: Version) -> Version {
+        if order != self.run.0
+            && !(order == Order::Strict && fail_point("unordered_follows_commit"))
+        {
+            self.run = (order, self.last_version);
+        }
+        self.last_version = version;
+        match order {
+            Order::Strict => began,
+            _ => began.min(self.run.1),
+        }
+    }
+
     pub(crate) fn push(&mut self, entry: Entry) {
+        if entry.is_gap() {
+            self.gaps.insert(entry.key.sequence);
+        }
+        self.by_object
+            .insert((entry.key.owner.clone(), entry.key.sequence));
         self.bytes += entry.key.size;
         self.latest
             .insert(entry.key.owner.clone(), entry.key.sequence);
@@ -154,7 +202,7 @@ impl Queue {
 
     /// Returns the entries whose uploads may run.
     pub(crate) fn window(&self) -> impl Iterator<Item = &Entry> {
-        self.entries().take(WINDOW)
+        self.entries().take(MAX_WINDOW)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -173,10 +221,19 @@ impl Queue {
             .filter(|it| !it.is_finished())
         {
             change(entry);
+            self.given_up += u64::from(matches!(entry.state, State::Lost | State::Abandoned));
             if entry.state == State::Abandoned {
                 self.hide(sequence);
             }
         }
+    }
+
+    /// Abandons a placeholder, for which no request was ever sent.
+    pub(crate) fn skip(&mut self, sequence: u64) {
+        self.update(sequence, |entry| {
+            entry.state = State::Abandoned;
+            entry.is_in_doubt = false;
+        });
     }
 
     /// Returns the last entry of an object.
@@ -192,7 +249,11 @@ impl Queue {
 
     /// Returns whether no earlier entry can still change the object of `key` at the origin.
     pub(crate) fn is_first_of_object(&self, key: &EntryKey) -> bool {
-        self.before(key).all(|it| it.key.owner != key.owner)
+        self.by_object
+            .range((key.owner.clone(), 0)..(key.owner.clone(), key.sequence))
+            .next()
+            .is_none()
+            || fail_point("one_key_keeps_its_order")
     }
 
     fn before(&self, key: &EntryKey) -> impl Iterator<Item = &Entry> {
@@ -201,35 +262,38 @@ impl Queue {
 
     /// Returns whether all entries that `key` depends on have been removed. It is not enough that they
     /// are published, because a new leader would publish them again.
-    fn is_in_turn(&self, key: &EntryKey) -> bool {
-        let is_concurrent = |it: &Entry| it.key.version > key.began || fail_point("flush_in_order");
-        self.is_first_of_object(key) && self.before(key).all(is_concurrent)
+    pub(crate) fn is_in_turn(&self, key: &EntryKey) -> bool {
+        // Versions rise along the queue, so the first entry decides. That of a gap is unknown.
+        let are_concurrent = self
+            .before(key)
+            .next()
+            .is_none_or(|first| first.key.version > key.began)
+            && self.gaps.range(..key.sequence).next().is_none();
+        self.is_first_of_object(key) && (are_concurrent || fail_point("flush_in_order"))
     }
 
     /// Returns whether the origin may show the entry `key` now.
     pub(crate) fn may_publish(&self, key: &EntryKey) -> bool {
         // Without the cursor, a new leader would publish the garbage again.
-        self.is_in_turn(key)
-            && !self.is_in_doubt(&key.owner)
-            && self.doubts.len() < MAX_DOUBTS
-            && self
-                .garbage
-                .iter()
-                .all(|it| entry_owner(it) != Some(&key.owner))
+        let prefix = entry_prefix(&key.owner);
+        let has_garbage = self
+            .garbage
+            .range(prefix.clone()..)
+            .next()
+            .is_some_and(|stored| stored.starts_with(&prefix));
+        self.is_in_turn(key) && !self.is_in_doubt(&key.owner) && !has_garbage
     }
 
     /// Returns whether a late request could undo the next change of an object.
     pub(crate) fn is_in_doubt(&self, owner: &[u8]) -> bool {
-        self.doubts.contains_key(&XxHash3_64::oneshot(owner)) && !fail_point("late_requests_settle")
+        (self.all_in_doubt.is_some() || self.doubts.contains_key(&XxHash3_64::oneshot(owner)))
+            && !fail_point("late_requests_settle")
     }
 
     /// Returns whether only the wait for late requests keeps the next write from the origin.
     pub(crate) fn is_settling(&self) -> bool {
         match self.entries().next() {
-            Some(first) => {
-                first.state == State::Unflushed
-                    && (self.is_in_doubt(&first.key.owner) || self.doubts.len() >= MAX_DOUBTS)
-            }
+            Some(first) => first.state == State::Unflushed && self.is_in_doubt(&first.key.owner),
             None => !self.doubts.is_empty(),
         }
     }
@@ -237,6 +301,7 @@ impl Queue {
     /// Ends the doubts that are older than `age`.
     pub(crate) fn settle(&mut self, now: Instant, age: Duration) {
         self.doubts.retain(|_, since| now < *since + age);
+        self.all_in_doubt.take_if(|since| now >= *since + age);
     }
 
     /// Returns the finished entries at the front.
@@ -254,7 +319,7 @@ impl Queue {
                 .insert(XxHash3_64::oneshot(&entry.key.owner), now);
         }
         let last = finished.last().map_or(self.finished, |it| it.key.sequence);
-        let doubts = self.doubts.keys().take(MAX_DOUBTS + WINDOW);
+        let doubts = self.doubts.keys().take(MAX_DOUBTS);
         let doubts = Vec::from_iter(doubts.map(|it| format!("{it:x}"))).join(" ");
         Attributes::new([(FINISHED, last.to_string()), (DOUBTS, doubts)]).expect("the doubts fit")
     }
@@ -264,12 +329,14 @@ impl Queue {
         for entry in finished {
             let key = &entry.key;
             self.entries.remove(&key.sequence);
+            self.gaps.remove(&key.sequence);
+            self.by_object.remove(&(key.owner.clone(), key.sequence));
             if self.latest.get(&key.owner) == Some(&key.sequence) {
                 self.latest.remove(&key.owner);
             }
             self.bytes -= key.size;
             self.finished = key.sequence;
-            self.garbage.push(key.encode());
+            self.garbage.insert(key.encode());
             self.outcomes.insert(key.version, entry.clone());
             if self.outcomes.len() > MAX_OUTCOMES {
                 self.outcomes.pop_first();
@@ -372,7 +439,7 @@ mod tests {
         let cursor = second.cursor_after(&second.finished(), now);
 
         let mut third = Queue::recover("b", Some(&cursor), keys.clone(), now);
-        assert_eq!(third.garbage.pop(), Some(keys[0].encode()));
+        assert_eq!(third.garbage.pop_first(), Some(keys[0].encode()));
         assert!(due(&third).is_empty());
         third.settle(now, Duration::ZERO);
         assert_eq!(due(&third), [2]);
@@ -390,5 +457,63 @@ mod tests {
         queue.update(3, |it| it.state = State::Lost);
         assert_eq!(queue.discard_held().len(), 2);
         assert_eq!(queue.get(1).unwrap().state, State::Unflushed);
+    }
+
+    #[test]
+    fn unordered_data_precedes_the_commit_file_and_that_the_deletes() {
+        use Order::{Strict, UnorderedDelete, UnorderedWrite};
+        let changes = [
+            ("b/1", UnorderedWrite),
+            ("b/2", UnorderedWrite),
+            ("b/1", UnorderedWrite),
+            ("b/commit", Strict),
+            ("b/3", UnorderedDelete),
+            ("b/4", UnorderedDelete),
+            ("b/5", UnorderedWrite),
+        ];
+        let mut queue = Queue::default();
+        for (sequence, (owner, order)) in (1..).zip(changes) {
+            let mut key = key(owner, sequence, sequence - 1);
+            key.began = queue.begin(order, key.began, key.version);
+            queue.push(Entry::new(key));
+        }
+        for expected in [&[1, 2][..], &[3], &[4], &[5, 6], &[7]] {
+            assert_eq!(due(&queue), expected);
+            for sequence in expected {
+                queue.update(*sequence, |entry| {
+                    entry.state = State::Published(String::new());
+                });
+            }
+            queue.remove(&queue.finished());
+            queue.garbage.clear();
+        }
+    }
+
+    #[test]
+    fn cursor_with_too_many_doubts_puts_all_keys_in_doubt() {
+        let now = Instant::now();
+        let entry = |number| Entry {
+            is_in_doubt: true,
+            ..Entry::new(EntryKey {
+                owner: format!("b/{number}").into(),
+                ..key("", number, 0)
+            })
+        };
+        let finished = Vec::from_iter((1..500).map(entry));
+        let mut first = Queue::default();
+        let mut second = Queue::recover(
+            "b",
+            Some(&first.cursor_after(&finished, now)),
+            Vec::new(),
+            now,
+        );
+        assert!(!first.is_in_doubt(b"b/other"));
+        assert!(
+            finished
+                .iter()
+                .all(|entry| second.is_in_doubt(&entry.key.owner))
+        );
+        second.settle(now, Duration::ZERO);
+        assert!(!second.is_in_doubt(b"b/1"));
     }
 }

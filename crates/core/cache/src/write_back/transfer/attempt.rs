@@ -8,8 +8,7 @@ use infinicache_origin::{
 use super::{
     confirm::Unconfirmed,
     content::{Content, Request},
-    limit::PART_BYTES,
-    parts::Upload,
+    parts::{PART_BYTES, Upload},
     state::{MAX_RETRIES, Target, Transfer, pause},
 };
 use crate::metadata::backlog::queue::{Queue, State};
@@ -24,7 +23,7 @@ impl Transfer {
         let mut upload = None;
         tokio::select! {
             biased;
-            () = self.backlog.until(has_ended) => {}
+            () = self.backlog.until_given_up(has_ended) => {}
             () = self.until_published(&mut upload).boxed() => {}
         }
         if let Some(upload) = upload {
@@ -51,6 +50,7 @@ impl Transfer {
             };
             let target = Target {
                 origin: source.origin(),
+                source: &source,
                 name,
             };
             if let Some(elsewhere) = upload.take_if(|upload| !upload.is_for(&target)) {
@@ -133,8 +133,8 @@ impl Transfer {
             }
         }
         // A single request sends its bytes only in its turn, so it is for small objects: 1 MiB.
-        if size <= self.cache.metadata().policies.page_bytes() / 8 {
-            let (content, md5) = self.hash(0..size).await?;
+        if !self.cache.is_bulk(size) {
+            let (content, md5) = self.hold().await?;
             let request = request(
                 Publication::Put(size, md5, &headers),
                 content,

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_origin::{ContentMd5, Publication, UploadBody};
 
-use super::{limit::PART_BYTES, progress::Step, state::Transfer};
+use super::{progress::Step, state::Transfer};
 use crate::{
-    cache::value_reader::ValueReader, metadata::catalog::Object, write_back::store::intact,
+    cache::value_reader::ValueReader, metadata::catalog::Object, transfers::counted,
+    write_back::store::intact,
 };
 
 /// The size of the pieces of a held body. An origin has to take each within its timeout.
@@ -17,8 +18,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The body of a request that can be repeated.
 pub(super) enum Content {
     InPool(Range<u64>),
-    /// The entry's bytes from this offset on.
-    Held(u64, Vec<Bytes>),
+    Held(Vec<Bytes>),
     Document(Bytes),
 }
 
@@ -36,37 +36,32 @@ impl Transfer {
         intact(&self.cache, &self.key).ok_or_else(|| io::Error::other("the object is lost"))
     }
 
-    /// Returns the bytes of `range` with their MD5. The parts of an object above 78 GiB exceed their
-    /// share of the memory, so they are read twice.
-    pub(super) async fn hash(&self, range: Range<u64>) -> io::Result<(Content, ContentMd5)> {
-        let mut body = self.read(range.clone())?;
-        if range.end - range.start > PART_BYTES {
-            return Ok((Content::InPool(range), ContentMd5::of(body).await?));
-        }
+    /// Returns all bytes of a small entry, with their MD5.
+    pub(super) async fn hold(&self) -> io::Result<(Content, ContentMd5)> {
+        let mut body = self.read(0..self.key.size)?;
         let mut pieces = Vec::new();
         while let Some(piece) = body.try_next().await? {
             // The reader may need its buffers back before it can continue.
             pieces.extend(piece.chunks(PIECE_BYTES).map(Bytes::copy_from_slice));
         }
         let md5 = ContentMd5::of(body_of(pieces.clone())).await?;
-        Ok((Content::Held(range.start, pieces), md5))
+        Ok((Content::Held(pieces), md5))
     }
 
     /// Returns `content` as a body that reports its progress.
     pub(super) fn body(&self, content: &Content) -> io::Result<UploadBody> {
         let (start, body) = match content {
             Content::InPool(range) => (range.start, self.read(range.clone())?),
-            Content::Held(start, pieces) => (*start, body_of(pieces.clone())),
+            Content::Held(pieces) => (0, body_of(pieces.clone())),
             Content::Document(document) => return Ok(body_of(vec![document.clone()])),
         };
+        Ok(counted(body, self.on_sent(start)))
+    }
+
+    /// Returns a function that records how many bytes from `start` on have been sent.
+    pub(super) fn on_sent(&self, start: u64) -> impl Fn(u64) + Send + use<> {
         let progress = self.progress.clone();
-        let mut sent = 0;
-        // A piece counts once the next is asked for. The first is read before there is a connection.
-        let count = move |piece: &Bytes| {
-            progress.advance(Step::Send(start), sent);
-            sent += piece.len() as u64;
-        };
-        Ok(body.inspect_ok(count).boxed())
+        move |sent| _ = progress.advance(Step::Send(start), sent)
     }
 
     pub(super) fn read(&self, range: Range<u64>) -> io::Result<UploadBody> {

@@ -3,21 +3,30 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use infinicache_host::clock;
+use infinicache_engine::Pool;
 use infinicache_origin::{Origin, UploadError};
+use infinicache_wire::{control::StoredExtent, transfers::Task};
 
 use super::{
-    limit::{MAX_PARTS, PART_BYTES},
     progress::Step,
     sources::{COPY_RETRIES, Sources},
     state::{Target, Transfer},
 };
+use crate::{
+    origin_source::OriginSource,
+    transfers::{Demand, Lane, PartBody, Permit},
+};
+
+/// The size of a part, unless an object would have more than [`MAX_PARTS`].
+pub(super) const PART_BYTES: u64 = 8 << 20;
+const MAX_PARTS: u64 = 10_000;
 
 /// An unfinished upload at an origin.
 pub(super) struct Upload {
     origin: Arc<Origin>,
     name: Vec<u8>,
     id: String,
+    source: OriginSource,
     /// The ETag of each part that the origin has.
     parts: parking_lot::Mutex<BTreeMap<u16, String>>,
 }
@@ -30,6 +39,7 @@ impl Upload {
         Ok(Self {
             id: target.origin.create_upload(target.name, headers).await?,
             origin: target.origin.clone(),
+            source: target.source.clone(),
             name: target.name.into(),
             parts: parking_lot::Mutex::default(),
         })
@@ -60,16 +70,25 @@ impl Transfer {
         let mut missing = Vec::from_iter(1..=size.div_ceil(part_bytes) as u16);
         missing.retain(|number| !upload.parts.lock().contains_key(number));
         if let Some(&last_number) = missing.last() {
-            let mut starting = Some(self.limit.starting.lock().await);
+            let mut starting = Some(self.starting.lock().await);
             let start = |number: u16| {
                 let last = starting.take_if(|_| number == last_number);
                 async move {
-                    let permit = self.limit.permits.acquire().await;
+                    let permit = self
+                        .cache
+                        .transfers()
+                        .acquire(Demand::of(Lane::Flush, &upload.source))
+                        .await;
                     drop(last);
                     let end = u64::from(number) * part_bytes;
-                    let adding =
-                        self.add_part(upload, sources, number, end - part_bytes..end.min(size));
-                    Ok(adding.inspect(move |_| drop(permit)).boxed())
+                    let adding = self.add_part(
+                        upload,
+                        sources,
+                        number,
+                        end - part_bytes..end.min(size),
+                        permit,
+                    );
+                    Ok(adding.boxed())
                 }
             };
             let sending = stream::iter(missing)
@@ -86,15 +105,17 @@ impl Transfer {
         sources: &Sources,
         number: u16,
         range: Range<u64>,
+        permit: Permit,
     ) -> Result<(), UploadError> {
         let length = range.end - range.start;
-        let began = clock::now();
         let etag = match self.copy_part(upload, sources, number, &range).await? {
-            Some(etag) => etag,
-            None => self.upload_part(upload, number, range).await?,
+            Some(etag) => {
+                permit.succeed(length);
+                etag
+            }
+            None => self.upload_part(upload, number, range, permit).await?,
         };
         upload.parts.lock().insert(number, etag);
-        self.limit.record_part(clock::now() - began);
         if self.progress.advance(Step::Part(number), length) {
             self.record_progress(|entry| entry.sent_bytes += length);
         }
@@ -124,24 +145,83 @@ impl Transfer {
         Ok(None)
     }
 
+    /// Returns the part's ETag, or `None` unless the worker of `permit` has sent it.
+    async fn delegate_part(
+        &self,
+        upload: &Upload,
+        number: u16,
+        range: &Range<u64>,
+        permit: &mut Permit,
+    ) -> Option<String> {
+        if !permit.has_worker() {
+            return None;
+        }
+        let cache = &self.cache;
+        // They are held until the end, so that a rewrite does not free their chunks.
+        let stored = cache
+            .stored_extents(
+                &*cache.metadata().entry_object(&self.key)?,
+                range.clone(),
+                usize::MAX,
+            )
+            .ok()?;
+        let extents = stored.iter().map(|stored| StoredExtent {
+            range: stored.range.clone(),
+            skip: stored.skip,
+            located: cache.locate_chunks(&stored.extent),
+        });
+        let extents = Vec::from_iter(extents);
+        // Only the leader's reader fills a gap between extents with zeros.
+        if extents
+            .iter()
+            .map(|extent| extent.range.end - extent.range.start)
+            .sum::<u64>()
+            != range.end - range.start
+        {
+            return None;
+        }
+        let task = Task::Part {
+            object: upload.source.object(&self.key.owner, &upload.name),
+            upload: upload.id.clone(),
+            number,
+            extents,
+        };
+        permit
+            .delegate(cache.next_version(), task, self.on_sent(range.start))
+            .await
+    }
+
     async fn upload_part(
         &self,
-        Upload {
-            origin, name, id, ..
-        }: &Upload,
+        upload: &Upload,
         number: u16,
         range: Range<u64>,
+        mut permit: Permit,
     ) -> Result<String, UploadError> {
+        let Upload {
+            origin, name, id, ..
+        } = upload;
         let length = range.end - range.start;
-        let (content, md5) = self.hash(range).await?;
+        if let Some(etag) = self
+            .delegate_part(upload, number, &range, &mut permit)
+            .await
+        {
+            permit.succeed(length);
+            return Ok(etag);
+        }
+        let permit = permit.for_leader().await;
+        let part = PartBody::hash(self.cache.budget(), length, || self.read(range.clone())).await?;
         let mut failures = 0;
         loop {
-            let body = self.body(&content)?;
+            let body = part.open(self.on_sent(range.start))?;
             match origin
-                .upload_part_with_md5(name, id, number, length, md5, body)
+                .upload_part_with_md5(name, id, number, length, part.md5, body)
                 .await
             {
-                Ok(etag) => return Ok(etag),
+                Ok(etag) => {
+                    permit.succeed(length);
+                    return Ok(etag);
+                }
                 Err(error) => self.back_off(error, &mut failures).await?,
             }
         }

@@ -107,7 +107,7 @@ impl Transfer {
     /// Sends one request. Its last bytes leave only under the lease.
     async fn send(
         &self,
-        Target { origin, name }: &Target<'_>,
+        Target { origin, name, .. }: &Target<'_>,
         request: &Request<'_>,
         condition: WriteCondition,
     ) -> Result<String, UploadError> {
@@ -125,7 +125,10 @@ impl Transfer {
             .await
     }
 
-    async fn look_up(&self, Target { origin, name }: &Target<'_>) -> Result<Current, UploadError> {
+    async fn look_up(
+        &self,
+        Target { origin, name, .. }: &Target<'_>,
+    ) -> Result<Current, UploadError> {
         // No request follows for a delete of a missing object, so that would hide a missing bucket.
         let found = if self.key.is_delete {
             origin.stat(name).boxed().await

@@ -7,10 +7,10 @@ use std::{
 
 use infinicache_host::{backoff::Backoff, fail_point, random};
 use infinicache_origin::{Origin, UploadError};
-use tokio::time;
+use tokio::{sync::Mutex, time};
 use tracing::debug;
 
-use super::{conditions::ConditionForms, limit::PartLimit, progress::Progress};
+use super::{conditions::ConditionForms, progress::Progress};
 use crate::{
     cache::Cache,
     keys::backlog_key::EntryKey,
@@ -18,6 +18,7 @@ use crate::{
         Backlog,
         queue::{Entry, State},
     },
+    origin_source::OriginSource,
 };
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -29,7 +30,8 @@ pub(super) const MAX_RETRIES: u32 = 12;
 pub(crate) struct Transfer {
     pub(super) cache: Cache,
     pub(super) backlog: Arc<Backlog>,
-    pub(super) limit: Arc<PartLimit>,
+    /// Held until the last part of an object has started, so that objects finish one after another.
+    pub(super) starting: Arc<Mutex<()>>,
     pub(super) forms: Arc<ConditionForms>,
     pub(super) key: EntryKey,
     pub(super) progress: Arc<Progress>,
@@ -39,20 +41,21 @@ pub(crate) struct Transfer {
 pub(super) struct Target<'a> {
     pub(super) origin: &'a Arc<Origin>,
     pub(super) name: &'a [u8],
+    pub(super) source: &'a OriginSource,
 }
 
 impl Transfer {
     pub(crate) fn new(
         cache: &Cache,
         backlog: &Arc<Backlog>,
-        limit: &Arc<PartLimit>,
+        starting: &Arc<Mutex<()>>,
         forms: &Arc<ConditionForms>,
         key: &EntryKey,
     ) -> Self {
         Self {
             cache: cache.clone(),
             backlog: backlog.clone(),
-            limit: limit.clone(),
+            starting: starting.clone(),
             forms: forms.clone(),
             key: key.clone(),
             progress: Progress::new(backlog),
@@ -97,15 +100,21 @@ impl Transfer {
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut Entry)) {
-        self.backlog.change(|queue| {
-            // Once the entry is removed, another may get its sequence number.
-            if queue
-                .get(self.key.sequence)
-                .is_some_and(|entry| entry.key == self.key)
-            {
-                queue.update(self.key.sequence, change);
-            }
-        });
+        let mut queue = self.backlog.queue();
+        // Once the entry is removed, another may get its sequence number.
+        if queue
+            .get(self.key.sequence)
+            .is_none_or(|entry| entry.key != self.key)
+        {
+            return;
+        }
+        queue.update(self.key.sequence, change);
+        let is_finished = queue.get(self.key.sequence).is_some_and(Entry::is_finished);
+        drop(queue);
+        // Hundreds of transfers wait for changes, but none for the thousands of parts each second.
+        if is_finished {
+            self.backlog.change(|_| ());
+        }
     }
 }
 

@@ -57,6 +57,7 @@ impl Queue {
     fn abandon(&mut self, is_chosen: impl Fn(&Entry) -> bool) -> Vec<EntryKey> {
         let mut abandoned = Vec::new();
         self.latest.clear();
+        self.given_up += 1;
         for (sequence, entry) in &mut self.entries {
             if !entry.is_finished() && is_chosen(entry) {
                 entry.state = State::Abandoned;

@@ -1,0 +1,301 @@
+//! Fetches the missing pages of an origin's object as [bulk transfers](crate::transfers).
+//!
+//! A page is leased only when its transfer starts. A reader that gets there first fetches it itself, so nobody
+//! waits behind this work. Whatever it leaves out, a read fetches or explains.
+
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use infinicache_engine::{Error, WriteOptions, upload};
+use infinicache_host::{clock, task};
+use infinicache_pages::{PageError, StreamedPage};
+use infinicache_wire::{
+    pages::{Intent, PageSource},
+    transfers::{OriginObject, Task},
+};
+use tokio::task::JoinSet;
+use tracing::debug;
+
+use super::{
+    admission, download,
+    page_lease::{Claim, PageLease, is_leased},
+};
+use crate::{
+    cache::Cache,
+    keys::database::Database,
+    metadata::origin_record::OriginRecord,
+    origin_source::OriginSource,
+    transfers::{Demand, Lane, Permit},
+};
+
+/// The most pages of one object that wait: 1 TiB.
+const MAX_ANNOUNCED: usize = 1 << 17;
+
+/// The number of pages that are fetched ahead of readers who wait for each other. They keep S3 busy.
+const CONTENDED_PAGES: u64 = 512;
+
+/// How often such readers move that window.
+const CONTENDED_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The number of concurrent fetches from which range requests count as a download of the whole object.
+const MIN_SCAN_PAGES: usize = 8;
+
+/// The reason for fetching.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// A reader will want the pages. Fetching stops where they would be evicted before that.
+    Announced,
+    /// They belong to a pin or preload that is known to fit.
+    Required,
+}
+
+/// Returns the origin of `record`, and its name there, if the leader can have single pages fetched.
+fn source_of(cache: &Cache, record: &OriginRecord) -> Option<(OriginSource, OriginObject)> {
+    let (source, name) = cache.metadata().policies.origin(&record.key)?;
+    let object = source.object(&record.key, name);
+    let is_possible = record.is_tracked
+        && record.record.source() == PageSource::OriginRanges
+        && record.may_be_current_at(source.id())
+        && !record.state().is_in_one_pass();
+    is_possible.then_some((source, object))
+}
+
+/// Fetches `ranges` in the background. Their cached pages count as used, so that the others do not displace them.
+pub(crate) fn announce(cache: &Cache, record: &Arc<OriginRecord>, ranges: &[Range<u64>]) {
+    let Some((source, _)) = source_of(cache, record) else {
+        return;
+    };
+    let metadata = cache.metadata();
+    let layout = &record.record;
+    let pages = ranges
+        .iter()
+        .flat_map(|range| layout.pages_of(&(range.start..range.end.min(layout.size))));
+    let is_missing = |index: &u64| {
+        metadata.find(&record.page_key(*index)).is_none()
+            && !metadata.catalog.has_range(record, &layout.page(*index))
+    };
+    let missing = BTreeSet::from_iter(pages.take(MAX_ANNOUNCED).filter(is_missing));
+    if missing.is_empty() {
+        return;
+    }
+    let bytes = missing.len() as u64 * layout.page_bytes;
+    let mut state = record.state();
+    if let Some(announced) = &mut state.announced {
+        let room = MAX_ANNOUNCED - announced.len();
+        return announced.extend(missing.into_iter().take(room));
+    }
+    let Some(place) = source.fetch_order().reserve() else {
+        return;
+    };
+    state.announced = Some(missing);
+    drop(state);
+    cache.expect_bytes(&record.key, bytes);
+    let cache = cache.without_locks();
+    let record = record.clone();
+    task::spawn(async move {
+        if let Err(error) = fetch(
+            &cache,
+            &record,
+            Announced(Some(&record)),
+            Purpose::Announced,
+        )
+        .await
+        {
+            debug!(%error, "cannot fetch announced pages");
+        }
+        drop(place);
+    });
+}
+
+/// Fetches the next pages for a reader that waits for the fetch of another, and has `rest` left to read.
+pub(crate) fn contend(cache: &Cache, record: &Arc<OriginRecord>, rest: &Range<u64>) {
+    let layout = &record.record;
+    let mut state = record.state();
+    let now = clock::now();
+    if state
+        .contended_at
+        .is_some_and(|at| now < at + CONTENDED_INTERVAL)
+    {
+        return;
+    }
+    state.contended_at = Some(now);
+    let index = layout.page_of(rest.start);
+    let mut end = rest.end;
+    // S3 clients download in ranges, and do not tell how far. This at most doubles what they have read.
+    if state.leases.len() >= MIN_SCAN_PAGES
+        && (state.pages.len() + state.leases.len()) as u64 > index
+    {
+        end = end.max(rest.start.saturating_mul(2));
+    }
+    drop(state);
+    let ahead = layout.page(index).end..end.min(layout.page(index + CONTENDED_PAGES).end);
+    announce(cache, record, &[ahead]);
+}
+
+/// The announced pages of an object, including those that are added meanwhile. Dropping it forgets the rest.
+struct Announced<'a>(Option<&'a OriginRecord>);
+
+impl Iterator for Announced<'_> {
+    type Item = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        let mut state = self.0?.state();
+        let index = state.announced.as_mut()?.pop_first();
+        if index.is_none() {
+            // Under the same lock, so that the next announcement starts a task of its own.
+            state.announced = None;
+            self.0 = None;
+        }
+        index
+    }
+}
+
+impl Drop for Announced<'_> {
+    fn drop(&mut self) {
+        if let Some(record) = self.0 {
+            record.state().announced = None;
+        }
+    }
+}
+
+impl Cache {
+    /// Fetches the missing pages of `key`. It skips those that need a read: parked ones, those of an origin
+    /// without ranges, and all after a change of the object or a failure of the pool.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the origin does.
+    pub async fn fetch_missing_pages(&self, key: &[u8]) -> Result<(), Error> {
+        let Some(record) = self
+            .metadata()
+            .origin_records
+            .current(&Database::default().encode(key))
+        else {
+            return Ok(());
+        };
+        match fetch(self, &record, 0..record.record.pages(), Purpose::Required)
+            .boxed()
+            .await
+        {
+            Err(Error::Io(error)) => match error.downcast() {
+                Ok(error @ (PageError::Refused(_) | PageError::Unavailable(_))) => {
+                    Err(Error::from(error))
+                }
+                _ => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn fetch(
+    cache: &Cache,
+    record: &Arc<OriginRecord>,
+    pages: impl Iterator<Item = u64>,
+    purpose: Purpose,
+) -> Result<(), Error> {
+    let Some((source, object)) = source_of(cache, record) else {
+        return Ok(());
+    };
+    let metadata = cache.metadata();
+    let starting = match purpose {
+        Purpose::Announced => &source.fetch_order().announced,
+        Purpose::Required => &source.fetch_order().required,
+    };
+    let starting = starting.lock().await;
+    let mut demand = Demand::of(Lane::Fetch, &source);
+    demand.needs_leader |= !cache.is_bulk(record.record.size);
+    let mut running = JoinSet::new();
+    let mut result = Ok(());
+    for index in pages {
+        tokio::task::consume_budget().await;
+        let range = record.record.page(index);
+        if range.is_empty()
+            || metadata.catalog.has_range(record, &range)
+            || is_leased(&mut record.state(), index)
+        {
+            continue;
+        }
+        let permit = cache.transfers().acquire(demand.clone()).await;
+        while let Some(finished) = running.try_join_next() {
+            result = result.and(finished.unwrap_or(Err(Error::NoWrite)));
+        }
+        let is_wanted = result.is_ok()
+            && cache.check_open().is_ok()
+            && metadata.origin_records.is_current(record)
+            && (purpose == Purpose::Required || admission::would_keep(cache, record, index));
+        if !is_wanted {
+            break;
+        }
+        match PageLease::claim(cache, record, index) {
+            Claim::Granted(lease) => {
+                let page = Page {
+                    cache: cache.clone(),
+                    record: record.clone(),
+                    object: object.clone(),
+                    index,
+                    lease,
+                };
+                running.spawn(task::scoped(page.fetch(permit)));
+            }
+            Claim::Busy => {}
+            Claim::Uncached => break,
+        }
+    }
+    drop(starting);
+    // The others continue after a failure, or the origin would have to send their bytes again.
+    while let Some(finished) = running.join_next().await {
+        result = result.and(finished.unwrap_or(Err(Error::NoWrite)));
+    }
+    result
+}
+
+/// A leased page.
+struct Page {
+    cache: Cache,
+    record: Arc<OriginRecord>,
+    object: OriginObject,
+    index: u64,
+    lease: PageLease,
+}
+
+impl Page {
+    async fn fetch(self, mut permit: Permit) -> Result<(), Error> {
+        let Self {
+            cache,
+            record,
+            object,
+            index,
+            lease,
+        } = self;
+        lease.mark_streamed();
+        let (key, size) = lease.begin_store();
+        let task = |write| Task::Fetch {
+            object,
+            record: record.record.clone(),
+            index,
+            write,
+        };
+        let sent = match cache.delegate_write(&mut permit, &key, size, task).await? {
+            Some(sent) => {
+                cache.metrics().count_fetched(&record.key, size);
+                sent
+            }
+            None => {
+                permit = permit.for_leader().await;
+                let body = download::request(
+                    &cache,
+                    &record,
+                    Some(record.record.page(index)),
+                    Intent::ReadAhead,
+                );
+                upload(&cache, &key, Some(size), StreamedPage::new(body, size))
+                    .boxed()
+                    .await?
+            }
+        };
+        sent.commit(&WriteOptions::default()).boxed().await?;
+        permit.succeed(size);
+        Ok(())
+    }
+}
