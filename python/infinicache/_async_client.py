@@ -117,9 +117,10 @@ class AsyncClient(BaseClient):
         content_type: str | None = None,
         metadata: dict[str, str] | None = None,
         write_through: bool = False,
+        unordered: bool = False,
     ) -> str:
         """See `Client.put`."""
-        options = WriteOptions(if_absent, if_match, content_type, metadata, write_through)
+        options = WriteOptions(if_absent, if_match, content_type, metadata, write_through, unordered)
         return await _run(self._put(path, data, options), Operation.wait)
 
     async def put_many(self, objects: Mapping[str, Data]) -> builtins.list[str]:
@@ -134,9 +135,9 @@ class AsyncClient(BaseClient):
         """See `Client.delete`."""
         await _run(self._delete(path), Operation.wait)
 
-    async def delete_many(self, paths: Iterable[str]) -> None:
+    async def delete_many(self, paths: Iterable[str], *, unordered: bool = False) -> None:
         """See `Client.delete_many`."""
-        await _run_batch(map(self._delete, several(paths)), Operation.wait)
+        await _run_batch((self._delete(path, unordered) for path in several(paths)), Operation.wait)
 
     async def stat(self, path: str) -> ObjectInfo:
         """See `Client.stat`."""

@@ -111,8 +111,9 @@ class BaseClient:
     def _copy(self, source: str, destination: str) -> Operation[None]:
         return self._connection.copy(strip_scheme(source), strip_scheme(destination))
 
-    def _delete(self, path: str) -> Operation[None]:
-        return self._connection.delete(strip_scheme(path))
+    def _delete(self, path: str, unordered: bool = False) -> Operation[None]:
+        delete = self._connection.delete_unordered if unordered else self._connection.delete
+        return delete(strip_scheme(path))
 
     def _list_page(self, prefix: str, delimiter: str | None, token: str | None, limit: int) -> Operation[Page]:
         if limit < 1:

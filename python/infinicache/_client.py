@@ -92,13 +92,15 @@ class Client(BaseClient):
         content_type: str | None = None,
         metadata: dict[str, str] | None = None,
         write_through: bool = False,
+        unordered: bool = False,
     ) -> str:
         """Stores a buffer, or the concatenation of a list of buffers, and returns the ETag.
 
         `if_absent` requires that there is no such object, and `if_match` that it has this ETag. In a write-back
-        bucket, `write_through` waits until the origin has the object.
+        bucket, `write_through` waits until the origin has the object. Writes that are `unordered` reach it in any
+        order among themselves, which is faster.
         """
-        options = WriteOptions(if_absent, if_match, content_type, metadata, write_through)
+        options = WriteOptions(if_absent, if_match, content_type, metadata, write_through, unordered)
         return self._put(path, data, options).wait()
 
     def put_many(self, objects: Mapping[str, Data]) -> builtins.list[str]:
@@ -113,9 +115,9 @@ class Client(BaseClient):
         """Deletes an object, if it exists."""
         self._delete(path).wait()
 
-    def delete_many(self, paths: Iterable[str]) -> None:
-        """Deletes objects concurrently."""
-        run_batch(map(self._delete, several(paths)), Operation.wait)
+    def delete_many(self, paths: Iterable[str], *, unordered: bool = False) -> None:
+        """Deletes objects concurrently. If `unordered`, they reach a write-back bucket's origin in any order."""
+        run_batch((self._delete(path, unordered) for path in several(paths)), Operation.wait)
 
     def stat(self, path: str) -> ObjectInfo:
         """Returns the attributes of an object."""

@@ -123,4 +123,4 @@ class Steps:
             paths = [file.path for file in self.client.list(f"{self.directory}/{step}/")]
             # The metadata goes first, so that a partly deleted checkpoint never looks complete.
             self.client.delete_many(path for path in paths if path.endswith(METADATA))
-            self.client.delete_many(path for path in paths if not path.endswith(METADATA))
+            self.client.delete_many((path for path in paths if not path.endswith(METADATA)), unordered=True)

@@ -187,13 +187,18 @@ def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
 
 
 def _versions(client: Client, requests: Sequence[list[Read]]) -> Iterator[str | Reader]:
-    """Yields a reader for each request, which those of one file share. A file's only request gets its ETag."""
+    """Yields a reader for each request, which those of one file share. Each announces its ranges to the cache."""
     files = [(request[0].source.file.path, request[0].source.file.etag) for request in requests]
     planned: dict[tuple[str, str], list[tuple[int, int]]] = collections.defaultdict(list)
     for file, request in zip(files, requests, strict=True):
         planned[file] += [(read.source.offset, read.source.offset + read.source.span) for read in request]
     left = collections.Counter(files)
-    readers = {file: client._connection.reader(*file, planned[file]) for file, count in left.items() if count > 1}
+    # A small file needs only its ETag, which saves a request.
+    readers = {
+        file: client._connection.reader(*file, ranges)
+        for file, ranges in planned.items()
+        if left[file] > 1 or sum(end - start for start, end in ranges) > STAGING_BYTES
+    }
     for file in files:
         left[file] -= 1
         yield readers[file] if left[file] else readers.pop(file, file[1])

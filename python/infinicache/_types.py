@@ -39,6 +39,7 @@ class WriteOptions:
     content_type: str | None = None
     metadata: dict[str, str] | None = None
     write_through: bool = False
+    unordered: bool = False
 
     def __post_init__(self) -> None:
         if self.if_absent and self.if_match is not None:

@@ -29,6 +29,7 @@ from ._native import Operation
 from ._steps import METADATA, LatestUnknownError, Steps, parse_step
 from ._tensors import Read, Stored, allocate, check_shape, fill
 from ._torch_archive import Edges, locate, serialize
+from ._types import WriteOptions
 from .fsspec import FileSystem
 
 __all__ = ["LatestUnknownError", "Reader", "Run", "Writer"]
@@ -101,7 +102,8 @@ class _Commit:
 
         current = {place.relative_path for place in metadata.storage_data.values()}
         try:
-            self._client.delete_many(path for path in self._old_files.result() if path.split("/")[-1] not in current)
+            old = (path for path in self._old_files.result() if path.split("/")[-1] not in current)
+            self._client.delete_many(old, unordered=True)
             if self._run and self._run.keep and self._step is not None:
                 self._steps.rotate(self._siblings.result(), self._step, self._run.keep)
         except OSError as error:
@@ -185,7 +187,8 @@ class Writer(StorageWriter, _old_torch.Staging):
                 length = sum(map(len, pieces))
                 results.append(WriteResult(index, length, _StorageInfo(name, offset, length)))
                 offset += length
-            return self._client._put(f"{self.checkpoint_id}/{name}", [it for item in items.values() for it in item])
+            data = [piece for item in items.values() for piece in item]
+            return self._client._put(f"{self.checkpoint_id}/{name}", data, WriteOptions(unordered=True))
 
         run_batch((start(*it) for it in enumerate(_files(plan, planner))), Operation.wait, _CONCURRENT_FILES)
         return _completed(results)

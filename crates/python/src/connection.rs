@@ -35,6 +35,7 @@ struct WriteOptions {
     content_type: Option<String>,
     metadata: Option<BTreeMap<String, String>>,
     write_through: bool,
+    unordered: bool,
 }
 
 impl WriteOptions {
@@ -51,6 +52,9 @@ impl WriteOptions {
         }
         for (name, value) in self.metadata.iter().flatten() {
             options = options.metadata(name, value);
+        }
+        if self.unordered {
+            options = options.unordered();
         }
         if self.write_through {
             options = options.write_through();
@@ -255,6 +259,14 @@ impl Connection {
         let (bucket, key) = self.object(py, path)?;
         Operation::start(py, path, Exports::default(), async move {
             bucket.delete(&key).await?;
+            Ok(Output::Nothing)
+        })
+    }
+
+    fn delete_unordered(&self, py: Python<'_>, path: &str) -> PyResult<Operation> {
+        let (bucket, key) = self.object(py, path)?;
+        Operation::start(py, path, Exports::default(), async move {
+            bucket.delete_unordered(&key).await?;
             Ok(Output::Nothing)
         })
     }
