@@ -76,6 +76,10 @@ measure-encryption *ARGUMENTS:
     cargo build --release --locked
     tests/measure/encryption target/release/infinicache {{ARGUMENTS}}
 
+# Measure loads, saves and bulk transfers on 128 simulated hosts
+measure-scale *ARGUMENTS:
+    cargo run --profile simulation -p infinicache-sim --example scale -- {{ARGUMENTS}}
+
 # Compare the Python package with the Rust library, the Run:ai model streamer and s3fs
 measure-python *ARGUMENTS: tools
     cargo build --release --locked

@@ -12,6 +12,7 @@ use infinicache_wire::{
     listing::ListPage,
     message::NodeReport,
     s3_direct::{self, WriteReply, WriteRequest},
+    transfers::{self, Assignment, WorkerRequest},
 };
 use libfuzzer_sys::fuzz_target;
 use serde::{Serialize, de::DeserializeOwned};
@@ -23,6 +24,12 @@ fuzz_target!(|json: &[u8]| {
     read::<Located>(json);
     read::<Renewal>(json);
     read::<Renewed>(json);
+    read::<WorkerRequest>(json);
+    read::<Assignment>(json);
+    if let Some(ranges) = transfers::parse_ranges(json) {
+        let text = transfers::encode_ranges(&ranges);
+        assert_eq!(transfers::parse_ranges(text.as_bytes()), Some(ranges));
+    }
     read::<PoolStatus>(json);
     read::<NodeStatus>(json);
     read::<NodeReport>(json);

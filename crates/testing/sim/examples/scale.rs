@@ -9,6 +9,10 @@ use std::process::ExitCode;
 use clap::{Parser, ValueEnum};
 use infinicache_sim::scale::{Measured, Model, Reader, Shape};
 
+/// The bytes per second of S3, and of a client whose 32 connections to it never pause.
+const S3_RATE: f64 = 20e9;
+const CLIENT_RATE: f64 = 32.0 * 80e6;
+
 /// Measure loads and saves in a simulated cluster. Exits with 1 if a row is below its minimum
 #[derive(Parser)]
 struct Options {
@@ -34,8 +38,18 @@ enum Row {
     Small,
     /// 1,024 ranks save
     Save,
-    /// One host loads from S3, 128 load its pages, and one writes through
+    /// 128 hosts load from S3, and then from the cache
     Origin,
+    /// A model of 16 times the size is pinned
+    Pin,
+    /// 1,024 ranks save to a write-back bucket, and the previous checkpoint is deleted
+    Flush,
+    /// Like flush, with one multipart upload for each rank
+    Multipart,
+    /// A node of a pool with a save in it dies, once without clients and once during a load
+    Repair,
+    /// A pin, a cold load and a flush with two proxies and no fronts
+    Proxies,
     /// The clusters of tests/measure/hosts
     Hosts,
 }
@@ -107,37 +121,41 @@ fn measure(row: Row, shape: Shape) -> bool {
             )
         }
         Row::Save => shape.run(async |cluster| {
-            let each = Model {
-                files: 4 * shape.model.files.min(8),
-                file_bytes: 64 << 20,
-            };
             report(
                 "1,024 ranks save",
-                &cluster.save("cache", 8 * shape.hosts, each).await,
+                &cluster
+                    .save("cache", 8 * shape.hosts, rank_files(shape))
+                    .await,
                 limit * 10.0 / 12.0,
                 0.6,
             )
         }),
         Row::Origin => shape.run(async |cluster| {
-            report(
-                "one host loads from S3",
-                &cluster.load("origin", 1, Reader::Library).await,
-                shape.host_link,
-                0.0,
-            );
+            let cold = cluster.load("origin", shape.hosts, Reader::Library).await;
             let cached = cluster.load("origin", shape.hosts, Reader::Library).await;
-            let is_met = report("128 hosts load those pages", &cached, limit, 0.7);
-            let each = Model {
-                files: 4,
-                file_bytes: 64 << 20,
-            };
-            report(
-                "one rank writes through to S3",
-                &cluster.save("origin", 1, each).await,
-                shape.host_link,
-                0.0,
-            ) && is_met
+            let fetched = cold.origin_bytes as f64 / shape.model.bytes() as f64;
+            report("128 hosts load cached pages", &cached, limit, 0.7)
+                & report(
+                    &format!("the same from S3, which sends {fetched:.3} models"),
+                    &cold,
+                    cached.rate(),
+                    0.7,
+                )
+                & (fetched <= 1.05)
         }),
+        Row::Pin => {
+            larger(shape, 16).run(async |cluster| report("pin", &cluster.pin().await, S3_RATE, 0.7))
+        }
+        Row::Flush => checkpoint(shape, rank_files(shape)),
+        Row::Multipart => checkpoint(
+            shape,
+            Model {
+                files: 1,
+                file_bytes: rank_files(shape).bytes(),
+            },
+        ),
+        Row::Repair => repair(shape),
+        Row::Proxies => without_fronts(shape),
         Row::Hosts => [300.0, 100.0].into_iter().all(|node_mbit: f64| {
             let shape = Shape {
                 nodes: 14,
@@ -169,6 +187,79 @@ fn measure(row: Row, shape: Shape) -> bool {
             )
         }),
     }
+}
+
+/// Returns the files that one rank of the package saves.
+fn rank_files(shape: Shape) -> Model {
+    Model {
+        files: 4 * shape.model.files.min(8),
+        file_bytes: 64 << 20,
+    }
+}
+
+fn larger(mut shape: Shape, factor: usize) -> Shape {
+    shape.model.files = (shape.model.files * factor).min(325);
+    shape
+}
+
+fn checkpoint(shape: Shape, each: Model) -> bool {
+    let ranks = 8 * shape.hosts;
+    let plain = shape.run(async |cluster| cluster.save("cache", ranks, each).await);
+    let (save, flush) = shape.run(async |cluster| cluster.checkpoint(ranks, each).await);
+    report(
+        &format!(
+            "{} files are acknowledged, against a cache bucket",
+            ranks * each.files
+        ),
+        &save,
+        plain.rate(),
+        0.8,
+    ) & report("their flush, with as many deletes", &flush, S3_RATE, 0.7)
+}
+
+fn repair(shape: Shape) -> bool {
+    shape.run(async |cluster| {
+        cluster
+            .save(
+                "cache",
+                shape.hosts,
+                Model {
+                    files: 8 * rank_files(shape).files,
+                    ..rank_files(shape)
+                },
+            )
+            .await;
+        cluster.store().await;
+        let healthy = cluster.load("cache", shape.hosts, Reader::Library).await;
+        let idle = cluster.repair(cluster.lose_node(0).await).await;
+        let lost = cluster.lose_node(1).await;
+        let (busy, load) = tokio::join!(
+            cluster.repair(lost),
+            cluster.load("cache", shape.hosts, Reader::Library)
+        );
+        // Each restored byte is computed from ten.
+        let limit = shape.nodes as f64 * shape.node_link / 10.0;
+        report("repair of one node", &idle, limit, 2e9 / limit)
+            & report("the same beside a load", &busy, limit, 0.0)
+            & report("that load", &load, healthy.rate(), 0.8)
+    })
+}
+
+fn without_fronts(shape: Shape) -> bool {
+    let shape = Shape {
+        has_fronts: false,
+        ..larger(shape, 4)
+    };
+    let each = Model {
+        files: 8 * shape.model.files,
+        file_bytes: 64 << 20,
+    };
+    let pin = shape.run(async |cluster| cluster.pin().await);
+    let load = shape.run(async |cluster| cluster.load("origin", 1, Reader::Library).await);
+    let (_, flush) = shape.run(async |cluster| cluster.checkpoint(8, each).await);
+    report("no fronts: pin", &pin, CLIENT_RATE, 1.0)
+        & report("no fronts: one host's cold load", &load, CLIENT_RATE, 1.0)
+        & report("no fronts: flush", &flush, CLIENT_RATE, 1.0)
 }
 
 fn report(work: &str, measured: &Measured, limit: f64, minimum: f64) -> bool {

@@ -15,6 +15,7 @@
 //! - `key_leases`: a front reads without asking the leader.
 //! - `origins`: the objects of an origin change.
 //! - `write_back`: a bucket is written back to its origin.
+//! - `transfers`: workers, group commits and unordered writes.
 //! - `backlog_hosts`: the pool changes under a backlog that must survive a host.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
@@ -39,6 +40,7 @@ mod silence;
 mod stage;
 mod store;
 mod takeovers;
+mod transfers;
 mod uploads;
 mod write_back;
 
@@ -204,6 +206,11 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::ReplacedSource => {
             hosts::play(world, write_back::replaced_source(world.clone())).await;
         }
+        Directed::UnorderedWrites => hosts::play(world, transfers::unordered(world.clone())).await,
+        Directed::InterruptedGroup => {
+            hosts::play(world, transfers::interrupted_group(world.clone())).await
+        }
+        Directed::FrozenWorker => hosts::play(world, transfers::frozen_worker(world.clone())).await,
         Directed::GivenUpWrite => hosts::play(world, write_back::given_up(world.clone())).await,
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
         Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,

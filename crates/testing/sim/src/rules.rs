@@ -278,6 +278,11 @@ pub const RULES: &[Rule] = &[
         "the hot cache serves only bytes of the write that the leader has just named",
     ),
     rule(
+        "interrupted_group_is_no_loss",
+        Directed::InterruptedGroup,
+        "an entry that is missing from the last group of commits is not taken for a lost write",
+    ),
+    rule(
         "key_leases_end_before_resignation",
         Directed::LeasedInHandover,
         "a leader resigns only when no front can use its key leases",
@@ -403,6 +408,11 @@ pub const RULES: &[Rule] = &[
         "no two chunks of a write are placed on the same node",
     ),
     rule(
+        "one_key_keeps_its_order",
+        Directed::UnorderedWrites,
+        "the changes of one key reach the origin in order, even if they are unordered",
+    ),
+    rule(
         "orphans",
         Directed::Moved,
         "chunks that were detached from an object are tracked until they are freed",
@@ -518,6 +528,11 @@ pub const RULES: &[Rule] = &[
         "an unresponsive member is not declared lost while values cannot be recovered without it",
     ),
     rule(
+        "silent_workers_are_replaced",
+        Directed::FrozenWorker,
+        "the leader repeats the transfers of a worker that stops reporting",
+    ),
+    rule(
         "start_with_parity",
         Directed::SlowStart,
         "a write does not get less parity because nodes are still starting",
@@ -541,6 +556,11 @@ pub const RULES: &[Rule] = &[
         "tombstones_stay_covered",
         Directed::Overwrite,
         "a value is not deleted, expired or evicted while earlier values of its key are still being deleted",
+    ),
+    rule(
+        "unordered_follows_commit",
+        Directed::UnorderedWrites,
+        "an unordered write follows all earlier ones that are ordered",
     ),
     rule(
         "view_quorum",

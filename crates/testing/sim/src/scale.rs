@@ -6,12 +6,14 @@
 //! - `model`: the files and their bytes; `origin`: an S3 that has them;
 //! - `cluster`: the hosts and their processes;
 //! - `readers`: the request patterns of the clients;
-//! - `work`: runs loads and saves on all hosts, and measures them.
+//! - `work`: runs loads and saves on all hosts, and measures them;
+//! - `transfers`: measures pins, flushes and repair.
 
 mod cluster;
 mod model;
 mod origin;
 mod readers;
+mod transfers;
 mod work;
 
 pub use self::{

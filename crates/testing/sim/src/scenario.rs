@@ -318,6 +318,12 @@ pub enum Directed {
     LateFlush,
     /// The leader is killed after an administrator has given up a write and a later delete.
     GivenUpWrite,
+    /// Unordered writes surround a commit file, and two have the same key.
+    UnorderedWrites,
+    /// The leader is killed while it commits several writes together.
+    InterruptedGroup,
+    /// The follower freezes while it has parts to flush, and returns after the key's next write.
+    FrozenWorker,
     /// The flush of an overwrite gets no reply, and has no effect.
     DoubtfulOverwrite,
     /// The source of an unflushed copy is replaced at the origin.
@@ -428,6 +434,9 @@ impl Directed {
         Self::WriteBack,
         Self::LateFlush,
         Self::GivenUpWrite,
+        Self::UnorderedWrites,
+        Self::InterruptedGroup,
+        Self::FrozenWorker,
         Self::DoubtfulOverwrite,
         Self::ReplacedSource,
         Self::LostBacklog,
@@ -457,6 +466,9 @@ impl Directed {
             Self::WriteBack
                 | Self::LateFlush
                 | Self::GivenUpWrite
+                | Self::UnorderedWrites
+                | Self::InterruptedGroup
+                | Self::FrozenWorker
                 | Self::DoubtfulOverwrite
                 | Self::ReplacedSource
                 | Self::LostBacklog
@@ -491,7 +503,8 @@ impl Directed {
     /// Returns the number of proxy replicas in this scenario.
     pub(crate) fn replicas(self) -> usize {
         match self {
-            Self::UnheardSuccessor
+            Self::FrozenWorker
+            | Self::UnheardSuccessor
             | Self::UnwitnessedMembers
             | Self::NeededMember
             | Self::LostHost
@@ -563,6 +576,9 @@ impl Directed {
             | Self::WriteBack
             | Self::LateFlush
             | Self::GivenUpWrite
+            | Self::UnorderedWrites
+            | Self::InterruptedGroup
+            | Self::FrozenWorker
             | Self::DoubtfulOverwrite
             | Self::ReplacedSource
             | Self::FullBacklog

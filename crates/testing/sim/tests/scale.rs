@@ -154,3 +154,48 @@ fn fronts_share_the_connections_of_a_full_leader_and_return_them() {
         );
     });
 }
+
+#[test]
+fn fronts_move_the_bytes_of_pins_flushes_and_repair() {
+    SMALL.run(async |cluster| {
+        let pin = cluster.pin().await;
+        let (_, flush) = cluster
+            .checkpoint(
+                2,
+                Model {
+                    files: 2,
+                    file_bytes: 12 << 20,
+                },
+            )
+            .await;
+        assert_eq!(pin.origin_bytes, pin.bytes);
+        assert!(flush.origin_bytes >= flush.bytes, "{flush:?}");
+        let repair = cluster.repair(cluster.lose_node(0).await).await;
+        // With one parity chunk, the load now needs the rebuilt ones.
+        cluster.lose_node(1).await;
+        assert_eq!(
+            cluster
+                .load("origin", 1, Reader::Library)
+                .await
+                .origin_bytes,
+            0
+        );
+        // Some tasks go to the other proxy, and repair reads four bytes for one.
+        assert!(
+            pin.proxy_bytes < pin.bytes
+                && flush.proxy_bytes < flush.bytes
+                && repair.proxy_bytes < 4 * repair.bytes,
+            "{pin:?} {flush:?} {repair:?}"
+        );
+    });
+}
+
+#[test]
+fn cold_load_outgrows_the_window_of_a_reader_and_fetches_each_byte_once() {
+    for (reader, hosts) in [(Reader::Staged, 1), (Reader::Ranges(8), 4)] {
+        let load = BLANK.run(async |cluster| cluster.load("origin", hosts, reader).await);
+        assert_eq!(load.origin_bytes, BLANK.model.bytes() as u64);
+        // Their own 8 connections would get 640 MB/s.
+        assert!(load.rate() > hosts as f64 * 0.9e9, "{reader:?}: {load:?}");
+    }
+}

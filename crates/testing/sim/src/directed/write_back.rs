@@ -24,8 +24,8 @@ use crate::{
 };
 
 /// The sizes of an object that is flushed with one request, and of one that is flushed in parts.
-const SMALL: usize = 100;
-const LARGE: usize = 40_000;
+pub(super) const SMALL: usize = 100;
+pub(super) const LARGE: usize = 40_000;
 
 pub(super) fn swarm(directed: Directed) -> Swarm {
     let of = |shape| Swarm::directed(shape, Size::Small);
@@ -268,14 +268,14 @@ pub(super) async fn idle(world: Arc<World>) -> Outcome {
 }
 
 /// The only client of the bucket. It repeats each change until that is acknowledged.
-struct Writer<'a> {
+pub(super) struct Writer<'a> {
     world: &'a Arc<World>,
     objects: BTreeMap<String, Option<Bytes>>,
     changes: u8,
 }
 
 impl<'a> Writer<'a> {
-    async fn begin(world: &'a Arc<World>, settings: &'static str) -> Outcome<Self> {
+    pub(super) async fn begin(world: &'a Arc<World>, settings: &'static str) -> Outcome<Self> {
         let writer = Self {
             world,
             objects: BTreeMap::new(),
@@ -289,7 +289,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Waits until all nodes are members, and nothing needs a repair.
-    async fn wake(&self) -> Outcome {
+    pub(super) async fn wake(&self) -> Outcome {
         eventually(|| async {
             send(self.world, &[b"SET", b"wide", &vec![0; 140_000]]).await?;
             until_healthy(self.world).await;
@@ -303,7 +303,7 @@ impl<'a> Writer<'a> {
         .await
     }
 
-    fn origin(&self) -> MutexGuard<'a, OriginState> {
+    pub(super) fn origin(&self) -> MutexGuard<'a, OriginState> {
         self.world
             .writable_origin
             .as_ref()
@@ -311,11 +311,11 @@ impl<'a> Writer<'a> {
             .state()
     }
 
-    fn leader(&self) -> Run {
+    pub(super) fn leader(&self) -> Run {
         self.world.leader().expect("a proxy is running")
     }
 
-    async fn repeat<T, F: Future<Output = Result<T, Failure>>>(
+    pub(super) async fn repeat<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         request: impl Fn(SocketAddr) -> F,
     ) -> Outcome<T> {
@@ -329,7 +329,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Announces a write of `size` bytes or a delete to the origin, and returns the bytes.
-    fn expect(&mut self, name: &str, size: Option<usize>) -> Bytes {
+    pub(super) fn expect(&mut self, name: &str, size: Option<usize>) -> Bytes {
         self.changes += 1;
         let value = size.map(|it| Bytes::from(vec![self.changes; it]));
         self.expect_value(name, value.clone());
@@ -392,7 +392,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    async fn until_flushed(&self) -> Outcome {
+    pub(super) async fn until_flushed(&self) -> Outcome {
         eventually(|| async {
             let report = report(self.world).await?;
             let is_flushed = report.closed.is_none() && !report.has_backlog();
@@ -410,7 +410,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Drops what is cached, so that the final audit finds anything that the backlog has left.
-    async fn end(self) -> Outcome {
+    pub(super) async fn end(self) -> Outcome {
         self.until_flushed().await?;
         self.check_reads().await?;
         send(self.world, &[b"FLUSHALL"]).await.map(drop)

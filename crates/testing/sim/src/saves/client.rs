@@ -9,12 +9,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_client::{BucketOptions, ErrorKind, ObjectOptions};
 use infinicache_host::simulation::range;
+use infinicache_wire::write_back::ORDER_HEADER;
 use tokio::time::sleep;
 use tracing::info;
 
 use super::{
     job::Job,
-    ledger::{Effect, Event, Seen, bucket_of},
+    ledger::{Effect, Event, Seen, bucket_of, is_unordered},
     plan::THROUGH,
 };
 use crate::{
@@ -34,7 +35,12 @@ pub(super) fn cache_key(key: &str) -> String {
 }
 
 pub(super) fn request(method: &str, target: &str) -> Request {
-    Request::in_bucket(method, bucket_of(target), target)
+    let request = Request::in_bucket(method, bucket_of(target), target);
+    if is_unordered(target) {
+        request.header(ORDER_HEADER, "any")
+    } else {
+        request
+    }
 }
 
 impl Job {

@@ -82,6 +82,12 @@ struct Origin<'a> {
 }
 
 impl Origin<'_> {
+    /// Returns whether it lacks a put of `key` that was acknowledged `before` a time.
+    fn has_skipped(&self, key: &str, write: &Write, before: Millis) -> bool {
+        write.is_promised_before(before)
+            && matches!(write.effect, Effect::Put(id) if !self.arrived.contains(&(key, id)))
+    }
+
     fn flushed(&self, key: &str) -> Millis {
         self.flushed.get(bucket_of(key)).copied().unwrap_or(0)
     }
@@ -204,9 +210,13 @@ impl Ledger {
                 }
                 // Deletes and copies can look alike, and the earliest claims the least.
                 let cause = self.causes(key, seen, before, at).next();
-                cause
+                let began = cause
                     .ok_or_else(|| format!("which no current write explains: {:?}", self.of(key)))?
-                    .began
+                    .began;
+                if is_unordered(key) {
+                    return self.check_follows_ordered(origin, key, began);
+                }
+                began
             }
         };
         let before = before.max(claimed);
@@ -221,13 +231,34 @@ impl Ledger {
                 .get(other.as_str())
                 .copied()
                 .unwrap_or(Seen::Absent);
-            let is_skipped = |write: &Write| {
-                write.is_promised_before(before)
-                    && matches!(write.effect, Effect::Put(id) if !origin.arrived.contains(&(other, id)))
-            };
+            let is_skipped = |write: &Write| origin.has_skipped(other, write, before);
             if !self.may_show(other, seen, before, at) || writes.iter().any(is_skipped) {
                 return Err(format!(
                     "the origin lacks a write before {before} of {other}, and has {seen:?}: {writes:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the ordered puts have arrived that an unordered write of `key` follows, which `began` at a time.
+    fn check_follows_ordered(
+        &self,
+        origin: &Origin,
+        key: &str,
+        began: Millis,
+    ) -> Result<(), String> {
+        let ordered = self
+            .writes
+            .iter()
+            .filter(|(other, _)| bucket_of(other) == bucket_of(key) && !is_unordered(other));
+        for (other, writes) in ordered {
+            if writes
+                .iter()
+                .any(|write| origin.has_skipped(other, write, began))
+            {
+                return Err(format!(
+                    "the origin lacks an ordered write of {other}: {writes:?}"
                 ));
             }
         }
@@ -289,6 +320,11 @@ impl Ledger {
             }
         })
     }
+}
+
+/// Returns whether the writes of `key` declare that they need no order among themselves.
+pub(crate) fn is_unordered(key: &str) -> bool {
+    key.contains("/unordered-") && key.contains("/shard-")
 }
 
 pub(crate) fn bucket_of(key: &str) -> &str {

@@ -36,7 +36,12 @@ pub(super) async fn run(job: Arc<Job>, rank: u32) {
         let shared = shared_key(bucket, range(0, SHARED_KEYS));
         match job.plan.actions.pick() {
             Action::Checkpoint => {
-                let directory = format!("{bucket}/rank-{rank}/step-{}", checkpoints.len());
+                let kind = if rank.is_multiple_of(2) {
+                    "unordered"
+                } else {
+                    "rank"
+                };
+                let directory = format!("{bucket}/{kind}-{rank}/step-{}", checkpoints.len());
                 save(&job, &directory, checkpoints.last()).await;
                 checkpoints.push(directory);
             }

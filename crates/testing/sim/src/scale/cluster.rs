@@ -1,6 +1,7 @@
 //! The hosts of a cluster, and their processes.
 
 use std::{
+    cell::Cell,
     future::pending,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -31,11 +32,14 @@ use crate::{
     world::{ADMIN, NODES, PEERS, REDIS, S3, WAKES},
 };
 
-const SECRET: &str = "--secret=the-secret-of-the-simulation";
+pub(super) const SECRET: &str = "the-secret-of-the-simulation";
 const DIRECT: u16 = 9001;
 
 /// The number of proxies, as the operator's default.
 pub(super) const REPLICAS: usize = 2;
+
+/// The buffers that the operator gives proxies and fronts by default: a third of 1 GiB.
+const BUFFER_BYTES: u64 = (1 << 30) / 3;
 
 /// The time in which the proxies elect a leader, and the fronts find it.
 const START_TIME: Duration = Duration::from_secs(15);
@@ -50,8 +54,10 @@ pub struct Shape {
     pub nodes: usize,
     /// True if `--min-nodes` is that number. Otherwise it is not set.
     pub has_min_nodes: bool,
-    /// The number of client hosts, each with a front.
+    /// The number of client hosts.
     pub hosts: usize,
+    /// True if each has a front. Otherwise clients use the proxies.
+    pub has_fronts: bool,
     /// The link of a node, in bytes per second and each direction.
     pub node_link: f64,
     /// The link of any other host.
@@ -74,6 +80,7 @@ impl Shape {
         nodes: 64,
         has_min_nodes: true,
         hosts: 128,
+        has_fronts: true,
         node_link: 12.5e9,
         host_link: 12.5e9,
         model: Model {
@@ -115,11 +122,13 @@ impl Role {
     }
 }
 
-/// A running cluster. Its bucket `cache` has no origin, and `origin` has the model in S3.
+/// A running cluster. Its bucket `cache` has no origin, `origin` has the model in S3, and `back`
+/// writes back to S3.
 #[derive(Debug)]
 pub struct Cluster {
     pub(super) shape: Shape,
     pub(super) content: Content,
+    pub(super) nodes: Vec<Process>,
 }
 
 impl Cluster {
@@ -134,10 +143,15 @@ impl Cluster {
         let cluster = Self {
             shape,
             content: Content::new(),
+            nodes: (0..shape.nodes)
+                .map(|node| Role::Node.process(node))
+                .collect(),
         };
         (0..shape.nodes).for_each(|node| cluster.start_node(node));
         cluster.start_proxies();
-        for host in 0..shape.hosts {
+        HAS_FRONTS.set(shape.has_fronts);
+        let fronts = if shape.has_fronts { shape.hosts } else { 0 };
+        for host in 0..fronts {
             let options = cluster.options(Role::Client.address(host), "--front-only");
             Role::Client.process(host).spawn(async {
                 replica::run(options, Box::pin(pending()))
@@ -179,11 +193,11 @@ impl Cluster {
         // That capacity is what a limit of 64 GiB leaves.
         let flags = format!(
             "node --name=n{node} --host=h{node} --listen-address={address} --port={WAKES} \
-             --direct-port={DIRECT} --memory=56GiB {SECRET}"
+             --direct-port={DIRECT} --memory=56GiB --secret={SECRET}"
         );
         let mut config = infinicache_node::Config::parse_from(flags.split_whitespace());
         config.max_clients = self.shape.max_clients;
-        Role::Node.process(node).spawn(async {
+        self.nodes[node].spawn(async {
             let node = Node::bind(config).await.expect("its ports are free");
             node.run(Box::pin(pending())).await.expect("a node failed");
         });
@@ -216,7 +230,8 @@ impl Cluster {
     fn options(&self, address: IpAddr, flags: &str) -> ReplicaOptions {
         let flags = format!(
             "proxy --listen={address}:{REDIS} --admin-listen={address}:{ADMIN} --peers={PROXIES} \
-             --s3-port={S3} --bucket=cache --bucket=origin=s3://origin,write=through {SECRET} {flags}"
+             --s3-port={S3} --bucket=cache --bucket=origin=s3://origin,write=through \
+             --bucket=back=s3://back,write=back --buffer-bytes={BUFFER_BYTES} --secret={SECRET} {flags}"
         );
         let mut options = ProxyFlags::parse_from(flags.split_whitespace()).options;
         let origin = Origin {
@@ -233,8 +248,15 @@ fn rates(link: f64) -> Rates {
     Rates { link, flow: 1e9 }
 }
 
-/// Returns the S3 port of the front on the current process's host.
+thread_local! {
+    static HAS_FRONTS: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Returns the S3 port of the front on the current process's host, or else that of a proxy.
 pub(super) fn front() -> SocketAddr {
+    if !HAS_FRONTS.get() {
+        return SocketAddr::new(Role::Proxy.address(0), S3);
+    }
     SocketAddr::new(
         Process::current().expect("clients are processes").address(),
         S3,

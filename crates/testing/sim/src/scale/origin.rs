@@ -1,6 +1,7 @@
 //! An S3 with its rates and delays. It has the files of a model, and discards what is written to it.
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr},
     ops::Range,
     time::Duration,
@@ -12,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use http::{Method, StatusCode};
 use infinicache_host::simulation::Process;
 use infinicache_origin::{
-    OriginError,
+    ListedObject, OriginError,
     source::{Request, Response, Source, empty_response},
 };
 use infinicache_socket::simulation::links::{self, Rates};
@@ -25,6 +26,9 @@ pub(super) const RATES: Rates = Rates {
     link: 20e9,
     flow: 80e6,
 };
+
+/// The prefix of the files of an earlier checkpoint, which all exist.
+pub(super) const OLD: &str = "old/";
 
 const REQUEST_TIME: Duration = Duration::from_millis(30);
 const COMPLETION_TIME: Duration = Duration::from_millis(150);
@@ -48,6 +52,9 @@ fn caller() -> IpAddr {
 impl Source for Origin {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
         sleep(REQUEST_TIME).await;
+        if request.name.starts_with(OLD) {
+            return Ok(request.respond("\"1\"", 0, |_| stream::empty().boxed()));
+        }
         let Some(file) = request
             .name
             .parse()
@@ -70,6 +77,19 @@ impl Source for Origin {
             stream::iter(pieces).then(send).boxed()
         };
         Ok(request.respond("\"1\"", self.model.file_bytes as u64, body))
+    }
+
+    async fn list(&self, _: &str) -> Result<Vec<ListedObject>, OriginError> {
+        sleep(REQUEST_TIME).await;
+        let names = BTreeSet::from_iter((0..self.model.files).map(|file| file.to_string()));
+        let object = |key| ListedObject {
+            key,
+            size: self.model.file_bytes as u64,
+            etag: Some("\"1\"".into()),
+            last_modified: None,
+            storage_class: None,
+        };
+        Ok(names.into_iter().map(object).collect())
     }
 
     async fn write(

@@ -10,6 +10,7 @@ use infinicache_socket::simulation::links::{self, Traffic};
 use super::{
     cluster::{Cluster, REPLICAS, Role, connect, front},
     model::Model,
+    origin,
     readers::Reader,
 };
 use crate::s3::Request;
@@ -31,6 +32,8 @@ pub struct Measured {
     pub nodes: Vec<Traffic>,
     /// The bytes to and from the proxies.
     pub proxy_bytes: u64,
+    /// The bytes to and from S3.
+    pub origin_bytes: u64,
 }
 
 impl Measured {
@@ -106,17 +109,21 @@ impl Cluster {
 
     /// Makes each of `ranks` write the files `each` with the library.
     pub async fn save(&self, bucket: &'static str, ranks: usize, each: Model) -> Measured {
+        // The package declares its many files as unordered. A trainer with one file for each rank does not.
+        let options = move || {
+            if each.files > 1 {
+                ObjectOptions::default().unordered()
+            } else {
+                ObjectOptions::default()
+            }
+        };
         self.measure(ranks, each, |rank| {
             let content = self.content.clone();
             async move {
                 let bucket = &connect(bucket);
                 let put = |file: usize| {
                     let pieces = content.pieces(file, 0..each.file_bytes);
-                    async move {
-                        bucket
-                            .put(&file.to_string(), pieces, &ObjectOptions::default())
-                            .await
-                    }
+                    async move { bucket.put(&file.to_string(), pieces, &options()).await }
                 };
                 let files = rank * each.files..(rank + 1) * each.files;
                 let mut running = stream::iter(files).map(put).buffered(SAVE_WINDOW).boxed();
@@ -138,7 +145,12 @@ impl Cluster {
     }
 
     /// Runs `work` in `ranks` processes, which are spread over the hosts and each transfer `each`.
-    async fn measure<F>(&self, ranks: usize, each: Model, work: impl Fn(usize) -> F) -> Measured
+    pub(super) async fn measure<F>(
+        &self,
+        ranks: usize,
+        each: Model,
+        work: impl Fn(usize) -> F,
+    ) -> Measured
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -151,6 +163,11 @@ impl Cluster {
         };
         let nodes_before = Vec::from_iter(traffic(Role::Node, self.shape.nodes));
         let proxies_before = proxy_bytes();
+        let origin_bytes = || {
+            let origin = links::traffic(origin::ADDRESS);
+            origin.sent + origin.received
+        };
+        let origin_before = origin_bytes();
         let began = clock::now();
         let start = |rank| {
             Role::Client
@@ -173,6 +190,7 @@ impl Cluster {
                 })
                 .collect(),
             proxy_bytes: proxy_bytes() - proxies_before,
+            origin_bytes: origin_bytes() - origin_before,
         }
     }
 }
