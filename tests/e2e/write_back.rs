@@ -1,7 +1,7 @@
 //! Runs boto3 against write-back buckets, with MinIO as the origin.
 //!
 //! The tests are in `tests/clients/write_back`. Those of an upgrade run only if
-//! `INFINICACHE_OLD_BINARY` names a build without write-back.
+//! `INFINICACHE_OLD_BINARY` and `INFINICACHE_PREVIOUS_BINARY` name builds of earlier releases.
 
 use std::{path::Path, process::Command};
 
@@ -60,12 +60,17 @@ mod long {
     }
 
     #[test]
+    fn workers() {
+        run("unittest --verbose --buffer write_back.test_workers");
+    }
+
+    #[test]
     fn restarts() {
         run("unittest --verbose --buffer write_back.test_restarts");
     }
 
     #[test]
-    fn two_nodes_and_the_leader_are_killed() {
+    fn worker_two_nodes_and_the_leader_are_killed() {
         run("write_back.rounds --rounds 12 --caches 3");
     }
 }

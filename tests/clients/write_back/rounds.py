@@ -1,4 +1,4 @@
-"""Kills two nodes and the leader at random times after a checkpoint, which must arrive intact and in order.
+"""Kills a worker, two nodes and the leader at random times after a checkpoint, which must arrive intact and in order.
 
 Run it in tests/clients as `python -m write_back.rounds`. INFINICACHE_TEST_BINARY selects the build.
 """
@@ -16,7 +16,8 @@ from mirrors.cache import BINARY, Cache
 from mirrors.clients import fetch
 from mirrors.system import LOCAL, MIB, Sandbox, kill, until
 
-from .origin import KEYS, Minio, Origin, client
+from .case import VARIABLES
+from .origin import Minio, Origin, client
 
 
 class Stage:
@@ -26,21 +27,24 @@ class Stage:
         self.origin = Origin(sandbox, minio, latency=0.15)
         # After a failover, the second change of a key can wait for three timeouts.
         bucket = f"ckpt={self.origin.url},write=back,survive=nodes,origin-timeout=2s"
-        self.cache = Cache(sandbox, ["--proxies", "2", "--bucket", bucket], **KEYS)
+        self.cache = Cache(sandbox, ["--proxies", "2", "--bucket", bucket], **VARIABLES)
+        self.front = f"front --listen {LOCAL}:0 --s3-port 0 --server {LOCAL}:{self.cache.port} --bucket {bucket}"
         self.s3 = client(self.cache.s3, attempts=5)
 
     def is_healthy(self, admin: str) -> bool:
         self.cache.wake()
         report = json.loads(fetch(f"http://{admin}", "/report").body)
-        return not report["degraded_objects"] and all(it["state"] == "active" for it in report["nodes"])
+        is_repaired = not report["degraded_objects"] and all(node["state"] == "active" for node in report["nodes"])
+        return is_repaired and report["workers"] >= 2
 
     def play(self, seed: int) -> bool:
         """Runs one round. Returns whether the leader died before the flush had finished."""
         draw = random.Random(seed)
+        worker = self.cache.sandbox.start([BINARY, *self.front.split()], self.cache.log.with_name("front"), **VARIABLES)
         until(lambda: self.is_healthy(self.cache.roles()[0]["admin"]), "the cache has recovered")
         nodes = json.loads(fetch(self.cache.activator, "/").body)["nodes"]
         leader = self.cache.roles()[0]["pid"]
-        victims = [leader, *(it["processes"][-1]["pid"] for it in draw.sample(nodes, 2))]
+        victims = [leader, worker.pid, *(it["processes"][-1]["pid"] for it in draw.sample(nodes, 2))]
         sizes = {"parts": 8 * MIB + 1, "whole": 2 * MIB, "small": 1000, "empty": 0, "more": 100_000, "commit": 10}
         objects = {f"{seed}/{name}": draw.randbytes(size) for name, size in sizes.items()}
         self.origin.changed.clear()
@@ -48,8 +52,8 @@ class Stage:
             self.s3.upload_fileobj(io.BytesIO(body), "ckpt", key)
 
         was_unflushed = False
-        for victim in draw.sample(victims, 3):
-            time.sleep(draw.uniform(0, 0.5))
+        for victim in draw.sample(victims, 4):
+            time.sleep(draw.uniform(0, 0.4))
             was_unflushed |= victim == leader and f"{seed}/commit" not in self.origin.changed
             kill(victim)
         until(lambda: self.cache.roles()[0]["pid"] != leader, "another proxy leads")
