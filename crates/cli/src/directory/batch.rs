@@ -115,7 +115,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Runs `attempt`, and repeats it for a while if the cache is unreachable or times out.
+/// Runs `attempt`, and repeats it for a while if the cache is unreachable, is full of clients or times out.
 ///
 /// # Errors
 ///
@@ -129,10 +129,14 @@ pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
         };
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR);
         let is_retryable = error.downcast_ref().is_some_and(ClientError::is_retryable)
-            || matches!(
-                error.downcast_ref(),
-                Some(infinicache_engine::Error::Unreachable(_))
-            );
+            || match error.downcast_ref() {
+                Some(infinicache_engine::Error::Unreachable(_)) => true,
+                // A large save can take all of the leader's connections for a few seconds.
+                Some(infinicache_engine::Error::Connection { source, .. }) => {
+                    source.kind() == std::io::ErrorKind::ResourceBusy
+                }
+                _ => false,
+            };
         if !is_retryable || Instant::now() >= deadline {
             return Err(error);
         }
@@ -163,6 +167,23 @@ mod tests {
         Batch::new(count, &progress)
             .run(concurrency, transfers)
             .await
+    }
+
+    #[tokio::test]
+    async fn full_leader_is_tried_again() {
+        let is_full = Cell::new(true);
+        let attempt = async || {
+            anyhow::ensure!(
+                !is_full.replace(false),
+                infinicache_engine::Error::Connection {
+                    address: String::new(),
+                    source: std::io::ErrorKind::ResourceBusy.into(),
+                    is_sent: false,
+                }
+            );
+            Ok(())
+        };
+        with_retries(attempt).await.unwrap();
     }
 
     #[tokio::test]
