@@ -13,7 +13,7 @@ use crate::{
     key_lease::{self, Renewal},
     listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
-    transfers::{self, WorkerRequest},
+    transfers::requests::{WorkerRequest, encode_ranges, parse_ranges},
     write_back::BacklogRequest,
     write_options::{WriteOptions, WriteOptionsError},
 };
@@ -401,7 +401,7 @@ impl ControlCommand {
             Self::Lease(renewal) => words.push(json(renewal)),
             Self::Transfer(request) => words.push(json(request)),
             Self::Warm { key, ranges } => {
-                words.extend([key.clone(), transfers::encode_ranges(ranges).into()]);
+                words.extend([key.clone(), encode_ranges(ranges).into()]);
             }
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
@@ -513,7 +513,7 @@ impl ControlCommand {
             (Verb::Transfer, [request, rest @ ..]) => (Self::Transfer(document(request)?), rest),
             (Verb::Warm, [key, ranges, rest @ ..]) => {
                 let key = key.clone();
-                let ranges = transfers::parse_ranges(ranges).ok_or(CommandError::SYNTAX)?;
+                let ranges = parse_ranges(ranges).ok_or(CommandError::SYNTAX)?;
                 (Self::Warm { key, ranges }, rest)
             }
             (Verb::Page, [key, request, rest @ ..]) => {

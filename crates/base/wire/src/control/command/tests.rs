@@ -44,7 +44,7 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
         Just(ControlCommand::Link),
         any::<(u64, u16, Vec<u64>)>().prop_map(
             |(worker, slots, origins)| ControlCommand::Transfer(
-                WorkerRequest::Offer(transfers::Offer {
+                WorkerRequest::Offer(crate::transfers::Offer {
                     worker,
                     slots,
                     origins
