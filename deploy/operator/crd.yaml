@@ -1958,6 +1958,13 @@ spec:
               s3Endpoint:
                 description: URL for S3 clients
                 type: string
+              transfers:
+                description: >-
+                  Progress, rate and time left of the unfinished flushes, pins, preloads and
+                  repairs
+                items:
+                  type: string
+                type: array
               unflushed:
                 description: Total size of the acknowledged writes that the origins do not have yet
                 type: string
