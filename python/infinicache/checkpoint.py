@@ -187,7 +187,7 @@ class Writer(StorageWriter, _old_torch.Staging):
                 length = sum(map(len, pieces))
                 results.append(WriteResult(index, length, _StorageInfo(name, offset, length)))
                 offset += length
-            data = [piece for item in items.values() for piece in item]
+            data = tuple(piece for item in items.values() for piece in item)
             return self._client._put(f"{self.checkpoint_id}/{name}", data, WriteOptions(unordered=True))
 
         run_batch((start(*it) for it in enumerate(_files(plan, planner))), Operation.wait, _CONCURRENT_FILES)
