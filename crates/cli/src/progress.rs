@@ -1,19 +1,17 @@
 //! Shows a progress bar on the terminal for transfers that take noticeable time.
 
 use std::{
-    fmt::Display,
+    fmt::{Display, Write},
     io::{self, IsTerminal},
     pin::Pin,
+    sync::mpsc::{self, RecvTimeoutError},
     task::{Context, Poll, ready},
+    thread,
     time::{Duration, Instant},
 };
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tokio::{
-    io::{AsyncRead, ReadBuf},
-    time,
-};
-use tokio_util::task::AbortOnDropHandle;
+use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
+use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{exit, human};
 
@@ -25,7 +23,7 @@ const TICK: Duration = Duration::from_millis(200);
 
 /// The template for a known size: bytes transferred, total, rate and remaining time.
 const BAR: &str = "{msg} [{wide_bar}] {binary_bytes}/{binary_total_bytes}  \
-                   {binary_bytes_per_sec}  {eta}";
+                   {binary_bytes_per_sec}  {time_left}";
 
 /// The template for an unknown size: bytes transferred and rate.
 const SPINNER: &str = "{msg} {spinner} {binary_bytes}  {binary_bytes_per_sec}";
@@ -35,29 +33,19 @@ pub struct Progress {
     bar: ProgressBar,
     label: String,
     begun: Instant,
-    /// The task that shows the bar after a delay. `None` if the bar is disabled.
-    appearing: Option<AbortOnDropHandle<()>>,
+    /// Dropping this keeps the bar from appearing. `None` if the bar is disabled.
+    appearing: Option<mpsc::Sender<()>>,
 }
 
 impl Progress {
     /// Starts tracking a transfer of `size` bytes. The bar is shown if standard error is a
     /// terminal and `is_quiet` is not set.
-    ///
-    /// Must be called within a tokio runtime.
     pub fn new(label: String, size: Option<u64>, is_quiet: bool) -> Self {
         let bar = ProgressBar::with_draw_target(size, ProgressDrawTarget::hidden());
         bar.set_style(style(size));
         bar.set_message(label.clone());
-        let appear = {
-            let bar = bar.clone();
-            async move {
-                time::sleep(SHOW_AFTER).await;
-                bar.set_draw_target(ProgressDrawTarget::stderr());
-                bar.enable_steady_tick(TICK);
-            }
-        };
         let is_visible = !is_quiet && io::stderr().is_terminal();
-        let appearing = is_visible.then(|| AbortOnDropHandle::new(tokio::spawn(appear)));
+        let appearing = is_visible.then(|| show_later(bar.clone()));
         Self {
             bar,
             label,
@@ -116,10 +104,30 @@ impl Drop for Progress {
     }
 }
 
+/// Shows `bar` unless the result is dropped first. It takes a thread, because a command may run several runtimes.
+fn show_later(bar: ProgressBar) -> mpsc::Sender<()> {
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || {
+        if receiver.recv_timeout(SHOW_AFTER) == Err(RecvTimeoutError::Timeout) {
+            bar.set_draw_target(ProgressDrawTarget::stderr());
+            bar.enable_steady_tick(TICK);
+        }
+    });
+    sender
+}
+
+/// Writes nothing while the rate is zero, for which indicatif would show `0s`.
+fn time_left(state: &ProgressState, output: &mut dyn Write) {
+    if state.per_sec() >= 1.0 {
+        let _ = write!(output, "{:#}", HumanDuration(state.eta()));
+    }
+}
+
 fn style(size: Option<u64>) -> ProgressStyle {
     let style = ProgressStyle::with_template(if size.is_some() { BAR } else { SPINNER });
     style
         .expect("the progress templates are valid")
+        .with_key("time_left", time_left)
         .progress_chars("=> ")
 }
 

@@ -3,6 +3,7 @@
 INFINICACHE_PREVIOUS_BINARY names a build of 523de487, for the test of an upgrade.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -92,6 +93,17 @@ class Workers(Case):
         self.start_front()
         self.save()
         self.assertEqual(self.moved_by("worker"), 0)
+
+    def test_warm_shows_its_progress_on_a_terminal(self) -> None:
+        self.start()
+        self.origin.put("model", MODEL)
+        with contextlib.ExitStack() as stack:
+            screen, terminal = (stack.enter_context(open(end, "r+b", buffering=0)) for end in os.openpty())
+            command = [str(BINARY), "warm", "ckpt/model", "--server", f"{LOCAL}:{self.port}"]
+            subprocess.run(command, stderr=terminal, check=True, timeout=WAIT_TIMEOUT)
+            os.set_blocking(screen.fileno(), False)
+            shown = bytearray()
+            until(lambda: shown.extend(screen.read() or b"") or b"warm: 9.00 MiB in" in shown, "the summary appears")
 
     def test_tasks_require_the_pool_secret(self) -> None:
         self.start()

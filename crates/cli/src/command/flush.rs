@@ -164,6 +164,7 @@ impl Flush {
             time::sleep(POLL_INTERVAL).await;
         }
         progress.advance(left as usize);
+        progress.set_files(total as usize, total as usize);
         progress.finish();
         Ok(())
     }

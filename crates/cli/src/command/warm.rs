@@ -144,7 +144,8 @@ impl Warm {
         self.servers.inspect(async |proxies| {
             for prefix in &self.prefixes {
                 let what = || format!("cannot warm {prefix} in {}", self.servers);
-                objects.extend(list(proxies, prefix).await.with_context(what)?);
+                let listing = with_retries(async || list(proxies, prefix).await);
+                objects.extend(listing.await.with_context(what)?);
             }
             Ok(())
         })?;
