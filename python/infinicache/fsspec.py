@@ -15,13 +15,14 @@ from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.spec import AbstractBufferedFile
 
+from ._block_cache import BlockCache
 from ._client import Client, directory_pages, or_default
 from ._native import Upload
 from ._types import ObjectInfo, WriteOptions
 
 __all__ = ["File", "FileSystem"]
 
-# Shorter reads go through the file's read-ahead cache.
+# Shorter reads go through the file's cache.
 _DIRECT_READ_BYTES = 1 << 20
 
 
@@ -207,10 +208,14 @@ class File(AbstractBufferedFile):
     def __init__(self, fs: FileSystem, path: str, mode: str, **options: Any) -> None:
         self._client = fs.client
         self._upload: Upload | None = None
+        self._blocks: BlockCache | None = None
         if mode == "rb":
             self.details = fs.info(path)
             if self.details["type"] != "file":
                 raise _error(errno.EISDIR, path)
+            if not any(map(options.get, ("block_size", "cache_options"))) and "cache_type" not in options:
+                options["cache_type"] = "none"
+                self._blocks = BlockCache(fs.client, path, self.details["ETag"])
         super().__init__(fs, path, mode, **options)
         if mode != "rb":
             self._upload = self._start_upload(options)
@@ -232,15 +237,29 @@ class File(AbstractBufferedFile):
         return upload
 
     def _fetch_range(self, start: int, end: int) -> bytes:
+        if self._blocks:
+            return self._blocks.get(start, min(end, self.size))
         return self._client.get(self.path, start, end, etag=self.details["ETag"])
 
     def readinto(self, buffer: Any) -> int:
         view = memoryview(buffer).cast("B")
         if not self.readable() or (length := min(len(view), self.size - self.loc)) < _DIRECT_READ_BYTES:
             return super().readinto(view)
-        self._client.read_ranges_into(self.path, [(self.loc, view[:length])], etag=self.details["ETag"])
+        if self._blocks:
+            self._blocks.read_into(self.loc, view[:length])
+        else:
+            self._client.read_ranges_into(self.path, [(self.loc, view[:length])], etag=self.details["ETag"])
         self.loc += length
         return length
+
+    def readuntil(self, char: bytes = b"\n", blocks: int | None = None) -> bytes:
+        # By default, each line would take a read that is too long to be cached.
+        is_cached = self._blocks and len(char) == 1
+        return super().readuntil(char, blocks or (io.DEFAULT_BUFFER_SIZE if is_cached else None))
+
+    def close(self) -> None:
+        self._blocks = None
+        super().close()
 
     def _upload_chunk(self, final: bool = False) -> None:
         if self._upload:

@@ -1,6 +1,7 @@
 """fsspec's own abstract tests, and what they leave out."""
 
 import errno
+import io
 import itertools
 import pickle
 import random
@@ -155,3 +156,18 @@ class TestFiles(Fixtures):
             assert found == fsspec.AbstractFileSystem.find(fs, path, maxdepth, withdirs, detail=True)
             for root in f"{path}/a", f"{path}/empty", f"{path}/absent", "absent":
                 assert fs.find(root, maxdepth, withdirs) == fsspec.AbstractFileSystem.find(fs, root, maxdepth, withdirs)
+
+
+def test_random_reads_through_the_block_cache(client: Client, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("infinicache._block_cache.BLOCK_BYTES", 100)
+    monkeypatch.setattr("infinicache.fsspec._DIRECT_READ_BYTES", 50)
+    generator = random.Random(0)
+    data = generator.randbytes(2050)
+    client.put(path, data)
+    with fsspec.filesystem("infinicache").open(path) as file:
+        assert file.readlines() == io.BytesIO(data).readlines()
+        for _ in range(200):
+            start = file.seek(generator.randrange(2100))
+            buffer = bytearray(generator.choice([0, 1, 49, 100, 450]))
+            found = file.read(len(buffer)) if generator.random() < 0.5 else buffer[: file.readinto(buffer)]
+            assert found == data[start : start + len(buffer)]
