@@ -11,7 +11,8 @@ import torch
 from ._tensors import Read, check_shape
 
 
-def _is_dtensor(tensor: object) -> bool:
+def is_dtensor(tensor: object) -> bool:
+    """Returns whether this is a DTensor."""
     # Importing these modules takes long, and some builds lack them. The second is the name before PyTorch 2.5.
     modules = map(sys.modules.get, ("torch.distributed.tensor", "torch.distributed._tensor"))
     return any(isinstance(tensor, getattr(module, "DTensor", ())) for module in modules)
@@ -19,12 +20,12 @@ def _is_dtensor(tensor: object) -> bool:
 
 def local_tensor(tensor: Any) -> torch.Tensor:
     """Returns this rank's shard of a DTensor, or any other tensor unchanged."""
-    return tensor.detach().to_local() if _is_dtensor(tensor) else tensor
+    return tensor.detach().to_local() if is_dtensor(tensor) else tensor
 
 
 def local_reads(read: Read) -> list[Read]:
     """Returns the reads that fill this rank's part of the target. Does not communicate with other ranks."""
-    if not _is_dtensor(read.target):
+    if not is_dtensor(read.target):
         return [read]
     check_shape(read)
     target: Any = read.target

@@ -94,7 +94,7 @@ def _choose_by_name(client: Client, directory: str, variant: str | None) -> Obje
     # diffusers the index, whichever is newer. If both are complete, either may have the old weights.
     for single, index in transformers, diffusers:
         if single in found and index in found:
-            shards = _shards(client, found[index])
+            shards = shards_of(client, found[index])
             if shards == {found[single].path}:
                 del found[index]
             elif not all(client.stat_many(shards)):
@@ -125,7 +125,7 @@ def _choose_from_listing(client: Client, directory: str, variant: str | None) ->
     indexes = [file for file in files if _INDEX.fullmatch(file.path)]
     if len(indexes) > 1:
         raise _ambiguous(directory, indexes)
-    shards = _shards(client, indexes[0]) if indexes else set()
+    shards = shards_of(client, indexes[0]) if indexes else set()
     models = [file for file in files if file in indexes or file.path not in shards]
     if all(_ONE_OF_SEVERAL.fullmatch(file.path) for file in models):
         raise FileNotFoundError(errno.ENOENT, f"no index for the shard {models[0].path}", directory)
@@ -141,7 +141,8 @@ def _ambiguous(directory: str, files: Iterable[ObjectInfo]) -> ValueError:
     return ValueError(f"{directory}: the model is ambiguous, because there are {', '.join(names)}: name one file")
 
 
-def _shards(client: Client, index: ObjectInfo) -> set[str]:
+def shards_of(client: Client, index: ObjectInfo) -> set[str]:
+    """Returns the paths that an index names."""
     return set(header.parse_index(_read_json(client, index), Budget()).values())
 
 

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator, Sequence
 import torch
 
 from ._buffers import check_allocated, is_plain
-from ._client import Client, run_batch
-from ._native import REQUEST_BYTES, STAGING_BYTES, WINDOW, Operation, Reader, load_order
+from ._client import Client
+from ._native import REQUEST_BYTES, STAGING_BYTES, WINDOW, Operation, load_order
 from ._types import ObjectInfo
 
 ARENA_BYTES = 64 << 20
@@ -71,8 +71,10 @@ class Read:
     is_staged: bool = False
 
 
-def allocate(sources: Sequence[Stored]) -> list[torch.Tensor]:
+def allocate(sources: Sequence[Stored], device: torch.device | None = None) -> list[torch.Tensor]:
     """Returns an empty tensor for each source. Neighbours share huge pages, because page faults dominate a load."""
+    if device and device.type != "cpu":
+        return [torch.empty(source.shape, dtype=source.dtype, device=device) for source in sources]
     tensors: list[torch.Tensor] = []
     group: list[tuple[int, Stored]] = []
     length = 0
@@ -105,9 +107,18 @@ def _tensor_in(arena: mmap.mmap, offset: int, source: Stored) -> torch.Tensor:
 
 def fill(client: Client, reads: Sequence[Read]) -> None:
     """Fills the targets concurrently. Checks all of them before it changes any."""
+    first, later = (list(to_requests(part)) for part in in_passes(reads))
+    order = load_order([sum(read.source.span for read in request) for request in first])
+    for requests in [first[index] for index in order], later:
+        planned = (read.source for request in requests for read in request)
+        with contextlib.closing(Pipeline(client, planned)) as pipeline:
+            pipeline.wait(pipeline.add(requests))
+
+
+def in_passes(reads: Sequence[Read]) -> tuple[list[Read], list[Read]]:
+    """Prepares the reads. Those in the second list must wait for the first, because tied weights share memory."""
     for read in reads:
-        _prepare(read)
-    # Tied weights share memory, which only one read at a time may write to.
+        prepare(read)
     first = [it for it in reads if it.is_staged]
     later: list[Read] = []
     end = 0
@@ -115,10 +126,7 @@ def fill(client: Client, reads: Sequence[Read]) -> None:
         read.is_staged = read.target.data_ptr() < end
         (later if read.is_staged else first).append(read)
         end = max(end, read.target.data_ptr() + read.target.nbytes)
-    requests = list(_requests(first))
-    order = load_order([sum(read.source.span for read in request) for request in requests])
-    _run(client, [requests[index] for index in order])
-    _run(client, list(_requests(later)))
+    return first, later
 
 
 def check_shape(read: Read) -> None:
@@ -127,7 +135,8 @@ def check_shape(read: Read) -> None:
         raise ValueError(f"{read.name}: the stored shape is {read.source.shape}, but the tensor's is {shape}")
 
 
-def _prepare(read: Read) -> None:
+def prepare(read: Read) -> Read:
+    """Checks a read, decides whether it needs a staging buffer, and returns it."""
     if not isinstance(read.target, torch.Tensor):
         raise TypeError(f"{read.name}: expected a tensor, not {type(read.target).__name__}")
     check_shape(read)
@@ -151,6 +160,7 @@ def _prepare(read: Read) -> None:
         and target.dtype == source.dtype
         and all(size == 1 or stride == dense for size, stride, dense in dimensions)
     )
+    return read
 
 
 def _cost(read: Read) -> float:
@@ -171,7 +181,8 @@ def _split(read: Read) -> Iterator[Read]:
         yield from _split(Read(read.name, source.sliced(slices), read.target[slices], read.is_staged))
 
 
-def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
+def to_requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
+    """Yields the parts of prepared reads that each request fills."""
     request: list[Read] = []
     cost = 0.0
     for read in sorted(reads, key=lambda it: (it.source.file.path, it.source.offset)):
@@ -186,42 +197,68 @@ def _requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
         yield request
 
 
-def _versions(client: Client, requests: Sequence[list[Read]]) -> Iterator[str | Reader]:
-    """Yields a reader for each request, which those of one file share. Each announces its ranges to the cache."""
-    files = [(request[0].source.file.path, request[0].source.file.etag) for request in requests]
-    planned: dict[tuple[str, str], list[tuple[int, int]]] = collections.defaultdict(list)
-    for file, request in zip(files, requests, strict=True):
-        planned[file] += [(read.source.offset, read.source.offset + read.source.span) for read in request]
-    left = collections.Counter(files)
-    # A small file needs only its ETag, which saves a request.
-    readers = {
-        file: client._connection.reader(*file, ranges)
-        for file, ranges in planned.items()
-        if left[file] > 1 or sum(end - start for start, end in ranges) > STAGING_BYTES
-    }
-    for file in files:
-        left[file] -= 1
-        yield readers[file] if left[file] else readers.pop(file, file[1])
+class Pipeline:
+    """Runs requests in order, `WINDOW` at a time. They continue while the caller does other work."""
 
+    def __init__(self, client: Client, planned: Iterable[Stored]) -> None:
+        """Announces to the cache what the requests will read."""
+        self._client = client
+        self._waiting: collections.deque[list[Read]] = collections.deque()
+        self._running: collections.deque[tuple[Operation[ObjectInfo], list[tuple[Read, torch.Tensor]]]]
+        self._running = collections.deque()
+        self._finished = 0
+        # The unread elements of each file. Its reader is dropped with the last, because locations take memory.
+        self._left: collections.Counter[tuple[str, str]] = collections.Counter()
+        ranges = collections.defaultdict(list)
+        for source in planned:
+            if span := source.span:
+                ranges[source.file.path, source.file.etag].append((source.offset, source.offset + span))
+                self._left[source.file.path, source.file.etag] += math.prod(source.shape)
+        # A small file needs only its ETag, which saves a request.
+        self._readers = {
+            file: client._connection.reader(*file, spans)
+            for file, spans in ranges.items()
+            if sum(end - start for start, end in spans) > STAGING_BYTES
+        }
 
-def _run(client: Client, requests: Sequence[list[Read]]) -> None:
-    running: dict[Operation[ObjectInfo], list[tuple[Read, torch.Tensor]]] = {}
+    def add(self, requests: Iterable[list[Read]]) -> int:
+        """Queues requests, and returns the number of all so far."""
+        self._waiting.extend(requests)
+        while self._waiting and len(self._running) < WINDOW:
+            self._start(self._waiting.popleft())
+        return self._finished + len(self._running) + len(self._waiting)
 
-    def start(request: list[Read], version: str | Reader) -> Operation[ObjectInfo]:
-        parts = [(it, _staging_buffer(it.source) if it.is_staged else it.target) for it in request]
+    def wait(self, count: int) -> None:
+        """Returns when the targets of the first `count` requests are filled."""
+        gpus = set()
+        while self._finished < count:
+            self._running[0][0].wait()
+            _, parts = self._running.popleft()
+            self._finished += 1
+            self.add([])
+            for read, buffer in parts:
+                if read.is_staged:
+                    # PyTorch reuses pinned memory only after the copies from it.
+                    staged = buffer.as_strided(read.source.shape, read.source.strides)
+                    read.target.copy_(staged, non_blocking=read.target.is_cuda)
+            gpus |= {read.target.device for read, _ in parts if read.target.is_cuda}
+        for gpu in gpus:
+            torch.cuda.current_stream(gpu).synchronize()
+
+    def close(self) -> None:
+        """Cancels the running requests, after which nothing writes to their targets."""
+        for operation, _ in self._running:
+            operation.cancel()
+
+    def _start(self, request: list[Read]) -> None:
+        path, etag = file = request[0].source.file.path, request[0].source.file.etag
+        self._left[file] -= sum(math.prod(read.source.shape) for read in request)
+        version = self._readers.get(file, etag) if self._left[file] else self._readers.pop(file, etag)
+        parts = [(read, _staging_buffer(read) if read.is_staged else read.target) for read in request]
         ranges = [(read.source.offset, buffer) for read, buffer in parts if buffer.numel()]
-        operation = client._read_ranges_into(request[0].source.file.path, ranges, version)
-        running[operation] = parts
-        return operation
-
-    def finish(operation: Operation[ObjectInfo]) -> None:
-        operation.wait()
-        for read, buffer in running.pop(operation):
-            if read.is_staged:
-                read.target.copy_(buffer.as_strided(read.source.shape, read.source.strides))
-
-    run_batch(map(start, requests, _versions(client, requests)), finish, WINDOW)
+        self._running.append((self._client._read_ranges_into(path, ranges, version), parts))
 
 
-def _staging_buffer(source: Stored) -> torch.Tensor:
-    return torch.empty(source.span // source.dtype.itemsize, dtype=source.dtype, device="cpu")
+def _staging_buffer(read: Read) -> torch.Tensor:
+    dtype = read.source.dtype
+    return torch.empty(read.source.span // dtype.itemsize, dtype=dtype, device="cpu", pin_memory=read.target.is_cuda)

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import dataclasses
+import errno
+import inspect
 import io
 import math
 import operator
 import os
 import pickle
 import re
+import sys
 import uuid
 import warnings
 from collections.abc import Iterator
 from typing import Any, TypeVar
 
-from torch.distributed.checkpoint import default_planner, filesystem
+from torch.distributed import ProcessGroup
+from torch.distributed.checkpoint import default_planner, filesystem, state_dict_loader, state_dict_saver
 from torch.distributed.checkpoint.filesystem import FileSystemReader, _StorageInfo
 from torch.distributed.checkpoint.metadata import Metadata, MetadataIndex
 from torch.distributed.checkpoint.planner import LoadItemType, LoadPlan, LoadPlanner, ReadItem, SavePlan, SavePlanner
@@ -25,24 +29,24 @@ from . import _old_torch
 from ._background import Lookup
 from ._base import SCHEME, strip_scheme
 from ._client import Client, or_default, run_batch
+from ._group import Group
 from ._native import Operation
 from ._steps import METADATA, LatestUnknownError, Steps, parse_step
-from ._tensors import Read, Stored, allocate, check_shape, fill
+from ._stream import fill_together
+from ._tensors import Read, Stored, allocate, check_shape
 from ._torch_archive import Edges, locate, serialize
 from ._types import WriteOptions
 from .fsspec import FileSystem
 
-__all__ = ["LatestUnknownError", "Reader", "Run", "Writer"]
+__all__ = ["LatestUnknownError", "Reader", "Run", "Writer", "register"]
 
 T = TypeVar("T")
+_Found = dict[MetadataIndex, Stored | bytearray | None]
 
 _FORMAT_VERSION = "1.0.0"
 # A rank starts another file before it exceeds this size, and prepares it while the previous ones are sent.
 _FILE_BYTES = 64 << 20
 _CONCURRENT_FILES = 4
-# Seconds from the start of a save until it stops waiting for lookups. The cache gives a silent origin 2 s before it
-# serves its own copy, and a preempted job has 30 s.
-_LOOKUP_TIMEOUT = 4
 # The temporary memory of a load with a custom planner, unless one tensor is larger.
 _BATCH_BYTES = 256 << 20
 
@@ -73,17 +77,17 @@ class _Commit:
         self._directory = directory
         self._rank = rank
         self._run = run
-        self._old_files = Lookup(self._list_old_files, _LOOKUP_TIMEOUT)
+        self._old_files = Lookup(self._list_old_files)
         if rank is not None:
-            self._shared_metadata = Lookup(lambda: client.stat_many([f"{directory}/{METADATA}"])[0], _LOOKUP_TIMEOUT)
+            self._shared_metadata = Lookup(lambda: client.stat_many([f"{directory}/{METADATA}"])[0])
         parent, _, name = directory.rpartition("/")
         self._steps = Steps(client, parent)
         # Without collectives, the first rank acts for all.
         self._step = step = parse_step(name) if parent and not rank else None
         if step is not None:
-            self._next_record = Lookup(lambda: self._steps.next_record(step), _LOOKUP_TIMEOUT)
+            self._next_record = Lookup(lambda: self._steps.next_record(step))
         if run and run.keep:
-            self._siblings = Lookup(self._steps.names, _LOOKUP_TIMEOUT)
+            self._siblings = Lookup(self._steps.names)
 
     def _list_old_files(self) -> list[str]:
         prefix = f"{self._directory}/__" if self._rank is None else f"{self._directory}/__{self._rank}_"
@@ -242,14 +246,19 @@ class _Streams:
 class Reader(FileSystemReader):
     """The `storage_reader` for `load`, for the directory `path`. It reads only the parts that this rank needs.
 
+    What several ranks of `group` need is read once. All of them must load together.
+
     Like PyTorch's readers, it unpickles `.metadata`: load only checkpoints that you trust.
     """
 
-    def __init__(self, path: str | os.PathLike[str], *, client: Client | None = None) -> None:
+    def __init__(
+        self, path: str | os.PathLike[str], *, group: ProcessGroup | None = None, client: Client | None = None
+    ) -> None:
         if _old_torch.VERSION < (2, 3):
             raise RuntimeError("Reader requires PyTorch 2.3: its base class reads only local files before that")
         super().__init__(path)
         self._client = or_default(client)
+        self._group = group
         self.path = _url(path)
         # The base class reads the metadata through this, and items that are compressed or not plain tensors.
         self.fs: Any = _Streams(self._client)
@@ -279,10 +288,16 @@ class Reader(FileSystemReader):
             raise
 
     def read_data(self, plan: LoadPlan, planner: LoadPlanner) -> Future[None]:
-        found = self._inspect(plan.items)
+        with Group(self._group) as ranks:
+            others = self._read_items(plan.items, planner, ranks)
+        return super().read_data(dataclasses.replace(plan, items=others), planner)
+
+    def _read_items(self, items: list[ReadItem], planner: LoadPlanner, ranks: Group) -> list[ReadItem]:
+        """Returns the items that are left to the base class."""
+        found = self._inspect_together(items, ranks)
         tensors = []
         others = []
-        for item in plan.items:
+        for item in items:
             match found.get(item.storage_index):
                 case Stored() as stored:
                     slices = [slice(at, at + size) for at, size in zip(item.storage_offsets, item.lengths, strict=True)]
@@ -292,31 +307,44 @@ class Reader(FileSystemReader):
                     planner.load_bytes(item, io.BytesIO(data))
                 case None:
                     others.append(item)
-        if _uses_defaults(planner, "resolve_tensor", "commit_tensor", "lookup_tensor", "transform_tensor"):
+        is_default = _uses_defaults(planner, "resolve_tensor", "commit_tensor", "lookup_tensor", "transform_tensor")
+        if all(ranks.gather(is_default)):
             # This commit_tensor does nothing, so all targets can be filled at once, without a copy.
             reads = [Read(item.storage_index.fqn, source, planner.resolve_tensor(item)) for item, source in tensors]
-            fill(self._client, reads)
+            fill_together(self._client, reads, ranks)
         else:
-            for batch in _batches(tensors):
-                self._read_in_pairs(batch, planner)
-        return super().read_data(dataclasses.replace(plan, items=others), planner)
+            batches = list(_batches(tensors))
+            for batch in batches + [[]] * (max(ranks.gather(len(batches))) - len(batches)):
+                self._read_in_pairs(batch, planner, ranks)
+        return others
 
-    def _read_in_pairs(self, batch: list[tuple[ReadItem, Stored]], planner: LoadPlanner) -> None:
+    def _read_in_pairs(self, batch: list[tuple[ReadItem, Stored]], planner: LoadPlanner, ranks: Group) -> None:
         """Reads ahead, so that each `resolve_tensor` is followed directly by its `commit_tensor`."""
         buffers = list(zip(batch, allocate([source for _, source in batch]), strict=True))
-        fill(self._client, [Read(item.storage_index.fqn, source, buffer) for (item, source), buffer in buffers])
+        reads = [Read(item.storage_index.fqn, source, buffer) for (item, source), buffer in buffers]
+        fill_together(self._client, reads, ranks)
         for (item, source), buffer in buffers:
             target = planner.resolve_tensor(item).detach()
             check_shape(Read(item.storage_index.fqn, source, target))
             target.copy_(buffer)
             planner.commit_tensor(item, target)
 
-    def _inspect(self, items: list[ReadItem]) -> dict[MetadataIndex, Stored | bytearray | None]:
+    def _inspect_together(self, items: list[ReadItem], ranks: Group) -> _Found:
+        """Like `_inspect`, with one rank for each file."""
+        files = sorted({place.relative_path for place in self.storage_data.values()})
+        if ranks.once(lambda: (self.path, files)) != (self.path, files):
+            raise OSError(errno.ESTALE, "the ranks of the group found different checkpoints", self.path)
+        own = set(files[ranks.rank :: ranks.size])
+        wanted = ranks.gather({item.storage_index: item.type for item in items})
+        kinds = {at: kind for part in wanted for at, kind in part.items() if self.storage_data[at].relative_path in own}
+        return {index: value for part in ranks.gather(self._inspect(kinds)) for index, value in part.items()}
+
+    def _inspect(self, kinds: dict[MetadataIndex, LoadItemType]) -> _Found:
         """Returns the place of each plain tensor and the bytes of each other value, with one request for each file."""
-        found: dict[MetadataIndex, Stored | bytearray | None] = {}
+        found: _Found = {}
         ranges: dict[str, list[tuple[int, bytearray]]] = {}
         archives = []
-        for index, kind in {it.storage_index: it.type for it in items}.items():
+        for index, kind in kinds.items():
             place = self.storage_data[index]
             if getattr(place, "transform_descriptors", None):
                 continue
@@ -347,6 +375,26 @@ def _batches(tensors: list[tuple[ReadItem, Stored]]) -> Iterator[list[tuple[Read
     yield batch
 
 
+def register(*, client: Client | None = None) -> None:
+    """Makes PyTorch choose `Reader` and `Writer` in this process if it gets only a `checkpoint_id` with our scheme.
+
+    PyTorch has no hook for that, so this replaces its private `_storage_setup`. Raises RuntimeError if that differs.
+    """
+    original: Any = getattr(sys.modules.get("torch.distributed.checkpoint._storage_utils"), "_storage_setup", None)
+    callers = [vars(state_dict_loader), vars(state_dict_saver)]
+    is_known = original and list(inspect.signature(original).parameters) == ["storage", "checkpoint_id", "reader"]
+    if not is_known or not all("_storage_setup" in caller for caller in callers):
+        raise RuntimeError("register does not support this version of PyTorch: pass a Reader or a Writer")
+
+    def set_up(storage: Any, checkpoint_id: str | os.PathLike[str] | None, reader: bool = False) -> Any:
+        if not storage and checkpoint_id and Writer.validate_checkpoint_id(checkpoint_id):
+            storage = (Reader if reader else Writer)(checkpoint_id, client=client)
+        return original(storage, checkpoint_id, reader)
+
+    for caller in callers:
+        caller["_storage_setup"] = set_up
+
+
 class Run:
     """The checkpoints of one job, in the directories `path/STEP`. Only one job at a time may save to it.
 
@@ -375,9 +423,9 @@ class Run:
         writer._run = self
         return writer
 
-    def reader(self, step: int) -> Reader:
+    def reader(self, step: int, *, group: ProcessGroup | None = None) -> Reader:
         """Returns the `storage_reader` for a step."""
-        return Reader(self._directory(step), client=self._client)
+        return Reader(self._directory(step), group=group, client=self._client)
 
     def _directory(self, step: int) -> str:
         name = f"{operator.index(step):d}"

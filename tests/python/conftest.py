@@ -67,4 +67,4 @@ def path() -> str:
 @pytest.fixture
 def patient_saves(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes a save wait for its lookups even on a busy machine."""
-    monkeypatch.setattr("infinicache.checkpoint._LOOKUP_TIMEOUT", 60)
+    monkeypatch.setattr("infinicache._background.LOOKUP_TIMEOUT", 60)

@@ -135,6 +135,11 @@ class Cache(Server):
     def nodes(self) -> list[int]:
         return [it for it in tree(self.process.pid) if "node" in Path(f"/proc/{it}/cmdline").read_text().split("\0")]
 
+    def sent_by_nodes(self) -> float:
+        ports = [re.findall(r"(?:^|\0)PORT=(\d+)", Path(f"/proc/{pid}/environ").read_text())[0] for pid in self.nodes()]
+        pages = "".join(fetch(f"http://127.0.0.1:{port}/metrics") for port in ports)
+        return sum(map(float, re.findall(r"^infinicache_node_sent_bytes_total (\S+)", pages, re.M)))
+
     def metric(self, name: str) -> float:
         values = re.findall(rf"^infinicache_proxy_{name}(?:{{.*}})? (\S+)$", fetch(f"{self.admin_url}/metrics"), re.M)
         assert values, name

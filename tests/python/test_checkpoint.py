@@ -17,7 +17,7 @@ from torch.distributed._shard import sharded_tensor
 from torch.distributed._tensor import Shard, distribute_tensor
 from torch.distributed.checkpoint._fsspec_filesystem import FsspecReader, FsspecWriter
 
-from infinicache import Client, ObjectInfo, checkpoint
+from infinicache import Client, ObjectInfo, _background, checkpoint
 from infinicache._tensors import Stored
 from infinicache._torch_archive import Edges, locate, serialize
 from infinicache.checkpoint import Reader, Writer
@@ -161,7 +161,7 @@ def sharded(tensor: torch.Tensor, dimension: int) -> Any:
 
 
 def save_rows(path: str) -> None:
-    checkpoint._LOOKUP_TIMEOUT = 60
+    _background.LOOKUP_TIMEOUT = 60
     dist.init_process_group("gloo")
     state = {"large": sharded(assorted()["large"], 0), "ones": torch.ones(8)}
     shard = sharded_tensor.Shard.from_tensor_and_offsets(torch.ones(2), [2 * dist.get_rank()], dist.get_rank())
@@ -197,3 +197,47 @@ def test_resharding(path: str) -> None:
     with job(3, load_rows_and_columns, path) as processes:
         wait(processes)
     assert_loads(FsspecReader(f"s3://{path}"), {"large": assorted()["large"], "ones": torch.ones(8)})
+
+
+def test_checkpoint_id_alone_requests_each_byte_once(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    state = {str(number): torch.rand(length) for number, length in enumerate([1 << 20, 9, 3 << 20, 1 << 16] * 2)}
+    dcp.save(state, storage_writer=Writer(path))
+    lengths = []
+    get = Client.get
+    read = Client.read_ranges_into
+
+    def counted_get(*arguments: Any, **options: Any) -> bytes:
+        lengths.append(len(data := get(*arguments, **options)))
+        return data
+
+    def counted_read(client: Client, path: str, ranges: Any, **options: Any) -> Any:
+        lengths.extend(len(buffer) for _, buffer in ranges)
+        return read(client, path, ranges, **options)
+
+    monkeypatch.setattr(Client, "get", counted_get)
+    monkeypatch.setattr(Client, "read_ranges_into", counted_read)
+    loaded = {name: torch.empty_like(tensor) for name, tensor in state.items()}
+    dcp.load(loaded, checkpoint_id=f"infinicache://{path}")
+    assert_same(loaded, state)
+    assert 1 <= sum(lengths) / sum(tensor.nbytes for tensor in state.values()) < 1.15
+
+
+def test_register_takes_only_our_urls(
+    client: Client, path: str, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in dcp.state_dict_loader, dcp.state_dict_saver:
+        monkeypatch.setattr(module, "_storage_setup", vars(module)["_storage_setup"])
+    # PyTorch's own storage would use this key.
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    monkeypatch.setattr("infinicache.fsspec.FileSystem.cachable", False)
+    checkpoint.register(client=client)
+    for target in f"infinicache://{path}", tmp_path:
+        state = {"weight": torch.ones(9)}
+        dcp.save(state, checkpoint_id=target)
+        state["weight"] += 1
+        dcp.load(state, checkpoint_id=target)
+        assert state["weight"].sum() == 9
+    assert (tmp_path / ".metadata").exists()
+    monkeypatch.delattr(dcp.state_dict_saver, "_storage_setup")
+    with pytest.raises(RuntimeError, match="version of PyTorch"):
+        checkpoint.register()

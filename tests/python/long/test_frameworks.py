@@ -18,7 +18,7 @@ from samples import assert_same
 
 from infinicache import Client
 from infinicache.fsspec import FileSystem
-from infinicache.safetensors import load
+from infinicache.safetensors import iterate, load, save
 
 SINGLE, SHARDED = "1GB", "2KB"
 
@@ -55,6 +55,18 @@ def test_second_save_never_gives_the_first(tmp_path: Path, path: str, library: s
             load(path)
     else:
         assert_same(load(path), model.state_dict())
+
+
+@pytest.mark.parametrize("is_tied", [False, True])
+def test_transformers_loads_a_saved_model(tmp_path: Path, path: str, is_tied: bool, capsys: Any) -> None:
+    config = new_model("transformers").config
+    config.tie_word_embeddings = is_tied
+    model = transformers.LlamaForCausalLM(config)
+    save(path, model.state_dict(), files={"config.json": config.to_json_string().encode()})
+    assert ("lm_head.weight" in dict(iterate(path, progress=True))) != is_tied
+    assert "100%" in capsys.readouterr().err
+    FileSystem().get(f"{path}/*", f"{tmp_path}/")
+    assert_same(transformers.AutoModelForCausalLM.from_pretrained(tmp_path).state_dict(), model.state_dict())
 
 
 @pytest.mark.parametrize("change", ["stale index", "unlisted tensor", "configured name"])

@@ -1,0 +1,91 @@
+"""Collective operations in which the failure of one rank raises an exception in all."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
+
+import torch
+import torch.distributed as dist
+
+T = TypeVar("T")
+
+
+class Group:
+    """The ranks that run one `with` block together, or this process alone.
+
+    Each collective, and the end of the block, starts with a check for failures. A rank that leaves with an exception
+    joins the next check. The process group's own timeout covers a rank that hangs.
+    """
+
+    def __init__(self, group: dist.ProcessGroup | None) -> None:
+        if group is not None and not isinstance(group, dist.ProcessGroup):
+            raise TypeError(f"expected a process group that contains this rank, not {group!r}")
+        self._group = group
+        self._is_in_step = True
+        self.rank = group.rank() if group else 0
+        self.size = group.size() if group else 1
+        uses_gpu = group and "nccl" in dist.get_backend_config(group) and torch.cuda.is_available()
+        self.device = torch.device("cuda" if uses_gpu else "cpu")
+
+    def __enter__(self) -> Group:
+        return self
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        if error is None:
+            self._check()
+        elif self._is_in_step and isinstance(error, Exception | GeneratorExit):
+            with contextlib.suppress(RuntimeError):
+                self._check("it stopped iterating" if isinstance(error, GeneratorExit) else repr(error))
+
+    def _check(self, failure: str | None = None) -> None:
+        if self.size == 1:
+            return
+        self._is_in_step = False
+        failed = torch.tensor([int(failure is not None)], device=self.device)
+        dist.all_reduce(failed, group=self._group)
+        if failed.item():
+            rank, reason = next((rank, reason) for rank, reason in enumerate(self._gather(failure)) if reason)
+            raise RuntimeError(f"rank {rank} of the group failed: {reason}")
+        self._is_in_step = True
+
+    @contextlib.contextmanager
+    def collective(self) -> Iterator[None]:
+        """Surrounds one collective operation. If that fails, the ranks cannot be told."""
+        self._check()
+        self._is_in_step = False
+        yield
+        self._is_in_step = True
+
+    def _gather(self, value: T) -> list[T]:
+        values = [value] * self.size
+        if self.size > 1:
+            dist.all_gather_object(values, value, self._group)
+        return values
+
+    def gather(self, value: T) -> list[T]:
+        """Returns the value of each rank."""
+        with self.collective():
+            return self._gather(value)
+
+    def broadcast(self, tensor: torch.Tensor, rank: int) -> None:
+        """Fills a tensor on `device` with that of `rank`."""
+        assert self._group
+        with self.collective():
+            dist.broadcast(tensor, dist.get_global_rank(self._group, rank), self._group)
+
+    def once(self, call: Callable[[], T]) -> T:
+        """Runs `call` in the first rank. All get its result, or its OSError or ValueError."""
+        if not self._group or self.size == 1:
+            return call()
+        outcome: list[Any] = [None, None]
+        try:
+            outcome[0] = call() if self.rank == 0 else None
+        except (OSError, ValueError) as error:
+            outcome[1] = error
+        with self.collective():
+            dist.broadcast_object_list(outcome, dist.get_global_rank(self._group, 0), self._group)
+        if outcome[1]:
+            raise outcome[1]
+        return outcome[0]
