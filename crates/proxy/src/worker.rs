@@ -62,12 +62,18 @@ impl Worker {
             let leader = self.runner.store.leader();
             while let Some(connection) = stop.run_until_cancelled(self.connect().boxed()).await {
                 let id = random::u64().unwrap_or(0);
-                let Some(error) = stop.run_until_cancelled(self.work(id, connection)).await else {
-                    clock::within(
-                        LEAVE_TIMEOUT,
-                        leader.report_transfer(WorkerRequest::Leave(id)),
-                    )
-                    .await;
+                let mut running = JoinSet::new();
+                let working = self.work(id, connection, &mut running);
+                let ended = stop.run_until_cancelled(working).await;
+                while running.try_join_next().is_some() {}
+                let was_busy = !running.is_empty();
+                drop(running);
+                let Some(error) = ended else {
+                    // This may take a new connection, which would wake a cache that is falling asleep.
+                    if was_busy {
+                        let leaving = leader.report_transfer(WorkerRequest::Leave(id));
+                        clock::within(LEAVE_TIMEOUT, leaving).await;
+                    }
                     return;
                 };
                 debug!(%error, "the leader gives no further tasks");
@@ -112,11 +118,15 @@ impl Worker {
                 .is_ok_and(|info| info.contains("infinicache_version:"))
     }
 
-    /// Runs the tasks of one leader, and cancels them when its connection fails.
-    async fn work(&self, worker: u64, mut connection: WorkerConnection) -> Error {
+    /// Starts the tasks of one leader in `running` until its connection fails.
+    async fn work(
+        &self,
+        worker: u64,
+        mut connection: WorkerConnection,
+        running: &mut JoinSet<()>,
+    ) -> Error {
         let runner = &self.runner;
         let slots = (runner.budget.capacity() / TASK_BYTES).clamp(1, u16::MAX.into()) as u16;
-        let mut running = JoinSet::new();
         loop {
             let mut origins = runner.policies.origin_ids();
             origins.extend(runner.sources.id());
