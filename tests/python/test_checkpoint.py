@@ -229,7 +229,7 @@ def test_register_takes_only_our_urls(
         monkeypatch.setattr(module, "_storage_setup", vars(module)["_storage_setup"])
     # PyTorch's own storage would use this key.
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-    monkeypatch.setattr("infinicache.fsspec.FileSystem.cachable", False)
+    checkpoint.FileSystem.clear_instance_cache()
     checkpoint.register(client=client)
     for target in f"infinicache://{path}", tmp_path:
         state = {"weight": torch.ones(9)}
