@@ -103,7 +103,7 @@ class Workers(Case):
             subprocess.run(command, stderr=terminal, check=True, timeout=WAIT_TIMEOUT)
             os.set_blocking(screen.fileno(), False)
             shown = bytearray()
-            until(lambda: shown.extend(screen.read() or b"") or b"warm: 9.00 MiB in" in shown, "the summary appears")
+            until(lambda: shown.extend(screen.read() or b"") or b"(1/1 file): 9.00 MiB" in shown, "the summary appears")
 
     def test_tasks_require_the_pool_secret(self) -> None:
         self.start()

@@ -168,6 +168,7 @@ impl Warm {
         })?;
         let read = async |client: &Client| self.read(client, &unfinished, &progress).await;
         self.servers.run_parallel(self.concurrency.jobs, read)?;
+        progress.set_files(count, count);
         progress.finish();
         Ok(count)
     }
