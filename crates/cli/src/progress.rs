@@ -34,7 +34,7 @@ pub struct Progress {
     label: String,
     begun: Instant,
     /// Dropping this keeps the bar from appearing. `None` if the bar is disabled.
-    appearing: Option<mpsc::Sender<()>>,
+    appearing: Option<mpsc::SyncSender<()>>,
 }
 
 impl Progress {
@@ -105,8 +105,8 @@ impl Drop for Progress {
 }
 
 /// Shows `bar` unless the result is dropped first. It takes a thread, because a command may run several runtimes.
-fn show_later(bar: ProgressBar) -> mpsc::Sender<()> {
-    let (sender, receiver) = mpsc::channel();
+fn show_later(bar: ProgressBar) -> mpsc::SyncSender<()> {
+    let (sender, receiver) = mpsc::sync_channel(0);
     thread::spawn(move || {
         if receiver.recv_timeout(SHOW_AFTER) == Err(RecvTimeoutError::Timeout) {
             bar.set_draw_target(ProgressDrawTarget::stderr());

@@ -208,7 +208,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         }
         Directed::UnorderedWrites => hosts::play(world, transfers::unordered(world.clone())).await,
         Directed::InterruptedGroup => {
-            hosts::play(world, transfers::interrupted_group(world.clone())).await
+            hosts::play(world, transfers::interrupted_group(world.clone())).await;
         }
         Directed::FrozenWorker => hosts::play(world, transfers::frozen_worker(world.clone())).await,
         Directed::GivenUpWrite => hosts::play(world, write_back::given_up(world.clone())).await,

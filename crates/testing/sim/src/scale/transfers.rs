@@ -40,7 +40,7 @@ impl Cluster {
                     pins.push(Pin {
                         name: "origin/".into(),
                         ..Pin::default()
-                    })
+                    });
                 };
                 leader.change_pins(add).await.expect("cannot add a pin");
                 loop {
@@ -82,7 +82,7 @@ impl Cluster {
                         bucket
                             .delete_unordered(&format!("{OLD}{file}"))
                             .await
-                            .expect("a delete failed")
+                            .expect("a delete failed");
                     };
                     stream::iter(0..all.files)
                         .for_each_concurrent(DELETE_WINDOW, delete)
