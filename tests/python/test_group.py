@@ -35,8 +35,8 @@ def distributed(tensors: dict[str, torch.Tensor]) -> dict[str, Any]:
 def in_group(function: Any, *arguments: Any) -> None:
     dist.init_process_group("gloo")
     function(dist.group.WORLD, *arguments)
+    # The groups end with the process, which does not wait for Gloo's threads.
     dist.barrier()
-    dist.destroy_process_group()
 
 
 def run(function: Any, *arguments: Any) -> None:
