@@ -82,6 +82,20 @@ mod tests {
         assert_eq!(listener.local_addr().unwrap().ip(), Ipv4Addr::UNSPECIFIED);
     }
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn connections_wait_in_a_long_accept_queue() {
+        let limit = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let listener = listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::INTERNAL)
+            .await
+            .unwrap();
+        // A closed connection keeps its place until it is accepted.
+        for _ in 0..limit.trim().parse::<u32>().unwrap().min(1152) {
+            let timeout = std::time::Duration::from_secs(10);
+            std::net::TcpStream::connect_timeout(&listener.local_addr().unwrap(), timeout).unwrap();
+        }
+    }
+
     #[tokio::test]
     async fn port_in_use_is_an_error() {
         let mut address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));

@@ -44,6 +44,9 @@ const BUFFER_BYTES: u64 = (1 << 30) / 3;
 /// The time in which the proxies elect a leader, and the fronts find it.
 const START_TIME: Duration = Duration::from_secs(15);
 
+/// The longest way to or from the Kubernetes API.
+const WITNESS_TRANSIT_MS: u64 = 20;
+
 /// The buffer memory that the Python package gives the library.
 const CLIENT_BUDGET: usize = 128 << 20;
 
@@ -210,6 +213,8 @@ impl Cluster {
         let entry = |node| format!("n{node}=http://{}:{WAKES}", Role::Node.address(node));
         let list = Vec::from_iter((0..nodes).map(entry)).join(",");
         let witness = Arc::new(SimulatedWitness::new());
+        // The first write waits for it, and its random faults last longer than a whole save.
+        witness.make_reliable(WITNESS_TRANSIT_MS);
         for proxy in 0..REPLICAS {
             let address = Role::Proxy.address(proxy);
             let flags = format!(
