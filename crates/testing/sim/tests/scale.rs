@@ -65,6 +65,8 @@ fn ranks_save_at_the_speed_of_all_nodes() {
 #[test]
 fn pages_spread_evenly_and_a_slow_node_is_read_around() {
     SMALL.run(async |cluster| {
+        // Pages take turns only among nodes that have joined, and 16 are too few to even out a random start.
+        cluster.store().await;
         let cold = cluster.load("origin", 1, Reader::Staged).await;
         sleep(Duration::from_secs(1)).await;
         let cached = cluster.load("origin", 4, Reader::Staged).await;
@@ -198,4 +200,17 @@ fn cold_load_outgrows_the_window_of_a_reader_and_fetches_each_byte_once() {
         // Their own 8 connections would get 640 MB/s.
         assert!(load.rate() > hosts as f64 * 0.9e9, "{reader:?}: {load:?}");
     }
+}
+
+#[test]
+fn whole_files_outgrow_the_memory_of_their_front() {
+    let model = Model {
+        files: 8,
+        file_bytes: 512 << 20,
+    };
+    let load = Shape { model, ..BLANK }
+        .run(async |cluster| cluster.load("origin", 1, Reader::Files).await);
+    assert_eq!(load.origin_bytes, model.bytes() as u64);
+    // The 15 pages that it can hold would get 1.2 GB/s.
+    assert!(load.rate() > 1.5e9, "{load:?}");
 }

@@ -1,6 +1,6 @@
 //! Operations for other processes that read [page by page](infinicache_wire::pages).
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -31,6 +31,9 @@ use crate::{
     },
 };
 
+/// The rest of a lone read from which workers help with it: more than its own read-ahead covers.
+const MIN_REST_BYTES: u64 = 128 << 20;
+
 impl Keyspace {
     /// Locates a page, or a batch of extents. With `can_fetch`, a missing page is leased to `owned`.
     ///
@@ -59,32 +62,27 @@ impl Keyspace {
                 return Ok(PageReply::Extents(batch));
             }
         }
-        Ok(
-            match origin_pages::find_remote(cache, &record, index, intent, can_fetch) {
-                RemotePage::Stored(page) => {
-                    let lease = match page.geometry().stripes() {
-                        ..=1 => None,
-                        _ => cache.metadata().read_leases.grant(&page, clock::now()),
-                    };
-                    lease.into_iter().for_each(|lease| owned.add_lease(lease));
-                    PageReply::Stored(self.location(&page, None, lease, request.direct).located)
-                }
-                RemotePage::Missing(lease) => PageReply::Missing(lease.map(|lease| {
-                    let lease = self.tiers.leases.grant(lease);
-                    owned.add_fetch(lease.clone());
-                    lease.id
-                })),
-                RemotePage::Busy => {
-                    if let Some(batch) = &request.batch
-                        && intent == Intent::Read
-                    {
-                        prefetch::contend(cache, &record, &batch.range);
-                    }
-                    PageReply::Busy
-                }
-                RemotePage::Relayed(end) => PageReply::Relayed(end),
-            },
-        )
+        let page = origin_pages::find_remote(cache, &record, index, intent, can_fetch);
+        if let Some(rest) = rest_to_fetch(request, &page) {
+            prefetch::contend(cache, &record, &rest);
+        }
+        Ok(match page {
+            RemotePage::Stored(page) => {
+                let lease = match page.geometry().stripes() {
+                    ..=1 => None,
+                    _ => cache.metadata().read_leases.grant(&page, clock::now()),
+                };
+                lease.into_iter().for_each(|lease| owned.add_lease(lease));
+                PageReply::Stored(self.location(&page, None, lease, request.direct).located)
+            }
+            RemotePage::Missing(lease) => PageReply::Missing(lease.map(|lease| {
+                let lease = self.tiers.leases.grant(lease);
+                owned.add_fetch(lease.clone());
+                lease.id
+            })),
+            RemotePage::Busy => PageReply::Busy,
+            RemotePage::Relayed(end) => PageReply::Relayed(end),
+        })
     }
 
     /// Runs a request of a process that fetches pages itself.
@@ -250,6 +248,26 @@ impl Keyspace {
         };
         let known = known.filter(|it| it.record == *record);
         Ok(known.unwrap_or_else(|| Arc::new(untracked())))
+    }
+}
+
+/// Returns what is left of a read, if `page` shows that its reader cannot fetch far enough ahead by itself.
+fn rest_to_fetch(request: &FindPage, page: &RemotePage) -> Option<Range<u64>> {
+    let range = request.batch.as_ref()?.range.clone();
+    let left = range.end.saturating_sub(range.start);
+    match (page, request.intent) {
+        (RemotePage::Busy, Intent::Read) => Some(range),
+        // This request names one page. Wherever its read began, it does not end before its length.
+        (RemotePage::Busy, Intent::ReadAhead) if request.length > range.end => {
+            Some(range.start..request.length)
+        }
+        // Other reads have taken its process's memory for reading ahead.
+        (RemotePage::Missing(Some(_)), Intent::Read)
+            if (MIN_REST_BYTES..request.length).contains(&left) =>
+        {
+            Some(range)
+        }
+        _ => None,
     }
 }
 

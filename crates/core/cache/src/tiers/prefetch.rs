@@ -107,7 +107,7 @@ pub(crate) fn announce(cache: &Cache, record: &Arc<OriginRecord>, ranges: &[Rang
     });
 }
 
-/// Fetches the next pages for a reader that waits for the fetch of another, and has `rest` left to read.
+/// Fetches the next pages for a reader that competes with others, and has `rest` left to read.
 pub(crate) fn contend(cache: &Cache, record: &Arc<OriginRecord>, rest: &Range<u64>) {
     let layout = &record.record;
     let mut state = record.state();

@@ -26,6 +26,8 @@ pub enum Reader {
     Staged,
     /// An S3 client that reads one file after another in order, this many ranges at a time.
     Ranges(usize),
+    /// An S3 client that reads all files concurrently, each with one request.
+    Files,
 }
 
 impl Reader {
@@ -35,6 +37,14 @@ impl Reader {
             Self::Library => with_library(bucket, model, content, load::REQUEST_BYTES).await,
             Self::Staged => with_library(bucket, model, content, load::STAGING_BYTES).await,
             Self::Ranges(concurrency) => in_ranges(bucket, model, &content, concurrency).await,
+            Self::Files => {
+                let content = &content;
+                let read = |file| async move {
+                    let mut stream = network::connect(front()).await.expect("the front is up");
+                    get(&mut stream, bucket, file, 0..model.file_bytes, content).await;
+                };
+                join_all((0..model.files).map(read)).await;
+            }
         }
     }
 }
