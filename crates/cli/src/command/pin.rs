@@ -153,7 +153,7 @@ pub(super) async fn add(
             ..pins[at].clone()
         };
     };
-    leader.change_pins(ask).await?;
+    with_retries(async || Ok(leader.change_pins(ask).await?)).await?;
     let pin = wait(leader, name, is_quiet).await?;
     let Some(reason) = pin.state.error() else {
         return Ok(pin.objects as usize);

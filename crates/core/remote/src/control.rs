@@ -15,7 +15,9 @@ use tracing::debug;
 use crate::{
     connection::{Connection, Owner},
     endpoint::Endpoint,
-    error_reply::{Interruption, duplicate, explain_unknown_command, parse_error_reply},
+    error_reply::{
+        Interruption, TOO_MANY_CLIENTS, duplicate, explain_unknown_command, parse_error_reply,
+    },
     idle_connections::{IdleConnections, Pooled},
     releases::{Releases, Sending},
 };
@@ -195,7 +197,7 @@ impl Control {
                 }
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy => {
                     drop(in_use);
-                    let error = self.endpoint.configured().connection_error(error);
+                    let error = parse_error_reply(TOO_MANY_CLIENTS);
                     used = Some(Box::pin(self.queue(error)).await?);
                 }
                 // The peer may have just closed the idle connection. Retry once on a new one.

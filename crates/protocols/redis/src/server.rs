@@ -5,12 +5,12 @@ mod draining;
 mod event_loop;
 pub(crate) mod streak;
 
-use std::{convert::Infallible, io, sync::Arc};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use futures_util::future::{self, join_all};
 use infinicache_cache::Cache;
 use infinicache_connection::{ClientSlot, Connection, Error, Input, Output, Shedder, Turns};
-use infinicache_host::task;
+use infinicache_host::{clock, task};
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
     Stream,
@@ -172,12 +172,16 @@ impl Server {
     }
 }
 
+/// The minimum time between warnings about refused connections.
+const WARN_INTERVAL: Duration = Duration::from_mins(1);
+
 async fn accept(
     listener: &ClientListener,
     slots: &Arc<Semaphore>,
     server: &Server,
     connections: &TaskTracker,
 ) {
+    let mut warned_at = None;
     loop {
         let (stream, peer) = listener.accept().await;
         // At the connection limit, Redis clients expect an error, not a wait in the listen backlog.
@@ -186,7 +190,10 @@ async fn accept(
                 let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
             }
             server.state.observer.connection_refused();
-            debug!(%peer, "connection refused");
+            if warned_at.is_none_or(|at| clock::now() >= at + WARN_INTERVAL) {
+                warned_at = Some(clock::now());
+                warn!(event = "connections_refused", %peer, "refusing connections beyond --max-connections");
+            }
             continue;
         };
 
