@@ -8,6 +8,7 @@
 //! | `NAME-door`, `NAME-door-2` | the doorman EndpointSlices of the client Service, one per address family |
 //! | `NAME-peers` | the Service through which nodes and proxies find the proxies |
 //! | `NAME-client-env` | the Secret with the environment variables for S3 and mirror clients |
+//! | `NAME-library-env` | the Secret with those for the Python package and the Rust library |
 //! | `NAME-pool` | the Secret that proxies and nodes share |
 //! | `NAME-node` | the nodes' PodDisruptionBudget and NetworkPolicy |
 //! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service or Deployment of a node |
@@ -100,6 +101,11 @@ impl Names {
     /// Returns the name of the Secret for clients of the buckets and mirrors.
     pub fn client_environment(&self) -> String {
         format!("{}-client-env", self.cache)
+    }
+
+    /// Returns the name of the Secret for the Python package and the Rust library.
+    pub fn library_environment(&self) -> String {
+        format!("{}-library-env", self.cache)
     }
 
     /// Returns the prefix of node names, which also names the objects that all nodes share.

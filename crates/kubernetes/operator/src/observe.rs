@@ -142,7 +142,10 @@ async fn secrets(
     let uid = cache.uid().unwrap_or_default();
     let mut generated = vec![desired.names.pool_secret(), desired.names.cache.clone()];
     if !desired.http_ports().is_empty() {
-        generated.push(desired.names.client_environment());
+        generated.extend([
+            desired.names.client_environment(),
+            desired.names.library_environment(),
+        ]);
     }
     for name in generated {
         let found = api.get_opt(&name).await?;

@@ -157,10 +157,14 @@ fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &NewSecrets) -> Ve
     };
     let binding = desired.binding(password.as_deref());
     let known = observed.part(Kind::SECRET, &desired.names.client_environment());
-    let environment = desired.client_environment(known, fresh);
+    let environments = desired.client_environments(known, fresh);
     pool.into_iter()
         .chain(step_toward(binding, observed))
-        .chain(environment.and_then(|it| step_toward(it, observed)))
+        .chain(
+            environments
+                .into_iter()
+                .filter_map(|secret| step_toward(secret, observed)),
+        )
         .collect()
 }
 

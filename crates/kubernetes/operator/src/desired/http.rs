@@ -1,4 +1,4 @@
-//! Renders the addresses of the S3 gateway and the mirrors, and the Secret for their clients.
+//! Renders the addresses of the S3 gateway and the mirrors, and the Secrets for their clients.
 
 use infinicache_manifests::proxy::{MIRROR_PORT, S3_PORT};
 use kube::api::DynamicObject;
@@ -56,13 +56,16 @@ impl Desired<'_> {
         })
     }
 
-    /// Returns the Secret with the environment variables for clients, if the cache has buckets or
-    /// mirrors. It keeps the access key of the `live` Secret.
-    pub fn client_environment(
+    /// Returns the Secrets with the environment variables for clients, if the cache has buckets or
+    /// mirrors. They keep the access key of the `live` client Secret.
+    pub fn client_environments(
         &self,
         live: Option<&DynamicObject>,
         fresh: &NewSecrets,
-    ) -> Option<CachePart> {
+    ) -> Vec<CachePart> {
+        if self.http_ports().is_empty() {
+            return Vec::new();
+        }
         let spec = &self.cache.spec;
         let mut entries = Vec::new();
         if let Some(url) = self.url(S3) {
@@ -91,8 +94,29 @@ impl Desired<'_> {
         if mirrors.any(|it| it.kind == MirrorKind::HuggingFace) {
             entries.extend(self.url(MIRROR).map(|url| ("HF_ENDPOINT", url)));
         }
-        let name = self.names.client_environment();
-        (!self.http_ports().is_empty()).then(|| self.secret(&name, "Opaque", entries))
+        let for_library = entries
+            .iter()
+            .filter_map(|(name, value)| Some((library_variable(name)?, value.clone())));
+        let for_library = self.secret(
+            &self.names.library_environment(),
+            "Opaque",
+            Vec::from_iter(for_library),
+        );
+        vec![
+            self.secret(&self.names.client_environment(), "Opaque", entries),
+            for_library,
+        ]
+    }
+}
+
+/// Returns the library's own name for a variable, which leaves a pod's other clients alone.
+fn library_variable(name: &str) -> Option<&'static str> {
+    match name {
+        "AWS_ENDPOINT_URL" => Some("INFINICACHE_SERVERS"),
+        "HF_ENDPOINT" => Some("INFINICACHE_MIRROR_URL"),
+        KEY_ID => Some("INFINICACHE_ACCESS_KEY_ID"),
+        SECRET_KEY => Some("INFINICACHE_SECRET_ACCESS_KEY"),
+        _ => None,
     }
 }
 

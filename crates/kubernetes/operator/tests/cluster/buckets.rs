@@ -126,6 +126,17 @@ pub(crate) async fn buckets_and_mirrors_get_ports_and_a_stable_key(world: World)
         let [id, secret, file] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", KEY_FILE]
             .map(|name| client_variable(&world, name).unwrap());
         assert_eq!(file, format!("{id} {secret} *:write"));
+        let data = |name| world.object(Kind::SECRET, name).unwrap()["data"].take();
+        let client = data("media-client-env");
+        let mut expected = json!({
+            "INFINICACHE_SERVERS": client["AWS_ENDPOINT_URL"],
+            "INFINICACHE_ACCESS_KEY_ID": client["AWS_ACCESS_KEY_ID"],
+            "INFINICACHE_SECRET_ACCESS_KEY": client["AWS_SECRET_ACCESS_KEY"],
+        });
+        if let Some(url) = client.get("HF_ENDPOINT") {
+            expected["INFINICACHE_MIRROR_URL"] = url.clone();
+        }
+        assert_eq!(data("media-library-env"), expected);
         file
     };
     let first = key_file();
