@@ -7,6 +7,7 @@
 //! - `read`: reads ranges of one version; `windows`: groups the ranges into requests;
 //! - `locations`: remembers where the ranges of a planned read are;
 //! - `writer`: splits an object into parts; `upload`: stores one object or part;
+//! - `origin`: waits for the cache's transfers to and from an origin;
 //! - `request`, `response` and `documents`: what is sent and received;
 //! - `gateways`: the connection pool; `endpoint`: one address; `retry`: when to send again.
 
@@ -17,6 +18,7 @@ pub(crate) mod handle;
 mod locations;
 pub(crate) mod object_info;
 pub(crate) mod options;
+mod origin;
 pub(crate) mod read;
 mod request;
 mod response;

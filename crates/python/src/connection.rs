@@ -15,6 +15,7 @@ use crate::{
     operation::Operation,
     outcome::{Failure, Output, describe},
     runtime::{ProcessLocal, runtime},
+    slow_path,
 };
 
 /// The limit on a client's bytes in transit.
@@ -107,11 +108,13 @@ fn invalid_path(path: &str) -> PyErr {
 #[pymethods]
 impl Connection {
     #[new]
+    #[pyo3(signature = (servers, access_key, ca_file, timeout_ms, token = None))]
     fn new(
         servers: Vec<String>,
         access_key: Option<(String, String)>,
         ca_file: Option<PathBuf>,
         timeout_ms: u32,
+        token: Option<String>,
     ) -> Self {
         let timeout = Duration::from_millis(timeout_ms.into());
         let mut options = BucketOptions::default()
@@ -120,6 +123,9 @@ impl Connection {
             .failover_wait(timeout.min(MAX_FAILOVER_WAIT));
         if let Some((id, secret)) = access_key {
             options = options.access_key(id, secret);
+        }
+        if let Some(token) = token {
+            options = options.bearer_token(token);
         }
         if let Some(file) = ca_file {
             options = options.authorities(file);
@@ -150,6 +156,7 @@ impl Connection {
         let range = start..end.unwrap_or(u64::MAX).max(start);
         Operation::start(py, path, Exports::default(), async move {
             let (contents, _) = bucket.get_range(&key, etag.as_deref(), range).await?;
+            slow_path::observe(&bucket);
             Ok(Output::Contents(contents))
         })
     }
@@ -162,7 +169,9 @@ impl Connection {
         Operation::start(py, path, exports, async move {
             let length = destinations.end();
             let mut ranges = destinations.ranges();
-            match bucket.read_ranges_into(&key, None, &mut ranges).await?.size {
+            let info = bucket.read_ranges_into(&key, None, &mut ranges).await?;
+            slow_path::observe(&bucket);
+            match info.size {
                 size if size > length => Err(Failure::BufferTooShort { length, size }),
                 size => Ok(Output::Size(size)),
             }
@@ -197,6 +206,7 @@ impl Connection {
                         .await?
                 }
             };
+            slow_path::observe(&bucket);
             match info.size {
                 size if size < end => Err(Failure::ObjectTooShort { end, size }),
                 _ => Ok(Output::Info(info)),
@@ -230,6 +240,7 @@ impl Connection {
         let (pieces, mut released) = exports.sources(&pieces)?;
         Operation::start(py, path, exports, async move {
             let etag = bucket.put(&key, pieces, &options.to_library()).await;
+            slow_path::observe(&bucket);
             let _ = time::timeout(RELEASE_TIMEOUT, released.recv()).await;
             let etag = etag.map_err(|it| Failure::of_write(it, options.if_absent))?;
             Ok(Output::Etag(etag))
@@ -242,6 +253,7 @@ impl Connection {
         Ok(Upload {
             path: path.to_owned(),
             if_absent: options.if_absent,
+            bucket: ProcessLocal::new(bucket),
             writer: ProcessLocal::new(Arc::new(Mutex::new(Some(writer)))),
         })
     }
@@ -267,6 +279,22 @@ impl Connection {
         let (bucket, key) = self.object(py, path)?;
         Operation::start(py, path, Exports::default(), async move {
             bucket.delete_unordered(&key).await?;
+            Ok(Output::Nothing)
+        })
+    }
+
+    fn flush(&self, py: Python<'_>, path: &str) -> PyResult<Operation> {
+        let (bucket, prefix) = self.prefix(py, path)?;
+        Operation::start(py, path, Exports::default(), async move {
+            bucket.flush(&prefix).await?;
+            Ok(Output::Nothing)
+        })
+    }
+
+    fn warm(&self, py: Python<'_>, path: &str) -> PyResult<Operation> {
+        let (bucket, key) = self.object(py, path)?;
+        Operation::start(py, path, Exports::default(), async move {
+            bucket.warm(&key).await?;
             Ok(Output::Nothing)
         })
     }
@@ -309,6 +337,7 @@ pub(crate) struct Reader(ProcessLocal<Arc<ObjectReader>>);
 pub(crate) struct Upload {
     path: String,
     if_absent: bool,
+    bucket: ProcessLocal<Bucket>,
     /// Each write takes the writer and returns it on success, so an upload with a gap cannot finish.
     writer: ProcessLocal<Arc<Mutex<Option<ObjectWriter>>>>,
 }
@@ -330,8 +359,10 @@ impl Upload {
     fn finish(&mut self, py: Python<'_>) -> PyResult<Operation> {
         let writer = self.writer.get()?.lock().take();
         let if_absent = self.if_absent;
+        let bucket = self.bucket.get()?.clone();
         Operation::start(py, &self.path, Exports::default(), async move {
             let etag = writer.ok_or(Failure::UploadEnded)?.finish().await;
+            slow_path::observe(&bucket);
             let etag = etag.map_err(|it| Failure::of_write(it, if_absent))?;
             Ok(Output::Etag(etag))
         })

@@ -6,6 +6,7 @@
 //! - `runtime`: the threads of each process;
 //! - `memory`: access to Python's buffers;
 //! - `outcome`: results and errors, and their Python forms;
+//! - `slow_path`: the warning about unreachable nodes;
 //! - `operation`: a running request, which Python waits for or cancels;
 //! - `completions`: wakes an asyncio loop when operations end;
 //! - `connection`: starts operations.
@@ -18,6 +19,7 @@ mod memory;
 mod operation;
 mod outcome;
 mod runtime;
+mod slow_path;
 
 use infinicache_client::load;
 use pyo3::prelude::*;

@@ -9,6 +9,7 @@ use crate::{
     memory::Exports,
     outcome::Outcome,
     runtime::{ProcessLocal, runtime},
+    slow_path,
 };
 
 /// How often a waiting thread runs Python's signal handlers.
@@ -92,7 +93,10 @@ impl Operation {
         let outcome = self.join(py);
         self.cancel();
         match outcome? {
-            Ok(output) => output.into_python(py, &self.path),
+            Ok(output) => {
+                slow_path::warn(py)?;
+                output.into_python(py, &self.path)
+            }
             Err(failure) => Err(failure.into_python(&self.path)),
         }
     }

@@ -35,6 +35,16 @@ pub const LOCATE_UNTIL: &str = "x-infinicache-locate-until";
 /// The header of a `HEAD` request with the [ranges](crate::transfers::encode_ranges) that its client will read.
 pub const WILL_READ: &str = "x-infinicache-will-read";
 
+/// The header of the response to that request, with the object's [`Warming`](crate::transfers::Warming).
+pub const WARMING: &str = "x-infinicache-warming";
+
+/// The query parameter that asks for a bucket's [`Pending`](crate::write_back::Pending) writes, or `null`. It has
+/// no value, so that older gateways refuse it. `prefix` and `before` select the writes.
+pub const UNFLUSHED_PARAMETER: &str = "ic-unflushed";
+
+/// The length up to which sending a range costs less than locating it for the client.
+pub const MAX_INLINE_BYTES: u64 = 256 << 10;
+
 /// The most bytes that one request locates. 128 hosts at the speed of 64 links then send 750 each second.
 pub const MAX_LOCATED_BYTES: u64 = 1 << 30;
 

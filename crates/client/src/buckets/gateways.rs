@@ -243,11 +243,7 @@ impl Checkout<'_> {
             mut connection,
             permit,
         } = self;
-        let BucketOptions {
-            access_key,
-            deadline,
-            ..
-        } = &gateways.options;
+        let deadline = gateways.options.deadline;
         let progress_at = Arc::new(Mutex::new(clock::now()));
         let progress = progress_at.clone();
         let frames = body.map_ok(move |piece| {
@@ -255,7 +251,7 @@ impl Checkout<'_> {
             Frame::data(piece)
         });
         let body = Body::new(frames.boxed());
-        let mut request = request.to_http(&connection.host, access_key.as_ref(), body, length)?;
+        let mut request = request.to_http(&connection.host, &gateways.options, body, length)?;
         // The gateway sends these while a write waits for a flush.
         let progress = progress_at.clone();
         hyper::ext::on_informational(&mut request, move |_| *progress.lock() = clock::now());
@@ -277,7 +273,7 @@ impl Checkout<'_> {
                 .retain(|it| it.0.host != connection.host);
         }
         let idle = gateways.idle.clone();
-        Ok(Response::new(result?, *deadline, move || {
+        Ok(Response::new(result?, deadline, move || {
             idle.lock()
                 .extend(is_healthy.then_some((connection, clock::now())));
             drop(permit);

@@ -3,6 +3,7 @@
 use std::{env, sync::Arc};
 
 use http::Method;
+use infinicache_remote::NodeLinks;
 use infinicache_sigv4::IN_PATH;
 use infinicache_wire::write_back::ORDER_HEADER;
 use percent_encoding::utf8_percent_encode;
@@ -75,8 +76,9 @@ impl BucketClient {
     /// Creates a client from environment variables.
     ///
     /// The addresses are `INFINICACHE_SERVERS`, separated by commas, or else `AWS_ENDPOINT_URL`, or else
-    /// `127.0.0.1:6378`. The access key is `AWS_ACCESS_KEY_ID` with `AWS_SECRET_ACCESS_KEY`, and the CA
-    /// file is `AWS_CA_BUNDLE`.
+    /// `127.0.0.1:6378`. The access key is `INFINICACHE_ACCESS_KEY_ID` with `INFINICACHE_SECRET_ACCESS_KEY`, or
+    /// else `AWS_ACCESS_KEY_ID` with `AWS_SECRET_ACCESS_KEY`. The CA file is `INFINICACHE_CA_FILE`, or else
+    /// `AWS_CA_BUNDLE`.
     ///
     /// # Errors
     ///
@@ -86,16 +88,31 @@ impl BucketClient {
     }
 
     fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
-        let get = |name| Some(variable(name)?.trim().to_owned()).filter(|it| !it.is_empty());
-        let mut options = match (get("AWS_ACCESS_KEY_ID"), get("AWS_SECRET_ACCESS_KEY")) {
+        let get = |name: &str| Some(variable(name)?.trim().to_owned()).filter(|it| !it.is_empty());
+        let pair = |prefix| {
+            (
+                get(&format!("{prefix}_ACCESS_KEY_ID")),
+                get(&format!("{prefix}_SECRET_ACCESS_KEY")),
+            )
+        };
+        let prefix = if pair("INFINICACHE") == (None, None) {
+            "AWS"
+        } else {
+            "INFINICACHE"
+        };
+        let mut options = match pair(prefix) {
             (Some(id), Some(secret)) => BucketOptions::default().access_key(id, secret),
             (None, None) => BucketOptions::default(),
             _ => {
-                let text = "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither";
+                let text = format!(
+                    "set both {prefix}_ACCESS_KEY_ID and {prefix}_SECRET_ACCESS_KEY, or neither"
+                );
                 return Err(Error::new(ErrorKind::InvalidInput, text));
             }
         };
-        options.authorities = get("AWS_CA_BUNDLE").map(Into::into);
+        options.authorities = get("INFINICACHE_CA_FILE")
+            .or_else(|| get("AWS_CA_BUNDLE"))
+            .map(Into::into);
         let addresses = get("INFINICACHE_SERVERS").or_else(|| get("AWS_ENDPOINT_URL"));
         options.build(addresses.as_deref().unwrap_or("127.0.0.1:6378").split(','))
     }
@@ -178,7 +195,8 @@ impl Bucket {
     ///
     /// Fails if the bucket's origin cannot be listed.
     pub async fn list(&self, options: &ListOptions) -> Result<ObjectPage, Error> {
-        let mut request = Request::new(Method::GET, bucket_path(&self.name)?)
+        let mut request = self
+            .bucket_request(Method::GET)?
             .parameter("list-type", 2)
             .parameter("encoding-type", "url");
         for (name, value) in &options.parameters {
@@ -220,7 +238,8 @@ impl Bucket {
             for key in batch {
                 document.extend(["<Object><Key>", &escape(key.as_ref()), "</Key></Object>"]);
             }
-            let request = Request::new(Method::POST, bucket_path(&self.name)?)
+            let request = self
+                .bucket_request(Method::POST)?
                 .parameter("delete", "")
                 .body(vec![(document + "</Delete>").into()]);
             self.gateways.change(&request).await?;
@@ -242,6 +261,18 @@ impl Bucket {
         let request = Request::new(Method::PUT, to.path(to_key)?)
             .header("x-amz-copy-source", self.path(key)?);
         self.gateways.change(&request).await.map(drop)
+    }
+
+    /// Returns whether a transfer of this client has reached no node, so that its bytes had to pass through a gateway.
+    pub fn found_nodes_unreachable(&self) -> bool {
+        self.gateways
+            .nodes
+            .as_ref()
+            .is_some_and(NodeLinks::were_unreachable)
+    }
+
+    pub(super) fn bucket_request(&self, method: Method) -> Result<Request, Error> {
+        Ok(Request::new(method, bucket_path(&self.name)?))
     }
 
     /// Returns a request that fails unless the object has `etag`, if that is given.
@@ -294,6 +325,8 @@ mod tests {
             ("AWS_ACCESS_KEY_ID", "trainer"),
             ("AWS_SECRET_ACCESS_KEY", "hunter2"),
             ("INFINICACHE_SERVERS", "front-1:1, front-2:1"),
+            ("INFINICACHE_ACCESS_KEY_ID", "loader"),
+            ("INFINICACHE_SECRET_ACCESS_KEY", "hunter3"),
         ];
         let with_first = |count: usize| {
             let get = |name: &str| Some(all[..count].iter().find(|it| it.0 == name)?.1.into());
@@ -304,5 +337,7 @@ mod tests {
         let client = with_first(4).unwrap();
         assert!(client.contains("\"front-2\"") && client.contains("trainer"));
         assert!(!client.contains("\"service\"") && !client.contains("hunter2"));
+        assert!(with_first(5).is_err());
+        assert!(with_first(6).unwrap().contains("loader"));
     }
 }

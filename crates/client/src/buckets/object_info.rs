@@ -15,7 +15,7 @@ pub struct ObjectInfo {
     pub size: u64,
     /// The ETag, with its quotes. It changes whenever the bytes do.
     pub etag: String,
-    /// The time of the last write, in whole seconds.
+    /// The time of the last write, in whole seconds. A mirror's files have the Unix epoch.
     pub modified_at: SystemTime,
     /// The media type. Listings omit it.
     pub content_type: Option<String>,
@@ -53,7 +53,9 @@ impl ObjectInfo {
             key: key.to_owned(),
             size: size.parse().ok()?,
             etag: text("etag")?.to_owned(),
-            modified_at: httpdate::parse_http_date(text("last-modified")?).ok()?,
+            modified_at: text("last-modified")
+                .map_or(Ok(SystemTime::UNIX_EPOCH), httpdate::parse_http_date)
+                .ok()?,
             content_type: text("content-type").map(str::to_owned),
             metadata: metadata.collect(),
             is_flushed: text("x-infinicache-flushed").and_then(|it| it.parse().ok()),

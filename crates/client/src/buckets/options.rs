@@ -9,6 +9,7 @@ use infinicache_wire::write_back::ORDER_HEADER;
 #[must_use]
 pub struct BucketOptions {
     pub(super) access_key: Option<AccessKey>,
+    pub(super) token: Option<Token>,
     pub(super) authorities: Option<PathBuf>,
     pub(super) deadline: Duration,
     pub(super) failover_wait: Duration,
@@ -29,10 +30,21 @@ impl fmt::Debug for AccessKey {
     }
 }
 
+/// A hub's token, which `Debug` omits.
+#[derive(Clone)]
+pub(super) struct Token(pub(super) String);
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token")
+    }
+}
+
 impl Default for BucketOptions {
     fn default() -> Self {
         Self {
             access_key: None,
+            token: None,
             authorities: None,
             deadline: Duration::from_secs(60),
             failover_wait: Duration::from_secs(10),
@@ -49,6 +61,13 @@ impl BucketOptions {
             id: id.into(),
             secret: secret.into(),
         });
+        self
+    }
+
+    /// Sends a hub's token instead of a signature. With the URL of a mirror as its address, a client reads a
+    /// model's files as the keys `NAME/resolve/COMMIT/FILE` of the bucket `OWNER`.
+    pub fn bearer_token(mut self, token: impl Into<String>) -> Self {
+        self.token = Some(Token(token.into()));
         self
     }
 

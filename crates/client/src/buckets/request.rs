@@ -12,7 +12,7 @@ use infinicache_sigv4::{
     CONTENT_SHA256, CanonicalRequest, SigningKey, UNSIGNED_PAYLOAD, canonical_query, format_time,
 };
 
-use super::options::AccessKey;
+use super::options::{AccessKey, BucketOptions, Token};
 use crate::error::{Error, ErrorKind};
 
 /// The region in signatures. The gateway accepts any.
@@ -74,7 +74,7 @@ impl Request {
     pub(super) fn to_http(
         &self,
         host: &str,
-        key: Option<&AccessKey>,
+        options: &BucketOptions,
         body: Body,
         length: Option<u64>,
     ) -> Result<http::Request<Body>, Error> {
@@ -99,7 +99,9 @@ impl Request {
         if let Some(length) = length {
             request = request.header("content-length", length);
         }
-        if let Some(AccessKey { id, secret }) = key {
+        if let Some(Token(token)) = &options.token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        } else if let Some(AccessKey { id, secret }) = &options.access_key {
             let key = SigningKey::for_day(secret, &time, REGION);
             let value = key.authorization(id, &time, &canonical, UNSIGNED_PAYLOAD.as_bytes());
             request = request.header("authorization", value);

@@ -143,6 +143,11 @@ impl Peer {
             .is_some_and(|at| clock::now() < at + BUSY_FOR)
     }
 
+    /// Returns whether the last attempt to connect has reached the node.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.is_busy() || self.state.lock().linked.is_some()
+    }
+
     /// Waits briefly if the node is busy, and returns whether it is.
     pub(crate) async fn wait_if_busy(&self) -> bool {
         let is_busy = self.is_busy();

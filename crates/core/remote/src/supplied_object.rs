@@ -15,9 +15,9 @@ use infinicache_engine::{Error, Pool};
 use infinicache_host::{clock, fail_point};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
 use infinicache_wire::{
-    WriteId,
-    control::PageReply,
-    pages::{Declared, FetchRequest, Intent, ReadRequest, Record},
+    Version, WriteId,
+    control::{PageReply, StoredExtent},
+    pages::{BatchRequest, Declared, FetchRequest, FindPage, Intent, ReadRequest, Record},
 };
 use parking_lot::Mutex;
 
@@ -149,6 +149,48 @@ impl SuppliedObject {
         self.read_from(&Pages::new(self.leader.budget().clone()), range, None)
     }
 
+    /// Returns the consecutive pages from the start of `range` that [`Self::read_stored`] would read, with routes
+    /// for another process. Any failure ends the list.
+    pub async fn delegate_stored(&self, mut range: Range<u64>) -> Vec<StoredExtent> {
+        let record = &self.state.record;
+        let mut extents = Vec::new();
+        while !range.is_empty() {
+            let request = FindPage {
+                database: None,
+                record: record.clone(),
+                index: record.page_of(range.start),
+                intent: Intent::Peek,
+                length: range.end - range.start,
+                direct: true,
+                batch: Some(BatchRequest {
+                    range: range.clone(),
+                    write: None,
+                }),
+            };
+            let command = fetch_command(&self.key, FetchRequest::Claim(request));
+            let stored =
+                match clock::within(self.timeout, self.leader.control().query(&command)).await {
+                    Some(Ok(PageReply::Extents(batch))) if !batch.stored.is_empty() => batch.stored,
+                    _ => break,
+                };
+            for extent in stored {
+                if !self.is_declared(Some(extent.located.version))
+                    || extent.located.routes.is_empty()
+                {
+                    return extents;
+                }
+                range.start = extent.range.end;
+                extents.push(extent);
+            }
+        }
+        extents
+    }
+
+    /// Returns whether a page with `version` was stored when the object was declared.
+    fn is_declared(&self, version: Option<Version>) -> bool {
+        version <= self.state.newest || fail_point("declared_pages_only")
+    }
+
     /// Deletes the object's pages.
     ///
     /// # Errors
@@ -197,15 +239,12 @@ struct SuppliedPages {
 impl SuppliedPages {
     async fn find(&self, query: PageQuery) -> Result<Page, PageError> {
         let SuppliedObject {
-            leader,
-            state,
-            timeout,
-            ..
+            leader, timeout, ..
         } = &self.object;
         let finding = self.finder.find(leader, &query, true);
         let found = clock::within(*timeout, finding).await.ok_or_else(silence)?;
         let (page, version) = found.map_err(interrupted)?;
-        let is_declared = version <= state.newest || fail_point("declared_pages_only");
+        let is_declared = self.object.is_declared(version);
         match page {
             Page::Stored(..) if self.supplier.is_some() || is_declared => Ok(page),
             Page::Relayed(_) => Ok(page),

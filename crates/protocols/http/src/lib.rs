@@ -13,6 +13,7 @@
 //! - `range` and `conditions`: the `Range` and `If-*` headers;
 //! - `store`: finds, writes and deletes values; `source`: the bytes of a write;
 //! - `direct_upload`: a write whose client sends the bytes to the nodes;
+//! - `located`: a read whose client gets the bytes from the nodes;
 //! - `object`: reads a value, also across a failover;
 //! - `metrics`: counts connections, requests and bytes.
 #![forbid(unsafe_code)]
@@ -21,6 +22,7 @@ mod body;
 mod conditions;
 mod direct_upload;
 mod heartbeat;
+mod located;
 mod metrics;
 mod object;
 mod range;
@@ -36,6 +38,7 @@ pub use crate::{
     conditions::{Conditions, Precondition, etag_matches, http_date},
     direct_upload::DirectUpload,
     heartbeat::Heartbeat,
+    located::{locate_until, set_extents},
     metrics::HttpMetrics,
     object::Object,
     range::{ByteRange, content_range},

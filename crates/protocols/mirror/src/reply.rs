@@ -1,6 +1,6 @@
 //! Builds the responses that both mirrors share.
 
-use std::{sync::Arc, time::Instant};
+use std::{ops::Range, sync::Arc, time::Instant};
 
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
@@ -8,7 +8,13 @@ use http::{
     request::Parts,
 };
 use infinicache_host::random;
-use infinicache_http::{Conditions, Precondition, Response, content_range};
+use infinicache_http::{
+    Conditions, Precondition, Response, content_range, locate_until, set_extents,
+};
+use infinicache_wire::{
+    control::StoredExtent,
+    s3_direct::{MAX_LOCATED_BYTES, PARAMETER},
+};
 
 use crate::{
     content::Content,
@@ -16,6 +22,7 @@ use crate::{
     file::File,
     response::MetadataResponse,
     selection::{self, MAX_RANGES, Part, Selection},
+    storage::Need,
 };
 
 /// Returns a response without headers or a body.
@@ -79,6 +86,12 @@ pub(crate) async fn of_file(
     let header = request.headers.get(RANGE);
     let header = header.filter(|_| conditions.allows_range(etag, u64::MAX));
     let selection = Selection::of(header, size);
+    if let Selection::One(range) = &selection
+        && let Some(extents) = Box::pin(locate(request, &file, range)).await
+    {
+        set_extents(&mut response, size, &extents);
+        return Ok(response);
+    }
     let mut single = |range| {
         headers.insert(CONTENT_RANGE, content_range(&range, size));
         vec![Part::bare(range)]
@@ -123,6 +136,24 @@ pub(crate) async fn of_file(
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, content.length().into());
     Ok(response.map(|_| content.into_body()))
+}
+
+/// Returns the extents from the start of `range`, if the client asks for them. Only sealed pages qualify, because
+/// nothing checks the digest of what a client reads from the nodes.
+async fn locate(request: &Parts, file: &File, range: &Range<u64>) -> Option<Vec<StoredExtent>> {
+    if request.uri.query()?.split_once('=')?.0 != PARAMETER {
+        return None;
+    }
+    let until =
+        locate_until(&request.headers, range, file.size)?.min(range.start + MAX_LOCATED_BYTES);
+    let (object, true) = file.find_recent(Need::Optional).await.ok()? else {
+        return None;
+    };
+    let extents = object.delegate_stored(range.start..until).await;
+    let length = extents.last()?.range.end.min(until) - range.start;
+    file.files.metrics.record_read(true);
+    file.files.storage.report_read(&file.key, length, true);
+    Some(extents)
 }
 
 /// Returns a reference to the requested URL, if that names a blob. Ollama downloads a blob only

@@ -6,11 +6,13 @@
 use std::{ops::Range, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
-use http::{StatusCode, header};
-use infinicache_http::{Body, ByteStream, DirectUpload, Object, Response};
+use http::header;
+use infinicache_http::{
+    Body, ByteStream, DirectUpload, Object, Response, locate_until, set_extents,
+};
 use infinicache_wire::{
-    s3_direct::{self, LOCATE_UNTIL, LOCATED, MAX_LOCATED_BYTES, PARAMETER, WILL_READ, WriteReply},
-    transfers::{MAX_WARM_RANGES, parse_ranges},
+    s3_direct::{self, PARAMETER, WARMING, WILL_READ, WriteReply},
+    transfers::{MAX_WARM_RANGES, Warming, parse_ranges},
 };
 use parking_lot::Mutex;
 use tokio::time;
@@ -22,9 +24,6 @@ use crate::{
     payload::Payload,
     response::{self, KEEP_ALIVE_INTERVAL},
 };
-
-/// The length up to which sending a range costs less than locating it for the client.
-const MAX_INLINE_BYTES: u64 = 256 << 10;
 
 /// The extension of a request that holds its upload until the operation takes it.
 #[derive(Clone)]
@@ -51,39 +50,19 @@ pub(crate) async fn locate(
     range: Range<u64>,
     response: &mut Response,
 ) -> bool {
-    if !is_allowed(call) || range.end - range.start <= MAX_INLINE_BYTES {
-        return false;
+    let size = object.located().size;
+    let extents = match locate_until(&call.request.headers, &range, size) {
+        Some(until) if is_allowed(call) => object.extents(range, until).await.unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    if !extents.is_empty() {
+        set_extents(response, size, &extents);
     }
-    let until = call
-        .header(LOCATE_UNTIL)
-        .and_then(|offset| offset.parse().ok())
-        .unwrap_or(0);
-    let until = object
-        .located()
-        .size
-        .min(range.start + MAX_LOCATED_BYTES)
-        .min(until);
-    let extents = object.extents(range, until).await.unwrap_or_default();
-    if extents.is_empty() {
-        return false;
-    }
-    let headers = response.headers_mut();
-    for name in [
-        header::CONTENT_ENCODING,
-        header::CONTENT_LENGTH,
-        header::CONTENT_RANGE,
-    ] {
-        headers.remove(name);
-    }
-    headers.insert(LOCATED, object.located().size.into());
-    response::set(response, header::CACHE_CONTROL, "no-store");
-    *response.status_mut() = StatusCode::OK;
-    *response.body_mut() = s3_direct::encode(&extents).into();
-    true
+    !extents.is_empty()
 }
 
-/// Makes the cache fetch the ranges that the client will read.
-pub(crate) async fn announce(call: &Call, object: &Object) -> Result<()> {
+/// Makes the cache fetch the ranges that the client will read, and adds its progress to `response`.
+pub(crate) async fn announce(call: &Call, object: &Object, response: &mut Response) -> Result<()> {
     let ranges = call
         .header(WILL_READ)
         .and_then(|text| parse_ranges(text.as_bytes()));
@@ -93,14 +72,24 @@ pub(crate) async fn announce(call: &Call, object: &Object) -> Result<()> {
         ))
     };
     let ranges = ranges.ok_or_else(invalid)?;
-    if object.located().has_origin && is_allowed(call) {
+    let warming = if !object.located().has_origin {
+        Some(Warming {
+            missing: 0,
+            is_running: false,
+        })
+    } else if is_allowed(call) {
         // If this fails, the reads fetch the pages themselves.
-        let _ = call
-            .services
-            .objects
-            .leader()
-            .warm(&call.stored_key(), ranges)
-            .await;
+        let leader = call.services.objects.leader();
+        leader.warm(&call.stored_key(), ranges).await.ok().flatten()
+    } else {
+        None
+    };
+    if let Some(warming) = warming {
+        response::set(
+            response,
+            WARMING,
+            String::from_utf8_lossy(&s3_direct::encode(&warming)).trim_end(),
+        );
     }
     Ok(())
 }

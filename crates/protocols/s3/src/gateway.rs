@@ -29,6 +29,7 @@ use crate::{
     response,
     route::Operation,
     target::Target,
+    write_back,
 };
 
 /// The S3 API of a cache.
@@ -150,6 +151,7 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         UploadPartCopy => part_copy::copy(call).boxed(),
         AbortMultipartUpload => parts::abort(call).boxed(),
         CompleteMultipartUpload => complete::complete(call, body).boxed(),
+        GetUnflushed => write_back::unflushed(call).boxed(),
         ListParts => listing::parts(call).boxed(),
         ListMultipartUploads => listing::uploads(call).boxed(),
     }

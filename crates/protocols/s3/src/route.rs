@@ -84,6 +84,8 @@ pub(crate) enum Operation {
     CompleteMultipartUpload,
     AbortMultipartUpload,
     ListParts,
+    /// Our own extension, with which the library waits for a flush.
+    GetUnflushed,
 }
 
 impl Operation {
@@ -125,6 +127,7 @@ impl Operation {
         Ok(match (method.as_str(), has_bucket, has_key) {
             ("GET" | "HEAD", false, _) => Self::ListBuckets,
             (_, false, _) => return Err(S3Error::METHOD_NOT_ALLOWED),
+            ("GET", _, false) if has(s3_direct::UNFLUSHED_PARAMETER) => Self::GetUnflushed,
             ("GET", _, false) if has("location") => Self::GetBucketLocation,
             ("GET", _, false) if has("versioning") => Self::GetBucketVersioning,
             ("GET", _, false) if has("versions") => Self::ListObjectVersions,
@@ -159,6 +162,7 @@ impl Operation {
     fn parameters(self) -> &'static [&'static str] {
         match self {
             Self::ListBuckets => &["bucket-region", "continuation-token", "max-buckets", "prefix"],
+            Self::GetUnflushed => &["before", "prefix", s3_direct::UNFLUSHED_PARAMETER],
             Self::GetBucketLocation => &["location"],
             Self::GetBucketVersioning => &["versioning"],
             Self::ListObjects | Self::ListObjectsV2 | Self::ListObjectVersions | Self::ListMultipartUploads => &[

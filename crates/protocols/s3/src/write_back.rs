@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use infinicache_host::clock;
-use infinicache_http::{Heartbeat, Object, Store};
+use infinicache_http::{Heartbeat, Object, Response, Store};
 use infinicache_wire::{
-    Version,
+    Version, s3_direct,
     write_back::{
         BacklogReply, BacklogRequest, ORDER_HEADER, ORIGIN_ETAG, Pending, ThroughReason, UNFLUSHED,
         UNORDERED,
@@ -216,6 +216,33 @@ pub(crate) async fn has_backlog(call: &Call) -> Result<bool> {
     let bucket = call.bucket.stored_key("");
     let reply = Box::pin(leader.backlog(&bucket, BacklogRequest::Flush(None))).await?;
     Ok(matches!(reply, BacklogReply::Pending(_)))
+}
+
+/// Answers a request for the writes that have not reached the bucket's origin.
+pub(crate) async fn unflushed(call: Call) -> Result<Response> {
+    let query = &call.target.query;
+    let before = query.get("before").map(str::parse).transpose();
+    let before =
+        before.map_err(|_| S3Error::INVALID_ARGUMENT.because("before must be a version"))?;
+    let prefix = call
+        .bucket
+        .stored_key(query.get("prefix").unwrap_or_default());
+    let leader = call.services.objects.connect().await?;
+    // Whatever this gateway's mode is, the leader may have a backlog from an earlier one.
+    let pending = match (
+        leader
+            .backlog(&prefix, BacklogRequest::Flush(before))
+            .await?,
+        call.bucket.mode,
+    ) {
+        (BacklogReply::Pending(pending), _) => Some(pending),
+        (_, WriteMode::CacheOnly) => {
+            return Err(S3Error::INVALID_REQUEST.because("The bucket does not write to an origin"));
+        }
+        (BacklogReply::Ready, _) | (_, WriteMode::Through) => None,
+        _ => return Err(S3Error::UNAVAILABLE),
+    };
+    Ok(Response::new(s3_direct::encode(&pending).into()))
 }
 
 /// Waits until the committed `version` of a stored key may be acknowledged.

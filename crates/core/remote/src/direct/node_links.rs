@@ -3,7 +3,14 @@
 //! Such a client has no relay, and cannot replace a member. After any failure it sends or requests
 //! the bytes through the gateway, which can.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures_util::FutureExt;
 use infinicache_engine::{
@@ -30,6 +37,7 @@ pub struct NodeLinks {
     direct: Arc<Direct>,
     budget: Budget,
     latencies: Arc<LatencyTracker>,
+    were_unreachable: Arc<AtomicBool>,
 }
 
 impl NodeLinks {
@@ -40,6 +48,7 @@ impl NodeLinks {
             direct: Direct::new(CONNECT_WAIT, must_encrypt),
             budget,
             latencies: Arc::default(),
+            were_unreachable: Arc::default(),
         }
     }
 
@@ -54,6 +63,23 @@ impl NodeLinks {
         self.direct.has_busy_node()
     }
 
+    /// Returns whether a read or a write has ever failed without reaching any node.
+    pub fn were_unreachable(&self) -> bool {
+        self.were_unreachable.load(Relaxed)
+    }
+
+    fn record_failure(&self) {
+        if !self
+            .direct
+            .peers
+            .lock()
+            .values()
+            .any(|peer| peer.is_reachable())
+        {
+            self.were_unreachable.store(true, Relaxed);
+        }
+    }
+
     /// Fills each buffer with the value from its offset.
     ///
     /// # Errors
@@ -66,7 +92,9 @@ impl NodeLinks {
         timeout: Duration,
     ) -> Result<(), Error> {
         let chunks = self.register(located)?;
-        read_ranges_into(&self.transfer(None), &chunks, ranges, timeout).await
+        read_ranges_into(&self.transfer(None), &chunks, ranges, timeout)
+            .await
+            .inspect_err(|_| self.record_failure())
     }
 
     /// Returns the bytes of `range`, one stripe after another.
@@ -148,7 +176,9 @@ impl NodeLinks {
         let _routes = self
             .direct
             .register(opened.write, Permission::Put, routes, &[]);
-        upload(&self.transfer(Some(opened)), b"", Some(size), source).await?;
+        upload(&self.transfer(Some(opened)), b"", Some(size), source)
+            .await
+            .inspect_err(|_| self.record_failure())?;
         Ok(())
     }
 

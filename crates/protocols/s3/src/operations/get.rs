@@ -51,7 +51,7 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
         };
         let (mut response, range) = head(&call, &object, &conditions, range)?;
         if is_head && call.header(WILL_READ).is_some() {
-            Box::pin(direct::announce(&call, &object)).await?;
+            Box::pin(direct::announce(&call, &object, &mut response)).await?;
         }
         if is_head || range.is_empty() {
             return Ok(response);
