@@ -1,6 +1,6 @@
 """A client for the buckets of an infinicache, which exchanges bytes directly with its nodes.
 
-The modules `fsspec`, `safetensors` and `checkpoint` need other packages, and must be imported separately.
+The modules `fsspec`, `safetensors`, `checkpoint` and `transformers` need other packages: import them separately.
 """
 
 from ._async_client import AsyncClient

@@ -163,6 +163,14 @@ class AsyncClient(BaseClient):
         """See `Client.list_page`."""
         return await _run(self._list_page(prefix, delimiter, token, limit), Operation.wait)
 
+    async def flush(self, prefix: str) -> None:
+        """See `Client.flush`."""
+        await _run(self._flush(prefix), Operation.wait)
+
+    async def warm(self, prefix: str) -> int:
+        """See `Client.warm`."""
+        return len(await _run_batch(self._warm(prefix, [info async for info in self.list(prefix)]), Operation.wait))
+
     async def buckets(self) -> builtins.list[str]:
         """See `Client.buckets`."""
         return await _run(self._connection.buckets(), Operation.wait)

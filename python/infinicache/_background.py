@@ -17,9 +17,10 @@ LOOKUP_TIMEOUT = 4
 class Lookup(Generic[T]):
     """A call in a thread of its own, which does not keep the process alive. The client's timeout ends it."""
 
-    def __init__(self, call: Callable[[], T]) -> None:
-        self._deadline = time.monotonic() + LOOKUP_TIMEOUT
-        self._outcome: tuple[T] | Exception = TimeoutError(f"no response within {LOOKUP_TIMEOUT} s")
+    def __init__(self, call: Callable[[], T], timeout: float | None = None) -> None:
+        timeout = timeout or LOOKUP_TIMEOUT
+        self._deadline = time.monotonic() + timeout
+        self._outcome: tuple[T] | Exception = TimeoutError(f"no response within {timeout} s")
         self._thread = threading.Thread(target=self._run, args=(call,), daemon=True)
         self._thread.start()
 
@@ -30,7 +31,7 @@ class Lookup(Generic[T]):
             self._outcome = error
 
     def result(self) -> T:
-        """Returns the call's result or raises its exception. Waits until `LOOKUP_TIMEOUT` after the start at most."""
+        """Returns the call's result or raises its exception. Waits until the timeout after the start at most."""
         self._thread.join(self._deadline - time.monotonic())
         outcome = self._outcome
         if isinstance(outcome, Exception):

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from ._buffers import Memory, as_buffer
 from ._native import Connection, Operation, Reader
+from ._settings import Sources, access_key, fallbacks, variable
 from ._types import ObjectInfo, Page, WriteOptions
 
 SCHEME = "infinicache://"
@@ -42,10 +44,6 @@ def _offset(offset: int) -> int:
     return offset
 
 
-def _variable(name: str) -> str | None:
-    return os.environ.get(name, "").strip() or None
-
-
 class BaseClient:
     def __init__(
         self,
@@ -55,39 +53,51 @@ class BaseClient:
         secret_access_key: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         timeout: float = 60,
+        fallback: Mapping[str, str] | str | None = None,
+        mirror_url: str | None = None,
+        hf_token: str | None = None,
     ) -> None:
         """Creates a client, which connects on first use.
 
         Args:
             servers: Addresses of one cache, as a list or with commas: `HOST:PORT` of its Redis port, or the URL of
                 its S3 port. Defaults to `INFINICACHE_SERVERS`, then `AWS_ENDPOINT_URL`, then `127.0.0.1:6378`.
-            access_key_id: Defaults to `AWS_ACCESS_KEY_ID`. Without a key, requests are anonymous.
-            secret_access_key: Defaults to `AWS_SECRET_ACCESS_KEY`.
-            ca_file: CA certificates in PEM format. Defaults to `AWS_CA_BUNDLE`, then the system's.
-            timeout: Seconds for which a request may make no progress.
+            access_key_id: Defaults to `INFINICACHE_ACCESS_KEY_ID`, then `AWS_ACCESS_KEY_ID`. Without a key, requests
+                are anonymous.
+            secret_access_key: Defaults to `INFINICACHE_SECRET_ACCESS_KEY` or `AWS_SECRET_ACCESS_KEY`, whichever
+                belongs to that ID.
+            ca_file: CA certificates in PEM format. Defaults to `INFINICACHE_CA_FILE`, then `AWS_CA_BUNDLE`, then the
+                system's.
+            timeout: Seconds for which a request may make no progress. A failed one is retried for as long, up to 10.
+            fallback: The URL for each bucket, and under the name `hf` for the mirror, from which models and checkpoints
+                are loaded while the cache is unreachable. Defaults to `INFINICACHE_FALLBACK`, which is `NAME=URL,...`.
+            mirror_url: The mirror for `hf://` models. Defaults to `INFINICACHE_MIRROR_URL`, then `HF_ENDPOINT`, then
+                `http://127.0.0.1:9001`.
+            hf_token: The token for those. Defaults to `HF_TOKEN`, then that of `hf auth login`.
         """
         if servers is None:
-            servers = _variable("INFINICACHE_SERVERS") or _variable("AWS_ENDPOINT_URL") or "127.0.0.1:6378"
+            servers = variable("INFINICACHE_SERVERS") or variable("AWS_ENDPOINT_URL") or "127.0.0.1:6378"
         if isinstance(servers, str):
             servers = servers.split(",")
-        if access_key_id is None and secret_access_key is None:
-            access_key_id = _variable("AWS_ACCESS_KEY_ID")
-            secret_access_key = _variable("AWS_SECRET_ACCESS_KEY")
-        if bool(access_key_id) != bool(secret_access_key):
-            raise ValueError("an access key needs both an ID and a secret")
         if not 0.001 <= timeout <= MAX_TIMEOUT:
             raise ValueError(f"invalid timeout {timeout}: expected 0.001 to {MAX_TIMEOUT} seconds")
         addresses = tuple(it.strip() for it in servers if it.strip())
-        key = (access_key_id, secret_access_key) if access_key_id else None
-        ca_file = os.fspath(ca_file) if ca_file else _variable("AWS_CA_BUNDLE")
-        self.__setstate__((addresses, key, ca_file, round(timeout * 1000)))
+        key = access_key(access_key_id, secret_access_key)
+        ca_file = os.fspath(ca_file) if ca_file else variable("INFINICACHE_CA_FILE") or variable("AWS_CA_BUNDLE")
+        sources = Sources(fallbacks(fallback), mirror_url, hf_token)
+        # Release 0.2 can unpickle a client that has only its settings.
+        newer = [sources] if sources != Sources() else []
+        self.__setstate__((addresses, key, ca_file, round(timeout * 1000), *newer))
 
     def __getstate__(self) -> tuple[Any, ...]:
         return self._settings
 
     def __setstate__(self, settings: tuple[Any, ...]) -> None:
         self._settings = settings
-        self._connection = Connection(*settings)
+        addresses, key, self._ca_file, timeout_ms, *newer = settings
+        self._timeout: float = timeout_ms / 1000
+        self._sources: Sources = newer[0] if newer else Sources()
+        self._connection = Connection(addresses, key, self._ca_file, timeout_ms)
 
     def _stat(self, path: str) -> Operation[ObjectInfo]:
         return self._connection.stat(strip_scheme(path))
@@ -114,6 +124,14 @@ class BaseClient:
     def _delete(self, path: str, unordered: bool = False) -> Operation[None]:
         delete = self._connection.delete_unordered if unordered else self._connection.delete
         return delete(strip_scheme(path))
+
+    def _flush(self, prefix: str) -> Operation[None]:
+        return self._connection.flush(strip_scheme(prefix))
+
+    def _warm(self, prefix: str, objects: list[ObjectInfo]) -> Iterable[Operation[None]]:
+        if not objects:
+            raise FileNotFoundError(errno.ENOENT, "no object has this prefix", prefix)
+        return (self._connection.warm(info.path) for info in objects)
 
     def _list_page(self, prefix: str, delimiter: str | None, token: str | None, limit: int) -> Operation[Page]:
         if limit < 1:

@@ -37,6 +37,11 @@ def run_batch(
             operation.cancel()
 
 
+def wait(operation: Operation[T]) -> T:
+    """Waits for an operation, which may also be one of a fallback."""
+    return operation.wait()
+
+
 def unless_missing(operation: Operation[T]) -> T | None:
     """Waits for an operation, and returns None if its object does not exist."""
     try:
@@ -141,6 +146,18 @@ class Client(BaseClient):
     ) -> Page:
         """Returns one page of a listing. With the delimiter `/`, it lists one directory."""
         return self._list_page(prefix, delimiter, token, limit).wait()
+
+    def flush(self, prefix: str) -> None:
+        """Waits until the origin has all writes and deletes so far in `BUCKET` or `BUCKET/PREFIX`.
+
+        Raises TimeoutError if the flush makes no progress within the client's timeout, OSError with `EIO` if a write
+        is lost, and ValueError if the bucket does not write to an origin.
+        """
+        self._flush(prefix).wait()
+
+    def warm(self, prefix: str) -> int:
+        """Makes the cache fetch the objects in `BUCKET` or `BUCKET/PREFIX`. Returns their number once it has."""
+        return len(run_batch(self._warm(prefix, list(self.list(prefix))), wait))
 
     def buckets(self) -> builtins.list[str]:
         """Returns the names of the buckets that the access key may use."""

@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import errno
 import re
+import warnings
 from collections.abc import Iterable
 
 from . import _safetensors_header as header
-from ._client import Client, directory_pages, run_batch
+from ._client import Client, directory_pages, run_batch, wait
+from ._fallback import UNREACHABLE
 from ._json import Value
 from ._native import Operation
 from ._safetensors_header import Budget, Unsupported
 from ._tensors import Stored
 from ._types import ObjectInfo
+
+INDEX = "model.safetensors.index.json"
+# The entry in the metadata of an index with the SHA-256 of each file that `save` stored beside the weights.
+SAVED_FILES = "infinicache_files"
+# The metadata that marks those files.
+SAVED_BY = "saved-by"
 
 # Enough for most headers.
 _HEAD_BYTES = 128 << 10
@@ -25,17 +33,14 @@ _ONE_OF_SEVERAL = re.compile(r".*\d[-_]of[-_](?!0*1\D)\d+[^/]*")
 _OTHER_MODEL = re.compile(r".*/((diffusion_)?pytorch_model\.bin(\.index\.json)?|model_index\.json)")
 
 
-def find_tensors(client: Client, path: str, variant: str | None) -> dict[str, Stored | Unsupported]:
-    """Returns the tensors of a file, an index or a directory."""
-    file = _choose(client, path, variant)
-    if variant and file.path == path:
-        raise ValueError(f"{path}: the variant {variant!r} requires a directory")
+def find_tensors(client: Client, file: ObjectInfo) -> dict[str, Stored | Unsupported]:
+    """Returns the tensors of a file or an index."""
     budget = Budget()
     if not file.path.lower().endswith(".json"):
         return _read_headers(client, [file], budget)[0]
 
     weight_map = header.parse_index(_read_json(client, file), budget)
-    shards = run_batch(map(client._stat, sorted(set(weight_map.values()))), Operation.wait)
+    shards = run_batch(map(client._stat, sorted(set(weight_map.values()))), wait)
     found: dict[str, Stored | Unsupported] = {}
     # The libraries load all that the shards have, and of two tensors with one name the later. Other loaders follow
     # the index, so that choice is safe only if the index agrees.
@@ -52,6 +57,14 @@ def find_tensors(client: Client, path: str, variant: str | None) -> dict[str, St
     return found
 
 
+def choose(client: Client, path: str, variant: str | None) -> ObjectInfo:
+    """Returns the file or the index that `path` names or contains."""
+    file = _choose(client, path, variant)
+    if variant and file.path == path:
+        raise ValueError(f"{path}: the variant {variant!r} requires a directory")
+    return file
+
+
 def _choose(client: Client, path: str, variant: str | None) -> ObjectInfo:
     if "/" in path and path.lower().endswith((".safetensors", ".json")):
         return client.stat(path)
@@ -59,7 +72,7 @@ def _choose(client: Client, path: str, variant: str | None) -> ObjectInfo:
         return file
     if "/" in path and (file := client.stat_many([path])[0]):
         return file
-    return _choose_from_listing(client, path, variant)
+    return client.stat(_choose_from_listing(client, path, variant).path)
 
 
 def _choose_by_name(client: Client, directory: str, variant: str | None) -> ObjectInfo | None:
@@ -72,7 +85,15 @@ def _choose_by_name(client: Client, directory: str, variant: str | None) -> Obje
     older_index = f"diffusion_pytorch_model.safetensors{infix}.index.json"
     if variant:
         names.append(older_index)
-    files = client.stat_many(f"{directory}/{name}" for name in names)
+    [saved] = client.stat_many([f"{directory}/{transformers[1]}"])
+    try:
+        files = client.stat_many(f"{directory}/{name}" for name in names)
+    except UNREACHABLE as error:
+        # While its origin is down, a bucket serves what was written to it, but cannot rule out other names.
+        if not saved or saved_files(client, saved) is None:
+            raise
+        warnings.warn(f"cannot look for other models in {directory}; loading the saved one: {error}", stacklevel=2)
+        return saved
     found = {name: file for name, file in zip(names, files, strict=True) if file}
     if older_index in found:
         found.setdefault(diffusers[1], found.pop(older_index))
@@ -144,6 +165,17 @@ def _ambiguous(directory: str, files: Iterable[ObjectInfo]) -> ValueError:
 def shards_of(client: Client, index: ObjectInfo) -> set[str]:
     """Returns the paths that an index names."""
     return set(header.parse_index(_read_json(client, index), Budget()).values())
+
+
+def saved_files(client: Client, file: ObjectInfo) -> dict[str, str] | None:
+    """Returns the `SAVED_FILES` of an index, or None unless this package wrote it."""
+    if not file.path.endswith(f"/{INDEX}"):
+        return None
+    for name, value in _read_json(client, file).members():
+        if name == "metadata" and isinstance(metadata := value.decode(), dict):
+            files = metadata.get(SAVED_FILES)
+            return files if isinstance(files, dict) else None
+    return None
 
 
 def _read_json(client: Client, file: ObjectInfo) -> Value:

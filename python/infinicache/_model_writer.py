@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import uuid
 import warnings
@@ -16,29 +17,43 @@ from ._buffers import check_allocated
 from ._client import Client, run_batch
 from ._dtensor import is_dtensor, local_tensor
 from ._group import Group
-from ._model_files import shards_of
+from ._model_files import INDEX, SAVED_BY, SAVED_FILES, shards_of
 from ._native import Operation
 from ._safetensors_header import DTYPES, sibling
+from ._steps import Layout, Steps, StepSave, check_keep, parse_step
 from ._types import WriteOptions
 
 # The size of a shard, unless one tensor is larger. A rank has two in memory.
 SHARD_BYTES = 512 << 20
 
-_INDEX = "model.safetensors.index.json"
 _SINGLE_FILE = "model.safetensors"
+_LAYOUT = Layout(INDEX, lambda data: set(json.loads(data)["weight_map"].values()))
 _CODES = {dtype: code for code, dtype in DTYPES.items()}
 
 
-def write(client: Client, directory: str, tensors: Mapping[str, Any], files: Mapping[str, bytes], group: Group) -> None:
+def write(
+    client: Client,
+    directory: str,
+    tensors: Mapping[str, Any],
+    files: Mapping[str, bytes],
+    keep: int | None,
+    group: Group,
+) -> None:
     """Saves the tensors, which all ranks must have. The ranks take turns in writing a shard."""
-    index = f"{directory}/{_INDEX}"
+    index = f"{directory}/{INDEX}"
     _check(tensors, group)
-    if files.keys() & {_INDEX, _SINGLE_FILE}:
-        raise ValueError(f"files cannot include {_INDEX} or {_SINGLE_FILE}")
+    check_keep(keep)
+    parent, _, step = directory.rpartition("/")
+    if keep and (not parent or parse_step(step) is None):
+        raise ValueError(f"{directory}: with keep, the directory's name must be a step, such as 100")
+    if files.keys() & {INDEX, _SINGLE_FILE}:
+        raise ValueError(f"files cannot include {INDEX} or {_SINGLE_FILE}")
     others = {sibling(index, name): data for name, data in files.items()}
+    digests = {name: hashlib.sha256(data).hexdigest() for name, data in files.items()}
     shards = group.once(lambda: _plan(tensors))
     if group.rank == 0:
         old_files = Lookup(lambda: _find_old_files(client, directory))
+        rotation = StepSave(Steps(client, parent, _LAYOUT), int(step), keep) if keep else None
 
     def uploads() -> Iterator[Operation[str]]:
         for number, (file, names) in enumerate(shards.items()):
@@ -55,8 +70,9 @@ def write(client: Client, directory: str, tensors: Mapping[str, Any], files: Map
 
     def commit() -> None:
         weight_map = {name: file for file, names in shards.items() for name in names}
-        metadata = {"total_size": sum(_size(tensors[name]) for name in weight_map)}
-        client.put_many(others)
+        metadata = {"total_size": sum(_size(tensors[name]) for name in weight_map), SAVED_FILES: digests}
+        marked = WriteOptions(metadata={SAVED_BY: "infinicache"})
+        run_batch((client._put(path, data, marked) for path, data in others.items()), Operation.wait)
         try:
             old = old_files.result()
         except OSError as error:
@@ -65,6 +81,8 @@ def write(client: Client, directory: str, tensors: Mapping[str, Any], files: Map
             old = {f"{directory}/{_SINGLE_FILE}"}
         client.put(index, json.dumps({"metadata": metadata, "weight_map": weight_map}).encode())
         client.delete_many(old - others.keys(), unordered=True)
+        if rotation:
+            rotation.rotate()
 
     run_batch(uploads(), Operation.wait, 2)
     # This is a barrier: no rank may have failed.
@@ -130,7 +148,7 @@ def _serialize(tensors: dict[str, torch.Tensor]) -> tuple[bytes | torch.Tensor, 
 
 def _find_old_files(client: Client, directory: str) -> set[str]:
     """Returns the weights of the model in `directory`. Those of a save in progress are in no index."""
-    single, index = client.stat_many(f"{directory}/{name}" for name in (_SINGLE_FILE, _INDEX))
+    single, index = client.stat_many(f"{directory}/{name}" for name in (_SINGLE_FILE, INDEX))
     paths = {single.path} if single else set()
     with contextlib.suppress(ValueError):
         paths |= shards_of(client, index) if index else set()

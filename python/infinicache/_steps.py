@@ -9,13 +9,31 @@ from __future__ import annotations
 import dataclasses
 import pickle
 import re
+import time
 import warnings
+from collections.abc import Callable
 
+from ._background import Lookup
 from ._client import Client, directory_pages
+from ._types import ObjectInfo
 
 METADATA = ".metadata"
 _LATEST = ".latest"
 _MAX_DIGITS = 30
+# Seconds after its last write from which an incomplete save counts as abandoned.
+ABANDONED_AFTER = 3600
+
+
+@dataclasses.dataclass(frozen=True)
+class Layout:
+    """A format of checkpoints: the file that is written last, and a function from it to the names of the others."""
+
+    commit_file: str
+    files: Callable[[bytes], set[str]]
+
+
+def _pytorch_files(metadata: bytes) -> set[str]:
+    return {place.relative_path for place in pickle.loads(metadata).storage_data.values()}
 
 
 class LatestUnknownError(OSError):
@@ -25,6 +43,12 @@ class LatestUnknownError(OSError):
 def parse_step(name: str) -> int | None:
     """Returns the step that a directory's name stands for, if any."""
     return int(name) if len(name) < _MAX_DIGITS and re.fullmatch("0|[1-9][0-9]*", name) else None
+
+
+def check_keep(keep: int | None) -> None:
+    """Raises ValueError if no checkpoint would be kept."""
+    if keep is not None and keep < 1:
+        raise ValueError(f"invalid keep {keep}: expected at least 1")
 
 
 def _descending(names: list[str]) -> list[int]:
@@ -37,6 +61,7 @@ class Steps:
 
     client: Client
     directory: str
+    layout: Layout = Layout(METADATA, _pytorch_files)
 
     def names(self) -> list[str]:
         """Returns the names of all subdirectories. Fails if any page of the listing does."""
@@ -72,24 +97,27 @@ class Steps:
             if self._has(step, f"__0{METADATA}"):
                 raise OSError(f"step {step} was saved without collectives, so nothing shows that all ranks finished")
         for name in names:
-            if name and parse_step(name) is None and self._has(name, METADATA):
+            if name and parse_step(name) is None and self._has(name, self.layout.commit_file):
                 raise OSError(f"the name of the checkpoint {name!r} is not a step such as 10")
         return None
 
     def _has(self, step: int | str, name: str) -> bool:
         return all(self.client.stat_many([f"{self.directory}/{step}/{name}"]))
 
-    def _is_complete(self, step: int) -> bool:
-        [metadata] = self.client.get_many([f"{self.directory}/{step}/{METADATA}"])
-        if metadata is None:
-            return False
+    def _required_files(self, step: int) -> set[str] | None:
+        """Returns the paths that the step's commit file names, if it has one."""
+        [data] = self.client.get_many([f"{self.directory}/{step}/{self.layout.commit_file}"])
         try:
-            names = {place.relative_path for place in pickle.loads(metadata).storage_data.values()}
+            return None if data is None else {f"{self.directory}/{step}/{name}" for name in self.layout.files(data)}
         except Exception as error:
             # It may be a good checkpoint of another PyTorch, so an older one is no substitute.
             raise OSError(f"cannot parse the metadata of step {step}: {error!r}") from error
+
+    def _is_complete(self, step: int) -> bool:
+        if (paths := self._required_files(step)) is None:
+            return False
         # A write that was lost or given up, or an interrupted deletion, leaves metadata without its data.
-        is_complete = all(self.client.stat_many(f"{self.directory}/{step}/{name}" for name in names))
+        is_complete = all(self.client.stat_many(paths))
         if not is_complete:
             warnings.warn(f"ignoring {self.directory}/{step}, because some of its files are missing", stacklevel=5)
         return is_complete
@@ -111,16 +139,58 @@ class Steps:
         """Writes `.latest`."""
         self.client.put(f"{self.directory}/{_LATEST}", f"{step}\n".encode())
 
-    def rotate(self, names: list[str], saved: int, keep: int) -> None:
+    def rotate(self, names: list[str], saved: int, keep: int, spared: int | None) -> None:
         """Deletes those of the subdirectories `names` that precede the last `keep` checkpoints up to step `saved`."""
         kept = 1
         for step in _descending(names):
             if step >= saved:
                 continue
+            files = {file.path: file for file in self.client.list(f"{self.directory}/{step}/")}
             if kept < keep:
-                kept += self._has(step, METADATA)
-                continue
-            paths = [file.path for file in self.client.list(f"{self.directory}/{step}/")]
-            # The metadata goes first, so that a partly deleted checkpoint never looks complete.
-            self.client.delete_many(path for path in paths if path.endswith(METADATA))
-            self.client.delete_many((path for path in paths if not path.endswith(METADATA)), unordered=True)
+                required = self._required_files(step)
+                kept += required is not None and required <= files.keys()
+            elif step != spared and not _is_in_progress(list(files.values()), self.layout.commit_file):
+                # These go first, so that a partly deleted checkpoint never looks complete.
+                first = {path for path in files if path.endswith(self.layout.commit_file)}
+                self.client.delete_many(first)
+                self.client.delete_many(files.keys() - first, unordered=True)
+
+
+def _is_in_progress(files: list[ObjectInfo], commit_file: str) -> bool:
+    """Returns whether a directory has recent files that no commit covers, as during an asynchronous save."""
+    since = time.time() - ABANDONED_AFTER
+    if commits := [file.modified for file in files if file.path.endswith(f"/{commit_file}")]:
+        since = max(since, *commits)
+        # Jobs add logs and the like afterwards.
+        files = [file for file in files if file.path.endswith((".distcp", ".safetensors"))]
+    return any(file.modified > since for file in files)
+
+
+class StepSave:
+    """The work around the commit of one step. Create it at the start, so that its lookups run during the save."""
+
+    def __init__(self, steps: Steps, step: int, keep: int | None) -> None:
+        self._steps = steps
+        self._step = step
+        self._keep = keep
+        self._next_record = Lookup(lambda: steps.next_record(step))
+        if keep:
+            self._names = Lookup(steps.names)
+
+    def record(self, may_create: bool = True) -> None:
+        """Updates `.latest` before the commit. Readers check the step that it names, but not whether it is behind."""
+        try:
+            newest = self._next_record.result()
+        except OSError:
+            newest = None
+        if newest is not None or may_create:
+            self._steps.record(newest or self._step)
+
+    def rotate(self, spared: int | None = None) -> None:
+        """Deletes old steps other than `spared` after the commit, or warns."""
+        try:
+            if self._keep:
+                self._steps.rotate(self._names.result(), self._step, self._keep, spared)
+        except OSError as error:
+            directory = f"{self._steps.directory}/{self._step}"
+            warnings.warn(f"saved {directory}, but older files may remain: {error}", stacklevel=2)

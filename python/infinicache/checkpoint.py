@@ -28,10 +28,12 @@ from torch.futures import Future
 from . import _old_torch
 from ._background import Lookup
 from ._base import SCHEME, strip_scheme
-from ._client import Client, or_default, run_batch
+from ._bucket_origin import for_load
+from ._client import Client, or_default, run_batch, wait
+from ._fallback import FailoverClient
 from ._group import Group
 from ._native import Operation
-from ._steps import METADATA, LatestUnknownError, Steps, parse_step
+from ._steps import METADATA, LatestUnknownError, Steps, StepSave, check_keep, parse_step
 from ._stream import fill_together
 from ._tensors import Read, Stored, allocate, check_shape
 from ._torch_archive import Edges, locate, serialize
@@ -81,13 +83,9 @@ class _Commit:
         if rank is not None:
             self._shared_metadata = Lookup(lambda: client.stat_many([f"{directory}/{METADATA}"])[0])
         parent, _, name = directory.rpartition("/")
-        self._steps = Steps(client, parent)
         # Without collectives, the first rank acts for all.
-        self._step = step = parse_step(name) if parent and not rank else None
-        if step is not None:
-            self._next_record = Lookup(lambda: self._steps.next_record(step))
-        if run and run.keep:
-            self._siblings = Lookup(self._steps.names)
+        step = parse_step(name) if parent and not rank else None
+        self._step = None if step is None else StepSave(Steps(client, parent), step, run.keep if run else None)
 
     def _list_old_files(self) -> list[str]:
         prefix = f"{self._directory}/__" if self._rank is None else f"{self._directory}/__{self._rank}_"
@@ -96,9 +94,9 @@ class _Commit:
 
     def finish(self, metadata: Metadata) -> None:
         data = pickle.dumps(metadata)
-        # The record goes first. Readers check the step that it names, but could not notice that it is behind.
-        if self._step is not None:
-            self._record(self._step)
+        if self._step:
+            # A plain writer may have no rights outside of its directory.
+            self._step.record(may_create=self._run is not None)
         name = METADATA if self._rank is None else f"__{self._rank}{METADATA}"
         self._client.put(f"{self._directory}/{name}", data)
         if self._rank is not None:
@@ -108,19 +106,10 @@ class _Commit:
         try:
             old = (path for path in self._old_files.result() if path.split("/")[-1] not in current)
             self._client.delete_many(old, unordered=True)
-            if self._run and self._run.keep and self._step is not None:
-                self._steps.rotate(self._siblings.result(), self._step, self._run.keep)
+            if self._step:
+                self._step.rotate()
         except OSError as error:
             warnings.warn(f"saved {self._directory}, but older files may remain: {error}", stacklevel=2)
-
-    def _record(self, step: int) -> None:
-        try:
-            newest = self._next_record.result()
-        except OSError:
-            newest = None
-        # Only a run creates the record, because a writer may have no rights outside of its directory.
-        if newest is not None or self._run:
-            self._steps.record(newest or step)
 
     def _delete_shared_metadata(self) -> None:
         """Deletes the metadata of an earlier save with collectives, which readers would prefer to a rank's."""
@@ -257,12 +246,13 @@ class Reader(FileSystemReader):
         if _old_torch.VERSION < (2, 3):
             raise RuntimeError("Reader requires PyTorch 2.3: its base class reads only local files before that")
         super().__init__(path)
-        self._client = or_default(client)
+        self._client = self._cache = or_default(client)
         self._group = group
         self.path = _url(path)
         # The base class reads the metadata through this, and items that are compressed or not plain tensors.
         self.fs: Any = _Streams(self._client)
         self._metadata_error: Exception | None = None
+        self._save_id: str | None = None
 
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
         super().reset()
@@ -281,11 +271,26 @@ class Reader(FileSystemReader):
             if earlier_error and not isinstance(earlier_error, FileNotFoundError):
                 raise earlier_error
             return super().read_metadata(*args, **kwargs)
+        self._client = self.fs.fs.client = for_load(self._cache, strip_scheme(str(self.path)))
         try:
-            return super().read_metadata()
+            metadata = super().read_metadata()
         except Exception as error:
             self._metadata_error = error
             raise
+        self._save_id = getattr(getattr(metadata, "storage_meta", None), "save_id", None)
+        return metadata
+
+    def prepare_local_plan(self, plan: LoadPlan) -> LoadPlan:
+        if isinstance(self._client, FailoverClient):
+            return dataclasses.replace(plan, storage_data=(self.path, self._save_id or self._client.has_switched))
+        return plan
+
+    def prepare_global_plan(self, plans: list[LoadPlan]) -> list[LoadPlan]:
+        # Some ranks may have reached the cache, and others an origin that is behind.
+        found = {plan.storage_data for plan in plans if isinstance(plan.storage_data, tuple)}
+        if len(found) > len(dict(found)):
+            raise OSError(errno.ESTALE, "the ranks found different saves in the cache and its fallback", self.path)
+        return plans
 
     def read_data(self, plan: LoadPlan, planner: LoadPlanner) -> Future[None]:
         with Group(self._group) as ranks:
@@ -356,7 +361,7 @@ class Reader(FileSystemReader):
                 edges = Edges(place.offset, place.length)
                 archives.append((index, path, edges))
                 ranges.setdefault(path, []).extend(edges.ranges)
-        infos = run_batch((self._client._read_ranges_into(*it) for it in ranges.items()), Operation.wait)
+        infos = run_batch((self._client._read_ranges_into(*it) for it in ranges.items()), wait)
         files = dict(zip(ranges, infos, strict=True))
         return found | {index: locate(files[path], edges) for index, path, edges in archives}
 
@@ -403,8 +408,7 @@ class Run:
     """
 
     def __init__(self, path: str | os.PathLike[str], *, keep: int | None = None, client: Client | None = None) -> None:
-        if keep is not None and keep < 1:
-            raise ValueError(f"invalid keep {keep}: expected at least 1")
+        check_keep(keep)
         self.path = strip_scheme(_url(path))
         self.keep = keep
         self._client = or_default(client)

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Generator, Mapping
-from types import EllipsisType
-from typing import TypeAlias
+from collections.abc import Generator, Mapping
 
 import torch
 from torch.distributed import ProcessGroup
@@ -14,16 +11,12 @@ from ._base import strip_scheme
 from ._client import Client, or_default
 from ._dtensor import local_reads, local_tensor
 from ._group import Group
-from ._model_files import find_tensors
+from ._model import Model, Select, agree
 from ._model_writer import write
-from ._safetensors_header import Unsupported
-from ._stream import fill_together, stream
-from ._tensors import Read, Stored, allocate, prepare
+from ._stream import fill_together
+from ._tensors import Read
 
 __all__ = ["Select", "iterate", "load", "load_into", "save"]
-
-Select: TypeAlias = Callable[[str, tuple[int, ...]], slice | tuple[slice, ...] | EllipsisType | None]
-"""A function from a tensor's name and stored shape to the slices to load, `...` for all of it, or None to skip it."""
 
 
 def load(
@@ -36,17 +29,16 @@ def load(
 ) -> dict[str, torch.Tensor]:
     """Returns a model's tensors, in new CPU memory.
 
-    `path` is a safetensors file, the index of a sharded model, or a directory with one model. `variant`, such as
-    `fp16`, chooses among a directory's files. Raises ValueError if a file is invalid or the choice is ambiguous.
+    `path` is a safetensors file, the index of a sharded model, or a directory with one model: either in a bucket, or
+    `hf://OWNER/NAME[@REVISION][/PATH]` behind the mirror. `variant`, such as `fp16`, chooses among a directory's files.
+    Raises ValueError if a file is invalid or the choice is ambiguous.
+
+    `select` gets each tensor's name and stored shape. It returns the slices to load, `...` for all, or None to skip it.
 
     All ranks of `group` must make the call, each with its own `select`. What several of them want is read once.
     """
     with Group(group) as ranks:
-        client = or_default(client)
-        sources = _select(_find(client, path, variant, ranks), select)
-        tensors = dict(zip(sources, allocate(list(sources.values())), strict=True))
-        fill_together(client, [Read(name, source, tensors[name]) for name, source in sources.items()], ranks)
-        return tensors
+        return Model.open(path, variant, client, ranks).load(select)
 
 
 def load_into(
@@ -65,15 +57,14 @@ def load_into(
     """
     with Group(group) as ranks:
         _check_mapping(tensors)
-        client = or_default(client)
-        found = _find(client, path, variant, ranks)
-        stored = {name: found[name] for name in tensors if name in found}
+        model = Model.open(path, variant, client, ranks)
+        stored = [name for name in tensors if name in model.tensors]
         for name in tensors:
             # The format stores tied weights under only one of their names.
-            if name not in stored and not any(_are_tied(tensors[name], tensors[it]) for it in stored):
+            if name not in model.tensors and not any(_are_tied(tensors[name], tensors[it]) for it in stored):
                 raise KeyError(f"{path} has no tensor {name!r}")
-        reads = [Read(name, source, tensors[name]) for name, source in _select(stored, select).items()]
-        fill_together(client, [part for read in reads for part in local_reads(read)], ranks)
+        reads = [Read(name, source, tensors[name]) for name, source in model.select(stored, select).items()]
+        fill_together(model.client, [part for read in reads for part in local_reads(read)], ranks)
 
 
 def iterate(
@@ -90,26 +81,8 @@ def iterate(
 
     It reads up to 128 MiB ahead. Each tensor is in new memory on `device`. `progress` shows a bar, and requires tqdm.
     """
-    with Group(group) as ranks, contextlib.ExitStack() as stack:
-        client = or_default(client)
-        selected = _select(_find(client, path, variant, ranks), select)
-        names = list(selected)
-        sources = list(selected.values())
-
-        def make_reads(indexes: list[int]) -> list[Read]:
-            targets = zip(indexes, allocate([sources[index] for index in indexes], torch.device(device)), strict=True)
-            return [prepare(Read(names[index], sources[index], target)) for index, target in targets]
-
-        if progress:
-            from tqdm.auto import tqdm
-
-            total = sum(source.span for source in sources)
-            bar = stack.enter_context(tqdm(total=total, unit="B", unit_scale=True, disable=ranks.rank > 0))
-        for read in stack.enter_context(contextlib.closing(stream(client, sources, make_reads, ranks))):
-            if progress:
-                bar.update(read.source.span)
-            yield read.name, read.target.view(selected[read.name].dtype)
-            del read
+    with Group(group) as ranks:
+        yield from Model.open(path, variant, client, ranks).iterate(select, torch.device(device), progress)
 
 
 def save(
@@ -117,6 +90,7 @@ def save(
     tensors: Mapping[str, torch.Tensor],
     *,
     files: Mapping[str, bytes] | None = None,
+    keep: int | None = None,
     group: ProcessGroup | None = None,
     client: Client | None = None,
 ) -> None:
@@ -124,13 +98,15 @@ def save(
 
     The weights of an earlier model there stay valid until the new ones are complete, and are then deleted. All ranks
     of `group` must make the call, and share the work. DTensors require it, and are gathered one at a time.
+
+    With `keep`, `path` must be `DIRECTORY/STEP`, and the steps before the last `keep` complete models are deleted.
     """
     with Group(group) as ranks:
         _check_mapping(tensors)
-        directory = _agree(path, None, ranks)
+        directory = agree(strip_scheme(path), None, ranks)
         if directory.lower().endswith((".safetensors", ".json")):
             raise ValueError(f"{path}: expected a directory")
-        write(or_default(client), directory, tensors, files or {}, ranks)
+        write(or_default(client), directory, tensors, files or {}, keep, ranks)
 
 
 def _check_mapping(tensors: object) -> None:
@@ -138,40 +114,7 @@ def _check_mapping(tensors: object) -> None:
         raise TypeError(f"expected tensors by name, such as a state_dict(), got {type(tensors).__name__}")
 
 
-def _agree(path: str, variant: str | None, ranks: Group) -> str:
-    """Returns `BUCKET/KEY`, after checking that all ranks mean the same model."""
-    path = strip_scheme(path).rstrip("/")
-    if ranks.once(lambda: (path, variant)) != (path, variant):
-        raise ValueError(f"{path}: all ranks of the group must name the same model")
-    return path
-
-
-def _find(client: Client, path: str, variant: str | None, ranks: Group) -> dict[str, Stored | Unsupported]:
-    path = _agree(path, variant, ranks)
-    return ranks.once(lambda: find_tensors(client, path, variant))
-
-
 def _are_tied(one: torch.Tensor, other: torch.Tensor) -> bool:
     one = local_tensor(one)
     other = local_tensor(other)
     return one.device == other.device and one.dtype == other.dtype and one.is_set_to(other)
-
-
-def _select(stored: dict[str, Stored | Unsupported], select: Select | None) -> dict[str, Stored]:
-    selected = {}
-    for name, source in stored.items():
-        index = select(name, source.shape) if select else ...
-        if index is None:
-            continue
-        if isinstance(source, Unsupported):
-            raise ValueError(
-                f"{source.file.path}: PyTorch {torch.__version__} cannot represent tensor {name!r}, "
-                f"with the dtype {source.code} and the shape {source.shape}: skip it with select"
-            )
-        slices = () if index is ... else index if isinstance(index, tuple) else (index,)
-        if not all(isinstance(it, slice) for it in slices):
-            raise TypeError(f"{name}: select returned {index!r}: expected slices, ... or None")
-        if len(slices) > len(source.shape):
-            raise IndexError(f"{name}: select returned {len(slices)} slices for the shape {source.shape}")
-        selected[name] = source.sliced(slices)
-    return selected

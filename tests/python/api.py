@@ -5,11 +5,13 @@ import importlib
 import inspect
 import os
 import pkgutil
+import sys
 from collections.abc import Iterator
 from inspect import Parameter, Signature
 from typing import Any
 from unittest import mock
 
+import pytest
 import tomllib
 from harness import ROOT
 
@@ -20,10 +22,19 @@ POSITIONAL = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
 NAMED = Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY
 
 
+def modules() -> list[Any]:
+    """Returns the public modules."""
+    names = [module.name for module in pkgutil.iter_modules(infinicache.__path__) if not module.name.startswith("_")]
+    with pytest.MonkeyPatch.context() as patch:
+        # Only the long tests have it, and signatures do not need it.
+        patch.setitem(sys.modules, "transformers", mock.Mock(TrainerCallback=object))
+        importlib.import_module("infinicache.transformers")
+    return [infinicache, *(importlib.import_module(f"infinicache.{name}") for name in names)]
+
+
 def describe() -> Iterator[str]:
     """Yields a line for each public item, except the exceptions, which need a cache."""
-    names = [module.name for module in pkgutil.iter_modules(infinicache.__path__) if not module.name.startswith("_")]
-    for module in infinicache, *(importlib.import_module(f"infinicache.{name}") for name in names):
+    for module in modules():
         yield f"module {module.__name__}"
         for name in module.__all__:
             yield f"export {module.__name__}.{name}"

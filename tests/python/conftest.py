@@ -4,12 +4,13 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import mirrored
 import pytest
-from harness import KEY_ID, SECRET, Cache, Minio
+from harness import KEY_ID, ROOT, SECRET, Cache, Minio
 
 from infinicache import Client
 
-for name in [it for it in os.environ if it.startswith(("AWS_", "INFINICACHE_", "MINIO_"))]:
+for name in [it for it in os.environ if it.startswith(("AWS_", "HF_", "HUGGING_FACE_", "INFINICACHE_", "MINIO_"))]:
     del os.environ[name]
 os.environ.update(
     AWS_ACCESS_KEY_ID=KEY_ID,
@@ -17,6 +18,7 @@ os.environ.update(
     AWS_REGION="us-east-1",
     AWS_EC2_METADATA_DISABLED="true",
     GLOO_SOCKET_IFNAME="lo",
+    HF_HOME=str(ROOT / "target/tmp/huggingface"),
     HF_HUB_DISABLE_TELEMETRY="1",
     HF_HUB_OFFLINE="1",
     OMP_NUM_THREADS="1",
@@ -57,6 +59,14 @@ def own_cache(tmp_path: Path) -> Iterator[Cache]:
 @pytest.fixture(scope="session")
 def client(cache: Cache) -> Client:
     return cache.client()
+
+
+@pytest.fixture(scope="module")
+def mirror() -> Iterator[mirrored.Mirror]:
+    """The mirror that the environment names."""
+    with mirrored.start() as mirror, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("INFINICACHE_MIRROR_URL", mirror.url)
+        yield mirror
 
 
 @pytest.fixture

@@ -18,6 +18,9 @@ ROOT = Path(__file__).resolve().parents[2]
 TOOLS = ROOT / "target/tools"
 BINARY = os.environ.get("INFINICACHE_TEST_BINARY", str(ROOT / "target/release/infinicache"))
 RELEASE_TO_RECORD = os.environ.get("INFINICACHE_COMPAT_RECORD")
+WRITES_DOCS = "INFINICACHE_WRITE_DOCS" in os.environ
+# scripts/test-python-long downloads it.
+CHAT_MODEL = ROOT / "target/python-tools/model"
 KEY_ID, SECRET = "writer", "secret-of-the-tests"
 MIB = 1 << 20
 TIMEOUT = 120
@@ -36,6 +39,15 @@ def until(condition: Callable[[], object]) -> None:
 def reserve_ports(count: int) -> list[str]:
     command = [sys.executable, str(ROOT / "scripts/reserve-ports"), str(count), str(os.getpid())]
     return subprocess.check_output(command, text=True, timeout=TIMEOUT).split()
+
+
+def closed_port() -> str:
+    """Returns a URL that refuses connections."""
+    return f"http://127.0.0.1:{reserve_ports(1)[0]}"
+
+
+def chat_model() -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in CHAT_MODEL.iterdir() if file.is_file()}
 
 
 def fetch(url: str) -> str:

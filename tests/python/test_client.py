@@ -282,3 +282,13 @@ started.wait()
 """
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=TIMEOUT)
     assert (result.returncode, result.stderr) == (0, b"")
+
+
+def test_own_key_wins_as_a_pair(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("INFINICACHE_ACCESS_KEY_ID", os.environ["AWS_ACCESS_KEY_ID"])
+    with pytest.raises(ValueError, match="INFINICACHE_SECRET_ACCESS_KEY"):
+        Client()
+    monkeypatch.setenv("INFINICACHE_SECRET_ACCESS_KEY", os.environ["AWS_SECRET_ACCESS_KEY"])
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "of-the-job")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    assert Client().put(path, b"")

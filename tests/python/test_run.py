@@ -98,11 +98,18 @@ def test_refusal_is_no_empty_run(cache: Cache) -> None:
         Run("ckpt/run", client=cache.client(access_key_id="reader")).latest()
 
 
-def test_rotation_counts_only_complete_earlier_steps(client: Client, path: str) -> None:
+def test_rotation_counts_only_complete_earlier_steps(
+    client: Client, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run = Run(path, keep=2)
     client.put_many({f"{path}/{name}/__0_0.distcp": b"" for name in ("0", "9", "logs")})
     save(run, 100, 1, 2, 10)
-    assert directories(client, path) == {"2", "9", "10", "100", "logs"}
+    # Step 0 may still be in progress.
+    assert directories(client, path) == {"0", "2", "9", "10", "100", "logs"}
+    monkeypatch.setattr("infinicache._steps.ABANDONED_AFTER", -10)
+    client.delete_many(file.path for file in client.list(f"{path}/10/__"))
+    save(run, 20)
+    assert directories(client, path) == {"2", "9", "10", "20", "100", "logs"}
 
     save(Run(f"{path}/other"), 1, 2)
     dcp.save({"a": 1}, checkpoint_id=f"{path}/other/3", storage_writer=run.writer(11))

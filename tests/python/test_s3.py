@@ -46,6 +46,7 @@ def test_is_flushed(cache: Cache, origin: Minio, client: Client) -> None:
     assert client.stat("ckpt/pending").is_flushed is True
 
 
+@pytest.mark.filterwarnings("ignore:infinicache cannot reach")
 def test_https_needs_the_certificates_authority(tmp_path: Path, path: str) -> None:
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -subj /CN=a"
     command += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"

@@ -1,0 +1,51 @@
+"""Reads a client's settings from its arguments and the environment."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import re
+from collections.abc import Mapping
+
+# The name of the mirror's fallback. No bucket has a name that is this short.
+HUB = "hf"
+
+
+def variable(name: str) -> str | None:
+    """Returns an environment variable, unless it is blank."""
+    return os.environ.get(name, "").strip() or None
+
+
+def access_key(key_id: str | None, secret: str | None) -> tuple[str, str] | None:
+    """Returns the first pair of which either half is set. Halves from different places never mix."""
+    hint = ""
+    for prefix in "INFINICACHE", "AWS":
+        if key_id is None and secret is None:
+            key_id = variable(f"{prefix}_ACCESS_KEY_ID")
+            secret = variable(f"{prefix}_SECRET_ACCESS_KEY")
+            hint = f": set {prefix}_ACCESS_KEY_ID and {prefix}_SECRET_ACCESS_KEY"
+    if bool(key_id) != bool(secret):
+        raise ValueError(f"an access key needs both an ID and a secret{hint}")
+    return (key_id, secret) if key_id and secret else None
+
+
+def fallbacks(given: Mapping[str, str] | str | None) -> dict[str, str]:
+    """Returns the URL for each bucket that has a fallback, and for `HUB`."""
+    if given is None:
+        given = variable("INFINICACHE_FALLBACK") or ""
+    if isinstance(given, str):
+        given = dict(entry.partition("=")[::2] for entry in re.split("[,\n]", given) if entry.strip())
+    urls = {name.strip().lower(): url.strip() for name, url in given.items()}
+    for name, url in urls.items():
+        if not re.fullmatch(r"[\w.-]+", name) or "://" not in url:
+            raise ValueError(f"invalid fallback {name!r}: expected BUCKET=URL or hf=URL, such as models=s3://my-models")
+    return urls
+
+
+@dataclasses.dataclass(frozen=True)
+class Sources:
+    """The places besides the buckets from which models and checkpoints are loaded."""
+
+    fallback: dict[str, str] = dataclasses.field(default_factory=dict)
+    mirror_url: str | None = None
+    hf_token: str | None = dataclasses.field(default=None, repr=False)

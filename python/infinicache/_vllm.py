@@ -1,0 +1,47 @@
+"""The plug-in that each process of vLLM runs. It must not break a vLLM that does not ask for the cache."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from typing import Any
+
+from ._base import SCHEME
+
+LOAD_FORMAT = "infinicache"
+TESTED_VERSION = "0.33.0"
+
+
+def register() -> None:
+    """Adds the load format. vLLM has no hook for the name of a model, so this also wraps the method that reads it."""
+    failure = None
+    try:
+        from vllm.model_executor.model_loader import register_model_loader
+
+        from . import _vllm_loader
+
+        _vllm_loader.check_interfaces()
+        register_model_loader(LOAD_FORMAT)(_vllm_loader.Loader)
+    except Exception as error:
+        failure = error
+
+    # Without the wrapper, vLLM itself reports that it does not know the format.
+    with contextlib.suppress(ImportError, AttributeError):
+        from vllm import __version__
+        from vllm.engine.arg_utils import EngineArgs
+
+        original = EngineArgs.create_engine_config
+
+        @functools.wraps(original)
+        def create_engine_config(self: Any, *args: Any, **kwargs: Any) -> Any:
+            load_format = str(getattr(self, "load_format", "")).lower()
+            is_implied = load_format == "auto" and str(getattr(self, "model", "")).lower().startswith(SCHEME)
+            if load_format == LOAD_FORMAT or is_implied:
+                if failure:
+                    text = f"infinicache is tested with vLLM {TESTED_VERSION}, and does not support {__version__}"
+                    raise RuntimeError(f"{text}: {failure}") from failure
+                self.load_format = LOAD_FORMAT
+                _vllm_loader.prepare(self)
+            return original(self, *args, **kwargs)
+
+        EngineArgs.create_engine_config = create_engine_config

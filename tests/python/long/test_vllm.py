@@ -1,0 +1,139 @@
+"""The real `vllm serve` with a real model. Each rank's parameters are compared with those from a local directory."""
+
+import dataclasses
+import functools
+import json
+import subprocess
+import sys
+import tempfile
+import urllib.request
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch.distributed as dist
+from harness import CHAT_MODEL, MIB, TIMEOUT, Cache, Minio, Server, chat_model, closed_port, reserve_ports
+from mirrored import Mirror
+from ranks import job, wait
+from torch.distributed.fsdp import fully_shard
+
+from infinicache import Client
+from infinicache.transformers import from_pretrained, save_pretrained
+
+FLAGS = (
+    "--host 127.0.0.1 --enforce-eager --max-model-len 64 --max-num-batched-tokens 64 --max-num-seqs 1 "
+    '--kv-cache-memory-bytes 16777216 -cc {"custom_ops":["none"]} --worker-extension-cls vllm_worker.Extension'
+)
+VARIABLES = {
+    "DO_NOT_TRACK": "1",
+    "HF_HUB_OFFLINE": "0",
+    "TORCHDYNAMO_DISABLE": "1",
+    "VLLM_CPU_OMP_THREADS_BIND": "nobind",
+    "VLLM_HOST_IP": "127.0.0.1",
+    "VLLM_NO_USAGE_STATS": "1",
+    "VLLM_SERVER_DEV_MODE": "1",
+    "VLLM_TARGET_DEVICE": "cpu",
+}
+SIZE = (CHAT_MODEL / "model.safetensors").stat().st_size
+
+
+@pytest.fixture(autouse=True)
+def environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for name, value in {**VARIABLES, "HF_ENDPOINT": closed_port(), "VLLM_CACHE_ROOT": str(tmp_path)}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=":")
+    # Each of its processes takes a quarter of a minute for its imports.
+    monkeypatch.setattr("harness.TIMEOUT", 5 * TIMEOUT)
+
+
+@dataclasses.dataclass
+class Served:
+    text: str
+    parameters: list[dict[str, str]]
+
+
+def serve(model: str, flags: str = "", **variables: str) -> Served:
+    [port] = reserve_ports(1)
+    url = f"http://127.0.0.1:{port}"
+
+    def post(path: str, **body: Any) -> Any:
+        request = urllib.request.Request(url + path, json.dumps(body).encode(), {"content-type": "application/json"})
+        with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
+            return json.load(response)
+
+    command = [str(Path(sys.executable).with_name("vllm")), "serve", model, *f"--port {port} {FLAGS} {flags}".split()]
+    with tempfile.TemporaryDirectory() as home:
+        variables |= {"HOME": home, "HF_HOME": home, "VLLM_CACHE_ROOT": home}
+        with closing(Server(Path(home), command, f"{url}/health", **variables)):
+            reply = post("/v1/completions", model=model, prompt="The capital of France is", max_tokens=6, temperature=0)
+            assert sum(file.lstat().st_size for file in Path(home).rglob("*")) < 8 * MIB
+            return Served(reply["choices"][0]["text"], post("/collective_rpc", method="digests")["results"])
+
+
+@functools.cache
+def from_directory(flags: str = "") -> Served:
+    served = serve(str(CHAT_MODEL), flags)
+    assert served.text.startswith(" Paris")
+    return served
+
+
+@pytest.mark.parametrize(("flags", "copies"), [("-tp 3", 1.1), ("-pp 2", 1.35)])
+def test_ranks_share_a_model_in_a_bucket(own_cache: Cache, flags: str, copies: float) -> None:
+    own_cache.client().put_many({f"scratch/chat/{name}": data for name, data in chat_model().items()})
+    before = own_cache.sent_by_nodes()
+    served = serve(
+        "infinicache://scratch/chat", f"--load-format infinicache {flags}", INFINICACHE_SERVERS=own_cache.url
+    )
+    # Both stages need the embedding, which is a fifth of this model.
+    assert own_cache.sent_by_nodes() - before < copies * SIZE
+    assert served == from_directory(flags)
+
+
+def test_gated_model_behind_the_mirror(mirror: Mirror, capfd: Any) -> None:
+    mirror.hub.add("acme/chat", chat_model(), access="gated", readers=["reader"])
+    assert serve("acme/chat", "--load-format infinicache", HF_TOKEN=mirror.hub.token("reader")) == from_directory()
+    with pytest.raises(AssertionError):
+        serve("acme/chat", "--load-format infinicache")
+    assert "requires your own HF_TOKEN" in "".join(capfd.readouterr())
+
+
+def shard_and_save(source: str, url: str) -> None:
+    dist.init_process_group("gloo")
+    model, tokenizer = from_pretrained(source, group=dist.group.WORLD)
+    fully_shard(model, mesh=dist.init_device_mesh("cpu", (4,)))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("infinicache._model_writer.SHARD_BYTES", 64 * MIB)
+        save_pretrained("ckpt/chat", model, tokenizer, group=dist.group.WORLD, client=Client(url))
+
+
+def test_four_ranks_save_while_the_origin_is_down(client: Client, path: str, tmp_path: Path) -> None:
+    client.put_many({f"{path}/{name}": data for name, data in chat_model().items()})
+    buckets = ["ckpt=s3://origin/ckpt,write=back,survive=nodes"]
+    with closing(Minio(tmp_path)) as origin:
+        with closing(Cache(tmp_path, buckets, "", AWS_ENDPOINT_URL=origin.url, AWS_ALLOW_HTTP="true")) as cache:
+            origin.close()
+            with job(4, shard_and_save, path, cache.url) as ranks:
+                wait(ranks, 3 * TIMEOUT)
+            assert serve("infinicache://ckpt/chat", INFINICACHE_SERVERS=cache.url) == from_directory()
+            origin.start()
+            cache.client().flush("ckpt")
+
+        # Now the cache is down instead.
+        variables = {"INFINICACHE_SERVERS": cache.url, "INFINICACHE_FALLBACK": "ckpt=s3://origin/ckpt"}
+        variables |= {"AWS_ENDPOINT_URL": origin.url, "HF_HUB_OFFLINE": "1"}
+        assert serve("s3://ckpt/chat", "--load-format infinicache", **variables) == from_directory()
+
+
+def test_unsupported_version_fails_only_those_who_ask() -> None:
+    code = f"""
+import pytest
+from vllm.engine.arg_utils import EngineArgs
+from vllm.model_executor.model_loader import DefaultModelLoader
+
+del DefaultModelLoader._get_weights_iterator
+EngineArgs(model="{CHAT_MODEL}").create_engine_config()
+with pytest.raises(RuntimeError, match="is tested with vLLM .*_get_weights_iterator"):
+    EngineArgs(model="acme/chat", load_format="infinicache").create_engine_config()
+"""
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=2 * TIMEOUT)
