@@ -43,11 +43,14 @@ def read(model: Model) -> dict[str, bytes]:
     if (size := sum(file.size for file in files)) > _MAX_BYTES:
         raise ValueError(f"{model.directory}: its configuration files have {size} bytes, but the limit is {_MAX_BYTES}")
     contents = run_batch((client._get(file.path, etag=file.etag) for file in files), wait)
+    found = {}
     for name, file, content in zip(names, files, contents, strict=True):
         # A file that the user has edited since lacks the mark.
-        if saved and SAVED_BY in file.metadata and saved.get(name) not in (None, hashlib.sha256(content).hexdigest()):
+        if not saved or SAVED_BY not in file.metadata or saved.get(name) == hashlib.sha256(content).hexdigest():
+            found[name] = content
+        elif name in saved:
             raise OSError(errno.ESTALE, "the file belongs to another save than the weights", file.path)
-    return dict(zip(names, contents, strict=True))
+    return found
 
 
 def _list(model: Model, subdirectory: str) -> list[str]:

@@ -17,7 +17,7 @@ from ._buffers import check_allocated
 from ._client import Client, run_batch
 from ._dtensor import is_dtensor, local_tensor
 from ._group import Group
-from ._model_files import INDEX, SAVED_BY, SAVED_FILES, shards_of
+from ._model_files import INDEX, SAVED_BY, SAVED_FILES, saved_files, shards_of
 from ._native import Operation
 from ._safetensors_header import DTYPES, sibling
 from ._steps import Layout, Steps, StepSave, check_keep, parse_step
@@ -52,7 +52,7 @@ def write(
     digests = {name: hashlib.sha256(data).hexdigest() for name, data in files.items()}
     shards = group.once(lambda: _plan(tensors))
     if group.rank == 0:
-        old_files = Lookup(lambda: _find_old_files(client, directory))
+        old_files = Lookup(lambda: _find_old_files(client, directory, bool(files)))
         rotation = StepSave(Steps(client, parent, _LAYOUT), int(step), keep) if keep else None
 
     def uploads() -> Iterator[Operation[str]]:
@@ -146,10 +146,15 @@ def _serialize(tensors: dict[str, torch.Tensor]) -> tuple[bytes | torch.Tensor, 
     return len(text).to_bytes(8, "little") + text, *(tensors[name] for name in names)
 
 
-def _find_old_files(client: Client, directory: str) -> set[str]:
-    """Returns the weights of the model in `directory`. Those of a save in progress are in no index."""
+def _find_old_files(client: Client, directory: str, replaces_files: bool) -> set[str]:
+    """Returns what a new save of `directory` replaces. The shards of a save in progress are in no index."""
     single, index = client.stat_many(f"{directory}/{name}" for name in (_SINGLE_FILE, INDEX))
     paths = {single.path} if single else set()
+    if not index:
+        return paths
     with contextlib.suppress(ValueError):
-        paths |= shards_of(client, index) if index else set()
-    return {path for path in paths if path.endswith(".safetensors")}
+        paths |= {path for path in shards_of(client, index) if path.endswith(".safetensors")}
+        if replaces_files:
+            files = client.stat_many(sibling(index.path, name) for name in saved_files(client, index) or ())
+            paths |= {file.path for file in files if file and SAVED_BY in file.metadata}
+    return paths

@@ -39,6 +39,9 @@ def fallbacks(given: Mapping[str, str] | str | None) -> dict[str, str]:
     for name, url in urls.items():
         if not re.fullmatch(r"[\w.-]+", name) or "://" not in url:
             raise ValueError(f"invalid fallback {name!r}: expected BUCKET=URL or hf=URL, such as models=s3://my-models")
+    # This is the hub's name in `--mirror`.
+    if urls.get("huggingface", "").lower().startswith("http"):
+        urls.setdefault(HUB, urls["huggingface"])
     return urls
 
 

@@ -96,8 +96,9 @@ def save(
 ) -> None:
     """Writes a model to the directory `path` in Hugging Face's layout, with further `files` such as `config.json`.
 
-    The weights of an earlier model there stay valid until the new ones are complete, and are then deleted. All ranks
-    of `group` must make the call, and share the work. DTensors require it, and are gathered one at a time.
+    The weights of an earlier model there are deleted once the new ones are complete, and so are its `files` if this
+    save has any. All ranks of `group` must make the call, and share the work. DTensors require it, and are gathered
+    one at a time.
 
     With `keep`, `path` must be `DIRECTORY/STEP`, and the steps before the last `keep` complete models are deleted.
     """

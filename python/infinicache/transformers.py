@@ -60,10 +60,15 @@ def from_pretrained(
     elif "generation_config" not in options:
         options["generation_config"] = transformers.GenerationConfig.from_model_config(json.loads(files["config.json"]))
     model = model_class.from_pretrained(None, state_dict=weights, **options)
+    # An adapter records this as the name of its base.
+    source = stored.commit.repository if stored.commit else stored.url(stored.directory)
+    named = model[0] if options.get("output_loading_info") else model
+    named.name_or_path = named.config.name_or_path = source
     if not any(name.startswith(_TOKENIZER_FILES) for name in files):
         temporary.cleanup()
         return model, None
     tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=trusts_code)
+    tokenizer.name_or_path = source
     # Some tokenizers copy their files when they are saved.
     weakref.finalize(tokenizer, temporary.cleanup)
     return model, tokenizer
@@ -109,7 +114,7 @@ def save_pretrained(
     with Group(group), tempfile.TemporaryDirectory(prefix="infinicache-") as folder:
         is_special = getattr(model, "hf_quantizer", None) or hasattr(model, "peft_config")
         if is_special or not isinstance(model, transformers.PreTrainedModel):
-            raise TypeError("expected a PreTrainedModel that is not wrapped or quantized, and has no adapter")
+            raise TypeError("expected a PreTrainedModel that is not wrapped or quantized; merge_and_unload() an adapter")
         config = copy.deepcopy(model.config)
         config.architectures = [type(model).__name__.removeprefix("FSDP")]
         config.dtype = model.dtype
@@ -171,7 +176,7 @@ class CheckpointCallback(transformers.TrainerCallback):
         if self.checkpoint and not state.global_step:
             raise ValueError(
                 f"{self._steps.directory} has checkpoints: pass resume_from_checkpoint=callback.checkpoint to train, "
-                "or use another path"
+                "or use another path and output_dir"
             )
 
     def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:

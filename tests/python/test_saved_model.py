@@ -41,6 +41,18 @@ def test_configuration_belongs_to_the_weights_unless_the_user_edits_it(client: C
         config_files(path)
 
 
+def test_files_of_an_earlier_save_do_not_join_a_later_one(client: Client, path: str) -> None:
+    save(path, WEIGHTS, files={"config.json": b"1", "vocab.txt": b"", "edited.json": b""})
+    client.put(f"{path}/edited.json", b"")
+    with pytest.raises(OSError, match="killed"):
+        save(path, WEIGHTS, files={"merges.txt": b""}, client=KilledBeforeIndex())
+    save(path, WEIGHTS, files={"config.json": b"2"})
+    assert config_files(path).keys() == {"config.json", "edited.json", "model.safetensors.index.json"}
+    assert client.stat_many([f"{path}/vocab.txt"]) == [None]
+    save(path, WEIGHTS)
+    assert config_files(path)["config.json"] == b"2"
+
+
 def test_keep(client: Client, path: str) -> None:
     client.put(f"{path}/0/model-00001-of-00002.safetensors", b"in progress")
     for step in 1, 2, 10:

@@ -42,6 +42,8 @@ def test_guide_loads_a_real_model_from_both_sources(mirror: Mirror) -> None:
         assert model.lm_head.weight is model.model.embed_tokens.weight
         assert model.generation_config == expected.generation_config
         assert tokenizer.apply_chat_template(chat) == tokens
+        assert model.name_or_path == model.config.name_or_path == tokenizer.name_or_path
+    assert variables["model"].name_or_path == "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
 def test_class_and_options(path: str) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch import Tensor
 from vllm import _custom_ops
+from vllm.v1.worker.cpu_model_runner import CPUModelRunner
 
 
 class Extension:
@@ -56,6 +57,12 @@ def _attention(query: Tensor, output: Tensor, scale: float, **inputs: Any) -> No
         output[token] = torch.einsum("ht,htd->hd", (scores * scale).softmax(-1), values)
 
 
+def _allocate_stage_inputs(runner: Any) -> None:
+    """Replaces the warm-up, which a later pipeline stage needs, but which vLLM skips unless it compiles the model."""
+    allocate = runner.model.make_empty_intermediate_tensors
+    runner.intermediate_tensors = allocate(runner.max_num_tokens, runner.model_config.dtype, runner.device)
+
+
 def _nothing(*_: Any, **__: Any) -> None:
     pass
 
@@ -71,3 +78,4 @@ vars(torch.ops._C).update(
     init_cpu_memory_env=_nothing,
     silu_and_mul=None,
 )
+CPUModelRunner.warming_up_model = _allocate_stage_inputs
