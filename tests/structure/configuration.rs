@@ -206,6 +206,17 @@ fn documented_flags_exist() {
     flags(&operator, &mut all);
     // A flag of Cargo.
     all.insert("features".into());
+    // Flags of vLLM.
+    all.extend(
+        [
+            "hf-token",
+            "load-format",
+            "model-loader-extra-config",
+            "revision",
+            "tokenizer",
+        ]
+        .map(String::from),
+    );
     let mut unknown = Vec::new();
     for (path, text) in documents() {
         let spans = code(&text).into_iter();

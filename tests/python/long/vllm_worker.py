@@ -9,6 +9,7 @@ import torch
 from torch import Tensor
 from vllm import _custom_ops
 from vllm.v1.worker.cpu_model_runner import CPUModelRunner
+from vllm.v1.worker.cpu_worker import CPUWorker
 
 
 class Extension:
@@ -79,3 +80,4 @@ vars(torch.ops._C).update(
     silu_and_mul=None,
 )
 CPUModelRunner.warming_up_model = _allocate_stage_inputs
+CPUWorker._should_warm_up_model = lambda _: True

@@ -171,11 +171,7 @@ mod tests {
         let attempt = async || {
             anyhow::ensure!(
                 !is_full.replace(false),
-                infinicache_engine::Error::Connection {
-                    address: String::new(),
-                    source: std::io::ErrorKind::ResourceBusy.into(),
-                    is_sent: false,
-                }
+                infinicache_engine::Error::Unreachable("max number of clients reached".into())
             );
             Ok(())
         };
