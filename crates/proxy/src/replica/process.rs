@@ -321,10 +321,10 @@ async fn follow_or_lead(
                     witness,
                     is_released: mem::take(&mut is_released),
                 };
-                let is_allowed = if peers.is_empty() && !replica.metrics.has_served() {
-                    candidacy.is_released || !startup.has_leader(&**witness).await
-                } else {
+                let is_allowed = if replica.metrics.has_served() {
                     candidacy.passes_pre_vote(&last.members, vacant).await
+                } else {
+                    candidacy.is_released || !startup.has_leader(&**witness).await
                 };
                 if is_allowed {
                     campaign(candidacy, &mut last).await;

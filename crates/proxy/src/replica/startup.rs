@@ -30,16 +30,24 @@ impl Startup {
         self.last.is_some_and(is_released) && !fail_point("released_witness_is_taken")
     }
 
-    /// Returns whether a leader keeps changing the record.
+    /// Returns whether a leader keeps changing the record, or has had no time to do so yet.
     pub(crate) async fn has_leader(&mut self, witness: &dyn Witness) -> bool {
         self.read(witness).await;
         self.led_until.is_some_and(|it| clock::now() < it) && !fail_point("pre_vote_at_witness")
     }
 
     async fn read(&mut self, witness: &dyn Witness) {
-        if let Ok(Ok(Some((record, _)))) = time::timeout(TIMEOUT, witness.read()).await
-            && self.last.replace(record).is_some_and(|it| it != record)
-        {
+        let Ok(Ok(Some((record, _)))) = time::timeout(TIMEOUT, witness.read()).await else {
+            return;
+        };
+        let may_be_led = match self.last.replace(record) {
+            Some(last) => last != record,
+            // Without members, a candidate fences no node, and waits for the record to expire itself.
+            None => {
+                record.electorate != Electorate::Nobody && !fail_point("held_witness_is_watched")
+            }
+        };
+        if may_be_led {
             // A leader writes at least once per lease.
             let lease = Duration::from_millis(record.lease_ms).min(witness.lease());
             self.led_until = Some(clock::now() + lease * 3 / 2);

@@ -253,6 +253,11 @@ pub const RULES: &[Rule] = &[
         "a write that is aborted after a Finish was sent has a tombstone until its chunks are removed",
     ),
     rule(
+        "held_witness_is_watched",
+        Directed::ColdStart,
+        "a new replica gives a leader with members one lease to write to the witness",
+    ),
+    rule(
         "highest_epoch",
         Directed::Seesaw,
         "nodes follow only the leader with the highest epoch",

@@ -71,6 +71,16 @@ pub(super) async fn cold_start(world: &Arc<World>) {
     if world.is_fenced(&runs[0]) || elections(&runs[1]).await > Some(1) {
         world.violation("a replica without peers competed with a working leader".into());
     }
+    // A drain replaces a proxy while the leader has members.
+    for _ in 0..3 {
+        let late = start_proxy(world);
+        register_name(PROXIES, Vec::new());
+        pause(4_000, 6_000).await;
+        if elections(&late).await > Some(0) {
+            return world
+                .violation("a new replica campaigned against a leader with members".into());
+        }
+    }
     name_proxies(world);
     ask(world, &runs[1], GET).await;
 }
