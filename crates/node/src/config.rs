@@ -151,6 +151,14 @@ pub fn capacity_within(limit: u64) -> u64 {
     limit.saturating_sub(OVERHEAD) / 8 * 7
 }
 
+/// Returns the least memory limit for which [`capacity_within`] is at least `capacity`.
+pub fn limit_for(capacity: u64) -> u64 {
+    capacity
+        .div_ceil(7)
+        .saturating_mul(8)
+        .saturating_add(OVERHEAD)
+}
+
 /// Returns the minimum memory that a node needs for a disk of this size.
 pub fn memory_for_disk(disk: ByteSize) -> ByteSize {
     ByteSize((64 + (disk.0 >> 28)) << 20)

@@ -8,18 +8,20 @@
 
 mod content;
 mod failures;
+mod preload_file;
 mod preloads;
 mod unpinned;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Result, ensure};
-use futures_util::future::join;
+use futures_util::future::join3;
 use infinicache_cache::{Cache, Database, Pinned};
 use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_http::Store;
 use infinicache_origin::redact_url;
+use infinicache_tiers::kept::capacity_advice;
 use infinicache_wire::{
     HiddenDatabase,
     pins::{Pin, PinState},
@@ -40,6 +42,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The backoff after rounds that have left a pin incomplete.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
+/// How long content waits for nodes to start.
+const NODE_START_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// The task, and what it needs from its proxy.
 pub(crate) struct PinKeeper {
     pub(crate) cache: Cache,
@@ -52,7 +57,8 @@ pub(crate) struct PinKeeper {
 impl PinKeeper {
     /// Never returns.
     pub(crate) async fn run(self) {
-        join(self.keep_pins(), self.load_unpinned()).await;
+        let file = preload_file::follow(self.preloads.clone());
+        join3(file, self.keep_pins(), self.load_unpinned()).await;
     }
 
     async fn keep_pins(&self) {
@@ -67,11 +73,12 @@ impl PinKeeper {
     }
 
     /// Follows the list, and returns its requests once they differ from `known`, or a declared pin has
-    /// been added again.
+    /// been added again, or the configured sources have changed.
     async fn next_requests(&self, known: Option<&[(String, u64)]>) -> Vec<(String, u64)> {
         let (mut seen, mut failures) = (None, 0);
+        let generation = self.preloads.generation();
         loop {
-            let version = Some(self.cache.pins_version());
+            let version = Some((self.cache.pins_version(), self.preloads.generation()));
             if version != seen && self.cache.check_open().is_ok() {
                 // The clients' pins are kept even while the declared ones cannot be added.
                 let added = self.declare().await;
@@ -79,7 +86,10 @@ impl PinKeeper {
                 if let Ok(pins) = &loaded {
                     let requests =
                         Vec::from_iter(pins.iter().map(|it| (it.name.clone(), it.request)));
-                    if known != Some(&requests) || matches!(added, Ok(true)) {
+                    if known != Some(&requests)
+                        || matches!(added, Ok(true))
+                        || self.preloads.generation() != generation
+                    {
                         return requests;
                     }
                 }
@@ -269,18 +279,28 @@ impl PinKeeper {
         }
         let is_counted = |inner: &&Pin| !others.iter().chain([pin]).any(|it| is_within(inner, it));
         let pinned: u64 = others.iter().filter(is_counted).map(|it| it.bytes).sum();
-        let kept = self.cache.kept();
-        let free = kept
-            .room_bytes
-            .saturating_sub(kept.reserved_bytes.saturating_add(pinned));
         content.check_quota()?;
+        let taken = self.cache.kept().reserved_bytes.saturating_add(pinned);
+        let needed = taken.saturating_add(content.bytes());
+        // The code that survives a host is known only once nodes have started on all hosts.
+        let deadline = clock::now() + NODE_START_TIMEOUT;
+        while (self.cache.kept().room_bytes + 1..=self.cache.max_room()).contains(&needed)
+            && self.cache.may_gain_hosts()
+            && clock::now() < deadline
+        {
+            self.cache
+                .expect_bytes(pin.name.as_bytes(), content.bytes());
+            time::sleep(POLL_INTERVAL).await;
+        }
+        let free = self.cache.kept().room_bytes.saturating_sub(taken);
         ensure!(
             content.bytes() <= free,
             NoRoom(format!(
                 "it has {}, but only {} would fit after the loss of nodes, \
-                 beside other pins and quotas with evict=never",
+                 beside other pins and quotas with evict=never: {}",
                 format_size(content.bytes()),
-                format_size(free)
+                format_size(free),
+                capacity_advice(needed)
             ))
         );
         Ok(())

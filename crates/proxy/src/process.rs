@@ -266,6 +266,7 @@ async fn report_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
 /// they would otherwise reject a peer that tries to take over.
 async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Option<&Term>) {
     cache.key_leases().end().await;
+    cache.update_backlog_mark();
     nodes.resign().await;
     drop(tasks);
     if let Some(term) = term {

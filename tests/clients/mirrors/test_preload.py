@@ -49,7 +49,7 @@ class Preload(Case):
         with open(directory / "huge", "wb") as huge:
             huge.truncate(1024 * MIB)
         failures = {
-            "files/huge": "would fit",
+            "files/huge": "--capacity of `up`, to at least",
             "small/": "its quota is",
             "files/later": "no such object",
             "nowhere/": "no policy gives this prefix an origin",
@@ -101,6 +101,21 @@ class Preload(Case):
         until(lambda: self.hub.network.sent >= sent + self.size == sent + self.pinned_bytes(), "it is pinned again")
         self.repository.commit(self.files | {"new": b"123"})
         until(lambda: self.until_source("model/")["loaded_bytes"] == self.size + 3, "the pin follows its branch")
+
+    def test_the_file_changes_the_sources_of_a_running_leader(self) -> None:
+        file = self.sandbox.directory() / "preload.json"
+        file.write_text('\ufeff[{"source": "model/", "pin": true}]\r\n')
+        self.start(self.bucket, *mirror_of("huggingface", self.hub), f"--preload-file={file}")
+        self.until_source("model/")
+        proxies = self.cache.proxies()
+        file.write_text('[{"source": "hf:')
+        until(lambda: "file_stale" in self.cache.logged(), "the truncated file is reported")
+        self.assertEqual(self.pinned_bytes(), self.size)
+        source = "hf://acme/model/*.safetensors"
+        file.write_text(json.dumps([{"source": source}]))
+        self.assertEqual(self.until_source(source)["loaded_bytes"], len(self.files["model.safetensors"]))
+        until(lambda: not self.pinned_bytes(), "the pin is released")
+        self.assertEqual((len(self.report()["preload"]), self.cache.proxies()), (1, proxies))
 
     def test_progress_within_a_file_is_reported_and_the_next_leader_fetches_nothing(self) -> None:
         resume = threading.Event()

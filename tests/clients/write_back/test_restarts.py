@@ -8,6 +8,7 @@ import unittest
 from pathlib import Path
 
 from mirrors.cache import Cache
+from mirrors.clients import fetch
 from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, until
 
 from .case import Case
@@ -50,6 +51,32 @@ class Restarts(Case):
         self.write_backlog()
         self.restart(nodes=5)
         until(lambda: self.backlog()["lost"] == ["ckpt/shard", "ckpt/commit"], "the losses are named")
+
+    def test_flush_fails_after_an_empty_restart_until_that_is_acknowledged(self) -> None:
+        def stop_and_restart() -> None:
+            self.proxy.terminate()
+            self.proxy.wait(WAIT_TIMEOUT)
+            self.restart(nodes=6)
+
+        witness = f"--witness file:{self.sandbox.root}/witness"
+        self.start(flags=f"--peers {LOCAL}:{self.port + 4} {witness} --recovery-deadline 5s")
+        self.write_backlog()
+        self.assert_flushes()
+        stop_and_restart()
+        self.command("flush ckpt")
+
+        self.write_backlog()
+        self.restart(nodes=6)
+        self.origin.fault = ""
+        self.assertIn("--skip-lost", self.command("flush ckpt", succeeds=False))
+        self.assertIn("--skip-lost", self.page("/"))
+        self.assertIn(b"--skip-lost", fetch(self.s3.meta.endpoint_url, "/ckpt?ic-unflushed").body)
+        self.s3.copy_object(Bucket="ckpt", Key="copy", CopySource="ckpt/shard")
+        stop_and_restart()
+        self.assertIn("--skip-lost", self.command("flush ckpt/other", succeeds=False))
+        self.command("flush ckpt --skip-lost")
+        stop_and_restart()
+        self.command("flush ckpt")
 
     def test_backlog_outlives_its_bucket(self) -> None:
         self.start(flags="--final-flush-timeout 1s")

@@ -44,6 +44,9 @@ pub struct CacheReport {
     /// The space for what is never evicted, if there are pins or quotas with `evict=never`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<KeptReport>,
+    /// See [`KeptReport::room_bytes`]. It is reported even if nothing is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinnable_bytes: Option<u64>,
     /// Number of objects that are missing chunks.
     pub degraded_objects: u64,
     /// Number of nodes that can fail simultaneously without data loss.

@@ -170,7 +170,13 @@ pub enum BacklogReply {
     Abandoned(u64),
     /// The next unflushed writes, in order. An empty page is the last.
     Writes(Vec<QueuedWrite>),
+    /// The known writes are flushed, but others may have been lost. See [`UNNAMED_LOSS`].
+    UnnamedLoss,
 }
+
+/// The explanation of [`BacklogReply::UnnamedLoss`] for users.
+pub const UNNAMED_LOSS: &str = "unflushed writes may have been lost with their nodes: check the origin, \
+    and then acknowledge the loss with `infinicache flush BUCKET --skip-lost`";
 
 /// What a request is waiting for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -228,4 +234,6 @@ pub struct BacklogReport {
     pub endangered_reason: Option<String>,
     /// True if new writes go through, because no code survives a host on the current nodes.
     pub lacks_hosts: bool,
+    /// True if writes may have been lost together with their names, and nobody has acknowledged that.
+    pub has_unnamed_loss: bool,
 }

@@ -22,10 +22,11 @@ pub(super) fn check(plan: &Plan) -> Result<()> {
         reserved <= room,
         ExitReason::Invalid(format!(
             "the quotas with evict=never add up to {}, but only {} fit after the loss of {}: \
-             lower them, or raise --memory or --nodes",
+             lower them, or raise --memory or --nodes, or set --capacity {}MiB",
             human::bytes(reserved),
             human::bytes(room),
             human::count(plan.parity, "node"),
+            reserved.div_ceil(1 << 20),
         ))
     );
     Ok(())

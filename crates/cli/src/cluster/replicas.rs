@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use infinicache_platform::witness::{Electorate, FileWitness, Record, Witness};
+use infinicache_platform::witness::{BacklogMark, Electorate, FileWitness, Record, Witness};
 use infinicache_wire::RunId;
 
 use crate::port::Port;
@@ -189,6 +189,7 @@ async fn create_witness() -> Result<PathBuf> {
         electorate: Electorate::Nobody,
         lease_ms: Duration::ZERO.as_millis() as u64,
         told_ms: 0,
+        backlog: BacklogMark::Empty,
     };
     let witness = FileWitness::new(file(&directory));
     let written = witness.compare_and_swap(None, record).await;

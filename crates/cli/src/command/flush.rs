@@ -12,7 +12,7 @@ use infinicache_host::clock;
 use infinicache_remote::LeaderClient;
 use infinicache_wire::{
     give_up::GiveUp,
-    write_back::{BacklogReply, BacklogRequest, Pending},
+    write_back::{BacklogReply, BacklogRequest, Pending, UNNAMED_LOSS},
 };
 use tokio::time;
 
@@ -61,7 +61,7 @@ pub struct Flush {
     #[arg(long, value_name = "TOKEN", requires = "give_up", conflicts_with_all = OTHER_ACTIONS)]
     confirm: Option<String>,
 
-    /// Give up the writes that are lost or that the origin rejects, and flush the later ones
+    /// Give up the writes that are lost or that the origin rejects, and flush the later ones. This also acknowledges an empty restart
     #[arg(long, group = "action")]
     skip_lost: bool,
 
@@ -184,6 +184,7 @@ async fn poll(
             "these writes are lost: {lost:?}; later ones are held until you decide: see --list and \
              --give-up"
         ),
+        BacklogReply::UnnamedLoss => bail!(UNNAMED_LOSS),
         _ => bail!(writes::no_such_bucket()),
     }
 }

@@ -3,10 +3,14 @@
 use std::{net::IpAddr, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::{Args, builder::TypedValueParser};
+use clap::{
+    Args,
+    builder::{ArgPredicate, TypedValueParser},
+};
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
 use infinicache_proxy::config::{GatewayOptions, TierOptions, TlsOptions};
+use infinicache_tiers::kept;
 use infinicache_wire::Secret;
 use tokio::runtime::Builder;
 
@@ -17,6 +21,9 @@ use crate::{
 
 /// The minimum memory per node.
 const MIN_MEMORY: ByteSize = ByteSize(1 << 20);
+
+/// The least memory that `--capacity` gives a node. Smaller ones fill too unevenly.
+const MIN_DERIVED_MEMORY: ByteSize = ByteSize(16 << 20);
 
 /// The maximum number of nodes per class. Each node is a process.
 const MAX_NODES: usize = 512;
@@ -66,14 +73,19 @@ pub struct Up {
     #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
     min_nodes: Option<usize>,
 
+    /// Size of the content that can be pinned, such as 8GiB. It determines --memory
+    #[arg(long, env = "INFINICACHE_CAPACITY", value_name = "SIZE")]
+    capacity: Option<ByteSize>,
+
     /// Memory per node
     #[arg(
         long,
         env = "INFINICACHE_NODE_MEMORY",
         default_value = "256MiB",
+        default_value_if("capacity", ArgPredicate::IsPresent, None),
         value_name = "SIZE"
     )]
-    memory: ByteSize,
+    memory: Option<ByteSize>,
 
     /// Additional nodes for cold values: disk=4x2GiB:DIRECTORY on disk, or remote=4x1GiB in memory
     #[arg(
@@ -243,6 +255,24 @@ impl Up {
         Ok(())
     }
 
+    fn node_memory(&self, code: Code) -> Result<ByteSize> {
+        let capacity = self.capacity.unwrap_or(ByteSize(0));
+        let needed = kept::node_capacity_for(capacity.0, self.nodes, code);
+        let needed = ByteSize(needed.with_context(|| format!("--capacity {capacity}: too large"))?);
+        let memory = self.memory.unwrap_or(needed.max(MIN_DERIVED_MEMORY));
+        ensure!(
+            memory >= MIN_MEMORY,
+            "--memory {memory}: must be at least {MIN_MEMORY}"
+        );
+        ensure!(
+            memory >= needed,
+            "--capacity {capacity} does not fit on --nodes {} with --memory {memory}: omit --memory, \
+             or raise it to {needed}",
+            self.nodes
+        );
+        Ok(memory)
+    }
+
     fn plan(mut self, log: String) -> Result<Plan> {
         let Self {
             nodes,
@@ -250,7 +280,7 @@ impl Up {
             parity,
             ..
         } = self;
-        Code::new(data, parity).with_context(|| {
+        let code = Code::new(data, parity).with_context(|| {
             format!("--data {data} and --parity {parity} are not a valid erasure code")
         })?;
         ensure!(
@@ -262,11 +292,7 @@ impl Up {
             nodes <= MAX_NODES,
             "--nodes {nodes}: must be at most {MAX_NODES}"
         );
-        ensure!(
-            self.memory >= MIN_MEMORY,
-            "--memory {}: must be at least {MIN_MEMORY}",
-            self.memory
-        );
+        let memory = self.node_memory(code)?;
         ensure!(
             !self.idle_window.is_zero(),
             "--idle-window must be greater than 0"
@@ -299,7 +325,7 @@ impl Up {
             data,
             parity,
             min_nodes: self.min_nodes,
-            memory: self.memory,
+            memory,
             classes: self.classes,
             idle_window: self.idle_window,
             redis: (self.bind, self.port).into(),
@@ -352,6 +378,16 @@ mod tests {
         assert_eq!(plan.redis.to_string(), "127.0.0.1:6378");
         assert_eq!(plan.memory, ByteSize(256 << 20));
         assert_eq!(plan.warning(), None);
+    }
+
+    #[test]
+    fn capacity_determines_the_memory_unless_that_is_given() {
+        assert_eq!(plan("--capacity 8GiB").unwrap().memory, ByteSize(911 << 20));
+        assert_eq!(
+            plan("--capacity 8GiB --memory 1GiB").unwrap().memory,
+            ByteSize(1 << 30)
+        );
+        assert!(plan_error("--capacity 8GiB --memory 256MiB").ends_with("raise it to 911MiB"));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use tracing::{error, info, warn};
 
 use self::inventories::run_blocking;
 pub(crate) use self::losses::Losses;
-use crate::{cache::Cache, metrics::Recovered};
+use crate::{cache::Cache, metrics::Recovered, write_back::unnamed_loss};
 
 /// The attempt from which a read quorum of inventories is enough. Earlier attempts require one from
 /// every connected member.
@@ -85,6 +85,7 @@ pub(crate) async fn run(
     } else {
         recover(&cache, keys_before).await
     };
+    unnamed_loss::detect(&cache, losses.absent);
     if let Some(record) = record
         && let Err(reason) = record.acquire().await
     {

@@ -93,6 +93,7 @@ impl Cache {
                 .filter(|it| *it != OriginReport::default()),
             collections: self.metrics().collections.report(),
             write_back: self.backlog_reports(),
+            pinnable_bytes: Some(self.kept().room_bytes),
             kept: Some(self.kept()).filter(|it| it.reserved_bytes > 0 || it.pinned_bytes > 0),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,

@@ -57,6 +57,10 @@ pub struct TierOptions {
     #[arg(long, env = "INFINICACHE_PRELOAD_PINNED", value_name = "SOURCE")]
     pub preload_pinned: Vec<String>,
 
+    /// JSON file with a list of further sources, each like {"source": "models/", "pin": true}; reloaded when it changes
+    #[arg(long, env = "INFINICACHE_PRELOAD_FILE", value_name = "FILE")]
+    pub preload_file: Option<PathBuf>,
+
     /// Platform to preload of an image that has several, such as linux/arm64, or "all"
     #[arg(
         long,
@@ -218,6 +222,12 @@ impl TierOptions {
             ),
             ("INFINICACHE_PRELOAD", lines(&self.preload)),
             ("INFINICACHE_PRELOAD_PINNED", lines(&self.preload_pinned)),
+            (
+                "INFINICACHE_PRELOAD_FILE",
+                self.preload_file
+                    .as_ref()
+                    .map(|path| path.display().to_string()),
+            ),
             (
                 "INFINICACHE_PRELOAD_PLATFORM",
                 Some(self.preload_platform.clone()),

@@ -13,6 +13,7 @@
 //! - `store`: writes entries, cursors and cached copies to the nodes;
 //! - [`status`]: answers writers and operators;
 //! - `decisions`: gives up writes when an operator says so;
+//! - [`unnamed_loss`]: remembers a loss that has left no entry;
 //! - [`final_flush`]: delays an orderly stop.
 
 pub(crate) mod admission;
@@ -26,3 +27,4 @@ mod risk;
 pub(crate) mod status;
 mod store;
 mod transfer;
+pub(crate) mod unnamed_loss;

@@ -19,5 +19,5 @@ mod record;
 
 pub use self::{
     file::FileWitness,
-    record::{Electorate, Record, Revision, Witness},
+    record::{BacklogMark, Electorate, Record, Revision, Witness},
 };

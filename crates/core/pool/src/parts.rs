@@ -99,6 +99,7 @@ impl SharedState {
             membership: WitnessedMembership(self.membership.clone()),
             termination: termination.clone(),
             last: Mutex::default(),
+            marks: Mutex::default(),
         }))
     }
 

@@ -13,6 +13,34 @@ pub fn room(mut capacities: Vec<u64>, code: Code) -> u64 {
     room_without_losses(&capacities, code)
 }
 
+/// Returns the least capacity, in whole MiB, with which `nodes` equal nodes have [`room`] for `content`
+/// bytes. Returns `None` if 16 TiB for each are not enough.
+pub fn node_capacity_for(content: u64, nodes: usize, code: Code) -> Option<u64> {
+    let fits = |capacity| room(vec![capacity; nodes], code) >= content;
+    let mut capacity = 1 << 44;
+    for bit in (20..44).rev() {
+        if fits(capacity - (1 << bit)) {
+            capacity -= 1 << bit;
+        }
+    }
+    fits(capacity).then_some(capacity)
+}
+
+/// Returns the widest code within `full` that survives one of `hosts`, or `full` if none does.
+pub fn code_on_hosts(full: Code, hosts: usize) -> Code {
+    let narrowed = full.for_nodes(hosts.saturating_mul(full.parity()));
+    narrowed.filter(|_| hosts > 1).unwrap_or(full)
+}
+
+/// Returns the advice for a refusal, in which `content` bytes would have had to fit.
+pub fn capacity_advice(content: u64) -> String {
+    let size = match content.div_ceil(1 << 20) {
+        mebibytes @ ..1024 => format!("{mebibytes}Mi"),
+        mebibytes => format!("{}Gi", mebibytes.div_ceil(1024)),
+    };
+    format!("set spec.capacity of the Cache, or --capacity of `up`, to at least {size}")
+}
+
 /// Returns how many bytes of large values fit on nodes with these `capacities`.
 pub fn room_without_losses(capacities: &[u64], code: Code) -> u64 {
     let raw = capacities.iter().sum::<u64>() / 100 * USABLE_PERCENT;
@@ -28,6 +56,19 @@ pub fn without_parity(raw: u64, code: Code) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn node_capacity_is_the_least_that_has_room(
+            content in 1..1_u64 << 42, nodes in 1..500_usize, data in 1..20_usize, parity in 0..4_usize,
+        ) {
+            let code = Code::new(data, parity).unwrap();
+            let capacity = node_capacity_for(content, nodes, code).unwrap();
+            assert!(room(vec![capacity; nodes], code) >= content);
+            assert!(room(vec![capacity - (1 << 20); nodes], code) < content);
+            assert_eq!(node_capacity_for(u64::MAX, nodes, code), None);
+        }
+    }
 
     #[test]
     fn room_is_that_of_the_nodes_that_remain() {

@@ -10,7 +10,7 @@ use infinicache_wire::{
     Version, s3_direct,
     write_back::{
         BacklogReply, BacklogRequest, ORDER_HEADER, ORIGIN_ETAG, Pending, ThroughReason, UNFLUSHED,
-        UNORDERED,
+        UNNAMED_LOSS, UNORDERED,
     },
 };
 use tokio::time;
@@ -236,6 +236,9 @@ pub(crate) async fn unflushed(call: Call) -> Result<Response> {
         call.bucket.mode,
     ) {
         (BacklogReply::Pending(pending), _) => Some(pending),
+        (BacklogReply::UnnamedLoss, _) => {
+            return Err(S3Error::INVALID_REQUEST.because(UNNAMED_LOSS));
+        }
         (_, WriteMode::CacheOnly) => {
             return Err(S3Error::INVALID_REQUEST.because("The bucket does not write to an origin"));
         }

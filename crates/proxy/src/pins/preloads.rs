@@ -1,6 +1,13 @@
-//! The sources of `--preload` and `--preload-pinned`, and their progress in this term.
+//! The sources of `--preload`, `--preload-pinned` and `--preload-file`, and their progress in this term.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+};
 
 use infinicache_cache::TierOptions;
 use infinicache_origin::redact_url;
@@ -24,6 +31,11 @@ pub fn is_declared_pin(pin: &Pin) -> bool {
 #[derive(Clone)]
 pub(crate) struct Preloads {
     pub(super) platform: String,
+    pub(super) file: Option<PathBuf>,
+    /// The sources of the flags, and whether they are pinned.
+    fixed: Vec<(String, bool)>,
+    /// Counts the changes of the sources. It is 0 until the file has been read.
+    generation: Arc<AtomicU64>,
     reports: Arc<Mutex<Vec<PreloadReport>>>,
     /// The errors of the pins that have no report, because clients have added them.
     pin_failures: Arc<Mutex<BTreeMap<String, String>>>,
@@ -31,29 +43,63 @@ pub(crate) struct Preloads {
 }
 
 /// A handle to the report of one source. It does nothing for a pin that is not configured.
-pub(super) struct Progress<'a>(&'a Preloads, Option<usize>);
+pub(super) struct Progress<'a> {
+    preloads: &'a Preloads,
+    source: String,
+    is_pinned: bool,
+}
 
 impl Preloads {
     pub(crate) fn new(options: &TierOptions) -> Self {
-        let mut reports = Vec::new();
+        let mut fixed = Vec::new();
         for (sources, pinned) in [(&options.preload_pinned, true), (&options.preload, false)] {
-            for source in sources.iter().flat_map(|it| it.split(['\r', '\n'])) {
-                let report = PreloadReport {
-                    source: source.to_owned(),
-                    pinned,
-                    ..PreloadReport::default()
-                };
-                if !source.trim().is_empty() && !reports.contains(&report) {
-                    reports.push(report);
-                }
-            }
+            let lines = sources.iter().flat_map(|text| text.split(['\r', '\n']));
+            fixed.extend(lines.map(|source| (source.to_owned(), pinned)));
         }
-        Self {
+        let preloads = Self {
             platform: options.preload_platform.clone(),
-            reports: Arc::new(reports.into()),
+            file: options.preload_file.clone(),
+            fixed,
+            generation: Arc::default(),
+            reports: Arc::default(),
             pin_failures: Arc::default(),
             pin_progress: Arc::default(),
+        };
+        preloads.set_file_sources([]);
+        preloads
+            .generation
+            .store(preloads.file.is_none().into(), SeqCst);
+        preloads
+    }
+
+    /// Replaces the file's sources, and returns whether they differ. Those that stay keep their progress.
+    pub(super) fn set_file_sources(
+        &self,
+        sources: impl IntoIterator<Item = (String, bool)>,
+    ) -> bool {
+        let mut reports = self.reports.lock();
+        let before = std::mem::take(&mut *reports);
+        for (source, pinned) in self.fixed.iter().cloned().chain(sources) {
+            let is_same =
+                |report: &PreloadReport| report.source == source && report.pinned == pinned;
+            if !source.trim().is_empty() && !reports.iter().any(is_same) {
+                let known = before.iter().find(|report| is_same(report)).cloned();
+                reports.push(known.unwrap_or(PreloadReport {
+                    source,
+                    pinned,
+                    ..PreloadReport::default()
+                }));
+            }
         }
+        let has_changed = *reports != before;
+        if has_changed || self.generation() == 0 {
+            self.generation.fetch_add(1, SeqCst);
+        }
+        has_changed
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(SeqCst)
     }
 
     pub(crate) fn report(&self) -> Vec<PreloadReport> {
@@ -93,11 +139,15 @@ impl Preloads {
 
     /// Returns the progress of the pin called `name`.
     pub(super) fn of_pin(&self, name: &str) -> Progress<'_> {
-        let reports = self.reports.lock();
-        Progress(
-            self,
-            reports.iter().position(|it| it.pinned && it.source == name),
-        )
+        self.of(name, true)
+    }
+
+    fn of(&self, source: &str, is_pinned: bool) -> Progress<'_> {
+        Progress {
+            preloads: self,
+            source: source.to_owned(),
+            is_pinned,
+        }
     }
 
     /// Returns the sources whose reports match.
@@ -106,9 +156,14 @@ impl Preloads {
         is_wanted: impl Fn(&PreloadReport) -> bool,
     ) -> Vec<(String, Progress<'_>)> {
         let reports = self.reports.lock();
-        let wanted = reports.iter().enumerate().filter(|it| is_wanted(it.1));
+        let wanted = reports.iter().filter(|report| is_wanted(report));
         wanted
-            .map(|(at, it)| (it.source.clone(), Progress(self, Some(at))))
+            .map(|report| {
+                (
+                    report.source.clone(),
+                    self.of(&report.source, report.pinned),
+                )
+            })
             .collect()
     }
 
@@ -116,7 +171,8 @@ impl Preloads {
     pub(super) fn declare(&self, pins: &mut Vec<Pin>) -> bool {
         let is_current =
             |it: &Pin| self.of_pin(&it.name).is_configured() && it.platform == self.platform;
-        pins.retain(|it| !is_declared_pin(it) || is_current(it));
+        // An unreadable file must not release the previous leader's pins.
+        pins.retain(|pin| !is_declared_pin(pin) || self.generation() == 0 || is_current(pin));
         let before = pins.len();
         for (name, progress) in self.select(|it| it.pinned) {
             if pins.iter().any(|it| it.name == name) {
@@ -149,7 +205,15 @@ fn transfer(kind: &str, source: &str, done_bytes: u64, total: u64) -> TransferRe
 
 impl Progress<'_> {
     pub(super) fn is_configured(&self) -> bool {
-        self.1.is_some()
+        self.preloads
+            .reports
+            .lock()
+            .iter()
+            .any(|report| self.is_of(report))
+    }
+
+    fn is_of(&self, report: &PreloadReport) -> bool {
+        report.source == self.source && report.pinned == self.is_pinned
     }
 
     /// Records that `loaded` of `total` bytes are cached.
@@ -184,8 +248,9 @@ impl Progress<'_> {
     }
 
     fn change(&self, change: impl FnOnce(&mut PreloadReport)) {
-        if let Some(at) = self.1 {
-            change(&mut self.0.reports.lock()[at]);
+        let mut reports = self.preloads.reports.lock();
+        if let Some(report) = reports.iter_mut().find(|report| self.is_of(report)) {
+            change(report);
         }
     }
 }

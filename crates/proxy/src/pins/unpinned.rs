@@ -5,20 +5,55 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use infinicache_daemon::units::format_size;
+use infinicache_host::clock;
 use infinicache_origin::redact_url;
+use infinicache_tiers::kept::capacity_advice;
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
 
-use super::{POLL_INTERVAL, PinKeeper, RETRY, content::Content, preloads::Progress};
+use super::{
+    NODE_START_TIMEOUT, POLL_INTERVAL, PinKeeper, RETRY, content::Content, preloads::Progress,
+};
 
 /// The number of sources that are loaded concurrently.
 const CONCURRENCY: usize = 2;
 
 impl PinKeeper {
-    /// Returns when all are loaded. No request follows, so the cache can hibernate.
+    /// Follows the configured sources. No request follows their load, so the cache can hibernate.
     pub(super) async fn load_unpinned(&self) {
+        if self.preloads.file.is_none() {
+            return self.load_incomplete().await;
+        }
+        loop {
+            let generation = self.preloads.generation();
+            let changed = async || {
+                while self.preloads.generation() == generation {
+                    time::sleep(clock::until_tick(POLL_INTERVAL)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = changed() => {}
+                () = self.load_incomplete() => changed().await,
+            }
+        }
+    }
+
+    /// Waits for the first nodes. Without them, content would be downloaded and not kept.
+    async fn until_nodes_start(&self) -> Result<()> {
+        let deadline = clock::now() + NODE_START_TIMEOUT;
+        while !self.cache.wake_first_nodes().await {
+            ensure!(clock::now() < deadline, "no node has started");
+            time::sleep(RETRY.wait(0)).await;
+        }
+        Ok(())
+    }
+
+    async fn load_incomplete(&self) {
         let permits = Semaphore::new(CONCURRENCY);
-        let sources = self.preloads.select(|it| !it.pinned);
+        let sources = self
+            .preloads
+            .select(|report| !report.pinned && !report.complete);
         let loads = sources
             .iter()
             .map(|it| self.until_loaded(&it.0, &it.1, &permits));
@@ -65,17 +100,21 @@ impl PinKeeper {
         let bytes = content.bytes();
         progress.update(content.cached_bytes(), bytes);
         content.check_quota()?;
-        let evictable = self
-            .cache
-            .max_room()
-            .saturating_sub(self.cache.kept().used_bytes);
+        // Until a node is known, nothing seems to fit.
+        if self.cache.max_room() == 0 {
+            self.until_nodes_start().await?;
+        }
+        let kept = self.cache.kept().used_bytes;
+        let evictable = self.cache.max_room().saturating_sub(kept);
         let room = evictable + content.pinned_bytes();
         ensure!(
             bytes <= room,
-            "it has {}, but only {} would fit on the nodes, beside pins and values with evict=never",
+            "it has {}, but only {} would fit on the nodes, beside pins and values with evict=never: {}",
             format_size(bytes),
-            format_size(room)
+            format_size(room),
+            capacity_advice(bytes.saturating_add(kept))
         );
+        self.until_nodes_start().await?;
         let reporting = async {
             loop {
                 progress.update(content.next_progress().await, bytes);

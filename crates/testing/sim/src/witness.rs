@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
 
 use futures_util::future::BoxFuture;
 use infinicache_host::simulation::{Process, range};
-use infinicache_platform::witness::{Electorate, Record, Revision, Witness};
+use infinicache_platform::witness::{BacklogMark, Electorate, Record, Revision, Witness};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
@@ -35,6 +35,7 @@ impl SimulatedWitness {
             electorate: Electorate::Nobody,
             lease_ms: 0,
             told_ms: 0,
+            backlog: BacklogMark::Empty,
         };
         Self {
             record: Mutex::new((record, 0)),

@@ -7,6 +7,7 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use infinicache_wire::cache_report::{CacheReport, ThroughputSample};
+use infinicache_wire::write_back::UNNAMED_LOSS;
 
 use super::html::{cards, chart, escape, table};
 use crate::units::format_size;
@@ -218,7 +219,13 @@ fn write_back(report: &CacheReport) -> String {
         let hosts = backlog
             .lacks_hosts
             .then(|| "New writes go through, because they would not survive a host.".into());
-        for text in failure.chain(loss).chain(danger).chain(hosts) {
+        let unnamed = backlog.has_unnamed_loss.then(|| UNNAMED_LOSS.into());
+        for text in failure
+            .chain(loss)
+            .chain(unnamed)
+            .chain(danger)
+            .chain(hosts)
+        {
             problems += &format!(
                 "<p class=\"bad\">{}: {}</p>",
                 escape(&backlog.bucket),

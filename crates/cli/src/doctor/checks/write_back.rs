@@ -43,6 +43,11 @@ fn backlog(backlog: &BacklogReport) -> Vec<Finding> {
         let advice = "run `infinicache flush BUCKET --list`, and then `flush BUCKET/KEY --give-up`";
         findings.push(Finding::bad(subject, found, advice));
     }
+    if backlog.has_unnamed_loss {
+        let found = "unflushed writes may have been lost with their nodes";
+        let advice = "check the origin, and then run `infinicache flush BUCKET --skip-lost`";
+        findings.push(Finding::bad(subject, found, advice));
+    }
     if let Some(failure) = &backlog.failure {
         let advice = "check the origin and its credentials; the backlog exists only in memory";
         findings.push(Finding::bad(

@@ -12,6 +12,7 @@ use tokio::time;
 
 use super::Cache;
 use crate::{
+    hosts::awake::AwakeHosts,
     keys::database::Database,
     metadata::catalog::retention::Pinned,
     metadata::catalog::{ChunkReclaimer, Object},
@@ -66,6 +67,31 @@ impl Cache {
         if bytes > 0 && self.writes().placement.classes_for(key)[0].is_memory() {
             self.writes().growth.expect(bytes);
         }
+    }
+
+    /// Returns whether further nodes may start on further hosts, and so allow a wider code.
+    pub fn may_gain_hosts(&self) -> bool {
+        let code = self.settings().code;
+        let class = NodeClass::Memory;
+        let members = self.nodes().members().all();
+        let awake = members
+            .iter()
+            .filter(|member| member.class == class)
+            .count();
+        self.writes().placement.grown_code(code, class) != code
+            && awake == AwakeHosts::of(self.nodes(), class).all.hosts()
+            && awake < self.max_capacities(class).len()
+    }
+
+    /// Wakes nodes if none is awake, and returns whether they are within the time that a write waits.
+    pub async fn wake_first_nodes(&self) -> bool {
+        let is_awake = || !self.nodes().members().all().is_empty();
+        if !is_awake() {
+            // This write is never committed.
+            let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
+            let _ = Box::pin(self.upload_head(&key, None, None)).await;
+        }
+        is_awake()
     }
 
     /// Returns whether the pages of `key` in `database` are pinned.

@@ -22,6 +22,7 @@ use infinicache_host::clock;
 use infinicache_membership::label;
 use infinicache_platform::Site;
 use infinicache_pool::{Member, Nodes, Usable};
+use infinicache_tiers::kept::code_on_hosts;
 use infinicache_wire::{
     MemberId, NodeClass,
     footprint::{MAX_KEY_LEN_ON_DISK, footprint},
@@ -170,10 +171,7 @@ impl Placement {
     /// Returns the code that replaces `full` once `class` has grown on its current hosts.
     pub(crate) fn grown_code(&self, full: Code, class: NodeClass) -> Code {
         let hosts = || AwakeHosts::of(&self.nodes, class).all.hosts();
-        match self.policy.survive_host.then(hosts) {
-            Some(hosts @ 2..) => within(full, hosts * full.parity()),
-            _ => full,
-        }
+        code_on_hosts(full, if self.policy.survive_host { hosts() } else { 0 })
     }
 
     /// Returns whether a value must survive a host and could, but would not on `members`.

@@ -18,7 +18,10 @@ use crate::{
     cache::Cache,
     keys::{backlog_key::bucket_of, database::Database, internal_key::InternalKey},
     metadata::{
-        backlog::{group::Change, queue::Order},
+        backlog::{
+            group::Change,
+            queue::{Order, Queue},
+        },
         catalog::ObjectRef,
         extent_list::ExtentList,
         extents::{Extent, Slice},
@@ -82,8 +85,8 @@ impl Keyspace {
             }
             BacklogRequest::List(after) => inquiry.list(after),
             BacklogRequest::GiveUp(request) => inquiry.decide(|queue| queue.give_up(&request))?,
-            BacklogRequest::SkipLost => inquiry.decide(|queue| Some(queue.skip_lost()))?,
-            BacklogRequest::DiscardHeld => inquiry.decide(|queue| Some(queue.discard_held()))?,
+            BacklogRequest::SkipLost => inquiry.accept_losses(Queue::skip_lost)?,
+            BacklogRequest::DiscardHeld => inquiry.accept_losses(Queue::discard_held)?,
         };
         // A newer leader may have more entries.
         cache.confirm_lease().await.map(|()| reply)

@@ -26,6 +26,8 @@ pub(crate) struct Losses {
     expected: Option<u64>,
     /// True if the pool had members, but the leader had to start empty.
     is_abandoned: bool,
+    /// The number of members that did not respond. It exceeds any pool if the leader starts empty.
+    pub(super) absent: usize,
 }
 
 impl Losses {
@@ -45,6 +47,7 @@ impl Losses {
             keys: state.endangered_keys(absent, now_ms),
             expected: expected.map(|keys| keys.saturating_sub(state.expired(now_ms) as u64)),
             is_abandoned: false,
+            absent,
         }
     }
 

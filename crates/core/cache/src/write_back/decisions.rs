@@ -1,6 +1,6 @@
 //! Shows an administrator what blocks a flush, and applies and records what they give up.
 
-use std::slice;
+use std::{slice, sync::atomic::Ordering::Relaxed};
 
 use infinicache_engine::Error;
 use infinicache_host::fail_point;
@@ -31,6 +31,17 @@ impl Inquiry<'_> {
             .writes(after)
             .filter(|write| write.name.as_bytes().starts_with(self.key));
         BacklogReply::Writes(writes.take(PAGE).collect())
+    }
+
+    /// Applies a decision about all lost writes, including those without a name.
+    pub(crate) fn accept_losses(
+        &self,
+        decision: fn(&mut Queue) -> Vec<EntryKey>,
+    ) -> Result<BacklogReply, Error> {
+        let reply = self.decide(|queue| Some(decision(queue)))?;
+        self.backlog.has_unnamed_loss.store(false, Relaxed);
+        self.cache.update_backlog_mark();
+        Ok(reply)
     }
 
     /// Applies a decision, which returns the entries that it gives up unless it is out of date.

@@ -196,6 +196,7 @@ impl Flusher<'_> {
                     .max(self.find_losses().await * PAUSE_FACTOR)
                     .min(TICK * 10);
             }
+            cache.update_backlog_mark();
             let now = clock::now();
             let origin = cache.metadata().policies.origin(prefix.as_bytes());
             let timeout = origin.map(|it| it.0.origin().timeout()).unwrap_or_default();

@@ -76,9 +76,11 @@ impl Inquiry<'_> {
             it.key.version < before && it.key.owner.starts_with(self.key) || it.is_gap()
         };
         let last = queue.entries().rposition(is_awaited);
-        last.map_or(BacklogReply::Ready, |it| {
-            self.pending(&queue, before, it + 1)
-        })
+        match last {
+            Some(last) => self.pending(&queue, before, last + 1),
+            None if self.backlog.has_unnamed_loss.load(Relaxed) => BacklogReply::UnnamedLoss,
+            None => BacklogReply::Ready,
+        }
     }
 
     /// Describes a wait for the first `count` entries.
@@ -148,6 +150,7 @@ impl Cache {
             lost_objects: lost().count() as u64,
             lost: lost().take(MAX_NAMES).map(|it| it.key.name()).collect(),
             held_objects: after_loss.filter(|it| it.state == State::Unflushed).count() as u64,
+            has_unnamed_loss: backlog.has_unnamed_loss.load(Relaxed),
             ..self.metrics().write_back.counters(&backlog.bucket)
         }
     }

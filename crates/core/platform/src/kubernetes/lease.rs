@@ -208,6 +208,7 @@ mod tests {
             electorate: Electorate::Nobody,
             lease_ms: 6000,
             told_ms: 1,
+            backlog: crate::witness::BacklogMark::Empty,
         }
     }
 

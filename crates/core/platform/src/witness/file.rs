@@ -135,6 +135,7 @@ mod tests {
             electorate: Electorate::Nobody,
             lease_ms: 2_000,
             told_ms: 7,
+            backlog: crate::witness::BacklogMark::Empty,
         }
     }
 

@@ -20,6 +20,22 @@ pub struct Record {
     pub lease_ms: u64,
     /// The pool's time in Unix milliseconds. A newer leader keeps its clock at or above this.
     pub told_ms: u64,
+    /// The state of the write-back buckets. Release 0.2 omits it.
+    #[serde(default)]
+    pub backlog: BacklogMark,
+}
+
+/// What the next leader must know about unflushed writes if it does not find the nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BacklogMark {
+    /// There are none, and none is accepted before the record changes.
+    #[default]
+    Empty,
+    /// There may be some.
+    Open,
+    /// Some may have been lost, and nobody has acknowledged that.
+    Lost,
 }
 
 /// The party that decides who leads.

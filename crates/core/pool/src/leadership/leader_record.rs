@@ -18,7 +18,7 @@ use std::{
 
 use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_membership::Epoch;
-use infinicache_platform::witness::{Electorate, Record, Revision, Witness};
+use infinicache_platform::witness::{BacklogMark, Electorate, Record, Revision, Witness};
 use infinicache_wire::RunId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
@@ -60,6 +60,15 @@ pub struct LeaderRecord {
     pub(crate) membership: WitnessedMembership,
     pub(crate) termination: Arc<Termination>,
     pub(crate) last: Mutex<Option<LastRecord>>,
+    pub(crate) marks: Mutex<Marks>,
+}
+
+/// The sources of the record's [`BacklogMark`].
+#[derive(Debug, Default)]
+pub(crate) struct Marks {
+    /// That of the previous leader, which is passed on until the cache has taken it.
+    inherited: Option<BacklogMark>,
+    own: BacklogMark,
 }
 
 /// The record that was last read or written.
@@ -101,6 +110,15 @@ impl LeaderRecord {
             _ => false,
         };
         if !is_same {
+            if let Some((record, _)) = &found
+                && (last.is_none() || record.run != self.run)
+            {
+                self.marks.lock().inherited = Some(match (record.backlog, record.electorate) {
+                    // Only that leader's memory had those writes.
+                    (BacklogMark::Open, Electorate::Nobody) => BacklogMark::Lost,
+                    (mark, _) => mark,
+                });
+            }
             *last = found.map(|(record, revision)| LastRecord {
                 record,
                 revision,
@@ -108,6 +126,29 @@ impl LeaderRecord {
             });
         }
         Ok(!is_same)
+    }
+
+    /// Returns the previous leader's mark once, if it has been read.
+    pub fn take_inherited_mark(&self) -> Option<BacklogMark> {
+        let mut marks = self.marks.lock();
+        marks.own = marks.own.max(marks.inherited.unwrap_or_default());
+        marks.inherited.take()
+    }
+
+    /// Sets the current state of the backlogs for later records.
+    pub fn set_mark(&self, mark: BacklogMark) {
+        self.marks.lock().own = mark;
+    }
+
+    fn mark(&self, electorate: Electorate, lease: Duration) -> BacklogMark {
+        let marks = self.marks.lock();
+        let mark = marks.own.max(marks.inherited.unwrap_or_default());
+        // A write does not wait for the witness, so any leader with members may have accepted one.
+        if electorate == Electorate::Nobody || lease.is_zero() {
+            mark
+        } else {
+            mark.max(BacklogMark::Open)
+        }
     }
 
     /// Writes this leader's record. Returns `false` if the swap lost to another leader's record.
@@ -118,6 +159,7 @@ impl LeaderRecord {
             electorate,
             lease_ms: lease.as_millis() as u64,
             told_ms: self.clock.unix_ms(),
+            backlog: self.mark(electorate, lease),
         };
         // The lease counts from before the write. Others count from when they read it, which is
         // later.

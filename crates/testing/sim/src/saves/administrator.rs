@@ -17,6 +17,7 @@ use crate::{
     directed::{Outcome, pause, report},
     draw::{chance, one_of},
     history::now,
+    scenario::Faults,
     writable_origin::FORBIDDEN,
 };
 
@@ -31,10 +32,20 @@ pub(super) async fn run(job: Arc<Job>) {
 
 async fn decide(job: &Job) -> Outcome {
     for backlog in report(&job.world).await?.write_back {
+        let bucket = &backlog.bucket;
         if backlog.lost_objects == 0 && backlog.failure.is_none() {
+            // Within the parity nobody acknowledges a loss, so a false report fails the last flush.
+            if backlog.has_unnamed_loss && job.world.faults != Faults::Within {
+                let whole = format!("{bucket}/");
+                job.state().decisions.push((now(), whole.clone()));
+                let leader = job.leader().await?;
+                let reply = leader
+                    .backlog(&whole.into(), BacklogRequest::SkipLost)
+                    .await;
+                reply.map_err(|error| error.to_string())?;
+            }
             continue;
         }
-        let bucket = &backlog.bucket;
         let leader = job.leader().await?;
         let writes = queued_writes(&leader, bucket).await?;
         let Some(blocker) = writes.iter().find(|write| is_hopeless(write)) else {
