@@ -84,6 +84,7 @@ rules:
   - nodes
   verbs:
   - get
+  - list
 - apiGroups:
   - ""
   resourceNames:
@@ -346,9 +347,7 @@ spec:
           readOnlyRootFilesystem: true
       enableServiceLinks: false
       securityContext:
-        runAsGroup: 65532
         runAsNonRoot: true
-        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: infinicache-operator
@@ -385,6 +384,73 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-operator
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-flush
+spec:
+  failurePolicy: Ignore
+  matchConditions:
+  - expression: >-
+      request.userInfo.username in
+      ['system:serviceaccount:kube-system:generic-garbage-collector', 'system:kube-controller-manager']
+    name: garbage-collector
+  matchConstraints:
+    objectSelector:
+      matchExpressions:
+      - key: infinicache.io/cache
+        operator: Exists
+    resourceRules:
+    - apiGroups:
+      - ""
+      - apps
+      - coordination.k8s.io
+      - networking.k8s.io
+      - policy
+      - rbac.authorization.k8s.io
+      - serving.knative.dev
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - daemonsets
+      - deployments
+      - leases
+      - networkpolicies
+      - poddisruptionbudgets
+      - rolebindings
+      - roles
+      - secrets
+      - serviceaccounts
+      - services
+  paramKind:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+  validations:
+  - expression: "!('infinicache.io/flush' in params.metadata.?finalizers.orValue([]) && oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.uid == params.metadata.uid))"
+    message: the cache needs this object until its writes are flushed
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-flush
+spec:
+  paramRef:
+    parameterNotFoundAction: Allow
+    selector: {}
+  policyName: infinicache-flush
+  validationActions:
+  - Deny
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -637,9 +703,7 @@ spec:
           readOnlyRootFilesystem: true
       enableServiceLinks: false
       securityContext:
-        runAsGroup: 65532
         runAsNonRoot: true
-        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: infinicache-doorman

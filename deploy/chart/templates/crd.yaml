@@ -32,7 +32,7 @@ spec:
     - jsonPath: .status.nodes.awake
       name: Awake
       type: integer
-    - jsonPath: .spec.nodes.max
+    - jsonPath: .status.maxNodes
       name: Max
       type: integer
     - jsonPath: .status.used
@@ -346,6 +346,122 @@ spec:
                         rule: "!has(self.ipBlock) || !(has(self.namespaceSelector) || has(self.podSelector))"
                     maxItems: 32
                     minItems: 1
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  nodeClients:
+                    description: |-
+                      Additional clients that may connect to the nodes' direct port, such as the address range of the
+                      hosts for jobs with hostNetwork. List them in clients too
+                    items:
+                      description: Pods or addresses that may connect, in the format of a NetworkPolicy peer.
+                      properties:
+                        ipBlock:
+                          description: Addresses outside the cluster, such as the clients of a LoadBalancer
+                          properties:
+                            cidr:
+                              description: Range in CIDR notation, such as 192.0.2.0/24 or 2001:db8::/32
+                              maxLength: 49
+                              type: string
+                            except:
+                              description: Subranges that may not connect
+                              items:
+                                maxLength: 49
+                                type: string
+                              maxItems: 16
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                          x-kubernetes-validations:
+                          - message: "access.clients: ipBlock.cidr must be a range such as 192.0.2.0/24 or 2001:db8::/32"
+                            rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
+                          - message: "access.clients: each of ipBlock.except must be a smaller range within ipBlock.cidr"
+                            rule: "!has(self.except) || !isCIDR(self.cidr) || self.except.all(it, isCIDR(it) && cidr(it) == cidr(it).masked() && cidr(self.cidr).containsCIDR(it) && cidr(it).prefixLength() > cidr(self.cidr).prefixLength())"
+                        namespaceSelector:
+                          description: Selects namespaces. Defaults to the cache's namespace
+                          properties:
+                            matchExpressions:
+                              description: Requirements that must all be met
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: Label key
+                                    maxLength: 316
+                                    type: string
+                                  operator:
+                                    description: Relationship between the label and the values
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    description: Values for the In and NotIn operators
+                                    items:
+                                      type: string
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 32
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Labels that must have exactly these values
+                              maxProperties: 32
+                              type: object
+                          type: object
+                        podSelector:
+                          description: Selects pods. Defaults to all pods in the selected namespaces
+                          properties:
+                            matchExpressions:
+                              description: Requirements that must all be met
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: Label key
+                                    maxLength: 316
+                                    type: string
+                                  operator:
+                                    description: Relationship between the label and the values
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    description: Values for the In and NotIn operators
+                                    items:
+                                      type: string
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 32
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Labels that must have exactly these values
+                              maxProperties: 32
+                              type: object
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "access.clients: each entry requires a podSelector, a namespaceSelector or an ipBlock"
+                        rule: has(self.namespaceSelector) || has(self.podSelector) || has(self.ipBlock)
+                      - message: "access.clients: an ipBlock must be an entry of its own, without selectors"
+                        rule: "!has(self.ipBlock) || !(has(self.namespaceSelector) || has(self.podSelector))"
+                    maxItems: 32
                     type: array
                     x-kubernetes-list-type: atomic
                   passwordSecretRef:
@@ -715,6 +831,17 @@ spec:
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+              capacity:
+                description: |-
+                  Size of the content that can be pinned, such as 140GB. It determines nodes.max, and the memory and
+                  CPU of all pods, except where those are set
+                maxLength: 40
+                type: string
+                x-kubernetes-validations:
+                - message: "capacity: a size such as 512MiB, 1.5Gi or 1G"
+                  rule: >-
+                    self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                    *([kmgtp]i?b?|e[+]?[0-9]+))$')
               classes:
                 description: Additional node classes, to which cold values are moved
                 items:
@@ -1189,9 +1316,6 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                 type: object
-                x-kubernetes-validations:
-                - message: "nodes.min: must be at most nodes.max"
-                  rule: self.min <= self.max
               policies:
                 description: Per-prefix settings
                 items:
@@ -1464,7 +1588,7 @@ spec:
                     source:
                       description: |-
                         BUCKET/PREFIX of a bucket with an origin, or hf://ORG/NAME@REVISION or oci://REGISTRY/NAME:TAG
-                        of a mirror
+                        of a mirror. A model can end with a pattern, as in hf://ORG/NAME/*.safetensors
                       maxLength: 1024
                       pattern: ^\S([^\r\n]*\S)?$
                       type: string
@@ -1632,8 +1756,13 @@ spec:
                 type: string
             type: object
             x-kubernetes-validations:
+            - message: "nodes.min: must be at most nodes.max"
+              rule: has(self.capacity) || self.nodes.min <= self.nodes.max
             - message: "nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
-              rule: self.nodes.max >= self.code.data + self.code.parity
+              rule: >-
+                self.nodes.max >= self.code.data + self.code.parity || self.nodes.max >
+                self.code.parity && (has(self.capacity) || has(self.code.survive) && self.code.survive
+                == 'Host')
             - message: "idle.hibernateAfter: requires access.authentication Password, because the doorman is shared by all caches"
               rule: "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'"
             - message: "policies: backupAfter and parkAfter require spec.store"
@@ -1803,6 +1932,31 @@ spec:
                 description: Number of hosts that have an awake node
                 format: int64
                 type: integer
+              lastMove:
+                description: Last move of a node that was meant to restore the spread over hosts
+                properties:
+                  at:
+                    default: ""
+                    description: Time at which its pod was deleted
+                    type: string
+                  hosts:
+                    default: ""
+                    description: Digest of the names of the hosts
+                    type: string
+                  imbalance:
+                    default: 0
+                    description: Sum over all hosts of the squared number of nodes
+                    format: int64
+                    type: integer
+                  node:
+                    default: ""
+                    description: Name of the node
+                    type: string
+                  otherPods:
+                    default: ""
+                    description: Digest of the names of the other nodes' pods
+                    type: string
+                type: object
               losses:
                 description: Data loss since the cache was created
                 properties:
@@ -1856,6 +2010,10 @@ spec:
                 description: Number of simultaneous node failures that the cache tolerates without data loss
                 format: int32
                 type: integer
+              maxNodes:
+                description: Maximum number of memory nodes, from spec.nodes.max or spec.capacity
+                format: int32
+                type: integer
               mirrorEndpoint:
                 description: URL of the mirrors
                 type: string
@@ -1907,6 +2065,11 @@ spec:
                 description: Number of values that are only in the backing store
                 format: int64
                 type: integer
+              pinnable:
+                description: >-
+                  Size of the content that can be pinned, with all nodes awake on the hosts that
+                  are in use
+                type: string
               preload:
                 description: Progress of each entry of spec.preload
                 items:
@@ -1960,6 +2123,52 @@ spec:
               s3Endpoint:
                 description: URL for S3 clients
                 type: string
+              sizes:
+                description: Number and resources of the pods, as derived from spec.capacity
+                properties:
+                  code:
+                    default: ""
+                    description: Erasure code on that many hosts
+                    type: string
+                  frontCpu:
+                    default: ""
+                    description: Replaces fronts.cpu
+                    type: string
+                  frontMemory:
+                    default: ""
+                    description: Replaces fronts.memory
+                    type: string
+                  hosts:
+                    default: 0
+                    description: Number of hosts for which they were derived
+                    format: int64
+                    type: integer
+                  inputs:
+                    default: ""
+                    description: Digest of the fields from which these values were derived
+                    type: string
+                  nodeCpu:
+                    default: ""
+                    description: Replaces nodes.cpu
+                    type: string
+                  nodeMemory:
+                    default: ""
+                    description: Replaces nodes.memory
+                    type: string
+                  nodes:
+                    default: 0
+                    description: Replaces nodes.max
+                    format: int32
+                    type: integer
+                  proxyCpu:
+                    default: ""
+                    description: Replaces proxies.cpu
+                    type: string
+                  proxyMemory:
+                    default: ""
+                    description: Replaces proxies.memory
+                    type: string
+                type: object
               transfers:
                 description: >-
                   Progress, rate and time left of the unfinished flushes, pins, preloads and

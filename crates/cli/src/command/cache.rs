@@ -1,6 +1,7 @@
 //! `infinicache cache`: manages the `Cache` resources of a Kubernetes cluster.
 
 mod create;
+mod preview;
 mod quotas;
 mod refusal;
 mod scale;
@@ -11,11 +12,12 @@ use clap::{Args, Subcommand};
 use infinicache_operator::caches::{self, CacheName};
 use kube::Client;
 
-use self::{create::Create, refusal::explain_api_error};
+use self::{create::Create, preview::Preview, refusal::explain_api_error};
 use crate::{exit, kubeconfig};
 
 const EXAMPLES: &str = "  \
   infinicache cache create acme/media --nodes 14 --memory 1Gi
+  infinicache cache preview --capacity 140GB --hosts 16 --host-memory 256Gi
   infinicache cache status acme/media
   infinicache cache scale acme/media 30
   export REDIS_URL=$(infinicache cache credentials acme/media)";
@@ -28,7 +30,16 @@ pub struct Cache {
     context: Option<String>,
 
     #[command(subcommand)]
-    task: Task,
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    #[command(flatten)]
+    OnCluster(Task),
+
+    /// Show the pods, memory and bandwidth of a cache with a given spec.capacity. Needs no cluster
+    Preview(Preview),
 }
 
 #[derive(Subcommand)]
@@ -77,12 +88,16 @@ enum Task {
 
 impl Cache {
     pub fn run(self) -> Result<()> {
+        let task = match self.action {
+            Action::OnCluster(task) => task,
+            Action::Preview(preview) => return exit::print(&preview.text()?),
+        };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         runtime.block_on(async {
             let client = kubeconfig::client(self.context.as_deref()).await?;
-            self.task.run(&client).await
+            task.run(&client).await
         })
     }
 }

@@ -53,7 +53,7 @@ pub struct Doctor {
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
 
-    /// Check the operator and all Cache resources, instead of a cache installed from manifests
+    /// Check only the operator and all Cache resources; by default, whatever is installed
     #[arg(long, conflicts_with_all = ["selector", "name", "no_wake"])]
     caches: bool,
 
@@ -101,7 +101,17 @@ impl Doctor {
             inside,
             wakes: !self.no_wake,
         };
-        Ok(check(&examine(&client, &place).await))
+        let facts = examine(&client, &place).await;
+        let caches = examine_caches(&client).await;
+        let mut findings = Vec::new();
+        // With neither installed, these checks say what is missing.
+        if facts.proxy.is_ok() || !caches.is_installed() {
+            findings = check(&facts);
+        }
+        if caches.is_installed() {
+            findings.extend(check_caches(&caches));
+        }
+        Ok(findings)
     }
 }
 

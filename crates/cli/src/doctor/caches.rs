@@ -38,6 +38,16 @@ pub struct CacheFacts {
     pub(super) caches: Fetched<Vec<DynamicObject>>,
 }
 
+impl CacheFacts {
+    /// Returns whether the cluster has the operator or any `Cache`.
+    pub fn is_installed(&self) -> bool {
+        let programs = self.programs.iter().flatten();
+        self.caches
+            .as_ref()
+            .is_ok_and(|caches| caches.len() + programs.count() > 0)
+    }
+}
+
 /// Fetches the operator's Deployments and all caches.
 pub async fn examine_caches(client: &Client) -> CacheFacts {
     let list = async |resource: ApiResource, labels: &str| {

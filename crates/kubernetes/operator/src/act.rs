@@ -2,7 +2,7 @@
 
 use k8s_openapi::ByteString;
 use kube::{
-    Client, Error, ResourceExt,
+    Api, Client, Error, ResourceExt,
     api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions},
     core::Status,
 };
@@ -11,7 +11,11 @@ use serde_json::{Value, json};
 use infinicache_manifests::node::POOL_LABEL;
 
 use crate::{
-    desired::secrets::{POOL_SECRET, PREVIOUS},
+    desired::{
+        CachePart,
+        part::ADMITTED,
+        secrets::{POOL_SECRET, PREVIOUS},
+    },
     kinds::Kind,
     names::{MANAGER, RESPONSIVE_LABEL},
     plan::{
@@ -113,7 +117,8 @@ async fn execute(client: &Client, namespace: &str, step: &PlanStep) -> Result<()
                 ..PostParams::default()
             };
             let api = part.kind.api(client, namespace);
-            api.create(&params, &part.object).await?;
+            let stored = api.create(&params, &part.object).await?;
+            record_admission(&api, part, &stored).await?;
         }
         PlanStep::Apply(part, uid) => {
             // An object with another uid belongs to something else that has taken the name.
@@ -121,8 +126,10 @@ async fn execute(client: &Client, namespace: &str, step: &PlanStep) -> Result<()
             object.metadata.uid = Some(uid.clone());
             let params = PatchParams::apply(MANAGER).force();
             let api = part.kind.api(client, namespace);
-            api.patch(&part.name(), &params, &Patch::Apply(&object))
+            let stored = api
+                .patch(&part.name(), &params, &Patch::Apply(&object))
                 .await?;
+            record_admission(&api, part, &stored).await?;
         }
         PlanStep::Scale {
             name,
@@ -153,6 +160,21 @@ async fn execute(client: &Client, namespace: &str, step: &PlanStep) -> Result<()
         }
         PlanStep::Rekey(target, keys) => rekey(client, namespace, target, keys).await?,
         PlanStep::Delete(target) => delete(client, namespace, target).await?,
+    }
+    Ok(())
+}
+
+/// Records what admission has changed in the `stored` object, so that it is not taken for someone's edit.
+async fn record_admission(
+    api: &Api<DynamicObject>,
+    part: &CachePart,
+    stored: &DynamicObject,
+) -> Result<(), Error> {
+    if let Some(admitted) = part.admitted(stored) {
+        let patch =
+            json!({ "metadata": { "uid": stored.uid(), "annotations": { ADMITTED: admitted } } });
+        api.patch(&part.name(), &PatchParams::default(), &Patch::Merge(patch))
+            .await?;
     }
     Ok(())
 }

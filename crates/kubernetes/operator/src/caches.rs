@@ -113,11 +113,12 @@ impl Scaling {
     pub fn of(cache: &Cache, to: i32) -> Self {
         let status = cache.status.clone().unwrap_or_default();
         let used = status.figures.used.as_deref().and_then(quantity::bytes);
-        let memory = quantity::bytes(&cache.spec.nodes.memory).unwrap_or(0);
+        let nodes = cache.sized_spec().nodes;
+        let memory = quantity::bytes(&nodes.memory).unwrap_or(0);
         let each = infinicache_node::config::capacity_within(memory);
         let defined = status.nodes.map_or(0, |nodes| nodes.defined);
         Self {
-            from: cache.spec.nodes.max,
+            from: nodes.max,
             to,
             emptied: defined.saturating_sub(to).max(0),
             fill: used.map(|used| (used, each.saturating_mul(to.max(0) as u64))),

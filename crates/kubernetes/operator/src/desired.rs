@@ -8,7 +8,7 @@
 //! - `nodes`: the Knative Service or Deployment of each node;
 //! - `access`: the Secrets that proxies mount, and the matching configuration;
 //! - `tiers`: the configuration of the backing store and the policies;
-//! - `gateway`: the configuration of the buckets, the mirrors and the preloaded content;
+//! - `gateway`: the configuration of the buckets and the mirrors;
 //! - [`http`]: their addresses, and the Secret for their clients;
 //! - [`secrets`]: the generated Secrets;
 //! - `network`: the NetworkPolicies;
@@ -70,6 +70,8 @@ pub struct Desired<'a> {
     pub features: ClusterFeatures,
     /// The encryption of links that proxies and fronts get now. It is off until it is set.
     pub links: LinkEncryption,
+    /// The number of unschedulable node pods that the disruption budget ignores. It is 0 until it is set.
+    pub ignored_pods: usize,
     /// The operator's settings.
     pub settings: &'a OperatorSettings,
     /// The names of the cache's objects.
@@ -148,6 +150,7 @@ impl<'a> Desired<'a> {
             cache,
             features: ClusterFeatures::default(),
             links: LinkEncryption::Off,
+            ignored_pods: 0,
             front_memory: front_memory.transpose()?,
             settings,
             names: Names::of(cache),
@@ -218,10 +221,22 @@ impl<'a> Desired<'a> {
         CachePart::new(kind, document, &self.owner)
     }
 
+    /// Removes the IDs from the security context of a pod or container, if the platform assigns them.
+    fn leave_user_to_platform(&self, spec: &mut serde_json::Value) {
+        if self.features.assigns_users
+            && let Some(context) = spec["securityContext"].as_object_mut()
+        {
+            context.retain(|field, _| !["runAsUser", "runAsGroup", "fsGroup"].contains(&&**field));
+        }
+    }
+
     fn budget(&self, component: &str) -> CachePart {
         let name = format!("{}-{component}", self.names.cache);
         let (labels, selector) = (self.names.labels(component), self.names.selector(component));
-        let document = budget::one_at_a_time(&name, &self.names.namespace, &labels, &selector);
+        let mut document = budget::one_at_a_time(&name, &self.names.namespace, &labels, &selector);
+        if component == "node" {
+            document["spec"]["maxUnavailable"] = (1 + self.ignored_pods).into();
+        }
         self.part(Kind::BUDGET, document)
     }
 }

@@ -12,14 +12,12 @@ use kube::{
 };
 use serde_json::json;
 
+pub use crate::names::FINALIZER;
 use crate::{
     events::CacheEvent,
     observed::Observed,
     resource::{Cache, units},
 };
-
-/// The name of the finalizer.
-pub const FINALIZER: &str = "infinicache.io/flush";
 
 /// The default of `spec.flushTimeout`.
 const TIMEOUT: Duration = Duration::from_hours(1);

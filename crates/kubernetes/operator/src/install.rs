@@ -4,9 +4,11 @@
 //! values are template expressions. Tests check that the files are up to date.
 //!
 //! - [`rights`]: the RBAC rules;
+//! - `flush_policy`: the admission policy for foreground deletions;
 //! - [`chart`]: the Helm chart.
 
 pub mod chart;
+mod flush_policy;
 pub mod rights;
 
 use infinicache_manifests::{Map, budget, hosts, map, proxy::ADMIN_PORT};
@@ -81,6 +83,7 @@ fn needed_by_caches(installation: &Installation) -> Vec<Value> {
     let doorman = Program::doorman();
     let proxy = rights::role(PROXY_ROLE, &rights::proxy(), &labels());
     let mut documents = vec![proxy];
+    documents.extend(flush_policy::documents(&labels()));
     documents.extend(rights::door_policy(doorman.name, &doorman.labels()));
     documents.extend(doorman.documents(installation, &rights::doorman(), &rights::roster()));
     // This closes the ports of all caches. The operator opens each one to its cache's clients.
@@ -228,10 +231,9 @@ impl Program {
             "serviceAccountName": self.name,
             "automountServiceAccountToken": true,
             "enableServiceLinks": false,
+            // The user is that of the image, unless the platform assigns one.
             "securityContext": {
                 "runAsNonRoot": true,
-                "runAsUser": 65532,
-                "runAsGroup": 65532,
                 "seccompProfile": { "type": "RuntimeDefault" },
             },
             "containers": [self.container(installation)],

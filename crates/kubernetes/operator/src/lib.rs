@@ -10,9 +10,11 @@
 //! - [`names`], [`kinds`]: the names and types of its objects;
 //! - [`desired`]: the desired state; [`version`]: the version to run; [`features`]: the optional
 //!   features of the cluster;
+//! - [`hosts`]: the cluster's hosts; [`sizing`]: the pods that a capacity needs on them;
 //! - [`observed`]: the observed state, which [`observe`] reads from the API and from [`proxies`];
 //! - `preload`: the progress of declared content;
 //! - [`plan`]: computes the next steps; [`act`]: executes them;
+//! - `rebalance`: restores the spread of the nodes;
 //! - [`finalizer`]: delays a deletion for unflushed writes;
 //! - [`status`], [`events`], [`metrics`]: reporting;
 //! - [`mod@reconcile`]: one pass of all the above, triggered by [`controller`] on changes and by
@@ -36,6 +38,7 @@ pub mod election;
 pub mod events;
 pub mod features;
 pub mod finalizer;
+pub mod hosts;
 pub mod install;
 pub mod kinds;
 pub mod metrics;
@@ -46,11 +49,13 @@ pub mod plan;
 mod preload;
 pub mod proxies;
 pub mod quantity;
+mod rebalance;
 pub mod reconcile;
 pub mod resource;
 pub mod roster;
 mod running_pods;
 pub mod settings;
+pub mod sizing;
 pub mod status;
 pub mod version;
 

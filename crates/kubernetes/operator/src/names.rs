@@ -10,6 +10,7 @@
 //! | `NAME-client-env` | the Secret with the environment variables for S3 and mirror clients |
 //! | `NAME-library-env` | the Secret with those for the Python package and the Rust library |
 //! | `NAME-pool` | the Secret that proxies and nodes share |
+//! | `NAME.preload` | the Secret through which running proxies get `spec.preload` |
 //! | `NAME-node` | the nodes' PodDisruptionBudget and NetworkPolicy |
 //! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service or Deployment of a node |
 //! | `NAME-front` | the fronts' DaemonSet and NetworkPolicy |
@@ -26,11 +27,17 @@ pub const CACHE_LABEL: &str = "infinicache.io/cache";
 /// The annotation that requests a rotation of the pool secret whenever its value changes.
 pub const ROTATE: &str = "infinicache.io/rotate";
 
+/// The finalizer that delays the deletion of a cache for its unflushed writes.
+pub const FINALIZER: &str = "infinicache.io/flush";
+
 /// The operator's field manager.
 pub const MANAGER: &str = "infinicache-operator";
 
 /// The pod label that identifies a node's template. It is the same for all nodes of a class.
 pub const TEMPLATE_LABEL: &str = "infinicache.io/template";
+
+/// The pod label that divides nodes into sets, none of which may run on a single host.
+pub const SET_LABEL: &str = "infinicache.io/set";
 
 /// The label of proxies and fronts that is `false` while they do not respond to the operator.
 pub const RESPONSIVE_LABEL: &str = "infinicache.io/responsive";
@@ -96,6 +103,11 @@ impl Names {
     /// Returns the name of the Secret that proxies and nodes share.
     pub fn pool_secret(&self) -> String {
         format!("{}-pool", self.cache)
+    }
+
+    /// Returns the name of the Secret with the sources to preload. No cache has a dot in its name.
+    pub fn preload(&self) -> String {
+        format!("{}.preload", self.cache)
     }
 
     /// Returns the name of the Secret for clients of the buckets and mirrors.

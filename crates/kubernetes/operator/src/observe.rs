@@ -56,7 +56,8 @@ pub async fn observe(
         report: None,
         leading: None,
         reporting: None,
-        has_served: ready.is_some_and(|it| it.reason != "Creating"),
+        has_served: ready
+            .is_some_and(|ready| !["Creating", "KnativeMissing"].contains(&&*ready.reason)),
         unready_since: unready.map(|it| it.last_transition_time.0),
         doormen: None,
     };
@@ -140,7 +141,11 @@ async fn secrets(
 ) -> Result<(), Error> {
     let api = Kind::SECRET.api(client, &desired.names.namespace);
     let uid = cache.uid().unwrap_or_default();
-    let mut generated = vec![desired.names.pool_secret(), desired.names.cache.clone()];
+    let mut generated = vec![
+        desired.names.pool_secret(),
+        desired.names.cache.clone(),
+        desired.names.preload(),
+    ];
     if !desired.http_ports().is_empty() {
         generated.extend([
             desired.names.client_environment(),

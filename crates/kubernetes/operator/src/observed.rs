@@ -71,6 +71,8 @@ pub struct ObservedPod {
     pub name: String,
     /// The pod IP, once assigned.
     pub address: Option<String>,
+    /// The name of its host, which is empty until it is scheduled.
+    pub host: String,
     /// The node that the pod runs, or `None` for a proxy or front.
     pub node: Option<String>,
     /// True if the pod is a front.
@@ -103,6 +105,7 @@ impl ObservedPod {
         Self {
             name: pod.name_any(),
             address: text("/status/podIP").filter(|address| !address.is_empty()),
+            host: text("/spec/nodeName").unwrap_or_default(),
             node: label("serving.knative.dev/service").or_else(|| label(NODE_LABEL)),
             is_front: label(COMPONENT).is_some_and(|it| it == "front"),
             discovers: label(PLAIN_PODS_LABEL).map_or(Runtime::Knative, |_| Runtime::Pods),
@@ -251,6 +254,26 @@ impl Observed {
     /// Returns whether a pod is unschedulable, or rejected by a quota or another admission check.
     pub fn has_blocked_pods(&self) -> bool {
         !self.refused_pods.is_empty() || self.pods.iter().any(ObservedPod::is_unschedulable)
+    }
+
+    /// Returns the number of unschedulable node pods, if all values can lose another node without them.
+    pub fn dispensable_pods(&self) -> usize {
+        let pods = || self.pods.iter().filter(|pod| pod.node.is_some());
+        let has_parity = self
+            .leader()
+            .is_some_and(|report| report.losses_survivable > 0);
+        // The chunks of a node that is still handing over count as present.
+        if has_parity && !pods().any(|pod| pod.terminating) {
+            // The second pod of a rolling update takes nothing from the budget.
+            let is_alone =
+                |pod: &&ObservedPod| pods().filter(|other| other.node == pod.node).count() == 1;
+            pods()
+                .filter(|pod| pod.is_unschedulable())
+                .filter(is_alone)
+                .count()
+        } else {
+            0
+        }
     }
 
     /// Returns the age of `object` in seconds.

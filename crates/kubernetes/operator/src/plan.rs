@@ -3,7 +3,7 @@
 //! Planning is stateless. It does not matter after which step the operator stopped, or whether it
 //! received the response to its last request.
 
-mod content;
+pub(crate) mod content;
 mod door_access;
 pub mod endpoints;
 pub mod hibernation;
@@ -160,6 +160,7 @@ fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &NewSecrets) -> Ve
     let environments = desired.client_environments(known, fresh);
     pool.into_iter()
         .chain(step_toward(binding, observed))
+        .chain(step_toward(desired.preload_secret(), observed))
         .chain(
             environments
                 .into_iter()

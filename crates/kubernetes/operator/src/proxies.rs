@@ -1,4 +1,4 @@
-//! Fetches cache reports and readiness from proxies over HTTP.
+//! Fetches cache reports and readiness from proxies over HTTP, and keeps nodes awake in their place.
 
 use std::{future::Future, time::Duration};
 
@@ -11,7 +11,7 @@ use hyper_util::{
 use infinicache_manifests::proxy::ADMIN_PORT;
 use infinicache_wire::cache_report::CacheReport;
 use tokio::time;
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// The timeout of a request to a proxy.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -23,6 +23,11 @@ const MAX_REPORT_BYTES: usize = 4 << 20;
 pub trait Proxies: Send + Sync + 'static {
     /// Returns the report of the proxy at `address`, or `None` if the request fails.
     fn report(&self, address: &str) -> impl Future<Output = Option<CacheReport>> + Send;
+
+    /// Sends a request to the Knative Service at `host`, so that its pod is not scaled down.
+    fn keep_awake(&self, _host: &str) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 /// An HTTP client for the admin ports of proxy pods.
@@ -39,6 +44,14 @@ impl Default for ClusterProxies {
 }
 
 impl Proxies for ClusterProxies {
+    async fn keep_awake(&self, host: &str) {
+        // Knative counts any request, and this one needs no secret.
+        let result = time::timeout(DEADLINE, self.fetch(format!("http://{host}/healthz"))).await;
+        if let Err(error) = result.map_err(anyhow::Error::from).flatten() {
+            warn!(event = "keep_awake_failed", host, %error, "cannot keep a node awake for its backlog");
+        }
+    }
+
     async fn report(&self, address: &str) -> Option<CacheReport> {
         match time::timeout(DEADLINE, self.fetch_report(address)).await {
             Ok(Ok(report)) => Some(report),
@@ -75,7 +88,12 @@ impl ClusterProxies {
         } else {
             address.to_owned()
         };
-        let uri: Uri = format!("http://{host}:{ADMIN_PORT}/{name}").parse()?;
+        self.fetch(format!("http://{host}:{ADMIN_PORT}/{name}"))
+            .await
+    }
+
+    async fn fetch(&self, url: String) -> anyhow::Result<Bytes> {
+        let uri: Uri = url.parse()?;
         let response = self.0.get(uri).await?;
         let status = response.status();
         anyhow::ensure!(status == StatusCode::OK, "unexpected HTTP status {status}");

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
 use kube::{
     Api, Client, Error, ResourceExt,
@@ -15,16 +16,20 @@ use tracing::{debug, info, warn};
 use crate::{
     act::{Problem, StepOutcome, act},
     demand::Leaders,
-    desired::{Desired, secrets::NewSecrets},
+    desired::{Desired, InvalidSpec, secrets::NewSecrets},
     events::{self, CacheEvent},
     features::ClusterFeatures,
     finalizer,
+    hosts::HostList,
     metrics::OperatorMetrics,
     observe::observe,
-    plan::{ReconcilePlan, links, step::PlanStep},
+    observed::Observed,
+    plan::{ReconcilePlan, content::may_hold_backlog, links, step::PlanStep},
     proxies::Proxies,
-    resource::{Cache, status::CacheStatus},
+    rebalance,
+    resource::{Cache, nodes::Runtime, status::CacheStatus},
     settings::OperatorSettings,
+    sizing::{self, HostSupply},
     status::{
         conditions::{Verdict, conditions},
         view::View,
@@ -66,6 +71,8 @@ pub struct Context<P> {
     pub metrics: Arc<OperatorMetrics>,
     /// The leaders that are polled between reconciles.
     pub leaders: Arc<Leaders>,
+    /// The cluster's hosts.
+    pub hosts: Arc<HostList>,
 }
 
 impl<P> Context<P> {
@@ -78,6 +85,7 @@ impl<P> Context<P> {
             settings,
             metrics: Arc::default(),
             leaders: Arc::default(),
+            hosts: Arc::default(),
         }
     }
 }
@@ -121,11 +129,15 @@ async fn attempt(
     // The trigger of this reconcile may predate the deletion of the cache.
     let found = caches.get_opt(name).await?;
     let is_deleted = |cache: &Cache| cache.metadata.deletion_timestamp.is_some();
-    let Some(cache) = found.filter(|it| !is_deleted(it) || finalizer::is_set(it)) else {
+    let Some(mut cache) = found.filter(|it| !is_deleted(it) || finalizer::is_set(it)) else {
         forget(context, namespace, name);
         let again = None;
         return Ok(Reconciled { steps: 0, again });
     };
+    let is_sized = sizing::is_current(&cache);
+    if is_sized {
+        cache.spec = cache.sized_spec();
+    }
     let set_finalizer = async |is_needed| {
         finalizer::set(&caches, &cache, is_needed).await?;
         if is_deleted(&cache) {
@@ -140,16 +152,15 @@ async fn attempt(
     }
     let mut desired = match Desired::new(&cache, &context.settings) {
         Ok(desired) => desired,
-        Err(error) => {
-            let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
-            update_status(&caches, context, &cache, invalid(&cache, stalled), false).await?;
-            let again = Some(LATER);
-            return Ok(Reconciled { steps: 0, again });
-        }
+        Err(error) => return refuse(&caches, context, &cache, error).await,
     };
+    if !is_sized {
+        return record_sizes(&caches, context, &desired).await;
+    }
     let knative = &context.settings.knative_namespace;
     desired.features = ClusterFeatures::detect(&context.client, &cache.spec, knative).await?;
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
+    keep_backlog_awake(&context.proxies, &desired, &observed).await;
     // No proxy may write back before the finalizer is in place.
     let is_needed = finalizer::is_needed(&cache, &observed);
     if is_needed != finalizer::is_set(&cache) {
@@ -157,6 +168,7 @@ async fn attempt(
     }
     context.leaders.record(namespace, name, Some(&observed));
     desired.links = links::next_mode(&desired, &observed);
+    desired.ignored_pods = observed.dispensable_pods();
     let version = Version::of(&cache, &observed, &context.settings.version);
     let fresh = NewSecrets::generate().map_err(|error| Error::Service(error.into()))?;
     let mut plan = ReconcilePlan::new(&desired, &version, &observed, &fresh);
@@ -175,11 +187,71 @@ async fn attempt(
         problems: &problems,
     };
     let is_handover = observed.proxies().any(|pod| pod.terminating);
-    update_status(&caches, context, &cache, view.status(), is_handover).await?;
+    let mut status = view.status();
+    if plan.steps.is_empty() && plan.work.is_none() && version.is_rendered() && !is_deleted(&cache)
+    {
+        let moved =
+            rebalance::move_node(&context.client, &context.hosts, &desired, &observed).await?;
+        status.last_move = moved.or(status.last_move);
+    }
+    update_status(&caches, context, &cache, status, is_handover).await?;
     Ok(Reconciled {
         steps: done,
         again: Some(if done > 0 { SOON } else { LATER }),
     })
+}
+
+/// Reports an invalid spec.
+async fn refuse(
+    caches: &Api<Cache>,
+    context: &Context<impl Proxies>,
+    cache: &Cache,
+    error: InvalidSpec,
+) -> Result<Reconciled, Error> {
+    let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
+    update_status(caches, context, cache, invalid(cache, stalled), false).await?;
+    let again = Some(LATER);
+    Ok(Reconciled { steps: 0, again })
+}
+
+/// Derives the sizes for the current hosts. No pod gets them before the status has them.
+async fn record_sizes(
+    caches: &Api<Cache>,
+    context: &Context<impl Proxies>,
+    desired: &Desired<'_>,
+) -> Result<Reconciled, Error> {
+    let cache = desired.cache;
+    let hosts = context
+        .hosts
+        .for_pod(&context.client, &desired.node_pod())
+        .await?;
+    let supply = HostSupply {
+        count: hosts.len(),
+        memory: hosts.iter().filter_map(|host| host.memory).min(),
+    };
+    let mut status = cache.status.clone().unwrap_or_default();
+    status.sizes = match sizing::derive(cache, supply) {
+        Ok(sizes) => sizes,
+        Err(error) => return refuse(caches, context, cache, error.into()).await,
+    };
+    update_status(caches, context, cache, status, false).await?;
+    let again = Some(SOON);
+    Ok(Reconciled { steps: 1, again })
+}
+
+/// Does the leader's part for Knative's autoscaler while there is none. Plain pods stay in any case.
+async fn keep_backlog_awake(proxies: &impl Proxies, desired: &Desired<'_>, observed: &Observed) {
+    if observed.runtime == Runtime::Knative && may_hold_backlog(desired, observed) {
+        let nodes = observed.nodes(&desired.names);
+        let awake = nodes.iter().filter(|node| node.is_awake());
+        let hosts = Vec::from_iter(
+            awake.map(|node| format!("{}.{}.svc", node.name, desired.names.namespace)),
+        );
+        join_all(Vec::from_iter(
+            hosts.iter().map(|host| proxies.keep_awake(host)),
+        ))
+        .await;
+    }
 }
 
 /// Stops exporting the conditions of a deleted cache, and polling its leader.

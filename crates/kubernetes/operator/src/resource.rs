@@ -2,7 +2,7 @@
 //!
 //! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`], [`buckets`], [`mirrors`], [`fronts`],
 //!   [`preload`], [`scheduling`]: sections of the spec;
-//! - [`status`]: the status;
+//! - [`status`], [`sizes`]: the status;
 //! - [`schema`]: validation rules that the API server enforces;
 //! - [`units`]: sizes, durations and dates;
 //! - [`crd`]: the CustomResourceDefinition.
@@ -27,6 +27,7 @@ pub mod preload;
 pub mod proxies;
 pub mod scheduling;
 pub mod schema;
+pub mod sizes;
 pub mod status;
 pub mod tiers;
 pub mod units;
@@ -46,6 +47,7 @@ use self::{
     preload::Preload,
     proxies::{Images, Proxies},
     schema::rules,
+    sizes::Sizes,
     status::CacheStatus,
     tiers::{BackingStore, PrefixPolicy},
 };
@@ -78,7 +80,7 @@ use self::{
         json_path = r#".status.conditions[?(@.type=="Ready")].reason"#
     ),
     printcolumn(name = "Awake", type_ = "integer", json_path = ".status.nodes.awake"),
-    printcolumn(name = "Max", type_ = "integer", json_path = ".spec.nodes.max"),
+    printcolumn(name = "Max", type_ = "integer", json_path = ".status.maxNodes"),
     printcolumn(name = "Used", type_ = "string", json_path = ".status.used"),
     printcolumn(name = "Objects", type_ = "integer", json_path = ".status.objects"),
     printcolumn(
@@ -136,7 +138,12 @@ use self::{
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     (
-        "self.nodes.max >= self.code.data + self.code.parity",
+        "has(self.capacity) || self.nodes.min <= self.nodes.max",
+        "nodes.min: must be at most nodes.max",
+    ),
+    (
+        "self.nodes.max >= self.code.data + self.code.parity || self.nodes.max > self.code.parity \
+         && (has(self.capacity) || has(self.code.survive) && self.code.survive == 'Host')",
         "nodes.max: must be at least code.data + code.parity, because each chunk needs its own node",
     ),
     (
@@ -169,6 +176,12 @@ pub struct CacheSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), regex(pattern = r"^[0-9A-Za-z._-]+$"))]
     pub version: Option<String>,
+
+    /// Size of the content that can be pinned, such as 140GB. It determines nodes.max, and the memory and
+    /// CPU of all pods, except where those are set
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = schema::size("capacity")))]
+    pub capacity: Option<String>,
 
     /// Erasure code for large values
     pub code: Code,
@@ -249,7 +262,31 @@ pub struct CacheSpec {
     pub network: Network,
 }
 
+impl Cache {
+    /// Returns the spec with the values of `status.sizes`.
+    pub fn sized_spec(&self) -> CacheSpec {
+        let sizes = self.status.as_ref().and_then(|status| status.sizes.clone());
+        self.spec.clone().with_sizes(sizes)
+    }
+}
+
 impl CacheSpec {
+    /// Replaces the fields that a capacity determines.
+    #[must_use]
+    pub fn with_sizes(mut self, sizes: Option<Sizes>) -> Self {
+        let Some(sizes) = sizes else { return self };
+        self.nodes.max = sizes.nodes;
+        self.nodes.memory = sizes.node_memory;
+        self.nodes.cpu = sizes.node_cpu;
+        self.proxies.memory = sizes.proxy_memory;
+        self.proxies.cpu = sizes.proxy_cpu;
+        if let Some(fronts) = &mut self.fronts {
+            fronts.memory = sizes.front_memory;
+            fronts.cpu = sizes.front_cpu;
+        }
+        self
+    }
+
     /// Returns whether a bucket acknowledges writes before its origin has them.
     pub fn writes_back(&self) -> bool {
         self.buckets

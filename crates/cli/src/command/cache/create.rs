@@ -74,7 +74,7 @@ impl Create {
         // The API would refuse this too, but only after the namespace has been created.
         let width = self.data.saturating_add(self.parity);
         anyhow::ensure!(
-            self.nodes >= width,
+            self.nodes >= width || self.survive == Some(Survive::Host) && self.nodes > self.parity,
             "--nodes {}: the maximum must be at least --data + --parity, which is {width}. A new cache \
              starts with fewer nodes automatically; for a smaller maximum, lower --data",
             self.nodes

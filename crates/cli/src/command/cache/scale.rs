@@ -37,7 +37,7 @@ pub(super) async fn run(
         text +=
             &format!("{used} stored but only {capacity} will fit: cold values will be evicted\n");
     }
-    let mut spec = found.spec;
+    let mut spec = found.sized_spec();
     spec.nodes.max = nodes;
     let shortfalls = quota::shortfalls(client, cache, &spec).await;
     text += &quotas::fit(client, &cache.namespace, shortfalls, dry_run).await;

@@ -30,7 +30,7 @@ pub(super) fn list(caches: &[Cache]) -> String {
             cache.name_any(),
             summary,
             number(nodes),
-            cache.spec.nodes.max.to_string(),
+            cache.sized_spec().nodes.max.to_string(),
             figures.used.unwrap_or("-".into()),
             number(figures.objects),
             number(figures.losses_survivable.map(i64::from)),
@@ -109,7 +109,7 @@ fn details(cache: &Cache, status: CacheStatus) -> Vec<(String, String)> {
         ("version".into(), status.version.unwrap_or_default()),
         (
             "nodes".into(),
-            format!("{nodes}, at most {}", cache.spec.nodes.max),
+            format!("{nodes}, at most {}", cache.sized_spec().nodes.max),
         ),
         ("used".into(), fill(figures.used, figures.capacity)),
     ];

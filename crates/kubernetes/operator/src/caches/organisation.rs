@@ -45,8 +45,13 @@ pub async fn create_namespace(
         plural: "resourcequotas",
     };
     let policy = (Kind::POLICY, own_pods_only());
-    let quota = quota.map(|quota| (quotas, quota.document()));
-    for (kind, document) in [policy].into_iter().chain(quota) {
+    let ranges = Kind {
+        kind: "LimitRange",
+        plural: "limitranges",
+        ..quotas
+    };
+    let quota = quota.map(|quota| [(ranges, default_request()), (quotas, quota.document())]);
+    for (kind, document) in [policy].into_iter().chain(quota.into_iter().flatten()) {
         let api = kind.api(client, name);
         api.create(&PostParams::default(), &object(document))
             .await?;
@@ -56,6 +61,16 @@ pub async fn create_namespace(
 
 fn object(document: Value) -> DynamicObject {
     serde_json::from_value(document).expect("the manifest is a valid object")
+}
+
+/// Returns a LimitRange for containers without a memory request, which the quota would refuse.
+fn default_request() -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "LimitRange",
+        "metadata": { "name": "default-request" },
+        "spec": { "limits": [{ "type": "Container", "defaultRequest": { "memory": "0" } }] },
+    })
 }
 
 /// Returns a Namespace that enforces the `restricted` Pod Security Standard.

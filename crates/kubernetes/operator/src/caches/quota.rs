@@ -8,7 +8,10 @@ use kube::{
 use serde_json::{Value, json};
 
 use super::{CacheName, list};
-use crate::{quantity, resource::CacheSpec};
+use crate::{
+    quantity,
+    resource::{Cache, CacheSpec},
+};
 
 /// The memory request of a node's sidecar, in bytes.
 const SIDECAR: u64 = 32 << 20;
@@ -92,9 +95,9 @@ pub async fn shortfalls(
     spec: &CacheSpec,
 ) -> Result<Vec<Shortfall>, Error> {
     let caches = list(client, Some(&name.namespace)).await?;
-    let before = total(caches.iter().map(|it| &it.spec));
+    let before = total(caches.iter().map(Cache::sized_spec));
     let others = caches.iter().filter(|it| it.name_any() != name.name);
-    let needed = total(others.map(|it| &it.spec).chain([spec]));
+    let needed = total(others.map(Cache::sized_spec).chain([spec.clone()]));
     let shortfall = |quota: ResourceQuota| {
         let hard = quota.spec.as_ref()?.hard.as_ref()?;
         let limit = |resource: &str| quantity::bytes(&hard.get(resource)?.0);
@@ -136,8 +139,8 @@ pub async fn raise(client: &Client, namespace: &str, shortfall: &Shortfall) -> R
     api.patch(&shortfall.quota, &params, &patch).await.map(drop)
 }
 
-fn total<'a>(specs: impl Iterator<Item = &'a CacheSpec>) -> u64 {
-    let quotas = specs.filter_map(Quota::of);
+fn total(specs: impl Iterator<Item = CacheSpec>) -> u64 {
+    let quotas = specs.filter_map(|spec| Quota::of(&spec));
     quotas.fold(0, |sum, it| sum.saturating_add(it.memory))
 }
 

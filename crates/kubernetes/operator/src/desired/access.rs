@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{
     Desired,
     http::{KEY_FILE, S3},
+    secrets::PRELOAD,
 };
 use crate::resource::{
     access::{Authentication, S3KeysKey},
@@ -94,6 +95,7 @@ impl Desired<'_> {
         }
         let origins = self.origin_secrets().into_iter();
         sources.extend(origins.map(|it| source(&it.name, &it.key, &it.path(), false)));
+        sources.push(source(&self.names.preload(), PRELOAD, PRELOAD, false));
         ProxyAccess {
             volume: json!({ "projected": { "defaultMode": MODE, "sources": sources } }),
             variables,

@@ -1,4 +1,4 @@
-//! Renders the proxy configuration for the buckets, the mirrors and the preloaded content.
+//! Renders the proxy configuration for the buckets and the mirrors.
 
 use infinicache_manifests::Map;
 use infinicache_mirror::MirrorOptions;
@@ -35,22 +35,6 @@ pub(super) fn variables(spec: &CacheSpec) -> Result<Map, InvalidField> {
         variables.insert("INFINICACHE_S3_CREATE_BUCKETS".into(), "true".into());
     }
     Ok(variables)
-}
-
-/// Returns the environment variables that declare the content to load.
-pub(super) fn preload_variables(spec: &CacheSpec) -> Map {
-    let variable = |(name, pin)| {
-        let entries = spec.preload.iter().flatten().filter(|it| it.pin == pin);
-        list_variable(
-            name,
-            &entries.map(|it| it.source.clone()).collect::<Vec<_>>(),
-        )
-    };
-    let names = [
-        ("INFINICACHE_PRELOAD", false),
-        ("INFINICACHE_PRELOAD_PINNED", true),
-    ];
-    names.into_iter().filter_map(variable).collect()
 }
 
 /// Returns a variable with one value on each line, unless there are none.

@@ -147,7 +147,12 @@ fn node_policy(it: &Desired<'_>) -> Value {
     peers.push(own(it, "node"));
     // Clients outside the cluster come through the Service, and never reach a node.
     peers.extend(clients(it).into_iter().filter(|it| it["ipBlock"].is_null()));
+    let ranges = it.cache.spec.access.node_clients.iter().flatten();
+    peers.extend(ranges.map(|range| json!(range)));
     rules.push(json!({ "from": peers, "ports": ports(&[DIRECT_PORT]) }));
+    // A policy applies to the port of the DNS pods, which is 5353 on OpenShift.
+    let dns = [53, 5353]
+        .map(|port| ["UDP", "TCP"].map(|protocol| json!({ "protocol": protocol, "port": port })));
     json!({
         "podSelector": { "matchLabels": it.names.selector("node") },
         "policyTypes": ["Ingress", "Egress"],
@@ -156,7 +161,7 @@ fn node_policy(it: &Desired<'_>) -> Value {
             { "to": [own(it, "proxy")], "ports": ports(&[NODE_PORT]) },
             { "to": [own(it, "node")], "ports": ports(&[DIRECT_PORT]) },
             // Nodes resolve the proxy's name. The location of DNS differs between clusters.
-            { "ports": [{ "protocol": "UDP", "port": 53 }, { "protocol": "TCP", "port": 53 }] },
+            { "ports": dns.concat() },
         ],
     })
 }

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::{CachePart, Desired, part::fingerprint};
 use crate::{
     kinds::Kind,
-    names::TEMPLATE_LABEL,
+    names::{SET_LABEL, TEMPLATE_LABEL},
     quantity,
-    resource::nodes::{ClassNodes, Runtime},
+    resource::nodes::{ClassNodes, Runtime, Survive},
 };
 
 /// The CPU and memory requests of Knative's sidecar in a node's pod.
@@ -24,7 +24,11 @@ const SIDECAR: (&str, ByteSize) = ("25m", ByteSize(32 << 20));
 const MIN_SCALE: &str = "autoscaling.knative.dev/min-scale";
 
 /// The entries of a template's metadata that differ between the nodes of a class.
-const PER_NODE: [(&str, &str); 2] = [("annotations", MIN_SCALE), ("labels", NODE_LABEL)];
+const PER_NODE: [(&str, &str); 3] = [
+    ("labels", SET_LABEL),
+    ("annotations", MIN_SCALE),
+    ("labels", NODE_LABEL),
+];
 
 impl Desired<'_> {
     /// Returns the runtime of the nodes.
@@ -70,9 +74,9 @@ impl Desired<'_> {
         }
         let template = &mut document["spec"]["template"];
         self.schedule(&mut template["spec"], &self.cache.spec.nodes.scheduling);
+        self.leave_user_to_platform(&mut template["spec"]["containers"][0]);
         if self.spreads_nodes() {
-            let spread = hosts::spread_by(&self.names.selector("node"), TEMPLATE_LABEL);
-            template["spec"]["topologySpreadConstraints"] = spread;
+            self.spread(template, number);
         }
         let own = self.class(class).and_then(|it| it.pod_template.as_ref());
         for patch in self.cache.spec.nodes.pod_template.iter().chain(own) {
@@ -84,6 +88,28 @@ impl Desired<'_> {
             json_patch::merge(template, &label);
         }
         document
+    }
+
+    fn spread(&self, template: &mut Value, number: usize) {
+        let mut constraints = hosts::spread_by(&self.names.selector("node"), TEMPLATE_LABEL);
+        if self.cache.spec.code.survive == Some(Survive::Host) {
+            // Autoscalers ignore preferences. A requirement for the whole pool would let one full host
+            // limit all others, whereas any two hosts satisfy this one.
+            let mut required = constraints[0].clone();
+            required["whenUnsatisfiable"] = json!("DoNotSchedule");
+            required["maxSkew"] = json!(self.batch());
+            required["minDomains"] = json!(2);
+            required["matchLabelKeys"] = json!([TEMPLATE_LABEL, SET_LABEL]);
+            constraints = json!([constraints[0], required]);
+            template["metadata"]["labels"][SET_LABEL] =
+                json!((number / (self.batch() + 1)).to_string());
+        }
+        template["spec"]["topologySpreadConstraints"] = constraints;
+    }
+
+    /// Returns the pod spec of a memory node.
+    pub(crate) fn node_pod(&self) -> Value {
+        self.node_document(NodeClass::Memory, 0)["spec"]["template"]["spec"].clone()
     }
 
     /// Returns how many nodes of a class exist even while the cache is empty.

@@ -1,7 +1,5 @@
 //! A desired object of a cache, and its comparison with the live object.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
@@ -12,6 +10,9 @@ use crate::{kinds::Kind, quantity};
 /// The annotation with two fingerprints of the last applied object: its metadata, and the rest.
 /// They reveal removed fields, which a comparison with the live object cannot.
 pub const APPLIED: &str = "infinicache.io/applied";
+
+/// The annotation with two such fingerprints of what admission changed in that object, if anything.
+pub const ADMITTED: &str = "infinicache.io/admitted";
 
 /// A desired Kubernetes object that belongs to a cache.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,66 +61,86 @@ impl CachePart {
 
     /// Returns whether the desired content changed since `live` was applied, ignoring other edits.
     pub fn changed_since_applied(&self, live: &DynamicObject) -> bool {
-        fingerprints(&self.object).map(|it| it.1) != fingerprints(live).map(|it| it.1)
+        fingerprints(&self.object, APPLIED)[1] != fingerprints(live, APPLIED)[1]
     }
 
-    /// Compares `live` with the desired object.
+    /// Compares `live` with the desired object, as admission has changed it.
     pub fn difference(&self, live: &DynamicObject) -> Difference {
-        let (ours, theirs) = (fingerprints(&self.object), fingerprints(live));
-        let is_same = |part: fn(&(String, String)) -> &String| {
-            ours.as_ref().map(part) == theirs.as_ref().map(part)
+        let deviations = self.deviations(live);
+        let differs = |at: usize| {
+            fingerprints(&self.object, APPLIED)[at] != fingerprints(live, APPLIED)[at]
+                || !["", fingerprints(live, ADMITTED)[at]].contains(&&*deviations[at])
         };
-        if !is_same(|mark| &mark.1) || !covers(&live.data, &self.object.data) {
-            return Difference::Content;
-        }
-        let has = |theirs: &BTreeMap<String, String>, ours: &BTreeMap<String, String>| {
-            ours.iter()
-                .all(|(key, value)| theirs.get(key) == Some(value))
-        };
-        let is_labelled = has(live.labels(), self.object.labels());
-        let is_annotated = has(live.annotations(), self.object.annotations());
-        if is_same(|mark| &mark.0) && is_labelled && is_annotated {
-            Difference::None
-        } else {
+        if differs(1) {
+            Difference::Content
+        } else if differs(0) {
             Difference::Metadata
+        } else {
+            Difference::None
         }
+    }
+
+    /// Returns the value of [`ADMITTED`] for the server's response to a write, unless that has it already.
+    pub(crate) fn admitted(&self, stored: &DynamicObject) -> Option<String> {
+        let deviations = self.deviations(stored);
+        (deviations != fingerprints(stored, ADMITTED)).then(|| deviations.join("."))
+    }
+
+    /// Returns fingerprints of the values in which the metadata and the rest of `live` differ. One is empty
+    /// if there are none.
+    fn deviations(&self, live: &DynamicObject) -> [String; 2] {
+        let metadata = |object: &DynamicObject| json!({ "labels": object.labels(), "annotations": object.annotations() });
+        [
+            (&metadata(live), &metadata(&self.object)),
+            (&live.data, &self.object.data),
+        ]
+        .map(|(live, ours)| {
+            deviation(live, ours)
+                .map_or_else(String::new, |value| format!("{:016x}", fingerprint(&value)))
+        })
     }
 }
 
-/// Returns the two fingerprints of [`APPLIED`].
-fn fingerprints(object: &DynamicObject) -> Option<(String, String)> {
-    let (metadata, content) = object.annotations().get(APPLIED)?.split_once('.')?;
-    Some((metadata.to_owned(), content.to_owned()))
+/// Returns the two fingerprints of an annotation, which are empty if it is missing.
+fn fingerprints<'a>(object: &'a DynamicObject, annotation: &str) -> [&'a str; 2] {
+    let text = object.annotations().get(annotation);
+    text.and_then(|text| text.split_once('.'))
+        .unwrap_or_default()
+        .into()
 }
 
-pub(super) fn fingerprint(value: &Value) -> u64 {
+pub(crate) fn fingerprint(value: &Value) -> u64 {
     XxHash3_64::oneshot(value.to_string().as_bytes())
 }
 
-/// Returns whether `live` contains all of `ours`. It may have more, such as server-side defaults.
-fn covers(live: &Value, ours: &Value) -> bool {
-    match (live, ours) {
-        (Value::Object(live), Value::Object(ours)) => ours.iter().all(|(key, ours)| {
-            let live = live.get(key).unwrap_or(&Value::Null);
-            covers(live, ours)
-        }),
-        (Value::Array(live), Value::Array(ours))
-            if ours.iter().all(|it| it["name"].is_string()) =>
-        {
-            ours.iter().all(|ours| {
-                let same = live.iter().find(|live| live["name"] == ours["name"]);
-                same.is_some_and(|live| covers(live, ours))
-            })
-        }
-        (Value::Array(live), Value::Array(ours)) => {
-            live.len() == ours.len() && live.iter().zip(ours).all(|(live, ours)| covers(live, ours))
-        }
+/// Returns the values that `live` has in place of `ours`. It may have further ones, such as server-side defaults.
+fn deviation(live: &Value, ours: &Value) -> Option<Value> {
+    let at = |place: Value, live, ours| Some(json!([place, deviation(live, ours)?]));
+    let found: Vec<Value> = match (live, ours) {
         // The API server drops empty values.
-        (Value::Null, Value::Object(ours)) => ours.values().all(|it| covers(&Value::Null, it)),
-        (Value::Null, Value::Array(ours)) => ours.is_empty(),
-        (Value::Null, Value::String(ours)) => ours.is_empty(),
-        (live, ours) => quantity::is_equivalent(live, ours),
-    }
+        (Value::Object(_) | Value::Null, Value::Object(ours)) => ours
+            .iter()
+            .filter_map(|(key, ours)| at(json!(key), &live[key], ours))
+            .collect(),
+        (Value::Null, _) if *ours == json!([]) || ours == "" => return None,
+        (Value::Array(live), Value::Array(ours))
+            if ours.iter().all(|item| item["name"].is_string()) =>
+        {
+            let named = |name: &Value| {
+                live.iter()
+                    .find(|live| live["name"] == *name)
+                    .unwrap_or(&Value::Null)
+            };
+            ours.iter()
+                .filter_map(|ours| at(ours["name"].clone(), named(&ours["name"]), ours))
+                .collect()
+        }
+        (Value::Array(live), Value::Array(ours)) if live.len() == ours.len() => (0..ours.len())
+            .filter_map(|index| at(json!(index), &live[index], &ours[index]))
+            .collect(),
+        _ => return (!quantity::is_equivalent(live, ours)).then(|| live.clone()),
+    };
+    (!found.is_empty()).then(|| found.into())
 }
 
 #[cfg(test)]

@@ -3,13 +3,13 @@
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::{
     Map, ProxyManifest,
-    proxy::{Configuration, ProxySettings, REDIS_PORT},
+    proxy::{Configuration, ProxySettings, REDIS_PORT, SECRETS},
 };
 use infinicache_node::config::capacity_within;
 use infinicache_wire::LinkEncryption;
 use serde_json::{Value, json};
 
-use super::{CachePart, Desired, IDLE_WINDOW, gateway, part::fingerprint, tiers};
+use super::{CachePart, Desired, IDLE_WINDOW, part::fingerprint, secrets::PRELOAD, tiers};
 use crate::{
     kinds::Kind,
     names::{LINKS_LABEL, PLAIN_PODS_LABEL, RESPONSIVE_LABEL},
@@ -76,7 +76,10 @@ impl Desired<'_> {
         if spec.code.survive == Some(Survive::Host) {
             variables.insert("INFINICACHE_SURVIVE_HOST".into(), "true".into());
         }
-        variables.extend(gateway::preload_variables(spec));
+        variables.insert(
+            "INFINICACHE_PRELOAD_FILE".into(),
+            format!("{SECRETS}/{PRELOAD}"),
+        );
         let image = spec.images.proxy.clone();
         ProxyManifest {
             name: self.names.proxy(),
@@ -131,6 +134,7 @@ impl Desired<'_> {
         ports.extend(http.map(|(name, port)| json!({ "name": name, "containerPort": port })));
         tiers::add_to_template(&self.cache.spec, &self.tiers, store_keys, template);
         self.schedule(&mut template["spec"], scheduling);
+        self.leave_user_to_platform(&mut template["spec"]);
         template["metadata"]["labels"][RESPONSIVE_LABEL] = json!("true");
         if self.links != LinkEncryption::Off {
             template["metadata"]["labels"][LINKS_LABEL] = json!(self.links);

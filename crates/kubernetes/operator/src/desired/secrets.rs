@@ -18,6 +18,9 @@ pub const POOL_SECRET: &str = "pool-secret";
 /// The key of the previous pool secret, which is still accepted during a rotation.
 pub const PREVIOUS: &str = "pool-secret-previous";
 
+/// The key of the sources to preload.
+pub const PRELOAD: &str = "preload.json";
+
 /// Random values for new Secrets, in hexadecimal.
 #[derive(Clone)]
 pub struct NewSecrets {
@@ -71,6 +74,16 @@ impl Desired<'_> {
     pub fn pool_secret(&self, fresh: &NewSecrets) -> CachePart {
         let name = self.names.pool_secret();
         self.secret(&name, "Opaque", [(POOL_SECRET, fresh.pool_secret.clone())])
+    }
+
+    /// Returns the Secret with `spec.preload`. Unlike a variable, its file changes in running pods.
+    pub fn preload_secret(&self) -> CachePart {
+        let entries = self.cache.spec.preload.as_deref().unwrap_or_default();
+        self.secret(
+            &self.names.preload(),
+            "Opaque",
+            [(PRELOAD, json!(entries).to_string())],
+        )
     }
 
     /// Returns whether the operator generates the client password.

@@ -55,7 +55,7 @@ pub fn operator() -> Vec<Rule> {
             &["list", "watch", "create", "patch", "delete"],
         ),
         rule(Kind::REPLICA_SET, &["list"]),
-        rule(Kind::HOST, &["get"]),
+        rule(Kind::HOST, &["get", "list"]),
         Rule {
             name: Some(KNATIVE_FEATURES),
             ..rule(Kind::CONFIG_MAP, &["get"])
@@ -114,14 +114,6 @@ pub fn roster() -> Vec<Rule> {
 /// slices that lead to the doormen. RBAC cannot select by label, and the right to patch any slice
 /// would let it redirect any Service of the cluster.
 pub fn door_policy(name: &str, labels: &Value) -> [Value; 2] {
-    let document = |kind: &str, spec: Value| {
-        json!({
-            "apiVersion": "admissionregistration.k8s.io/v1",
-            "kind": kind,
-            "metadata": { "name": name, "labels": labels },
-            "spec": spec,
-        })
-    };
     // In any namespace: kustomize can move the account, but would not rewrite this text.
     let user = "request.userInfo.username";
     let is_doorman =
@@ -145,6 +137,24 @@ pub fn door_policy(name: &str, labels: &Value) -> [Value; 2] {
         "validations": checks.into_iter().map(check).collect::<Value>(),
     });
     let binding = json!({ "policyName": name, "validationActions": ["Deny"] });
+    admission_policy(name, labels, &policy, &binding)
+}
+
+/// Returns an admission policy and its binding with these specs.
+pub(super) fn admission_policy(
+    name: &str,
+    labels: &Value,
+    policy: &Value,
+    binding: &Value,
+) -> [Value; 2] {
+    let document = |kind: &str, spec: &Value| {
+        json!({
+            "apiVersion": "admissionregistration.k8s.io/v1",
+            "kind": kind,
+            "metadata": { "name": name, "labels": labels },
+            "spec": spec,
+        })
+    };
     [
         document("ValidatingAdmissionPolicy", policy),
         document("ValidatingAdmissionPolicyBinding", binding),

@@ -3,7 +3,7 @@
 use infinicache_platform::witness::{Electorate, Record};
 use kube::ResourceExt;
 
-use crate::{desired::Desired, kinds::Kind, observed::Observed};
+use crate::{desired::Desired, kinds::Kind, names::FINALIZER, observed::Observed};
 
 /// The annotation in which proxies record the leader, and whether the nodes hold data.
 const LEADER: &str = "infinicache.io/leader";
@@ -11,6 +11,19 @@ const LEADER: &str = "infinicache.io/leader";
 /// Returns whether the proxies have recorded that all nodes are empty.
 pub(super) fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool {
     electorate(desired, observed) == Some(Electorate::Nobody)
+}
+
+/// Returns whether the nodes may hold unflushed writes that no leader looks after.
+pub(crate) fn may_hold_backlog(desired: &Desired<'_>, observed: &Observed) -> bool {
+    let has_members =
+        electorate(desired, observed).is_some_and(|electorate| electorate != Electorate::Nobody);
+    // The finalizer outlasts the removal of a bucket from the spec.
+    let writes_back = desired
+        .cache
+        .finalizers()
+        .iter()
+        .any(|name| name == FINALIZER);
+    writes_back && has_members && observed.leader().is_none()
 }
 
 /// Returns whether the cache has never served, so that all nodes are empty.

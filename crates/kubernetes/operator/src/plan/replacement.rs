@@ -3,13 +3,13 @@
 //! - A node briefly has two pods while it is updated. A batch is as large as the number of
 //!   tolerated failures, and the next one starts when the old pods are gone.
 //! - Proxies are updated first, and nodes wait for a leader, which moves their chunks.
-//! - None of these waits may prevent a corrected spec from taking effect.
+//! - None of these waits may prevent a corrected spec from taking effect, unless that could lose a backlog.
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
 use super::{
-    content::{holds_nothing, is_unused},
+    content::{holds_nothing, is_unused, may_hold_backlog},
     step::{ObservedRef, PlanStep, adopt_fields},
 };
 use crate::{
@@ -112,6 +112,9 @@ fn must_wait(
     // Proxies cannot start serving if no node works.
     if is_unused(desired, observed) || !nodes.iter().any(|node| node.is_settled()) {
         return false;
+    }
+    if may_hold_backlog(desired, observed) && nodes.iter().any(|node| node.is_awake()) {
+        return true;
     }
     let longest = if holds_nothing(desired, observed) {
         EMPTY_LEADER_WAIT

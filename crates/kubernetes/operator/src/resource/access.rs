@@ -51,6 +51,12 @@ pub struct CacheAccess {
     #[schemars(length(min = 1, max = 32), extend("x-kubernetes-list-type" = "atomic"))]
     pub mirror_clients: Option<Vec<ClientPods>>,
 
+    /// Additional clients that may connect to the nodes' direct port, such as the address range of the
+    /// hosts for jobs with hostNetwork. List them in clients too
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), extend("x-kubernetes-list-type" = "atomic"))]
+    pub node_clients: Option<Vec<ClientPods>>,
+
     /// Secret that contains S3 access keys and their buckets. By default, one key for all buckets
     /// is generated
     #[serde(skip_serializing_if = "Option::is_none")]

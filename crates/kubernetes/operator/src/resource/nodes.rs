@@ -82,9 +82,6 @@ impl Code {
 /// The memory nodes of a cache.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(extend("x-kubernetes-validations" = rules(&[
-    ("self.min <= self.max", "nodes.min: must be at most nodes.max"),
-])))]
 pub struct Nodes {
     /// Pods runs the nodes without Knative. Defaults to Knative. It cannot be changed once nodes exist
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct Preload {
     /// BUCKET/PREFIX of a bucket with an origin, or hf://ORG/NAME@REVISION or oci://REGISTRY/NAME:TAG
-    /// of a mirror
+    /// of a mirror. A model can end with a pattern, as in hf://ORG/NAME/*.safetensors
     #[schemars(length(max = 1024), regex(pattern = r"^\S([^\r\n]*\S)?$"))]
     pub source: String,
 

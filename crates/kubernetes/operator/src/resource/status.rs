@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use super::{access::SecretName, preload::PreloadStatus};
+use super::{access::SecretName, preload::PreloadStatus, sizes::Sizes};
 
 /// Returns the schema of a standard list of conditions, keyed by type.
 fn conditions(_: &mut SchemaGenerator) -> Schema {
@@ -74,6 +74,18 @@ pub struct CacheStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 
+    /// Number and resources of the pods, as derived from spec.capacity
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<Sizes>,
+
+    /// Maximum number of memory nodes, from spec.nodes.max or spec.capacity
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_nodes: Option<i32>,
+
+    /// Last move of a node that was meant to restore the spread over hosts
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_move: Option<NodeMove>,
+
     /// Node counts of the memory class
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeCounts>,
@@ -93,6 +105,22 @@ pub struct CacheStatus {
     /// Statistics from the leader's latest report
     #[serde(flatten)]
     pub figures: CacheFigures,
+}
+
+/// A move of a node, and the state before it. The operator does not repeat a move that did not help.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeMove {
+    /// Name of the node
+    pub node: String,
+    /// Time at which its pod was deleted
+    pub at: String,
+    /// Sum over all hosts of the squared number of nodes
+    pub imbalance: i64,
+    /// Digest of the names of the hosts
+    pub hosts: String,
+    /// Digest of the names of the other nodes' pods
+    pub other_pods: String,
 }
 
 /// Node counts by state.
@@ -202,6 +230,10 @@ pub struct CacheFigures {
     /// Capacity used by values, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
+
+    /// Size of the content that can be pinned, with all nodes awake on the hosts that are in use
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinnable: Option<String>,
 
     /// Number of values
     #[serde(skip_serializing_if = "Option::is_none")]

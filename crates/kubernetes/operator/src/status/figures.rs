@@ -45,7 +45,16 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
         };
     }
     let Some(report) = view.observed.leader() else {
-        return unknown;
+        // The nodes still hold the backlog.
+        let unflushed = view
+            .cache
+            .status
+            .as_ref()
+            .and_then(|status| status.figures.unflushed.clone());
+        return CacheFigures {
+            unflushed,
+            ..unknown
+        };
     };
     let hosts = report.hosts.as_ref();
     // Proxies of 0.1.0 report parked values without their bytes.
@@ -53,6 +62,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     CacheFigures {
         capacity: Some(size(report.capacity_bytes)),
         used: Some(size(report.used_bytes)),
+        pinnable: report.pinnable_bytes.map(size),
         objects: Some(rounded(report.objects)),
         parked_objects: has_store.then(|| rounded(report.parked_objects)),
         parked: (has_store && has_parked_bytes).then(|| size(report.parked_bytes)),

@@ -51,7 +51,14 @@ pub(super) fn local_reads(view: &View<'_>) -> Option<Verdict> {
         let name = view.desired.names.front();
         let message = format!("{counts}; if this lasts, see the events of DaemonSet {name}");
         Verdict::no(LOCAL_READS, "FrontsNotReady", message)
+    } else if view.desired.features.has_cilium {
+        let message = format!(
+            "{counts}; if Cilium replaces kube-proxy, reads are local only with its \
+             loadBalancer.serviceTopology, in a version that supports PreferSameNode"
+        );
+        Verdict::unknown(LOCAL_READS, "DependsOnCilium", message)
     } else {
-        Verdict::yes(LOCAL_READS, "FrontsReady", counts)
+        let message = format!("{counts}, and the Service asks the network to prefer the local one");
+        Verdict::yes(LOCAL_READS, "FrontsReady", message)
     })
 }

@@ -3,11 +3,15 @@
 use super::{conditions::Verdict, view::View};
 use crate::{
     features::{KNATIVE_FEATURES, SPREAD_FLAG},
+    observed::ObservedPod,
     resource::nodes::Survive,
 };
 
 /// The condition type that reports whether any one host can fail without data loss.
 pub const SURVIVES_HOST: &str = "SurvivesHostFailure";
+
+/// How long after a change of its pod a node may still be joining the pool, in seconds.
+const SETTLE_SECONDS: i64 = 30;
 
 pub(super) fn survives_host(view: &View<'_>) -> Verdict {
     let Some(hosts) = view.observed.leader().and_then(|it| it.hosts.as_ref()) else {
@@ -21,10 +25,22 @@ pub(super) fn survives_host(view: &View<'_>) -> Verdict {
             "any one host can fail without data loss",
         );
     }
+    let is_changing = |pod: &ObservedPod| {
+        let is_new = view.observed.seconds_since(pod.since) < SETTLE_SECONDS;
+        pod.node.is_some() && (pod.terminating || is_new)
+    };
+    if view.observed.pods.iter().any(is_changing) {
+        let message =
+            "nodes are starting or stopping; until then, the failure of one host can lose data";
+        return Verdict::unknown(SURVIVES_HOST, "NodesChanging", message);
+    }
     let code = &view.cache.spec.code;
     let (reason, advice) = if code.parity == 0 {
         ("NoParity", "raise spec.code.parity".into())
-    } else if hosts.count > 1 && code.survive != Some(Survive::Host) {
+    } else if hosts.count > 1
+        && !hosts.code.starts_with("1+")
+        && code.survive != Some(Survive::Host)
+    {
         let advice = "set spec.code.survive to Host, which uses a narrower code and more memory, or add hosts";
         ("CodeTooWide", advice.into())
     } else if !view.desired.spreads_nodes() {
@@ -34,8 +50,7 @@ pub(super) fn survives_host(view: &View<'_>) -> Verdict {
         );
         ("NotSpread", advice)
     } else if hosts.count <= 1 {
-        let advice = "all nodes run on one host; add hosts that spec.zone and spec.nodes allow, \
-            and then delete node pods one at a time to move them";
+        let advice = "all nodes run on one host; add hosts that spec.zone and spec.nodes allow";
         ("OneHost", advice.into())
     } else {
         let advice =

@@ -3,7 +3,7 @@
 use infinicache_wire::cache_report::ClosedReason;
 
 use super::{conditions::Verdict, view::View};
-use crate::plan::hibernation::Sleep;
+use crate::{act::KNATIVE_MISSING, plan::hibernation::Sleep};
 
 const READY: &str = "Ready";
 
@@ -42,6 +42,9 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
             Verdict::no(READY, WAKING, message)
         }
         _ if observed.has_leftovers() => Verdict::no(READY, "Creating", REMAINS),
+        _ if !observed.has_served && observed.lacks_knative() => {
+            Verdict::no(READY, "KnativeMissing", KNATIVE_MISSING)
+        }
         _ if !observed.has_served => Verdict::no(READY, "Creating", "starting proxies and nodes"),
         Some(Some(ClosedReason::Loading)) => Verdict::no(
             READY,

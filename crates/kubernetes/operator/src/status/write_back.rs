@@ -1,6 +1,6 @@
 //! Computes the `WriteBack` condition.
 
-use infinicache_wire::write_back::{BacklogReport, ThroughReason};
+use infinicache_wire::write_back::{BacklogReport, ThroughReason, UNNAMED_LOSS};
 
 use super::{conditions::Verdict, view::View};
 
@@ -34,7 +34,11 @@ pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
     let leader = view.observed.leader();
     let backlogs = leader.map_or(&[][..], |it| &it.write_back);
     if backlogs.is_empty() {
-        let unknown = Verdict::unknown(WRITE_BACK, "Unobserved", "no leader reports a backlog");
+        let unknown = Verdict::unknown(
+            WRITE_BACK,
+            "Unobserved",
+            "no leader reports on the backlog; nodes that may hold one are kept awake",
+        );
         return view.cache.spec.writes_back().then_some(unknown);
     }
     let lost: u64 = backlogs.iter().map(|it| it.lost_objects).sum();
@@ -44,6 +48,10 @@ pub(super) fn write_back(view: &View<'_>) -> Option<Verdict> {
             "later writes are held until the lost ones are given up: see \
              `infinicache flush BUCKET --list`; objects lost before their upload: {lost}, including {names:?}"
         );
+        return Some(Verdict::no(WRITE_BACK, UNFLUSHED_LOST, message));
+    }
+    if let Some(backlog) = backlogs.iter().find(|backlog| backlog.has_unnamed_loss) {
+        let message = format!("{}: {UNNAMED_LOSS}", backlog.bucket);
         return Some(Verdict::no(WRITE_BACK, UNFLUSHED_LOST, message));
     }
     let failing = backlogs.iter().find_map(|it| {

@@ -57,6 +57,10 @@ pub(crate) struct State {
     pub(crate) writes: Vec<String>,
     /// The minor version of Kubernetes, if it is not 34.
     pub(crate) minor_version: Option<&'static str>,
+    /// The paths of the further API groups that discovery finds.
+    pub(crate) discovered: Vec<&'static str>,
+    /// A mutating admission rule for Deployments.
+    pub(crate) mutate: Option<fn(&mut serde_json::Value)>,
     pub(crate) faults: Faults,
     /// Requests that need one of these permissions never get a response.
     pub(crate) hung: BTreeSet<Right>,

@@ -67,6 +67,23 @@ async fn condition_says_how_to_survive_a_host() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn joining_nodes_cause_no_warning() {
+    let world = serving(plain(json!({})), 2).await;
+    world.report("media", json!({ "wanted_nodes": 3 }));
+    world.run("media", 2, 0).await;
+    world.report(
+        "media",
+        json!({ "hosts": { "count": 2, "losses_survivable": 0 } }),
+    );
+    world.reconcile("media").await.unwrap();
+    assert_eq!(
+        world.condition("media", "SurvivesHostFailure").unwrap()[1],
+        "NodesChanging"
+    );
+    assert_eq!(world.warnings(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn zone_applies_to_all_pods_and_selectors_to_their_own() {
     let all = json!({ "operator": "Exists" });
     let gpu = json!({ "key": "gpu", "operator": "Exists" });

@@ -1,6 +1,9 @@
 //! Checks that declared content reaches the proxies, and that its progress reaches the status.
 
-use infinicache_operator::kinds::Kind;
+use infinicache_operator::{
+    desired::secrets::{PRELOAD, entry},
+    kinds::Kind,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -20,15 +23,13 @@ fn loaded(source: &str) -> Value {
 async fn condition_waits_for_every_entry_of_the_spec() {
     let world = World::new();
     let entries = json!([{ "source": "data/a" }, { "source": "hf://b/c", "pin": true }]);
-    apply(&world, json!({ "preload": entries })).await;
-    let template = world.template(Kind::DEPLOYMENT, "media-proxy");
-    let variables = template["spec"]["containers"][0]["env"].as_array().unwrap();
-    for (name, value) in [
-        ("INFINICACHE_PRELOAD", "data/a"),
-        ("INFINICACHE_PRELOAD_PINNED", "hf://b/c"),
-    ] {
-        assert!(variables.contains(&json!({ "name": name, "value": value })));
-    }
+    apply(&world, json!({ "fronts": {} })).await;
+    let pods = world.names(Kind::POD);
+    apply(&world, json!({ "fronts": {}, "preload": entries })).await;
+    assert_eq!(world.names(Kind::POD), pods);
+    let secret = world.object(Kind::SECRET, "media.preload").unwrap();
+    let file = entry(&serde_json::from_value(secret).unwrap(), PRELOAD).unwrap();
+    assert_eq!(serde_json::from_str::<Value>(&file).unwrap()[1], entries[1]);
     for (mut model, expected) in [
         (
             json!({ "pinned": false, "complete": true }),

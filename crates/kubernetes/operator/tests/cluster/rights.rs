@@ -151,7 +151,10 @@ async fn operator_uses_exactly_its_permissions() {
             .is_some_and(|it| it[0] == "True")
     };
     until(&world, "the fronts serve", is_local).await;
-    world.write("plain", spec(json!({ "nodes": nodes(3) })));
+    world.write(
+        "plain",
+        spec(json!({ "nodes": nodes(3), "capacity": "1Gi" })),
+    );
     until(&world, "both are deleted", || {
         world.object(Kind::DEPLOYMENT, "plain-node-3").is_none() && world.pods("front").is_empty()
     })

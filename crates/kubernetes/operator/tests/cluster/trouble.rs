@@ -43,7 +43,7 @@ async fn each_problem_has_a_reason_and_message() {
         ),
         (
             diagnose(json!({}), without_knative).await,
-            ["Creating", "KnativeMissing"],
+            ["KnativeMissing", "KnativeMissing"],
             "install Knative Serving",
         ),
         (

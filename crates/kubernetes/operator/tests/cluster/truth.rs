@@ -2,10 +2,12 @@
 //!
 //! - [`server`]: starts a local API server;
 //! - [`installed`]: tests operator and doorman failover on it;
+//! - [`deletion`]: tests a foreground deletion with its garbage collector;
 //! - [`mirror`]: connects the in-memory controller models to it.
 //!
 //! Set `INFINICACHE_WRITE_DOCS=1` to record the responses again.
 
+mod deletion;
 mod installed;
 pub(crate) mod mirror;
 mod server;

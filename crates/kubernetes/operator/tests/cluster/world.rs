@@ -236,6 +236,21 @@ impl World {
         self.api.state().store.add(at, object);
     }
 
+    /// Adds a ready host with 256 GiB, and waits until the operator lists the hosts again.
+    pub(crate) async fn add_host(&self, name: &str, spec: Value) {
+        let status = json!({
+            "allocatable": { "memory": "256Gi" },
+            "conditions": [{ "type": "Ready", "status": "True" }],
+        });
+        self.add_in(
+            None,
+            Kind::HOST,
+            name,
+            json!({ "metadata": {}, "spec": spec, "status": status }),
+        );
+        time::sleep(Duration::from_mins(1)).await;
+    }
+
     /// Returns the names of all objects of a kind.
     pub(crate) fn names(&self, kind: Kind) -> Vec<String> {
         let state = self.api.state();

@@ -74,6 +74,25 @@ async fn deletion_waits_for_the_flush_also_during_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_are_kept_awake_and_unchanged_while_no_proxy_leads() {
+    let world = with_backlog().await;
+    assert!(world.pools().of("media").kept_awake.is_empty());
+    let pods = world.pods("node");
+    world.pools().of("media").is_loading = true;
+    world.reconcile("media").await.unwrap();
+    world.edit_cache("media", |cache| {
+        cache["spec"]["nodes"]["memory"] = json!("2Gi");
+        cache["status"]["conditions"][0]["lastTransitionTime"] =
+            json!(Timestamp::UNIX_EPOCH.to_string());
+    });
+    world.run("media", 6, 300).await;
+    assert_eq!(world.pods("node"), pods);
+    let hosts = (0..5).map(|number| format!("media-node-{number}.acme.svc"));
+    assert_eq!(world.pools().of("media").kept_awake, hosts.collect());
+    assert_eq!(world.status("media")["unflushed"], "1Gi");
+}
+
+#[tokio::test(start_paused = true)]
 async fn deletion_ends_at_the_timeout_even_with_an_invalid_spec() {
     for (spec, minutes) in [
         (json!({}), 61),
@@ -155,6 +174,11 @@ async fn each_problem_is_a_condition_and_a_warning() {
             json!({ "failure": "access denied" }),
             "FlushFails",
             "access denied",
+        ),
+        (
+            json!({ "has_unnamed_loss": true }),
+            "UnflushedLost",
+            "--skip-lost",
         ),
         (
             json!({ "lost_objects": 1, "lost": ["ckpt/a"] }),

@@ -33,6 +33,12 @@ impl Api {
             let minor = self.state().minor_version.unwrap_or("34");
             return Some(response((200, json!({ "major": "1", "minor": minor }))));
         }
+        if self.state().discovered.contains(&head.uri.path()) {
+            return Some(response((
+                200,
+                json!({ "groupVersion": "", "resources": [] }),
+            )));
+        }
         let Some(request) = ApiRequest::read(&head.method, &head.uri) else {
             return Some(response(refusal(404, "NotFound", "no such path")));
         };
@@ -170,6 +176,16 @@ impl State {
         }
     }
 
+    fn admit(&self, request: &ApiRequest, mut object: Value) -> Result<Value, String> {
+        if let Some(mutate) = self
+            .mutate
+            .filter(|_| request.place.plural == "deployments")
+        {
+            mutate(&mut object);
+        }
+        admitted(&request.place.plural, object)
+    }
+
     fn list(&self, request: &ApiRequest) -> Answer {
         let selector = request
             .query
@@ -195,7 +211,7 @@ impl State {
             return already_exists(&key);
         }
         let applied = fields::fields(&document);
-        let mut object = match admitted(&request.place.plural, document.clone()) {
+        let mut object = match self.admit(request, document.clone()) {
             Ok(object) => object,
             Err(why) => return invalid(&key, &document, &why),
         };
@@ -279,7 +295,7 @@ impl State {
                 None => drop(object.as_object_mut().unwrap().remove("status")),
             },
         }
-        let object = match admitted(&request.place.plural, object.clone()) {
+        let object = match self.admit(request, object.clone()) {
             Ok(object) => self.store.replace(key, object),
             Err(why) => return invalid(key, &object, &why),
         };

@@ -169,7 +169,7 @@
 - what: min nodes above max nodes
   status: 422
   fields:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes: Invalid value: \"object\": nodes.min: must be at most nodes.max"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.min: must be at most nodes.max"
     /reason: Invalid
 - what: max nodes above the limit
   status: 422

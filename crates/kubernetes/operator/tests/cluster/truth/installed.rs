@@ -33,7 +33,7 @@ use crate::{
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
-async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+pub(super) async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let found = time::timeout(DEADLINE, async {
         loop {
             if let Some(found) = poll().await {
@@ -45,12 +45,12 @@ async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     found.await.unwrap_or_else(|_| panic!("timed out: {what}"))
 }
 
-async fn get(admin: &Client, kind: Kind, namespace: &str, name: &str) -> Option<Value> {
+pub(super) async fn get(admin: &Client, kind: Kind, namespace: &str, name: &str) -> Option<Value> {
     let found = kind.api(admin, namespace).get_opt(name).await.unwrap();
     found.map(|it| json!(it))
 }
 
-fn cache(name: &str, spec: &Value) -> Value {
+pub(super) fn cache(name: &str, spec: &Value) -> Value {
     let metadata = json!({ "name": name, "namespace": "acme" });
     json!({ "apiVersion": CACHE.api_version(), "kind": CACHE.kind, "metadata": metadata, "spec": spec })
 }

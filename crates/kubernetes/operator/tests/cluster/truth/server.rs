@@ -69,12 +69,14 @@ impl Server {
             directory,
             url: format!("https://127.0.0.1:{port}"),
         };
-        let tokens = format!("{ADMIN},{ADMIN},1,system:masters\n");
+        let tokens = format!(
+            "{ADMIN},{ADMIN},1,system:masters\ncontrollers,system:kube-controller-manager,2,system:masters\n"
+        );
         fs::write(server.directory.join("tokens.csv"), tokens).unwrap();
-        let admin = server.kubeconfig(ADMIN);
+        let controllers = server.kubeconfig("controllers");
         fs::write(
-            server.directory.join("admin.json"),
-            json!(admin).to_string(),
+            server.directory.join("controllers.json"),
+            controllers.to_string(),
         )
         .unwrap();
         let store = format!("http://127.0.0.1:{store}");
@@ -175,7 +177,7 @@ impl Server {
         self.run(
             "kube-controller-manager",
             &[
-                "--kubeconfig=admin.json",
+                "--kubeconfig=controllers.json",
                 "--leader-elect=false",
                 "--secure-port=0",
                 "--kube-api-qps=1000",

@@ -10,7 +10,7 @@ use infinicache_operator::{
     kinds::Kind,
     proxies::Proxies,
 };
-use infinicache_platform::witness::{Electorate, Record};
+use infinicache_platform::witness::{BacklogMark, Electorate, Record};
 use infinicache_wire::{
     RunId, Secret,
     cache_report::{CacheReport, ClosedReason, NODE_LABEL, StoreReport},
@@ -47,6 +47,8 @@ pub(crate) struct Pool {
     pub(crate) unreachable: BTreeSet<String>,
     /// True while the proxies are loading, so that none serves.
     pub(crate) is_loading: bool,
+    /// The hosts of the nodes that the operator has kept awake.
+    pub(crate) kept_awake: BTreeSet<String>,
 }
 
 impl Pools {
@@ -139,6 +141,7 @@ impl Pool {
             },
             lease_ms: 0,
             told_ms: 0,
+            backlog: BacklogMark::Empty,
         };
         let text = serde_json::to_string(&record).unwrap();
         lease["metadata"]["annotations"]["infinicache.io/leader"] = json!(text);
@@ -281,6 +284,16 @@ impl Reporter {
 }
 
 impl Proxies for Reporter {
+    async fn keep_awake(&self, host: &str) {
+        let (cache, _) = host.split_once("-node-").unwrap();
+        self.pools
+            .lock()
+            .unwrap()
+            .of(cache)
+            .kept_awake
+            .insert(host.into());
+    }
+
     async fn report(&self, address: &str) -> Option<CacheReport> {
         let state = self.api.state();
         let mut pods = of_kind(&state.store, Kind::POD).into_iter();

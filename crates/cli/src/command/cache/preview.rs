@@ -1,0 +1,108 @@
+//! `infinicache cache preview`: shows what a capacity becomes, without a cluster.
+
+use anyhow::{Context, Result};
+use clap::Args;
+use infinicache_daemon::ByteSize;
+use infinicache_operator::{
+    Cache, quantity,
+    resource::{CacheSpec, nodes::Survive},
+    sizing::{self, HostSupply},
+};
+
+use crate::{exit::ExitReason, human};
+
+/// The share of the links that loads reach in `docs/reference/performance.md`, rounded down.
+const EFFICIENCY: f64 = 0.8;
+
+#[derive(Args)]
+pub(super) struct Preview {
+    /// Size of the content to pin, such as 140GB
+    #[arg(long, value_name = "SIZE")]
+    capacity: String,
+
+    /// Number of hosts that may run nodes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    hosts: u16,
+
+    /// Memory of each host
+    #[arg(long, value_name = "SIZE")]
+    host_memory: ByteSize,
+
+    /// Network speed of each host in Gbit/s
+    #[arg(long, default_value_t = 25, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    host_gbits: u16,
+
+    /// Failures that the code is chosen for; by default nodes
+    #[arg(long, ignore_case = true, value_name = "FAILURE")]
+    survive: Option<Survive>,
+}
+
+impl Preview {
+    pub(super) fn text(&self) -> Result<String> {
+        let mut cache = Cache::new("preview", CacheSpec::default());
+        cache.spec.capacity = Some(self.capacity.clone());
+        cache.spec.code.survive = self.survive;
+        let hosts = HostSupply {
+            count: self.hosts.into(),
+            memory: Some(self.host_memory.0),
+        };
+        let sizes = sizing::derive(&cache, hosts)
+            .map_err(|error| ExitReason::Invalid(format!("--{error}")))?;
+        let sizes = sizes.context("the capacity is missing")?;
+
+        let nodes = sizes.nodes as u64;
+        let node_memory = quantity::memory(&sizes.node_memory)?;
+        let on_host = nodes.div_ceil(self.hosts.into()) * node_memory;
+        let links = nodes.min(self.hosts.into()) as f64;
+        let mut text = format!(
+            "nodes:      up to {nodes}, each with {} and {} CPU; code {}\n\
+             proxies:    {}, each with {} and {} CPU\n\
+             fronts:     optional, each with {} and {} CPU\n\
+             memory:     {} for all nodes, {:.2} times the capacity; up to {} on a host\n\
+             bandwidth:  about {:.1} GB/s for all readers together, with the libraries or fronts\n",
+            sizes.node_memory,
+            sizes.node_cpu,
+            sizes.code,
+            cache.spec.proxies.replicas,
+            sizes.proxy_memory,
+            sizes.proxy_cpu,
+            sizes.front_memory,
+            sizes.front_cpu,
+            human::bytes(nodes * node_memory),
+            (nodes * node_memory) as f64 / quantity::memory(&self.capacity)? as f64,
+            human::bytes(on_host),
+            links * f64::from(self.host_gbits) / 8.0 * EFFICIENCY,
+        );
+        if on_host > self.host_memory.0 {
+            text += "warning:    the nodes do not fit on these hosts\n";
+        }
+        if self.hosts == 1 && self.survive == Some(Survive::Host) {
+            text += "warning:    surviving a host requires several\n";
+        }
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guide_shows_the_output() {
+        let mut preview = Preview {
+            capacity: "140GB".into(),
+            hosts: 16,
+            host_memory: ByteSize(256 << 30),
+            host_gbits: 25,
+            survive: Some(Survive::Host),
+        };
+        let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/capacity.md");
+        let text = preview.text().unwrap();
+        assert!(
+            std::fs::read_to_string(guide).unwrap().contains(&text),
+            "{text}"
+        );
+        preview.host_memory = ByteSize(8 << 30);
+        assert!(preview.text().unwrap().contains("do not fit"));
+    }
+}
