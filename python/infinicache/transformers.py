@@ -114,7 +114,7 @@ def save_pretrained(
     with Group(group), tempfile.TemporaryDirectory(prefix="infinicache-") as folder:
         is_special = getattr(model, "hf_quantizer", None) or hasattr(model, "peft_config")
         if is_special or not isinstance(model, transformers.PreTrainedModel):
-            raise TypeError("expected a PreTrainedModel that is not wrapped or quantized; merge_and_unload() an adapter")
+            raise TypeError("expected a plain, unquantized PreTrainedModel; with an adapter, call merge_and_unload()")
         config = copy.deepcopy(model.config)
         config.architectures = [type(model).__name__.removeprefix("FSDP")]
         config.dtype = model.dtype
