@@ -24,7 +24,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::Geometry;
-use infinicache_host::{counter::ShardedCounter, hash::IdState, task};
+use infinicache_host::{blank, counter::ShardedCounter, hash::IdState, task};
 use infinicache_wire::{WriteId, footprint::PAGE};
 use quick_cache::{
     OptionsBuilder, Weighter,
@@ -294,6 +294,11 @@ impl HotCache {
         if length as u64 > self.0.capacity / 2 {
             return;
         }
+        if let Some(zeros) = blank::bytes(length)
+            && units.iter().any(|unit| blank::is_blank(unit))
+        {
+            return self.insert_bytes(id, start, Bytes::from_static(zeros));
+        }
         let lead = if length as u64 > SMALL_VALUE { LEAD } else { 0 };
         let alignment = if lead > 0 { PAGE as usize } else { 1 };
         let mut copy = BytesMut::with_capacity((lead + length).next_multiple_of(alignment));
@@ -306,7 +311,11 @@ impl HotCache {
             bytes = infinicache_zero_copy::register(bytes, COPIED_HITS);
         }
         bytes.advance(lead);
-        self.0.inserted_bytes.fetch_add(length as u64, Relaxed);
+        self.insert_bytes(id, start, bytes);
+    }
+
+    fn insert_bytes(&self, id: StripeId, start: usize, bytes: Bytes) {
+        self.0.inserted_bytes.fetch_add(bytes.len() as u64, Relaxed);
         self.0.entries.insert(id, Entry { start, bytes });
     }
 

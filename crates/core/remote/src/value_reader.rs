@@ -12,7 +12,7 @@ use infinicache_engine::{
     Error, Holders, Pool, ReadError, ReadRetry, Reader,
     read::{fetch, read_into, reserve, stripe_memory},
 };
-use infinicache_host::clock;
+use infinicache_host::{blank, clock};
 use infinicache_pages::{HeldPages, Origins, Pages};
 use infinicache_wire::{
     decode::LARGE_PAYLOAD,
@@ -177,14 +177,17 @@ impl ValueReader {
                 Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
             }
         }
+        let zeros = blank::bytes((end - self.rest.start) as usize);
         let mut buffer = try_allocate(end - self.rest.start)?;
         while self.rest.start < end {
             for piece in self.next_before(end).await? {
-                buffer.extend_from_slice(&piece);
+                if zeros.is_none() {
+                    buffer.extend_from_slice(&piece);
+                }
             }
         }
         self.end_attempt();
-        Ok(buffer.into())
+        Ok(zeros.map_or_else(|| buffer.into(), Bytes::from_static))
     }
 
     /// Reads the bytes that are left into the start of `buffer`, and returns their number.

@@ -190,6 +190,7 @@ impl Download {
     /// Slow clients could otherwise hold all of it, and stop all others.
     fn must_release_budget(&self) -> bool {
         let budget = self.readers.leader.budget();
-        budget.used() > budget.capacity() / 2 && !self.is_sequential
+        // With the default buffers of a pod, 32 concurrent ranges take more than half.
+        budget.used() > budget.capacity() / 4 * 3 && !self.is_sequential
     }
 }
