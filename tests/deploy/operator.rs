@@ -80,7 +80,8 @@ fn objects(cache: &Cache) -> Vec<Value> {
     let fresh = NewSecrets::generate().unwrap();
     let secrets = [desired.pool_secret(&fresh), desired.binding(Some("a"))];
     let parts = desired.base_parts().into_iter().chain(secrets);
-    let parts = parts.chain(desired.client_environment(None, &fresh));
+    let parts = parts.chain(desired.client_environments(None, &fresh));
+    let parts = parts.chain([desired.preload_secret()]);
     let node = Some(desired.node(NodeClass::Memory, 0)).filter(|it| it.kind != Kind::NODE);
     let parts = parts.chain(desired.fronts(None, None, true)).chain(node);
     parts.map(|part| json!(part.object)).collect()
