@@ -104,7 +104,10 @@ fn local(port: u16) -> SocketAddr {
 fn checked_in(directory: &str) -> Vec<Value> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let files = fs::read_dir(root.join(directory)).unwrap();
-    let files = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
+    let files = files
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.extension() == Some("yaml".as_ref()))
+        .map(|path| fs::read_to_string(path).unwrap());
     let documents = files.flat_map(|text| serde_saphyr::from_multiple(&text).unwrap());
     // Only kustomize reads a `Kustomization`.
     documents
