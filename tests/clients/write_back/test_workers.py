@@ -142,6 +142,8 @@ class Workers(Case):
         self.start(",survive=nodes,origin-timeout=2s", flags=f"--peers {peers} --witness file:{self.sandbox.root}/w")
         proxies = [self.proxy, self.start_proxy(self.bucket, 1)]
         until(lambda: self.report()["workers"], "the second proxy follows")
+        # Writes go through while the release of a peer is unknown.
+        until(lambda: self.redis("IC.NODES").count('"is_draining":false') == 2, "the leader knows it")
         self.start_front()
         for binary in Path(PREVIOUS), BINARY:
             self.write_checkpoint()
