@@ -97,7 +97,7 @@ impl Cluster {
                             Ok(BacklogReply::Ready) => break,
                             // Like the `flush` command, it retries while the save has all of the leader's connections.
                             Ok(_) | Err(Error::Unreachable(_) | Error::Connection { .. }) => {
-                                sleep(POLL_INTERVAL).await
+                                sleep(POLL_INTERVAL).await;
                             }
                             Err(error) => panic!("cannot ask for the flush: {error}"),
                         }
