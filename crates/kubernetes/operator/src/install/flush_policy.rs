@@ -19,7 +19,7 @@ pub(super) fn documents(labels: &Value) -> [Value; 2] {
          && oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.uid == params.metadata.uid)"
     );
     let policy = json!({
-        // Garbage collection must go on after the CRD has been deleted.
+        // Garbage collection must continue after the CRD has been deleted.
         "failurePolicy": "Ignore",
         "paramKind": { "apiVersion": "infinicache.io/v1alpha1", "kind": "Cache" },
         "matchConstraints": {

@@ -15,22 +15,23 @@ pub(super) fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool 
 
 /// Returns whether the nodes may hold unflushed writes that no leader looks after.
 pub(crate) fn may_hold_backlog(desired: &Desired<'_>, observed: &Observed) -> bool {
-    let has_members =
-        electorate(desired, observed).is_some_and(|electorate| electorate != Electorate::Nobody);
     // The finalizer outlasts the removal of a bucket from the spec.
     let writes_back = desired
         .cache
         .finalizers()
         .iter()
         .any(|name| name == FINALIZER);
-    writes_back && has_members && observed.leader().is_none()
+    writes_back && has_members(desired, observed) && observed.leader().is_none()
 }
 
 /// Returns whether the cache has never served, so that all nodes are empty.
 pub(super) fn is_unused(desired: &Desired<'_>, observed: &Observed) -> bool {
     // A restored cache has no status. But a leader writes the Lease before it stores anything.
-    let has_members = electorate(desired, observed).is_some_and(|it| it != Electorate::Nobody);
-    !observed.has_served && observed.leader().is_none() && !has_members
+    !observed.has_served && observed.leader().is_none() && !has_members(desired, observed)
+}
+
+fn has_members(desired: &Desired<'_>, observed: &Observed) -> bool {
+    electorate(desired, observed).is_some_and(|electorate| electorate != Electorate::Nobody)
 }
 
 /// Returns the electorate in the Lease, or `None` if no proxy has written it.
