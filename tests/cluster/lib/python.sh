@@ -14,9 +14,10 @@ start_python() {
     in_namespace create -f - <<YAML
 apiVersion: v1
 kind: Pod
-metadata: {name: $1}
+metadata: {name: $1, labels: {$test_label: ""}}
 spec:
   nodeName: "$2"
+  hostNetwork: ${on_host_network:-false}
   terminationGracePeriodSeconds: 1
   automountServiceAccountToken: false
   containers:
@@ -53,11 +54,11 @@ client() { in_python "$1" client.py "${@:2}"; }
 # round_trip POD BUCKET: writes a few objects, and reads them.
 round_trip() { client "$1" put "$2" 3 "$mib" && [ "$(client "$1" missing "$2" 3 "$mib")" = 0 ]; }
 
-# start_upstream BYTES: starts a hub and a registry, whose models and image have that size. Sets the
-# variables below, for use in a spec.
+# start_upstream BYTES [BYTES]: starts a hub and a registry, whose models and image have the first
+# size. The model acme/large has the second. Sets the variables below, for use in a spec.
 start_upstream() {
     local address
-    start_python upstream '' "command: [python3, upstream.py, '$1'], readinessProbe: {tcpSocket: {port: 8003}, periodSeconds: 1}"
+    start_python upstream '' "command: [python3, upstream.py, '$1', '${2:-0}'], readinessProbe: {tcpSocket: {port: 8003}, periodSeconds: 1}"
     address=$(in_namespace get pod upstream -o jsonpath='{.status.podIP}')
     hub_url=http://$address:8000
     hub_mirror="{type: HuggingFace, url: '$hub_url', originRedirectHosts: ['$address:8001']}"

@@ -42,9 +42,9 @@ def put(bucket: str, count: int, size: int) -> None:
 
 
 @command
-def missing(bucket: str, count: int, size: int) -> int:
+def missing(bucket: str, count: int, size: int, endpoint: str | None = None) -> int:
     """Returns how many of the objects of `put` are gone."""
-    client = connect()
+    client = connect(endpoint=endpoint)
     gone = 0
     for key in keys(count):
         found = read(client, bucket, key)
@@ -134,6 +134,15 @@ def redis() -> None:
             for expected in lines:
                 reply = replies.readline()
                 assert reply.startswith(expected), f"{words[0]} returned {reply!r}"
+
+
+@command
+def connects(address: str, port: int) -> bool:
+    try:
+        socket.create_connection((address, port), timeout=5).close()
+    except OSError:
+        return False
+    return True
 
 
 @command

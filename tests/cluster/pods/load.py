@@ -21,8 +21,9 @@ from s3 import connect, read
 BUCKET = "data"
 STOP = Path("/files/stop")
 TIMEOUT_SECONDS = 2400
+SLOW_SECONDS = 2
 SIZES = (1_000, 10_000, 100_000, 1_000_000)
-COUNTERS = ("requests", "failed", "connection_errors", "missing", "wrong")
+COUNTERS = ("requests", "slow", "failed", "connection_errors", "missing", "wrong")
 DURATIONS = ("longest", "longest_without_timeout", "longest_after_timeout")
 # The settings that docs/guide/s3.md advises.
 ADVISED = Config(connect_timeout=2, read_timeout=30, retries={"mode": "standard", "max_attempts": 10})
@@ -90,6 +91,8 @@ class Worker:
             if isinstance(error, ReadTimeoutError):
                 self.timed_out_at = self.timed_out_at or time.monotonic()
         self.counts["requests"] += 1
+        if (elapsed := time.monotonic() - begin) > SLOW_SECONDS:
+            self.record("slow", f"{request.__name__} of {key} took {elapsed:.1f} s")
         kind = "longest_after_timeout" if self.timed_out_at else "longest_without_timeout"
         for name, since in (("longest", begin), (kind, self.timed_out_at or begin)):
             self.longest[name] = max(self.longest[name], time.monotonic() - since)

@@ -10,12 +10,12 @@ from botocore.config import Config
 AUTHORITY = "/tls/ca.crt" if os.path.exists("/tls/ca.crt") else None
 
 
-def connect(config: Config | None = None) -> Any:
+def connect(config: Config | None = None, endpoint: str | None = None) -> Any:
     """Returns a client, by default with boto3's own timeouts and retries."""
     # Without one of these variables, boto3 would turn to AWS.
     return boto3.client(
         "s3",
-        endpoint_url=os.environ["AWS_ENDPOINT_URL"],
+        endpoint_url=endpoint or os.environ["AWS_ENDPOINT_URL"],
         aws_access_key_id=os.environ["AWS_ACCESS_KEY_ID"],
         aws_secret_access_key=os.environ["AWS_SECRET_ACCESS_KEY"],
         verify=AUTHORITY,

@@ -1,4 +1,4 @@
-"""Usage: upstream.py BYTES
+"""Usage: upstream.py BYTES BYTES_OF_THE_LARGE_MODEL
 
 Serves a hub on port 8000 of the pod's address, its downloads on 8001, and a registry on 8003.
 The hub's /sent has the number of bytes that they all have sent.
@@ -17,6 +17,7 @@ from mirrors.hub import Hub
 from mirrors.server import Reply, Request, Server, file_reply, json_reply
 
 OCI = "application/vnd.oci.image"
+SHARD_BYTES = 128 << 20
 
 
 class FixedPorts(contextlib.ExitStack):
@@ -52,16 +53,20 @@ class Registry:
         return file_reply(request, data, {"Content-Type": kind, "Docker-Content-Digest": name, "ETag": f'"{name}"'})
 
 
-def main(size: int) -> None:
+def main(size: int, large_size: int) -> None:
     server.LOCAL = os.environ["POD_IP"]
     sandbox = FixedPorts()
     hub = Hub(sandbox)
     for name in ("acme/model", "acme/weights"):
         hub.add(name, model(name, size))
+    shards = [f"{number}.safetensors" for number in range(large_size // SHARD_BYTES)]
+    large = hub.add("acme/large", {path: content(path, SHARD_BYTES) for path in shards})
+    # Hash the files now, or the first listing would time out.
+    large.entries(large.refs["main"])
     hub.intercept = lambda request: json_reply(hub.network.sent) if request.path == "/sent" else None
     Server(sandbox, hub.network, Registry(size).respond)
     signal.pause()
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]))
+    main(int(sys.argv[1]), int(sys.argv[2]))

@@ -75,13 +75,7 @@ host() {
     local victim safe proxies name lost count=10 size=$((2 * mib))
     local protected=(host-proxies host-fronts) caches=(host-proxies host-fronts host-small host-wide)
     local -A survivable
-    if [ ${#kill_host[@]} -eq 0 ] || [ ${#revive_host[@]} -eq 0 ] || [ ${#killable_hosts[@]} -eq 0 ]; then
-        skip "requires KILL_HOST, REVIVE_HOST and KILLABLE_HOSTS" && return
-    fi
-    if [ "$(hosts | wc -l)" -lt 3 ]; then skip "requires three hosts" && return; fi
-    victim=${killable_hosts[RANDOM % ${#killable_hosts[@]}]}
-    has_host "$victim" || fail "KILLABLE_HOSTS: $victim is not a schedulable host"
-    safe=$(hosts | grep -Fxv "$victim" | sed -n 1p)
+    choose_victim || return 0
 
     # Two proxies that are spread over two hosts have one on the victim.
     proxies="proxies: {podTemplate: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {

@@ -228,3 +228,15 @@ describe_manifests() {
     k -n "$ns" get events --sort-by=.metadata.creationTimestamp | tail -n 50 || true
     k -n "$ns" logs deployment/infinicache --tail=50 || true
 }
+
+# Runs the commands of the folders' README as they are written.
+recipe() {
+    [[ $proxy_image == dev.local/* ]] || { skip "requires the default images" && return; }
+    ! k get namespace infinicache >/dev/null 2>&1 || fail "namespace infinicache already exists"
+    (cd "$here" && timeout 900 bash -ec "$(sed -n 's/^\$ //p' deploy/knative/README.md)") | tee "$scratch/recipe"
+    expect "the replies" "$(tail -n 2 "$scratch/recipe" | xargs)" = "OK hello"
+    k -n default exec redis -- redis-cli -h infinicache.infinicache FLUSHALL
+    k -n default delete pod redis --now
+    k label namespace default infinicache.io/clients-
+    k delete namespace infinicache --timeout=900s --request-timeout=0
+}

@@ -74,3 +74,21 @@ zoned() {
     done
     until_true 60 "the nodes have their zone as a label" nodes_have '{.metadata.labels.topology\.kubernetes\.io/zone}' "$zone"
 }
+
+has_pending_nodes() { [ "$(pods_of node '{.status.conditions[?(@.type=="PodScheduled")].reason}' | grep -c Unschedulable)" -eq "$1" ]; }
+
+# Offers only one host to a cache that must survive one, as an autoscaler does when it plans to consolidate.
+packed() {
+    local running
+    new_namespace packed
+    create_cache "code: {survive: Host},
+        nodes: {min: 6, max: 6, nodeSelector: {kubernetes.io/hostname: '$(hostname_of "$(hosts | tail -n 1)")'}}"
+    until_true 300 "the scheduler refuses one node of each three" has_pending_nodes 2
+    await_cache
+    start_app app
+    round_trip app data
+    mapfile -t running < <(pods_of node '' --field-selector status.phase=Running)
+    until_true 180 "the pending pods allow an eviction" evict "${running[0]}"
+    until_true 300 "its pod is gone" are_gone "${running[0]}"
+    expect "lost objects" "$(client app missing data 3 "$mib")" -eq 0
+}

@@ -1,15 +1,28 @@
 # The steps of a first installation.
 
+require_no_operator() {
+    if k get crd caches.infinicache.io >/dev/null 2>&1; then
+        fail "the operator is already installed: run $step before the step operator, or after removed"
+    fi
+}
+install_chart() {
+    helm upgrade --install infinicache "$here/deploy/chart" --namespace "$system" --create-namespace \
+        --set "image=$operator_image,proxyImage=$proxy_image,nodeImage=$node_image" "$@"
+}
+uninstall_chart() {
+    remove_namespaces
+    helm uninstall infinicache --namespace "$system"
+    # The chart keeps the CRD and the doormen.
+    with_operator delete --ignore-not-found --timeout=300s
+}
+
 quickstart() {
     local begin
-    if k get crd caches.infinicache.io >/dev/null 2>&1; then
-        fail "the operator is already installed: run quickstart before the step operator, or after removed"
-    fi
+    require_no_operator
     new_namespace quickstart
 
     begin=$SECONDS
-    helm install infinicache "$here/deploy/chart" --namespace "$system" --create-namespace \
-        --set "image=$operator_image,proxyImage=$proxy_image,nodeImage=$node_image"
+    install_chart
     in_namespace apply -f - <<YAML
 apiVersion: infinicache.io/v1alpha1
 kind: Cache
@@ -22,11 +35,7 @@ YAML
     client app put data 1 "$mib"
     target "from helm install to the first PUT, with 3 commands and a client pod" $((SECONDS - begin)) 60 s
     expect "missing objects" "$(client app missing data 1 "$mib")" -eq 0
-
-    remove_namespaces
-    helm uninstall infinicache --namespace "$system"
-    # The chart keeps the CRD and the doormen.
-    with_operator delete --ignore-not-found --timeout=300s
+    uninstall_chart
 }
 
 is_not_stalled() { ! condition_is Stalled status True; }
@@ -44,4 +53,37 @@ knativeless() {
     until_true 60 "the cache is no longer stalled" is_not_stalled
     start_app app
     round_trip app data
+}
+
+# Creates a namespace and a cache with the command line, and diagnoses them.
+diagnosed() {
+    if [ -z "$cli" ]; then skip "requires CLI" && return; fi
+    use_namespace diagnosed
+    "$cli" cache create "$organisation/media" --runtime "${runtime,,}" --survive host --nodes 9
+    namespaces+=("$organisation")
+    await_cache
+    in_namespace run without-requests --image="$redis_image" --dry-run=server \
+        --overrides="{\"spec\": {\"containers\": [{\"name\": \"redis\", \"image\": \"$redis_image\", \"securityContext\": $context}]}}"
+    "$cli" doctor || fail "the doctor condemns a healthy cluster"
+    expect "warnings" "$(in_namespace get events --field-selector involvedObject.kind=Cache,type=Warning -o jsonpath='{.items[*].reason}')" = ''
+}
+
+# reaches POD ADDRESS PORT
+reaches() { [ "$(client "$1" connects "$2" "$3")" = True ]; }
+
+# Checks what the network policies let a job on the host's network do.
+admitted() {
+    local node address job
+    if [ "$enforces_policies" != true ] || [ "$(hosts | wc -l)" -lt 2 ]; then skip "requires ENFORCES_POLICIES and two hosts" && return; fi
+    new_namespace admitted
+    create_cache 'nodes: {min: 3}'
+    await_cache
+    read -r node address < <(pods_of node '{.spec.nodeName} {.status.podIP}' --field-selector status.phase=Running)
+    # A pod's own host is always admitted.
+    on_host_network=true start_app job "$(hosts | grep -Fxv "$node" | sed -n 1p)"
+    job=$(in_namespace get pod job -o jsonpath='{.status.podIP}')
+    expect "the job reaches a node by default" "$(client job connects "$address" 6382)" = False
+    change_cache "access: {nodeClients: [{ipBlock: {cidr: '$job/32'}}]}"
+    until_true 120 "the job reaches the direct port" reaches job "$address" 6382
+    expect "the job reaches the port for wakes" "$(client job connects "$address" 8080)" = False
 }
