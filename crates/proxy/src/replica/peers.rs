@@ -8,7 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use infinicache_host::{backoff::Backoff, clock, random, task, watch};
@@ -44,8 +44,12 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 /// The maximum number of addresses per name. A name with more is not a set of replicas.
 const MAX_PEERS: usize = 64;
 
-/// The label format that every release can recover, which is assumed until a peer reports its own.
+/// The label format that every release can recover, which is assumed for a peer that does not reply.
 const OLDEST_FORMAT: u8 = 1;
+
+/// How long a new address has the format of the other peers. A drain adds one that replies only seconds
+/// later, and with the oldest format each write-back write would wait for its whole backlog.
+const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The latest status of the other replicas. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -77,6 +81,8 @@ struct PeerEntry {
     /// The label format of the last status. It outlasts the connection, because a peer that is cut
     /// off can still take over, and one that has failed restarts with the same release.
     label_format: u8,
+    /// When `label_format` becomes the oldest, until the first status arrives.
+    reply_deadline: Option<Instant>,
     /// The [`Status::plain_port`] of the last status.
     plain_port: Option<u16>,
     _listening: AbortOnDropHandle<()>,
@@ -123,17 +129,24 @@ impl Peers {
             known.retain(|address, _| found.contains(address));
             self.0.is_resolved.store(true, Relaxed);
         }
+        let now = clock::now();
         for address in found {
             known.entry(*address).or_insert_with(|| {
                 let listening = task::spawn(self.clone().listen(*address));
                 PeerEntry {
                     peer: None,
                     is_tried: false,
-                    label_format: OLDEST_FORMAT,
+                    label_format: self.common_format().borrow(),
+                    reply_deadline: Some(now + FIRST_REPLY_TIMEOUT),
                     plain_port: None,
                     _listening: AbortOnDropHandle::new(listening),
                 }
             });
+        }
+        for entry in known.values_mut() {
+            if entry.reply_deadline.is_some_and(|deadline| deadline <= now) {
+                entry.label_format = OLDEST_FORMAT;
+            }
         }
         self.update_capabilities(&known);
     }
@@ -220,6 +233,7 @@ impl Peers {
             entry.is_tried = true;
             if let Some(status) = &status {
                 entry.label_format = status.label_format.unwrap_or(OLDEST_FORMAT);
+                entry.reply_deadline = None;
                 entry.plain_port = status.plain_port();
             }
             let before = entry.peer.take().map(|it| it.status);
@@ -297,8 +311,12 @@ mod tests {
         assert_eq!(format.borrow(), 7);
 
         peers.update_addresses(&[a, b].into(), true);
+        assert_eq!(format.borrow(), 7, "a peer is starting");
+        peers.known().get_mut(&b).unwrap().reply_deadline = Some(clock::now());
+        peers.update_addresses(&[a, b].into(), true);
         assert_eq!(format.borrow(), OLDEST_FORMAT, "a peer has not replied");
         peers.record_status(b, status(r#","label_format":6"#));
+        peers.update_addresses(&[a, b].into(), true);
         assert_eq!(format.borrow(), 6);
         peers.record_status(b, None);
         assert_eq!(format.borrow(), 6, "a peer has failed");
