@@ -46,6 +46,7 @@ use crate::{
     resource::{
         Cache,
         access::Policies,
+        nodes::Survive,
         units::{self, InvalidField, size_at_least},
     },
     settings::OperatorSettings,
@@ -72,6 +73,8 @@ pub struct Desired<'a> {
     pub links: LinkEncryption,
     /// The number of unschedulable node pods that the disruption budget ignores. It is 0 until it is set.
     pub ignored_pods: usize,
+    /// Whether the scheduler must not put all nodes on one host. A write-back bucket counts once it is set.
+    pub requires_hosts: bool,
     /// The operator's settings.
     pub settings: &'a OperatorSettings,
     /// The names of the cache's objects.
@@ -151,6 +154,7 @@ impl<'a> Desired<'a> {
             features: ClusterFeatures::default(),
             links: LinkEncryption::Off,
             ignored_pods: 0,
+            requires_hosts: cache.spec.code.survive == Some(Survive::Host),
             front_memory: front_memory.transpose()?,
             settings,
             names: Names::of(cache),

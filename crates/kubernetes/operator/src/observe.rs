@@ -94,7 +94,8 @@ pub async fn observe(
     Ok(observed)
 }
 
-async fn list(
+/// Lists a cache's objects of one kind.
+pub(crate) async fn list(
     client: &Client,
     kind: Kind,
     names: &crate::names::Names,

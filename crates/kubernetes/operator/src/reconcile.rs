@@ -21,13 +21,19 @@ use crate::{
     features::ClusterFeatures,
     finalizer,
     hosts::HostList,
+    kinds::Kind,
     metrics::OperatorMetrics,
-    observe::observe,
-    observed::Observed,
+    names::{Names, SET_LABEL},
+    observe::{self, observe},
+    observed::{Observed, ObservedPod, nodes::ObservedNode},
     plan::{ReconcilePlan, content::may_hold_backlog, links, step::PlanStep},
     proxies::Proxies,
     rebalance,
-    resource::{Cache, nodes::Runtime, status::CacheStatus},
+    resource::{
+        Cache,
+        nodes::{Runtime, Survive},
+        status::CacheStatus,
+    },
     settings::OperatorSettings,
     sizing::{self, HostSupply},
     status::{
@@ -160,7 +166,9 @@ async fn attempt(
     let knative = &context.settings.knative_namespace;
     desired.features = ClusterFeatures::detect(&context.client, &cache.spec, knative).await?;
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
-    keep_backlog_awake(&context.proxies, &desired, &observed).await;
+    if may_hold_backlog(&desired, &observed) {
+        keep_nodes_awake(&context.proxies, &cache, &observed.pods).await;
+    }
     // No proxy may write back before the finalizer is in place.
     let is_needed = finalizer::is_needed(&cache, &observed);
     if is_needed != finalizer::is_set(&cache) {
@@ -168,6 +176,7 @@ async fn attempt(
     }
     context.leaders.record(namespace, name, Some(&observed));
     desired.links = links::next_mode(&desired, &observed);
+    desired.requires_hosts |= backlog_requires_hosts(context, &desired, &observed).await?;
     desired.ignored_pods = observed.dispensable_pods();
     let version = Version::of(&cache, &observed, &context.settings.version);
     let fresh = NewSecrets::generate().map_err(|error| Error::Service(error.into()))?;
@@ -210,6 +219,12 @@ async fn refuse(
 ) -> Result<Reconciled, Error> {
     let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
     update_status(caches, context, cache, invalid(cache, stalled), false).await?;
+    // Nothing else is observed, so there may be a backlog without a leader.
+    if finalizer::is_set(cache) {
+        let pods = observe::list(&context.client, Kind::POD, &Names::of(cache)).await?;
+        let pods = Vec::from_iter(pods.iter().map(ObservedPod::read));
+        keep_nodes_awake(&context.proxies, cache, &pods).await;
+    }
     let again = Some(LATER);
     Ok(Reconciled { steps: 0, again })
 }
@@ -239,19 +254,44 @@ async fn record_sizes(
     Ok(Reconciled { steps: 1, again })
 }
 
-/// Does the leader's part for Knative's autoscaler while there is none. Plain pods stay in any case.
-async fn keep_backlog_awake(proxies: &impl Proxies, desired: &Desired<'_>, observed: &Observed) {
-    if observed.runtime == Runtime::Knative && may_hold_backlog(desired, observed) {
-        let nodes = observed.nodes(&desired.names);
-        let awake = nodes.iter().filter(|node| node.is_awake());
-        let hosts = Vec::from_iter(
-            awake.map(|node| format!("{}.{}.svc", node.name, desired.names.namespace)),
-        );
-        join_all(Vec::from_iter(
-            hosts.iter().map(|host| proxies.keep_awake(host)),
-        ))
-        .await;
+/// Does the leader's part for Knative's autoscaler. Plain pods stay in any case.
+async fn keep_nodes_awake(proxies: &impl Proxies, cache: &Cache, pods: &[ObservedPod]) {
+    if cache.spec.nodes.runtime.unwrap_or_default() != Runtime::Knative {
+        return;
     }
+    let namespace = cache.namespace().unwrap_or_default();
+    let running = pods.iter().filter(|pod| !pod.terminating);
+    let nodes = running.filter_map(|pod| pod.node.as_ref());
+    let hosts = Vec::from_iter(nodes.map(|node| format!("{node}.{namespace}.svc")));
+    join_all(Vec::from_iter(
+        hosts.iter().map(|host| proxies.keep_awake(host)),
+    ))
+    .await;
+}
+
+/// Returns whether a write-back bucket's nodes must be on several hosts.
+///
+/// It does not apply on a small cluster, where pods would stay pending. Once it applies it stays, because
+/// the hosts that an autoscaler removes must not lift it.
+async fn backlog_requires_hosts(
+    context: &Context<impl Proxies>,
+    desired: &Desired<'_>,
+    observed: &Observed,
+) -> Result<bool, Error> {
+    let buckets = desired.cache.spec.buckets.iter().flatten();
+    let mut settings = buckets.filter_map(|bucket| bucket.write_back.as_ref());
+    if settings.all(|write_back| write_back.survive == Some(Survive::Nodes)) {
+        return Ok(false);
+    }
+    let has_set = |node: &ObservedNode<'_>| {
+        node.live.data["spec"]["template"]["metadata"]["labels"][SET_LABEL].is_string()
+    };
+    if observed.nodes(&desired.names).iter().any(has_set) {
+        return Ok(true);
+    }
+    let pod = desired.node_pod();
+    // An affinity may allow fewer hosts than the list has.
+    Ok(pod["affinity"].is_null() && context.hosts.for_pod(&context.client, &pod).await?.len() >= 3)
 }
 
 /// Stops exporting the conditions of a deleted cache, and polling its leader.

@@ -14,7 +14,7 @@ use crate::{
     kinds::Kind,
     names::{SET_LABEL, TEMPLATE_LABEL},
     quantity,
-    resource::nodes::{ClassNodes, Runtime, Survive},
+    resource::nodes::{ClassNodes, Runtime},
 };
 
 /// The CPU and memory requests of Knative's sidecar in a node's pod.
@@ -92,7 +92,7 @@ impl Desired<'_> {
 
     fn spread(&self, template: &mut Value, number: usize) {
         let mut constraints = hosts::spread_by(&self.names.selector("node"), TEMPLATE_LABEL);
-        if self.cache.spec.code.survive == Some(Survive::Host) {
+        if self.requires_hosts {
             // Autoscalers ignore preferences. A requirement for the whole pool would let one full host
             // limit all others, whereas any two hosts satisfy this one.
             let mut required = constraints[0].clone();

@@ -100,3 +100,24 @@ async fn surviving_a_host_requires_two_but_not_the_full_code() {
         assert_eq!([&required["maxSkew"], &required["minDomains"]], [2, 2]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_back_requires_two_hosts_once_there_were_three() {
+    let bucket = json!({ "name": "ckpt", "origin": "s3://mine", "writeBack": {} });
+    let world = serving(plain(json!({ "buckets": [bucket] })), 3).await;
+    let is_required = async || {
+        world.run("media", 20, 30).await;
+        let template = world.template(Kind::DEPLOYMENT, &world.nodes()[0]);
+        template["spec"]["topologySpreadConstraints"][1]["whenUnsatisfiable"] == "DoNotSchedule"
+    };
+    world.add_host("a", json!({})).await;
+    assert!(!is_required().await);
+    for host in ["b", "c"] {
+        world.add_host(host, json!({})).await;
+    }
+    assert!(is_required().await);
+    world.edit_cache("media", |cache| {
+        cache["spec"]["nodes"]["nodeSelector"] = json!({ "pool": "empty" })
+    });
+    assert!(is_required().await);
+}

@@ -93,6 +93,16 @@ async fn nodes_are_kept_awake_and_unchanged_while_no_proxy_leads() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_are_kept_awake_while_the_spec_is_invalid() {
+    let world = with_backlog().await;
+    world.edit_cache("media", |cache| {
+        cache["spec"]["nodes"]["surviveOutage"] = json!("2d")
+    });
+    world.reconcile("media").await.unwrap();
+    assert_eq!(world.pools().of("media").kept_awake.len(), 5);
+}
+
+#[tokio::test(start_paused = true)]
 async fn deletion_ends_at_the_timeout_even_with_an_invalid_spec() {
     for (spec, minutes) in [
         (json!({}), 61),
