@@ -21,6 +21,7 @@ pub mod link;
 pub mod local;
 pub mod maybe_tls;
 mod read_ahead;
+mod records;
 pub mod shared;
 #[cfg(feature = "simulation")]
 pub mod simulation;

@@ -5,7 +5,10 @@
 //! the pool's secret over the session's [`Binding`] before they trust the link.
 //!
 //! A port serves plain and encrypted links, and tells them apart by their first bytes.
+//!
+//! rustls performs the handshake, and `records` the rest.
 
+mod handshake;
 mod key;
 
 use std::{
@@ -16,20 +19,17 @@ use std::{
 };
 
 use tokio::time;
-use tokio_rustls::{
-    TlsAcceptor, TlsConnector, TlsStream,
-    rustls::{
-        ClientConfig, ConnectionCommon, ServerConfig, client::Resumption,
-        server::AlwaysResolvesServerRawPublicKeys, version::TLS13,
-    },
+use tokio_rustls::rustls::{
+    CipherSuite, ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection,
+    client::Resumption, crypto::CryptoProvider, server::AlwaysResolvesServerRawPublicKeys,
+    version::TLS13,
 };
 
-use self::key::KeyVerifier;
+use self::{handshake::TrafficSecrets, key::KeyVerifier};
 use crate::{
     Stream,
-    maybe_tls::{MaybeTlsReader, MaybeTlsWriter, encrypted, plain},
-    read_ahead::ReadAhead,
-    tls::provider,
+    maybe_tls::{MaybeTlsReader, MaybeTlsWriter, plain},
+    tls,
 };
 
 /// The first bytes of a `ClientHello`. As the start of a frame they would announce over 64 KiB,
@@ -38,12 +38,6 @@ const TLS_START: [u8; 3] = [0x16, 3, 1];
 
 /// The protocol name, which distinguishes a link from other TLS connections.
 const ALPN: &[u8] = b"infinicache-link";
-
-/// The exporter label for channel bindings, from RFC 9266.
-const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
-
-/// The most bytes that are encrypted for one write: half of a unit, and its header.
-const WRITE_BYTES: usize = 132 << 10;
 
 /// The delay before peeking again at a connection that has sent only part of [`TLS_START`].
 const PEEK_INTERVAL: Duration = Duration::from_millis(20);
@@ -95,25 +89,39 @@ impl LinkStream {
     }
 
     async fn connect(stream: Stream, verifier: KeyVerifier) -> io::Result<Self> {
-        let connector = TlsConnector::from(client_config(verifier)?);
+        let secrets = Arc::new(TrafficSecrets::default());
+        let mut config = client_config(verifier)?;
+        config.key_log = secrets.clone();
         // An IP address is not sent to the server, and the verifier ignores it.
         let name = Ipv4Addr::UNSPECIFIED.into();
-        let mut stream = Box::pin(connector.connect(name, ReadAhead::new(stream))).await?;
-        let binding = prepare(stream.get_mut().1)?;
-        Ok(Self::encrypted(stream.into(), binding))
+        let session = ClientConnection::new(config.into(), name).map_err(io::Error::other)?;
+        Box::pin(Self::encrypted(stream, session.into(), &secrets)).await
     }
 
-    fn encrypted(stream: TlsStream<ReadAhead>, binding: Binding) -> Self {
-        let (reader, writer) = encrypted(stream);
-        Self {
-            reader,
-            writer,
+    async fn encrypted(
+        stream: Stream,
+        session: Connection,
+        secrets: &TrafficSecrets,
+    ) -> io::Result<Self> {
+        let (reader, writer, binding) = handshake::complete(stream, session, secrets).await?;
+        Ok(Self {
+            reader: MaybeTlsReader::Link(reader.into()),
+            writer: MaybeTlsWriter::Link(writer.into()),
             binding: Some(binding),
-        }
+        })
     }
 }
 
-fn client_config(verifier: KeyVerifier) -> io::Result<Arc<ClientConfig>> {
+/// Returns the algorithms of links. Every release prefers this cipher.
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(tls::provider());
+    provider
+        .cipher_suites
+        .retain(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider.into()
+}
+
+fn client_config(verifier: KeyVerifier) -> io::Result<ClientConfig> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
@@ -122,14 +130,8 @@ fn client_config(verifier: KeyVerifier) -> io::Result<Arc<ClientConfig>> {
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN.into()];
     config.resumption = Resumption::disabled();
-    Ok(Arc::new(config))
-}
-
-/// Prepares an established session for units, and returns its binding.
-fn prepare<Side>(session: &mut ConnectionCommon<Side>) -> io::Result<Binding> {
-    session.set_buffer_limit(Some(WRITE_BYTES));
-    let binding = session.export_keying_material(Binding::default(), BINDING_LABEL, None);
-    binding.map_err(io::Error::other)
+    config.enable_secret_extraction = true;
+    Ok(config)
 }
 
 /// The accepting end of links. It generates its key on first use.
@@ -162,10 +164,11 @@ impl LinkServer {
         if !starts_handshake(&stream).await? {
             return Ok(LinkStream::plain(stream));
         }
-        let acceptor = TlsAcceptor::from(self.identity()?.config.clone());
-        let mut stream = Box::pin(acceptor.accept(ReadAhead::new(stream))).await?;
-        let binding = prepare(stream.get_mut().1)?;
-        Ok(LinkStream::encrypted(stream.into(), binding))
+        let secrets = Arc::new(TrafficSecrets::default());
+        let mut config = ServerConfig::clone(&self.identity()?.config);
+        config.key_log = secrets.clone();
+        let session = ServerConnection::new(config.into()).map_err(io::Error::other)?;
+        Box::pin(LinkStream::encrypted(stream, session.into(), &secrets)).await
     }
 
     fn identity(&self) -> io::Result<&Identity> {
@@ -181,6 +184,7 @@ impl LinkServer {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key.into())));
         config.alpn_protocols = vec![ALPN.into()];
         config.send_tls13_tickets = 0;
+        config.enable_secret_extraction = true;
         Ok(self.0.get_or_init(|| Identity {
             config: Arc::new(config),
             fingerprint,

@@ -15,7 +15,11 @@ use tokio::{
 use tokio_rustls::TlsStream;
 
 use crate::{
-    ReadHalf, Stream, WriteHalf, migrate, read_ahead::ReadAhead, renew, zero_copy::ZeroCopyWrite,
+    ReadHalf, Stream, WriteHalf, migrate,
+    read_ahead::ReadAhead,
+    records::{reader::RecordReader, writer::RecordWriter},
+    renew,
+    zero_copy::ZeroCopyWrite,
 };
 
 /// The read half of a plain or TLS connection.
@@ -25,6 +29,8 @@ pub enum MaybeTlsReader {
     Plain(ReadHalf),
     /// A TLS connection.
     Tls(tokio::io::ReadHalf<TlsStream<ReadAhead>>),
+    /// An encrypted [link](crate::link).
+    Link(Box<RecordReader>),
     /// A connection [within the process](crate::local).
     Local(DuplexStream),
 }
@@ -36,6 +42,8 @@ pub enum MaybeTlsWriter {
     Plain(WriteHalf),
     /// A TLS connection.
     Tls(TlsWriter),
+    /// An encrypted [link](crate::link).
+    Link(Box<RecordWriter>),
     /// A connection [within the process](crate::local).
     Local(DuplexStream),
 }
@@ -88,6 +96,10 @@ pub fn migrate_maybe_tls(
             let writer = TlsWriter { stream, ..writer };
             Ok((MaybeTlsReader::Tls(reader), MaybeTlsWriter::Tls(writer)))
         }
+        (MaybeTlsReader::Link(mut reader), MaybeTlsWriter::Link(mut writer)) => {
+            (reader.socket, writer.socket) = migrate(reader.socket, writer.socket, runtime)?;
+            Ok((MaybeTlsReader::Link(reader), MaybeTlsWriter::Link(writer)))
+        }
         halves @ (MaybeTlsReader::Local(_), MaybeTlsWriter::Local(_)) => Ok(halves),
         _ => Err(io::Error::other(
             "the halves belong to different connections",
@@ -115,6 +127,7 @@ impl AsyncRead for MaybeTlsReader {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_read(context, buffer),
             Self::Tls(half) => Pin::new(half).poll_read(context, buffer),
+            Self::Link(half) => half.poll_read(context, buffer),
             Self::Local(half) => Pin::new(half).poll_read(context, buffer),
         }
     }
@@ -132,6 +145,7 @@ impl AsyncWrite for MaybeTlsWriter {
             }
             Self::Plain(half) => Pin::new(half).poll_write(context, bytes),
             Self::Tls(half) => half.write(context, &[io::IoSlice::new(bytes)]),
+            Self::Link(half) => half.poll_write(context, &[io::IoSlice::new(bytes)]),
             Self::Local(half) => Pin::new(half).poll_write(context, bytes),
         }
     }
@@ -144,6 +158,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => half.poll_write_zero_copy(context, slices),
             Self::Tls(half) => half.write(context, slices),
+            Self::Link(half) => half.poll_write(context, slices),
             Self::Local(half) => Pin::new(half).poll_write_vectored(context, slices),
         }
     }
@@ -156,6 +171,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_flush(context),
             Self::Tls(half) => Pin::new(&mut half.stream).poll_flush(context),
+            Self::Link(half) => half.poll_flush(context),
             Self::Local(half) => Pin::new(half).poll_flush(context),
         }
     }
@@ -164,6 +180,7 @@ impl AsyncWrite for MaybeTlsWriter {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_shutdown(context),
             Self::Tls(half) => Pin::new(&mut half.stream).poll_shutdown(context),
+            Self::Link(half) => half.poll_shutdown(context),
             Self::Local(half) => Pin::new(half).poll_shutdown(context),
         }
     }
