@@ -35,6 +35,10 @@ use crate::acceptor::Acceptor;
 /// delay, so a flapping link does not cause rapid reconnects.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
+/// The first failures in a row that do not raise the delay. The next leader waits for a terminating pod, which it
+/// cannot wake, and so do its clients.
+const QUICK_RETRIES: u32 = 16;
+
 /// How long the node retries a proxy before it gives up and waits for the next wake.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
@@ -176,7 +180,11 @@ impl Session {
             self.dialling = None;
             return false;
         }
-        dialling.due = now + BACKOFF.jittered(dialling.failures, random as u32);
+        let doublings = dialling
+            .failures
+            .saturating_sub(QUICK_RETRIES)
+            .max(dialling.failures.min(1));
+        dialling.due = now + BACKOFF.jittered(doublings, random as u32);
         dialling.failures = dialling.failures.saturating_add(1);
         if let Some(other) = &mut dialling.other {
             std::mem::swap(&mut dialling.wake, other);
@@ -388,8 +396,9 @@ mod tests {
             waits.push((due - now).as_millis());
             now = due;
         }
-        assert_eq!(waits[..7], [50, 100, 200, 400, 800, 1600, 2500]);
-        assert!(waits[7..].iter().all(|&wait| wait == 2500));
+        assert!(waits[..18].iter().all(|&wait| wait <= 100));
+        waits.dedup();
+        assert_eq!(waits, [50, 100, 200, 400, 800, 1600, 2500]);
         assert!(now >= start + GIVE_UP_AFTER);
         assert!(session.next().is_none());
 

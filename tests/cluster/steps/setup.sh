@@ -76,7 +76,8 @@ admitted() {
     local node address job
     if [ "$enforces_policies" != true ] || [ "$(hosts | wc -l)" -lt 2 ]; then skip "requires ENFORCES_POLICIES and two hosts" && return; fi
     new_namespace admitted
-    create_cache 'nodes: {min: 3}'
+    # On a few networks, the default selector would match the job.
+    create_cache 'nodes: {min: 3}, access: {clients: [{podSelector: {matchLabels: {app: other}}}]}'
     await_cache
     read -r node address < <(pods_of node '{.spec.nodeName} {.status.podIP}' --field-selector status.phase=Running)
     # A pod's own host is always admitted.

@@ -10,7 +10,7 @@ drained() {
     if [ ${#killable_hosts[@]} -lt 3 ]; then skip "requires three KILLABLE_HOSTS" && return; fi
     new_namespace drained
     start_origin
-    create_cache "nodes: {min: 6, max: 6, memory: 1Gi}, $write_back"
+    create_cache "nodes: {min: 6, memory: null, cpu: null}, proxies: null, $write_back"
     await_cache
     start_app app
     client app put data "$count" $((4 * mib))

@@ -206,6 +206,13 @@ impl Peers {
         !known.is_empty() && known.values().all(|it| it.is_tried)
     }
 
+    /// Returns whether there is an address that has never replied.
+    pub(crate) fn has_unreached(&self) -> bool {
+        self.known()
+            .values()
+            .any(|entry| entry.reply_deadline.is_some())
+    }
+
     /// Returns a receiver that is notified when a peer's status changes.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
@@ -312,6 +319,7 @@ mod tests {
 
         peers.update_addresses(&[a, b].into(), true);
         assert_eq!(format.borrow(), 7, "a peer is starting");
+        assert!(peers.has_unreached());
         peers.known().get_mut(&b).unwrap().reply_deadline = Some(clock::now());
         peers.update_addresses(&[a, b].into(), true);
         assert_eq!(format.borrow(), OLDEST_FORMAT, "a peer has not replied");
@@ -320,6 +328,7 @@ mod tests {
         assert_eq!(format.borrow(), 6);
         peers.record_status(b, None);
         assert_eq!(format.borrow(), 6, "a peer has failed");
+        assert!(!peers.has_unreached());
 
         peers.record_status(b, status(""));
         assert_eq!(format.borrow(), OLDEST_FORMAT, "a peer was rolled back");

@@ -323,6 +323,8 @@ async fn follow_or_lead(
                 };
                 let is_allowed = if replica.metrics.has_served() {
                     candidacy.passes_pre_vote(&last.members, vacant).await
+                } else if startup.may_have_successor() && replica.peers.has_unreached() {
+                    false
                 } else {
                     candidacy.is_released || !startup.has_leader(&**witness).await
                 };

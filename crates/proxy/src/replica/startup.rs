@@ -13,12 +13,18 @@ use tokio::time;
 /// How long a replica waits for the witness before it proceeds without it.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long a new replica leaves a pool with members to a peer that it has not reached. Network policies admit a
+/// new pod seconds late, and in a drain that peer is just taking over.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The state that a replica has read from the witness.
 #[derive(Debug, Default)]
 pub(crate) struct Startup {
     last: Option<Record>,
     /// The time by which the leader that last changed the record will have changed it again.
     led_until: Option<Instant>,
+    /// The time until which a peer may be succeeding the leader in the first record.
+    succeeded_until: Option<Instant>,
 }
 
 impl Startup {
@@ -36,10 +42,22 @@ impl Startup {
         self.led_until.is_some_and(|it| clock::now() < it) && !fail_point("pre_vote_at_witness")
     }
 
+    /// Returns whether a peer that has not replied yet may be taking over.
+    pub(crate) fn may_have_successor(&self) -> bool {
+        self.succeeded_until
+            .is_some_and(|until| clock::now() < until)
+    }
+
     async fn read(&mut self, witness: &dyn Witness) {
         let Ok(Ok(Some((record, _)))) = time::timeout(TIMEOUT, witness.read()).await else {
             return;
         };
+        if self.last.is_none()
+            && record.electorate != Electorate::Nobody
+            && !fail_point("held_witness_is_watched")
+        {
+            self.succeeded_until = Some(clock::now() + PEER_TIMEOUT);
+        }
         let may_be_led = match self.last.replace(record) {
             Some(last) => last != record,
             // Without members, a candidate fences no node, and waits for the record to expire itself.

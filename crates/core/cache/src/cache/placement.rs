@@ -258,7 +258,38 @@ impl Placement {
     /// Narrows `widest` to the available nodes of `class`. Only memory waits for doubtful nodes or
     /// accepts less than the pool's parity, because it is the last resort.
     pub(crate) fn narrowed(&self, widest: Code, class: NodeClass) -> Result<Code, Error> {
+        self.narrowed_to(&self.nodes.availability().usable_in(class), widest, class)
+    }
+
+    /// Like [`Self::narrowed`], but also does without a few nodes that are being replaced, and starts their
+    /// successors. Otherwise all writes would wait for each new pod of a drain.
+    async fn code_for_now(&self, widest: Code, class: NodeClass) -> Result<Code, Error> {
         let usable = self.nodes.availability().usable_in(class);
+        let replaced = Vec::from_iter(usable.iter().filter(|node| node.is_being_replaced));
+        let others = usable
+            .iter()
+            .filter(|node| !node.doubtful && !node.is_being_replaced)
+            .count();
+        if (1..=widest.parity()).contains(&replaced.len())
+            && (widest.parity() + 1..widest.width()).contains(&others)
+        {
+            for node in replaced {
+                self.nodes
+                    .availability()
+                    .ensure(node.node, clock::now())
+                    .await;
+            }
+            return Ok(within(widest, others));
+        }
+        self.narrowed_to(&usable, widest, class)
+    }
+
+    fn narrowed_to(
+        &self,
+        usable: &[Usable],
+        widest: Code,
+        class: NodeClass,
+    ) -> Result<Code, Error> {
         let healthy = usable.iter().filter(|node| !node.doubtful).count();
         let code = |nodes| widest.for_nodes(nodes);
         let full = code(healthy).filter(|it| it.parity() == widest.parity());
@@ -354,7 +385,9 @@ impl Placement {
         proposal: &[MemberId],
         survive: Survive,
     ) -> Result<(Code, Vec<Arc<Member>>), Error> {
-        let code = self.narrowed(self.within_width(full, class), class)?;
+        let code = self
+            .code_for_now(self.within_width(full, class), class)
+            .await?;
         if self.is_too_early(full, class, code) {
             // Without a member, nothing else would wake the nodes or start the timeout.
             for usable in self.nodes.availability().usable_in(class) {

@@ -34,6 +34,8 @@ pub struct Usable {
     pub waking: bool,
     /// True if its wakes fail or its member is unresponsive, so that waiting for it is unwise.
     pub doubtful: bool,
+    /// True if its pod has been told to stop, and no successor has joined yet.
+    pub is_being_replaced: bool,
 }
 
 /// The component that finds usable nodes.
@@ -124,6 +126,7 @@ impl Availability {
                 site: state.site.clone(),
                 waking: state.lifecycle.state() == NodeState::Waking,
                 doubtful: state.lifecycle.is_doubtful(now),
+                is_being_replaced: state.lifecycle.is_being_replaced(),
             })
         };
         let nodes = self.nodes.all();

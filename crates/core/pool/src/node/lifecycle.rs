@@ -153,6 +153,15 @@ impl Lifecycle {
         self.is_failing() || self.has_missed_recovery || is_silent
     }
 
+    /// Returns whether its member is draining, or has left while its successor is starting.
+    pub(crate) fn is_being_replaced(&self) -> bool {
+        match self.phase {
+            LifecyclePhase::Member(member) => member.is_draining(),
+            LifecyclePhase::Asleep => self.wakes.awaited.is_some(),
+            LifecyclePhase::Waking => false,
+        }
+    }
+
     /// Records that recovery went ahead without some members. A pending wake then probably
     /// goes to a dead host, and writes should not wait for its deadline.
     pub(crate) fn missed_recovery(&mut self) {

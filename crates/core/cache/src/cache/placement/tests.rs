@@ -36,6 +36,7 @@ impl Nodes {
             capacity: 0,
             waking: false,
             doubtful: false,
+            is_being_replaced: false,
             site: Site::default(),
         };
         (0..self.wakes.len()).map(usable).collect()
