@@ -63,6 +63,36 @@ async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
 }
 
 #[tokio::test]
+async fn memory_of_a_deleted_value_serves_the_next_within_the_capacity() {
+    let cluster = Cluster::start(|up| up.nodes(1).code(1, 0).memory("32MiB")).await;
+    let mut redis = cluster.redis().await;
+    let until_spare = async |bytes: Range<u64>| {
+        until(&format!("{bytes:?} bytes are spare"), async || {
+            let spare = cluster
+                .metrics()
+                .await
+                .total("infinicache_node_spare_bytes") as u64;
+            bytes.contains(&spare).then_some(())
+        })
+        .await;
+    };
+    set(&mut redis, &[(0, 12 << 20), (1, 12 << 20)]).await;
+    redis.del::<_, ()>(0).await.unwrap();
+    until_spare(12 * MIB..13 * MIB).await;
+    set(&mut redis, &[(2, 4 << 20)]).await;
+    until_spare(8 * MIB..9 * MIB).await;
+    // Small values cannot use those buffers, but need their room.
+    set(
+        &mut redis,
+        &Vec::from_iter((3..771).map(|key| (key, 16_000))),
+    )
+    .await;
+    until_spare(MIB..5 * MIB).await;
+    redis::cmd("FLUSHALL").exec_async(&mut redis).await.unwrap();
+    until_spare(0..1).await;
+}
+
+#[tokio::test]
 async fn resident_memory_tracks_accounted_bytes() {
     let memory = format!("{}MiB", CAPACITY / MIB);
     let cluster = Cluster::start(|up| up.nodes(1).code(1, 0).memory(&memory)).await;

@@ -25,6 +25,7 @@ use infinicache_wire::{
     ByeReason, Decoder, Frame, FrameError, Kind, LinkEncryption, MAX_PAYLOAD, Outbox, Reply,
     Request, frame::NO_REPLY_ID,
 };
+use infinicache_zero_copy::spare;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     task::JoinSet,
@@ -158,7 +159,7 @@ impl Link {
         Self {
             rights,
             stream,
-            decoder,
+            decoder: decoder.allocate_with(spare::allocate),
             outbox: Outbox::new(),
             deferred: 0,
             input: 0,

@@ -52,6 +52,11 @@ impl Counters {
                 report.dead_bytes,
             ),
             (
+                "spare",
+                "Memory of deleted chunks that is kept for the next writes",
+                report.spare_bytes,
+            ),
+            (
                 "resident",
                 "Resident memory of the process",
                 report.resident_bytes,

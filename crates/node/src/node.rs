@@ -8,6 +8,7 @@ use infinicache_daemon::{SecretSource, memory, signals};
 use infinicache_host::{clock, random, task};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_wire::{InstanceId, footprint};
+use infinicache_zero_copy::spare;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     task::JoinSet,
@@ -92,6 +93,9 @@ pub struct Node {
 ///
 /// Returns the errors of [`run`].
 pub fn run_process(config: Config) -> anyhow::Result<()> {
+    if config.disk.is_none() {
+        spare::enable();
+    }
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { run(config, signals::stop()?.boxed()).await })
 }
@@ -291,5 +295,6 @@ async fn tick(supervisor: Arc<Supervisor>) {
     loop {
         ticks.tick().await;
         supervisor.instance.service.expire(clock::now());
+        spare::tick(supervisor.instance.service.used());
     }
 }

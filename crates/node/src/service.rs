@@ -11,6 +11,7 @@ use std::{
 
 use infinicache_host::fail_point;
 use infinicache_wire::{ChunkId, Reply, Request, checksum, message::NodeReport};
+use infinicache_zero_copy::spare;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
@@ -266,6 +267,7 @@ impl Service {
             bytes_in: counters.bytes_in.get(),
             bytes_out: counters.bytes_out.get(),
             resident_bytes: self.resident.bytes(now),
+            spare_bytes: spare::bytes(),
         }
     }
 
@@ -334,6 +336,7 @@ impl Service {
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Store) -> T) -> T {
         let mut store = self.store();
         let outcome = change(&mut store);
+        spare::limit(store.limits().capacity.saturating_sub(store.usage().used));
         if store.is_vacant() {
             self.until_empty.notify_one();
         }

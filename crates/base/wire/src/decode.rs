@@ -60,6 +60,8 @@ pub struct Decoder {
     /// True if the expected length was wrong. Payloads are then copied out of `ahead`, because a
     /// small one would keep the entire allocation alive.
     is_oversized: bool,
+    /// The source of buffers for large payloads, instead of the allocator.
+    allocate: Option<fn(usize) -> BytesMut>,
 }
 
 impl Decoder {
@@ -84,6 +86,13 @@ impl Decoder {
     #[must_use]
     pub fn avoid_page_alignment(mut self) -> Self {
         self.lead = PAYLOAD_OFFSET;
+        self
+    }
+
+    /// Takes the buffers of large payloads from `allocate`, which returns an empty one of that capacity.
+    #[must_use]
+    pub fn allocate_with(mut self, allocate: fn(usize) -> BytesMut) -> Self {
+        self.allocate = Some(allocate);
         self
     }
 
@@ -119,7 +128,10 @@ impl Decoder {
             let room = capacity.min(length + SHORT_READ_AHEAD);
             if self.payload.capacity() == 0 {
                 // A buffer that owns all of its last page can be sent without a copy.
-                self.payload = offset_buffer(self.lead, capacity);
+                self.payload = match self.allocate {
+                    Some(allocate) => allocate(capacity),
+                    None => offset_buffer(self.lead, capacity),
+                };
                 let head = self.ahead.len().min(length);
                 self.payload.put((&mut self.ahead).take(head));
             }

@@ -323,6 +323,8 @@ pub struct NodeReport {
     pub bytes_out: u64,
     /// Resident memory of the process.
     pub resident_bytes: u64,
+    /// Memory of deleted chunks that is kept for the next writes.
+    pub spare_bytes: u64,
 }
 
 #[cfg(test)]

@@ -10,12 +10,14 @@
 //! copy would.
 //!
 //! - `registry`: the registered buffers, and their release;
+//! - [`spare`]: released buffers that wait for their next use;
 //! - `splice`: the system calls, and the fallback to copying.
 
 #![deny(unsafe_code)]
 
 #[cfg(target_os = "linux")]
 mod registry;
+pub mod spare;
 #[cfg(target_os = "linux")]
 mod splice;
 #[cfg(all(test, target_os = "linux"))]

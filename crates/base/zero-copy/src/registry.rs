@@ -17,6 +17,8 @@ use rustix::{
     param::page_size,
 };
 
+use crate::spare;
+
 /// The whole pages of each registered buffer, by their first address.
 static REGIONS: RwLock<BTreeMap<usize, Region>> = RwLock::new(BTreeMap::new());
 
@@ -109,7 +111,9 @@ impl AsRef<[u8]> for Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         let region = REGIONS.write().remove(&whole_pages(&self.0).start);
-        if region.is_some_and(|it| it.is_shared.into_inner()) && !unmap(&mut self.0) {
+        if region.is_some_and(|region| !region.is_shared.into_inner()) {
+            spare::recycle(mem::take(&mut self.0));
+        } else if !unmap(&mut self.0) {
             // Reusing the memory could send one client's bytes to another.
             mem::forget(mem::take(&mut self.0));
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::{
     registry::register,
+    spare,
     splice::{break_pipe, is_refused, kernel_splices, write},
 };
 
@@ -73,13 +74,18 @@ fn first_send_is_copied_and_so_is_a_buffer_with_other_references() {
 fn reuse_of_freed_memory_does_not_change_bytes_in_flight() {
     // Small enough that the allocator keeps the memory.
     const LENGTH: usize = 100_000;
+    spare::enable();
     let (sender, mut receiver) = connection();
     let shared = AtomicU64::new(0);
     let unit = register(pattern(LENGTH), 0);
     let written = write(&sender, &[IoSlice::new(&unit)], &shared).unwrap();
     assert!(shared.load(Relaxed) > 0 || !kernel_splices());
     drop((unit, sender));
-    let reused = Vec::from_iter((0..16).map(|_| vec![0xff_u8; LENGTH]));
+    let reused = Vec::from_iter((0..16).map(|_| {
+        let mut buffer = spare::allocate(LENGTH);
+        buffer.resize(LENGTH, 0xff);
+        buffer
+    }));
     let mut received = Vec::new();
     receiver.read_to_end(&mut received).unwrap();
     assert!(received == pattern(written));
