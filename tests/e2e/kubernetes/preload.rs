@@ -1,11 +1,11 @@
 //! Tests declared content in a pool that grows, and in a proxy that restarts with other sources.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use axum::Router;
 use infinicache_wire::cache_report::{CacheReport, MAX_NODES_ANNOTATION};
 use serde_json::json;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::sleep};
 
 use super::platform::Platform;
 use crate::{cluster::until, processes::ports, scratch::Scratch};
@@ -42,6 +42,14 @@ async fn load(platform: &mut Platform, variable: &str, sources: &str) -> CacheRe
     until("the sources are loaded", async || {
         let report = platform.report().await;
         if nodes < 6 && report.wanted_nodes > Some(nodes) {
+            if nodes == 3 && sources == "files/model" {
+                // Waiting longer cannot fail this.
+                sleep(Duration::from_secs(1)).await;
+                assert!(
+                    platform.report().await.used_bytes < 1 << 20,
+                    "the load did not wait for nodes"
+                );
+            }
             platform
                 .serve(platform.service(&format!("infinicache-node-{nodes}")))
                 .await;

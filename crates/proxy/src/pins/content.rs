@@ -298,9 +298,12 @@ impl<'a> Content<'a> {
         if let Some(first) = missing.first() {
             let bytes = missing
                 .iter()
-                .map(|object| object.size.saturating_sub(self.cached_bytes_of(object)));
+                .map(|object| object.size.saturating_sub(self.cached_bytes_of(object)))
+                .sum();
+            // A page that waits too long for room is dropped, and the origin has to send it again.
             self.cache
-                .expect_bytes(first.name.text().as_bytes(), bytes.sum());
+                .until_grown_for(first.name.text().as_bytes(), bytes)
+                .await;
         }
         let mut missing = missing.into_iter();
         let mut fetches = FuturesUnordered::new();

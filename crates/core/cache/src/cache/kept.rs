@@ -69,6 +69,13 @@ impl Cache {
         }
     }
 
+    /// Like [`Self::expect_bytes`], and waits for as long as those nodes keep arriving.
+    pub async fn until_grown_for(&self, key: &[u8], bytes: u64) {
+        if bytes > 0 && self.writes().placement.classes_for(key)[0].is_memory() {
+            self.writes().growth.until_grown_for(bytes).await;
+        }
+    }
+
     /// Returns whether further nodes may start on further hosts, and so allow a wider code.
     pub fn may_gain_hosts(&self) -> bool {
         let code = self.settings().code;
@@ -83,7 +90,7 @@ impl Cache {
             && awake < self.max_capacities(class).len()
     }
 
-    /// Wakes nodes if none is awake, and returns whether they are within the time that a write waits.
+    /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
     pub async fn wake_first_nodes(&self) -> bool {
         let is_awake = || !self.nodes().members().all().is_empty();
         if !is_awake() {

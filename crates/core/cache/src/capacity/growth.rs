@@ -264,6 +264,17 @@ impl Growth {
         self.update(|sizing| self.expect_in(sizing, bytes));
     }
 
+    /// Like [`Self::expect`], and waits for those nodes until none has arrived for a minute.
+    pub(crate) async fn until_grown_for(&self, bytes: u64) {
+        let must_wait = |sizing: &mut Sizing| {
+            self.expect_in(sizing, bytes);
+            sizing.is_growing() && sizing.expects_node(clock::now())
+        };
+        while self.update(must_wait) && !self.policy.wait_limit.is_zero() {
+            time::sleep(POLL).await;
+        }
+    }
+
     fn expect_in(&self, sizing: &mut Sizing, bytes: u64) {
         let before = sizing.requested_nodes();
         sizing.expect(bytes, clock::now());

@@ -192,6 +192,11 @@ impl Sizing {
             .max(self.requested)
     }
 
+    /// Returns whether the width or the nodes that were requested are still missing.
+    pub(crate) fn is_growing(&self) -> bool {
+        self.width < self.target || self.requested_nodes() > self.supply.awake
+    }
+
     pub(crate) fn supply(&self) -> Supply {
         self.supply
     }
