@@ -55,6 +55,11 @@ mod long {
     }
 
     #[test]
+    fn revalidation() {
+        run("unittest --verbose --buffer write_back.test_revalidation");
+    }
+
+    #[test]
     fn giving_up() {
         run("unittest --verbose --buffer write_back.test_give_up");
     }

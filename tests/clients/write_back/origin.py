@@ -93,7 +93,7 @@ class Relay(http.server.BaseHTTPRequestHandler):
             document = b"<Error><Code>SlowDown</Code></Error>"
             return self.reply(503, [("content-length", str(len(document)))], document)
         headers = {name.lower(): value for name, value in self.headers.items()}
-        if is_write and fault == "deny" or fault == "revoked":
+        if is_write and fault == "deny" or fault == "revoked" or fault == "unlisted" and "list-type" in self.path:
             headers["authorization"] = headers["authorization"].replace("=tests/", "=revoked/")
         path, _, query = self.path.partition("?")
         key = unquote(path).removeprefix(f"/{origin.bucket}")[1:]

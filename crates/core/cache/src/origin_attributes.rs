@@ -11,6 +11,8 @@ use infinicache_wire::{
     write_back::ORIGIN_ETAG,
 };
 
+pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
+
 /// Returns the attributes of the version that `info` describes. Those that exceed the limit are
 /// dropped from the end.
 pub(crate) fn of_object(info: &ObjectInfo, record: &Record) -> Attributes {
@@ -38,7 +40,7 @@ pub(crate) fn of_listed(object: &ListedObject) -> Attributes {
     let pairs = [
         (ETAG, object.etag.as_deref()),
         (LAST_MODIFIED, time.as_deref()),
-        ("x-amz-storage-class", object.storage_class.as_deref()),
+        (STORAGE_CLASS, object.storage_class.as_deref()),
     ];
     fitting(pairs.into_iter())
 }

@@ -3,6 +3,7 @@
 pub(crate) mod busy_keys;
 pub(crate) mod listing;
 mod outage;
+pub(crate) mod spans;
 
 use std::{
     ops::Range,
@@ -27,12 +28,15 @@ use infinicache_wire::{
     pages::{Intent, Record},
     transfers::OriginObject,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 use twox_hash::XxHash3_64;
 
-use self::busy_keys::{BusyKeys, Change};
+use self::{
+    busy_keys::{BusyKeys, Change},
+    spans::Spans,
+};
 use crate::{keys::page_key::MAX_VALIDATOR_LEN, origin_attributes};
 
 /// The maximum number of keys that are looked up at one origin or wait for their turn.
@@ -97,6 +101,7 @@ struct SourceState {
     /// When a read last waited in vain for an origin that was down before.
     probed_at: Mutex<Option<Instant>>,
     listings: Mutex<ListingCache>,
+    spans: Mutex<Spans>,
     busy_keys: Mutex<BusyKeys>,
     fetch_order: FetchOrder,
 }
@@ -181,6 +186,7 @@ impl OriginSource {
             warned: AtomicU64::new(0),
             probed_at: Mutex::default(),
             listings: Mutex::default(),
+            spans: Mutex::new(Spans::new(revalidate_after)),
             busy_keys: Mutex::default(),
             fetch_order: FetchOrder::default(),
         }))
@@ -206,6 +212,10 @@ impl OriginSource {
     /// Returns a number that is the same in all processes that have the same origin.
     pub(crate) fn id(&self) -> u64 {
         self.0.id
+    }
+
+    pub(crate) fn spans(&self) -> MutexGuard<'_, Spans> {
+        self.0.spans.lock()
     }
 
     pub(crate) fn fetch_order(&self) -> &FetchOrder {

@@ -29,6 +29,7 @@ mod fill;
 pub(crate) mod final_backup;
 mod heads;
 pub(crate) mod jobs;
+pub(crate) mod listed;
 pub(crate) mod load;
 mod lookup;
 pub(crate) mod origin_pages;

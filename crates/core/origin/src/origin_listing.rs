@@ -27,6 +27,12 @@ impl Origin {
         !matches!(self.backend, Backend::Other)
     }
 
+    /// Returns whether any [page](Self::list_page) costs one request.
+    pub fn lists_from_any_key(&self) -> bool {
+        matches!(&self.backend, Backend::Store(store) if !store.is_express())
+            && !self.naming.has_suffix()
+    }
+
     /// Returns the objects whose keys start with `prefix`, or `None` for a web server.
     ///
     /// # Errors

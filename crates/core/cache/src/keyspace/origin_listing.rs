@@ -1,4 +1,4 @@
-//! Answers listings from an origin, and expires the cached objects that contradict them.
+//! Answers listings from an origin. They confirm the cached objects that agree, and expire the others.
 //!
 //! A listing may be older than a cached version, so it only forces a revalidation. The pages stay if
 //! the origin confirms them.
@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::clock;
-use infinicache_origin::ListQuery;
+use infinicache_origin::{ListQuery, ListedObject};
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes, Version,
@@ -20,8 +20,10 @@ use infinicache_wire::{
 
 use super::Keyspace;
 use crate::{
-    metadata::written::WritePath, origin_attributes, origin_source::listing::Listed,
-    tiers::revalidation,
+    metadata::written::WritePath,
+    origin_attributes,
+    origin_source::listing::Listed,
+    tiers::{listed::Listable, revalidation},
 };
 
 impl Keyspace {
@@ -56,7 +58,7 @@ impl Keyspace {
             };
             if self.has_origin(&entry.key) {
                 match listed {
-                    Listed::Current(_) => self.compare_record(&mut entry, began).await,
+                    Listed::Current(_) => self.compare_record(&mut entry, object, began).await,
                     Listed::Stale(_) => self.prefer_record(&mut entry),
                 }
                 page.entries.push(entry);
@@ -76,7 +78,7 @@ impl Keyspace {
     }
 
     /// Gives `entry` the version of its cached record, or expires that if it differs.
-    async fn compare_record(&self, entry: &mut ListEntry, began: Instant) {
+    async fn compare_record(&self, entry: &mut ListEntry, object: &ListedObject, began: Instant) {
         let key = self.keys.encode_owned(&entry.key);
         self.tiers.fills.forget_miss(&key);
         let etag = entry.attributes.as_ref().and_then(|it| it.get(ETAG));
@@ -92,6 +94,9 @@ impl Keyspace {
         }
         if agrees(entry, record.record.size, attributes.as_ref()) {
             entry.version = record.record.id;
+            if let Some(listable) = Listable::new(&self.cache, &record) {
+                listable.compare(object, began);
+            }
         } else {
             self.expire_contradicted(&key, record.record.id, began)
                 .await;

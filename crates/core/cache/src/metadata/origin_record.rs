@@ -83,6 +83,10 @@ pub(crate) struct RecordState {
     pub(crate) attributes: Option<Attributes>,
     /// When the last request began whose response showed that the origin has this version.
     pub(crate) confirmed_at: Option<Instant>,
+    /// When the last such request for this object alone began, in Unix seconds.
+    pub(crate) described_second: u64,
+    /// True if listings show it differently, as they may a flushed write, so that it must not cause any.
+    pub(crate) is_unlisted: bool,
     /// The last check that a read has started.
     pub(crate) check: Option<Arc<Check>>,
 }
@@ -199,10 +203,12 @@ impl OriginRecord {
         !self.has_changed.swap(true, Relaxed)
     }
 
-    /// Records that the origin had this version at `at` or later.
+    /// Records that a request for this object, which began at `at`, found this version.
     pub(crate) fn confirm(&self, at: Instant) {
         let mut state = self.state();
         state.confirmed_at = state.confirmed_at.max(Some(at));
+        state.described_second =
+            clock::unix_seconds().saturating_sub((clock::now() - at).as_secs());
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, RecordState> {

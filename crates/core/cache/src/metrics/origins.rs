@@ -21,6 +21,8 @@ pub(crate) struct OriginMetrics {
     pub(crate) fetched_bytes: Counter,
     pub(crate) errors: Counter,
     pub(crate) revalidations: Counter,
+    pub(crate) listed: Counter,
+    pub(crate) listings: Counter,
     pub(crate) stale_reads: Counter,
 }
 
@@ -32,6 +34,8 @@ impl Default for OriginMetrics {
             fetched_bytes: Counter::default(),
             errors: Counter::default(),
             revalidations: Counter::default(),
+            listed: Counter::default(),
+            listings: Counter::default(),
             stale_reads: Counter::default(),
         }
     }
@@ -45,6 +49,8 @@ impl OriginMetrics {
             fetched_bytes: "read_through_fetched" in Bytes, "Bytes that all proxies and fronts received from origins";
             errors: "read_through_errors", "Fetches from origins that failed after all retries";
             revalidations: "read_through_revalidations", "Cached objects that their origin confirmed to be unchanged";
+            listed: "read_through_listed", "Cached objects that a listing confirmed to be unchanged";
+            listings: "read_through_listings", "Listings that the cache sent instead of revalidating many objects";
             stale_reads: "read_through_stale", "Lookups and listings that were answered without revalidation because the origin was unavailable";
         }
     }

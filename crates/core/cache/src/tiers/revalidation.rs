@@ -18,7 +18,7 @@ use infinicache_host::{clock, fail_point, task};
 use infinicache_pages::PageError;
 use infinicache_wire::Version;
 
-use super::lookup;
+use super::{listed::Listable, lookup};
 use crate::{
     cache::Cache,
     metadata::{
@@ -120,11 +120,28 @@ pub(super) async fn confirm(
     let Some(record) = found.0.origin_record() else {
         return true;
     };
+    let listable = Listable::new(cache, record);
+    if let Some(listable) = &listable {
+        listable.use_last_listing();
+    }
     if is_recent(found, freshness) {
         return true;
     }
     // An event loop polls this future once, and must not get the check's task.
     tokio::task::yield_now().await;
+    if let Some(listable) = &listable
+        && let Some(listing) = listable.join_listing()
+    {
+        if !is_confirmed(record, freshness) && freshness.accepts(listing.began) {
+            source
+                .unless_down(listing.began, listing.ended.cancelled())
+                .await;
+            listable.use_listing(&listing);
+        }
+        if is_confirmed(record, freshness) {
+            return true;
+        }
+    }
     if is_confirmed(record, freshness) {
         join_check(cache, record, freshness.early());
         return true;
