@@ -44,7 +44,7 @@ seeds COUNT="1000" *FILTERS:
     TEST_TIMEOUT=0 cargo test -p infinicache-sim --profile simulation --test seeds -- --include-ignored --skip same_seed {{FILTERS}}
 
 # Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-write-back measure-encryption measure-eviction
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-saves measure-mooncake measure-fills measure-write-back measure-encryption measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -80,7 +80,26 @@ measure-encryption *ARGUMENTS:
 measure-scale *ARGUMENTS:
     cargo run --profile simulation -p infinicache-sim --example scale -- {{ARGUMENTS}}
 
-# Compare the Python package with the Rust library, the Run:ai model streamer and s3fs
+[private]
+rivals: tools
+    target/tools/s3/bin/python -m pip install --quiet --upgrade --no-deps --target target/rivals -r tests/measure/requirements.txt
+    cargo build --release --locked
+    scripts/build-python --release
+
+# Compare checkpoints with s3torchconnector and a local tmpfs
+measure-saves *ARGUMENTS: rivals
+    tests/measure/saves target/release/infinicache {{ARGUMENTS}}
+
+# Compare the Python package with Mooncake Store
+measure-mooncake *ARGUMENTS: rivals
+    PYTHONPATH="$PWD/target/python:$PWD/target/rivals" unshare --map-root-user --net sh -c 'ip link set lo up && target/tools/s3/bin/python tests/measure/mooncake-store target/release/infinicache {{ARGUMENTS}}'
+
+# Compare cold reads with nginx's cache
+measure-fills *ARGUMENTS:
+    cargo build --release --locked
+    tests/measure/fills target/release/infinicache {{ARGUMENTS}}
+
+# Compare the Python package with the Rust library and the Run:ai model streamer
 measure-python *ARGUMENTS: tools
     cargo build --release --locked
     scripts/build-python --release

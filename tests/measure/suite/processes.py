@@ -94,6 +94,16 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def cpu_by_role(roots: list[int]) -> dict[str, float]:
+    """Returns the CPU time of processes and their descendants. All but fronts and nodes count as the server."""
+    seconds = dict.fromkeys(["server", "front", "node"], 0.0)
+    for pid in (pid for root in roots for pid in tree(root)):
+        # An empty node may stop at any time.
+        with contextlib.suppress(OSError, IndexError, Failed):
+            seconds[role if (role := arguments(pid)[1]) in seconds else "server"] += cpu_seconds(pid)
+    return seconds
+
+
 def reserve_port(offsets=(0,)):
     """Returns a port below the ephemeral range. It stays bound at each of `offsets` until this program exits.
 

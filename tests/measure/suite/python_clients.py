@@ -14,9 +14,12 @@ TARGET = Path(__file__).resolve().parents[3] / "target"
 class Worker:
     """A process with `size` bytes of tensors, and clients for one S3 endpoint. See `python_worker.Work`."""
 
-    def __init__(self, processes: Processes, size: int, endpoint: str, key_id: str, secret: str) -> None:
-        if not (TARGET / "python").exists():
+    def __init__(
+        self, processes: Processes, size: int, endpoint: str, key_id: str, secret: str, package: Path = TARGET / "python"
+    ) -> None:
+        if not package.exists():
             raise Failed("the Python package is missing: run scripts/build-python --release")
+        self.size = size
         variables = {
             "AWS_ENDPOINT_URL": endpoint,
             "AWS_ACCESS_KEY_ID": key_id,
@@ -26,7 +29,7 @@ class Worker:
             "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING": "0",
             # As under torchrun. Idle OpenMP threads would spin.
             "OMP_NUM_THREADS": "1",
-            "PYTHONPATH": str(TARGET / "python"),
+            "PYTHONPATH": f"{package}:{TARGET}/rivals",
             "no_proxy": "127.0.0.1",
         }
         words = [TARGET / "tools/s3/bin/python", "-P", Path(__file__).with_name("python_worker.py"), size]

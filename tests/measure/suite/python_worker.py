@@ -19,7 +19,6 @@ import safetensors.torch
 import torch
 import torch.distributed.checkpoint as dcp
 from runai_model_streamer import SafetensorsStreamer
-from torch.distributed.checkpoint._fsspec_filesystem import FsspecReader, FsspecWriter
 
 # A transformer's layer of 32 MiB: attention, the feed-forward network and two norms.
 LAYER = [(1024, 1024)] * 4 + [(4096, 1024)] * 3 + [(1024,)] * 2
@@ -36,7 +35,7 @@ def random_tensor(shape: tuple[int, ...]) -> torch.Tensor:
 
 
 class Work:
-    """The requests. A URL starts with infinicache:// for the package, and with s3:// for its rival."""
+    """The requests. A URL starts with infinicache:// for the package, and with s3:// or / for its rivals."""
 
     def __init__(self, size: int) -> None:
         torch.manual_seed(0)
@@ -45,15 +44,25 @@ class Work:
         self.buffer = bytearray()
         self.client = infinicache.Client()
 
+    def connect(self, url: str) -> None:
+        self.client = infinicache.Client(url)
+
+    def storage(self, url: str, writes: bool) -> Any:
+        if url.startswith("infinicache:"):
+            return (infinicache.checkpoint.Writer if writes else infinicache.checkpoint.Reader)(url, client=self.client)
+        if url.startswith("/"):
+            return dcp.FileSystemWriter(url, thread_count=2, sync_files=False) if writes else dcp.FileSystemReader(url)
+        from s3torchconnector import S3ClientConfig
+        from s3torchconnector.dcp import S3StorageReader, S3StorageWriter
+
+        options = {"region": "us-east-1", "path": url, "s3client_config": S3ClientConfig(force_path_style=True)}
+        return S3StorageWriter(**options, thread_count=4) if writes else S3StorageReader(**options)
+
     def save(self, url: str) -> None:
-        # By default, PyTorch would also sync all local disks.
-        is_s3 = url.startswith("s3:")
-        writer = FsspecWriter(url, sync_files=False) if is_s3 else infinicache.checkpoint.Writer(url)
-        dcp.save(self.state, storage_writer=writer)
+        dcp.save(self.state, storage_writer=self.storage(url, writes=True))
 
     def load(self, url: str) -> Tensors:
-        reader = FsspecReader(url) if url.startswith("s3:") else infinicache.checkpoint.Reader(url)
-        dcp.load(self.targets, storage_reader=reader)
+        dcp.load(self.targets, storage_reader=self.storage(url, writes=False))
         return self.targets
 
     def delete(self, url: str) -> None:
@@ -95,7 +104,7 @@ class Work:
 
 
 if __name__ == "__main__":
-    warnings.filterwarnings("ignore", "torch.distributed is disabled")
+    warnings.filterwarnings("ignore", "torch.distributed is disabled|Detected an existing checkpoint")
     # Libraries may print, so they get the standard error.
     replies = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)

@@ -50,12 +50,12 @@ def s3_url(port):
     return f"s3://{KEY_ID}:{SECRET}@{LOCAL}:{port}/{BUCKET}"
 
 
-def start_cache(processes, binary, settings=""):
+def start_cache(processes, binary, settings="", memory="1GiB"):
     """Returns a cache that checks signatures, and its S3 port."""
     port, keys = reserve_port(), processes.folder / "keys"
     keys.write_text(f"{KEY_ID} {SECRET} {BUCKET}:write\n")
     # The old object, the parts and the new object of the multipart row must fit together.
-    flags = ["--memory", "1GiB", "--bucket", BUCKET + settings, "--s3-port", port, "--s3-keys-file", keys]
+    flags = ["--memory", memory, "--bucket", BUCKET + settings, "--s3-port", port, "--s3-keys-file", keys]
     return Cache(processes, binary, flags=flags), port
 
 
