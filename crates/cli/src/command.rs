@@ -31,6 +31,7 @@ use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use infinicache_daemon::{telemetry, traces::TraceOptions};
+use infinicache_proxy::flag_groups;
 
 #[cfg(not(feature = "kubernetes"))]
 use self::{no_kubernetes as cache, no_kubernetes as doctor};
@@ -68,6 +69,7 @@ pub enum Command {
     /// Starts a proxy that serves Redis clients. Its nodes are separate processes,
     /// which start on demand and stop when they hold no data. Press Ctrl-C to stop
     /// the cache.
+    #[command(mut_args = flag_groups::group)]
     Up(Box<up::Up>),
 
     /// Upload a file or a directory
@@ -145,6 +147,7 @@ pub enum Command {
     ///
     /// Applications connect to it with any Redis client. It transfers large values directly to and
     /// from the nodes, and asks the proxy only where they are.
+    #[command(mut_args = flag_groups::group)]
     Front(Box<front::Front>),
 
     /// Print a shell completion script
@@ -156,6 +159,7 @@ pub enum Command {
 
     /// Run a proxy (used internally by `up`)
     #[command(hide = true)]
+    #[command(mut_args = flag_groups::group)]
     Proxy(Box<proxy::Proxy>),
 }
 

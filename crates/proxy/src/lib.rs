@@ -14,7 +14,7 @@
 //!
 //! In reading order:
 //!
-//! - [`config`], `session_options`, `optional_password` and `deprecated`: the flags;
+//! - [`config`], [`flag_groups`], `session_options`, `optional_password` and `deprecated`: the flags;
 //! - `process`: startup and shutdown of the leader;
 //! - [`replica`]: elections, and serving clients as a follower;
 //! - [`gateway`]: the S3 and mirror ports, in any role;
@@ -30,6 +30,7 @@ mod certificate;
 pub mod config;
 pub mod connection_limit;
 mod deprecated;
+pub mod flag_groups;
 pub mod gateway;
 mod hot_cache;
 mod last_good;

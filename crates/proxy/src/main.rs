@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use infinicache_daemon::{files, signals, telemetry, variables};
-use infinicache_proxy::replica::ReplicaOptions;
+use infinicache_proxy::{flag_groups, replica::ReplicaOptions};
 
 /// Unit buffers are allocated and freed constantly. jemalloc reuses them without page faults, and
 /// returns unused ones to the operating system.
@@ -13,7 +13,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// The infinicache proxy: serves Redis clients from a pool of nodes that it wakes on demand.
 #[derive(Parser)]
-#[command(name = "infinicache-proxy", version)]
+#[command(name = "infinicache-proxy", version, mut_args = flag_groups::group)]
 struct Arguments {
     #[command(flatten)]
     options: ReplicaOptions,

@@ -56,6 +56,26 @@ fn examples_are_unwrapped_and_parse() {
 }
 
 #[test]
+fn flags_of_servers_are_grouped_and_only_the_long_help_has_all() {
+    let program = Cli::command();
+    for name in ["up", "proxy", "front"] {
+        for flag in program.find_subcommand(name).unwrap().get_arguments() {
+            assert!(
+                flag.is_hide_set() || flag.get_help_heading().is_some(),
+                "{name}: {}",
+                flag.get_id()
+            );
+        }
+        let short = output(&[name, "-h"]);
+        assert!(
+            short.contains("--bucket <") && !short.contains("--origin-timeout"),
+            "{short}"
+        );
+        assert!(output(&[name, "--help"]).contains("--origin-timeout"));
+    }
+}
+
+#[test]
 fn completions_omit_hidden_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = output(&["completions", shell]);

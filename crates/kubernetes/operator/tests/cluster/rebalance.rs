@@ -117,7 +117,7 @@ async fn write_back_requires_two_hosts_once_there_were_three() {
     }
     assert!(is_required().await);
     world.edit_cache("media", |cache| {
-        cache["spec"]["nodes"]["nodeSelector"] = json!({ "pool": "empty" })
+        cache["spec"]["nodes"]["nodeSelector"] = json!({ "pool": "empty" });
     });
     assert!(is_required().await);
 }

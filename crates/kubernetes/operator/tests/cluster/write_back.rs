@@ -96,7 +96,7 @@ async fn nodes_are_kept_awake_and_unchanged_while_no_proxy_leads() {
 async fn nodes_are_kept_awake_while_the_spec_is_invalid() {
     let world = with_backlog().await;
     world.edit_cache("media", |cache| {
-        cache["spec"]["nodes"]["surviveOutage"] = json!("2d")
+        cache["spec"]["nodes"]["surviveOutage"] = json!("2d");
     });
     world.reconcile("media").await.unwrap();
     assert_eq!(world.pools().of("media").kept_awake.len(), 5);
