@@ -1,4 +1,4 @@
-# Allows only the traffic listed in docs/guide/operations.md. Policies apply to pod ports, not Service
+# Allows only the traffic listed in docs/reference/threat-model.md. Policies apply to pod ports, not Service
 # ports. Kubelet probes come from the host and are exempt.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -1,4 +1,4 @@
-//! Compares the table of network flows in docs/guide/operations.md with the network policies. They must
+//! Compares the table of network flows in docs/reference/threat-model.md with the network policies. They must
 //! allow every listed flow, and no other flow to or from the cache's pods.
 
 use std::{collections::BTreeSet, fs};
@@ -173,7 +173,7 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
 
 /// Returns the source, destination and ports of each row of the table.
 fn table() -> Vec<(String, String, Vec<Port>)> {
-    let text = fs::read_to_string(repository("docs/guide/operations.md")).unwrap();
+    let text = fs::read_to_string(repository("docs/reference/threat-model.md")).unwrap();
     let (_, rest) = text
         .split_once("| from | to | port | why |\n")
         .expect("the table of flows");

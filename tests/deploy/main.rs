@@ -20,7 +20,7 @@
 //! - `proxy`: the checked-in proxy matches the operator's, except for names;
 //! - `refusals`: invalid manifests are rejected for the right reason;
 //! - `agreement`: the manifests agree with each other;
-//! - `flows`: the network policies match the table in docs/guide/operations.md;
+//! - `flows`: the network policies match the table in docs/reference/threat-model.md;
 //! - `components`, `helm`: the optional components and the chart;
 //! - `http_ports`: S3 and the mirrors, with Compose and with their components;
 //! - `footprint`, `rights`: resource requests and permissions are minimal;

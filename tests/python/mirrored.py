@@ -14,7 +14,7 @@ from mirrors.hub import Hub  # noqa: E402
 from mirrors.server import Network, Reply, Server  # noqa: E402
 from mirrors.system import Sandbox  # noqa: E402
 
-__all__ = ["Mirror", "Network", "Reply", "Sandbox", "Server", "start"]
+__all__ = ["Hub", "Mirror", "Network", "Reply", "Sandbox", "Server", "start"]
 
 
 @dataclasses.dataclass

@@ -88,3 +88,10 @@ admitted() {
     until_true 120 "the job reaches the direct port" reaches job "$address" 6382
     expect "the job reaches the port for wakes" "$(client job connects "$address" 8080)" = False
 }
+
+tutorial() {
+    if [ -z "$tutorial_mirror" ]; then skip "requires TUTORIAL_MIRROR" && return; fi
+    require_no_operator
+    python3 "$here/tests/python/tutorial.py" "$scratch" "$tutorial_mirror"
+    uninstall_chart
+}

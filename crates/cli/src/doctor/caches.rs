@@ -181,7 +181,7 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     }
     findings.extend(write_back(cache));
     if let Some((_, why)) = if_true("Stalled") {
-        let advice = "see docs/guide/operator.md for the meaning of each reason";
+        let advice = "see docs/reference/operator.md for the meaning of each reason";
         findings.push(Finding::bad(&subject, format!("is stalled: {why}"), advice));
     }
     let ready = condition_status(cache, "Ready");
@@ -204,7 +204,7 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
         if let Some((_, why)) =
             condition_status(cache, aspect).filter(|(status, _)| status == "False")
         {
-            let advice = "see docs/guide/operator.md for the meaning of each reason";
+            let advice = "see docs/reference/operator.md for the meaning of each reason";
             findings.push(Finding::doubtful(&subject, why, advice));
         }
     }

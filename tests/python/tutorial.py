@@ -1,0 +1,43 @@
+"""Runs the commands of one half of the tutorial, and compares their output with it."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/guide/tutorial.md").read_text()
+# A command, with any here-document, and its output.
+STEP = re.compile(r"^\$ ([^\n]*<<END\n.*?^END|[^\n]*)\n(.*?)(?=^\$ |^```)", re.M | re.S)
+
+
+def run(heading: str, folder: Path, replacements: dict[str, str], environment: dict[str, str]) -> None:
+    """Runs a section in `folder`. The `replacements` give it a local hub."""
+    (folder / "train.py").write_text(re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)[0])
+    steps = STEP.findall(PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0])
+    script = "".join(f"{command}\n" for command, _ in steps)
+    for old, new in replacements.items():
+        assert old in script, old
+        script = script.replace(old, new)
+    with (folder / "output").open("w") as output:
+        command = ["bash", "-exc", script + "wait"]
+        shell = subprocess.Popen(command, cwd=folder, env=environment, stdout=output, start_new_session=True)
+    try:
+        status = shell.wait(1500)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+    printed = " ".join((folder / "output").read_text().split())
+    expected = [" ".join(piece.split()) for _, text in steps for piece in text.split("...") if piece.strip()]
+    assert status == 0 and re.search(".*".join(map(re.escape, expected)), printed), printed
+    assert printed.count("checkpoint is in memory") == 1, "the model knew its lesson from the start"
+
+
+if __name__ == "__main__":
+    # For tests/cluster/run: tutorial.py FOLDER MIRROR
+    folder = Path(sys.argv[1])
+    (folder / "deploy").symlink_to(ROOT / "deploy")
+    run("On Kubernetes", folder, {"{type: HuggingFace}": sys.argv[2]}, dict(os.environ))
