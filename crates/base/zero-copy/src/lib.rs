@@ -9,6 +9,7 @@
 //! allocator's next user gets new ones. The old pages count toward the socket's buffer size, as a
 //! copy would.
 //!
+//! - `threshold`: the smallest buffer that is worth it;
 //! - `registry`: the registered buffers, and their release;
 //! - [`spare`]: released buffers that wait for their next use;
 //! - `splice`: the system calls, and the fallback to copying.
@@ -22,6 +23,7 @@ pub mod spare;
 mod splice;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
+mod threshold;
 
 use std::{
     io::{self, IoSlice},
@@ -32,8 +34,7 @@ use std::{
 use bytes::Bytes;
 use tokio::net::TcpStream;
 
-/// The size in bytes below which a copy costs less than two more system calls.
-pub const MIN_BYTES: usize = 64 << 10;
+pub use threshold::MIN_BYTES;
 
 static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
 

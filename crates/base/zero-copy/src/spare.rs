@@ -12,7 +12,7 @@ use std::{
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
-use crate::MIN_BYTES;
+use crate::threshold::MIN_BYTES;
 
 /// How long a buffer is kept, in seconds. It covers the usual intervals between checkpoints.
 const IDLE_SECONDS: u64 = 3600;
