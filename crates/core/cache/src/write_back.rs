@@ -6,7 +6,8 @@
 //!
 //! - `bound`, `admission`: decide whether there is room for a write;
 //! - `risk`: judges whether the nodes keep it safe enough;
-//! - [`append`]: commits an entry, and decides whether its writer has to wait for the flush;
+//! - `acknowledgement`: decides whether its writer has to wait for the flush;
+//! - [`append`]: commits an entry;
 //! - [`flusher`]: starts transfers, detects losses, and removes finished entries;
 //! - `transfer`: sends one entry to the origin;
 //! - `cached`: keeps its bytes cached afterwards;
@@ -16,6 +17,7 @@
 //! - [`unnamed_loss`]: remembers a loss that has left no entry;
 //! - [`final_flush`]: delays an orderly stop.
 
+mod acknowledgement;
 pub(crate) mod admission;
 pub(crate) mod append;
 mod bound;

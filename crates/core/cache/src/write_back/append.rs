@@ -1,4 +1,4 @@
-//! Commits entries in [groups](crate::metadata::backlog::group), and decides whether their writers have to wait for the flush.
+//! Commits entries in [groups](crate::metadata::backlog::group).
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use infinicache_wire::{Version, write_back::ThroughReason};
 use tokio::sync::oneshot;
 
 use super::{
-    admission::may_append,
+    acknowledgement::obstacle,
     risk::risk,
     store::{Head, store_name},
 };
@@ -219,20 +219,4 @@ pub(super) async fn clear_tail(
         tail.holes.remove(0);
     }
     Ok(())
-}
-
-/// Returns why no write of `size` bytes in `extents` can be acknowledged from the pool.
-fn obstacle(
-    cache: &Cache,
-    backlog: &Backlog,
-    size: u64,
-    extents: &[Bytes],
-) -> Option<ThroughReason> {
-    if !cache.peers_recover(label::WRITE_BACK) {
-        Some(ThroughReason::OldProxy)
-    } else if !may_append(cache, backlog, size) {
-        Some(ThroughReason::Backlog)
-    } else {
-        extents.iter().find_map(|key| risk(cache, backlog, key))
-    }
 }

@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use infinicache_engine::Error;
 use infinicache_host::fail_point;
 use infinicache_wire::{
     Version,
@@ -33,29 +32,6 @@ pub(crate) struct Inquiry<'a> {
 }
 
 impl Inquiry<'_> {
-    /// Returns whether the write with `version` is safe.
-    pub(crate) fn acknowledge(&self, version: Version) -> Result<BacklogReply, Error> {
-        let queue = self.backlog.queue();
-        let found = queue
-            .entries()
-            .enumerate()
-            .rfind(|it| it.1.key.version == version);
-        match found.filter(|it| !matches!(it.1.state, State::Lost | State::Abandoned)) {
-            // The previous leader may have found a risk that is not in the entry's key.
-            Some((index, entry)) if entry.is_through || version.epoch != self.cache.epoch() => {
-                Ok(self.pending(&queue, version, index + 1))
-            }
-            Some(_) => Ok(BacklogReply::Ready),
-            None if queue.was_published(version) => Ok(BacklogReply::Ready),
-            None => Err(Error::Unreachable(
-                queue
-                    .failure_of(version)
-                    .unwrap_or("the origin has not confirmed the write")
-                    .to_owned(),
-            )),
-        }
-    }
-
     /// Returns whether a write to the origin would follow all entries `before` a version.
     pub(crate) fn bypass(&self, before: Version) -> BacklogReply {
         let queue = self.backlog.queue();

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_host::simulation::range;
-use infinicache_wire::write_back::BacklogRequest;
+use infinicache_wire::write_back::{BacklogReply, BacklogRequest};
 use parking_lot::MutexGuard;
 
 use super::{
@@ -240,9 +240,27 @@ pub(super) async fn bound(world: Arc<World>) -> Outcome {
 /// An acknowledged write must survive a host. It must not wait for the origin if there are three.
 pub(super) async fn lost_host(world: Arc<World>) -> Outcome {
     let mut writer = Writer::begin(&world, "").await?;
-    writer.origin().refusal = (world.swarm.hosts == "abc").then_some(403);
+    let has_hosts = world.swarm.hosts == "abc";
+    writer.origin().refusal = has_hosts.then_some(403);
     writer.put("a", LARGE).await?;
+    if has_hosts {
+        // A gateway whose commit was the last of a leader asks the next one.
+        fail_over(&world, &writer.leader()).await;
+        eventually(|| async {
+            let is_safe = writer.is_first_write_safe().await?;
+            is_safe
+                .then_some(())
+                .ok_or("a safe write waits for its flush after a failover".into())
+        })
+        .await?;
+    }
     kill_host(&world, 'a');
+    if has_hosts {
+        fail_over(&world, &writer.leader()).await;
+        if eventually(|| writer.is_first_write_safe()).await? {
+            return Err("a new leader acknowledges a write that lacks a host".into());
+        }
+    }
     world.state().dead_hosts.clear();
     fail_over(&world, &writer.leader()).await;
     writer.origin().refusal = None;
@@ -375,6 +393,16 @@ impl<'a> Writer<'a> {
             }
             _ => self.put(name, one_of(&[SMALL, LARGE])).await,
         }
+    }
+
+    /// Returns whether the leader would acknowledge the first unflushed write now.
+    async fn is_first_write_safe(&self) -> Outcome<bool> {
+        let leader = leader_client(&self.leader());
+        let writes = queued_writes(&leader, BUCKET).await?;
+        let write = writes.first().ok_or("the backlog is empty")?;
+        let request = BacklogRequest::Acknowledge(write.version);
+        let reply = leader.backlog(&write.name.clone().into(), request).await;
+        Ok(reply.map_err(|error| error.to_string())? == BacklogReply::Ready)
     }
 
     async fn check_reads(&self) -> Outcome {
