@@ -17,7 +17,9 @@ use serde_json::Value;
 use self::doormen::Doormen;
 use crate::{
     kinds::Kind,
-    names::{COMPONENT, LINKS_LABEL, PLAIN_PODS_LABEL, RESPONSIVE_LABEL, TEMPLATE_LABEL},
+    names::{
+        COMPONENT, LINKS_LABEL, PLAIN_PODS_LABEL, RESPONSIVE_LABEL, SET_LABEL, TEMPLATE_LABEL,
+    },
     resource::nodes::Runtime,
 };
 
@@ -75,6 +77,8 @@ pub struct ObservedPod {
     pub host: String,
     /// The node that the pod runs, or `None` for a proxy or front.
     pub node: Option<String>,
+    /// The value of [`SET_LABEL`]: the nodes with which this one must not all be on one host.
+    pub set: Option<String>,
     /// True if the pod is a front.
     pub is_front: bool,
     /// The runtime whose nodes a proxy discovers.
@@ -107,6 +111,7 @@ impl ObservedPod {
             address: text("/status/podIP").filter(|address| !address.is_empty()),
             host: text("/spec/nodeName").unwrap_or_default(),
             node: label("serving.knative.dev/service").or_else(|| label(NODE_LABEL)),
+            set: label(SET_LABEL),
             is_front: label(COMPONENT).is_some_and(|it| it == "front"),
             discovers: label(PLAIN_PODS_LABEL).map_or(Runtime::Knative, |_| Runtime::Pods),
             marked_responsive: label(RESPONSIVE_LABEL).map(|it| it == "true"),

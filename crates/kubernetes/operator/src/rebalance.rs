@@ -96,7 +96,16 @@ fn choose<'a>(
         // A pod on any other host is about to be drained.
         *counts.get_mut(&*pod.host)? += 1;
     }
-    let pod = *pods.iter().max_by_key(|pod| counts[&*pod.host])?;
+    let (&emptiest, &fewest) = counts.iter().min_by_key(|(_, count)| **count)?;
+    // The scheduler refuses a host that has too many of the pod's set. Some set has fewer there than here.
+    let surplus = |pod: &ObservedPod| {
+        let set = pods.iter().filter(|other| other.set == pod.set);
+        let on = |host: &str| set.clone().filter(|other| other.host == host).count();
+        on(&pod.host).saturating_sub(on(emptiest))
+    };
+    let pod = *pods
+        .iter()
+        .max_by_key(|pod| (counts[&*pod.host], surplus(pod)))?;
     let node = pod.node.clone()?;
     let record = NodeMove {
         at: observed.at.to_string(),
@@ -105,7 +114,7 @@ fn choose<'a>(
         other_pods: other_pods(pods, &node),
         node,
     };
-    (counts[&*pod.host] > counts.values().min()? + 1).then_some((pod, record))
+    (counts[&*pod.host] > fewest + 1).then_some((pod, record))
 }
 
 fn other_pods(pods: &[&ObservedPod], node: &str) -> String {

@@ -56,6 +56,23 @@ async fn nodes_move_one_at_a_time_and_only_with_full_parity() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn moved_node_is_of_a_set_that_the_emptiest_host_may_take() {
+    let spec = json!({ "code": { "survive": "Host" }, "nodes": { "max": 9 } });
+    let world = serving(plain(spec), 9).await;
+    world.fill("media", 100);
+    for host in ["a", "b", "c"] {
+        world.add_host(host, json!({})).await;
+    }
+    // The last node on `a` has both others of its set on `c`.
+    let pods = world.pods("node");
+    for (pod, host) in pods.iter().zip("babbaaacc".chars()) {
+        world.edit(Kind::POD, pod, |pod| pod["spec"]["nodeName"] = json!(host));
+    }
+    assert_eq!(moves(&world, "c").await, 1);
+    assert_eq!(world.status("media")["lastMove"]["node"], "media-node-5");
+}
+
+#[tokio::test(start_paused = true)]
 async fn futile_move_is_repeated_only_for_other_hosts() {
     for host in ["a", "b"] {
         let world = after_upgrade().await;
