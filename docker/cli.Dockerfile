@@ -8,8 +8,8 @@ ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
 
 FROM ${RUST_IMAGE} AS build
-# Allocator pages of 2^12 bytes. A kernel with larger pages needs 14 or 16: see docs/guide/install.md.
-ARG JEMALLOC_SYS_WITH_LG_PAGE=12
+# Allocator pages of 2^N bytes. The default works on any kernel: see docs/guide/install.md.
+ARG JEMALLOC_SYS_WITH_LG_PAGE
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,sharing=locked \

@@ -14,6 +14,7 @@ VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 # Features of the released `infinicache` binary.
 FEATURES=kubernetes,otlp
 MATURIN=maturin==1.17.1
+MANYLINUX=manylinux_2_28
 PYTEST=pytest==9.2.0
 export VERSION FEATURES MATURIN PYTEST
 # The Python package's native module uses the stable ABI, and does not link to libpython.
@@ -38,8 +39,9 @@ as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 # Prints the program, which is also the image name, of docker/$1.Dockerfile.
 program_of() { if [ "$1" = cli ]; then echo infinicache; else echo "infinicache-$1"; fi; }
 
-# Prints the file name of the Python package's wheel for the architecture $1.
-wheel_of() { echo "infinicache-$VERSION-cp310-abi3-manylinux_2_34_$1.whl"; }
+# Print the file names of the wheels for the architecture $1: the Python package, and the command.
+wheel_of() { echo "infinicache-$VERSION-cp310-abi3-${MANYLINUX}_$1.whl"; }
+command_wheel_of() { echo "infinicache_cli-$VERSION-py3-none-${MANYLINUX}_$1.whl"; }
 
 # Prints the name that Debian and image registries have for the architecture $1.
 image_architecture() {
@@ -77,8 +79,12 @@ reserve_ports() {
 
 # Waits up to a minute for the proxy whose admin port is $1. Other arguments are a prefix for curl.
 wait_until_ready() {
-    "${@:2}" curl --fail --silent --output /dev/null --max-time 5 --retry 60 --retry-delay 1 --retry-max-time 60 \
-        --retry-all-errors --noproxy '*' "http://127.0.0.1:$1/readyz" || fail "the cache did not become ready"
+    # The curl of RHEL 8 has no --retry-all-errors.
+    local deadline=$((SECONDS + 60))
+    until "${@:2}" curl --fail --silent --output /dev/null --max-time 5 --noproxy '*' "http://127.0.0.1:$1/readyz"; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "the cache did not become ready"
+        sleep 1
+    done
 }
 
 # Stores and reads 50 MB in the cache at port $1. The other arguments are a command that runs

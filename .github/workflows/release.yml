@@ -17,15 +17,19 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 90
     # Linked against the runner's newer C library, the programs would not start on the systems below.
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
       - run: scripts/release/notes "$GITHUB_REF_NAME"
       - run: scripts/release/binaries
       - run: apt-get update && apt-get install -y python3-venv
       - run: scripts/release/wheel
+      # The artifacts are merged, so only one of them may have the source archive.
+      - if: runner.arch == 'ARM64'
+        run: rm target/dist/infinicache-[0-9]*.tar.gz
       - uses: actions/upload-artifact@v4
         with:
           name: binaries-${{ matrix.runner }}
@@ -54,8 +58,25 @@ jobs:
         env:
           SYSTEM: ${{ matrix.system }}
 
+  wheels:
+    needs: binaries
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: binaries-${{ matrix.runner }}
+          path: target
+      - run: >-
+          docker run --rm --init --volume "$PWD:/src:ro" redhat/ubi8 sh -c
+          'dnf install -y diffutils python3.11 && /src/scripts/release/check-wheels python3.11'
+
   publish:
-    needs: [ci, systems]
+    needs: [ci, systems, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -76,4 +97,20 @@ jobs:
       - run: scripts/release/notes "$GITHUB_REF_NAME" >notes.md
       - run: echo "$GH_TOKEN" | buildah login --username "$GITHUB_ACTOR" --password-stdin "${REGISTRY%%/*}"
       - run: scripts/release/images "$REGISTRY" --push
+      - run: echo "$GH_TOKEN" | helm registry login --username "$GITHUB_ACTOR" --password-stdin "${REGISTRY%%/*}"
+      - run: helm push target/dist/*.tgz "oci://$REGISTRY/charts"
       - run: gh release create "$GITHUB_REF_NAME" --notes-file notes.md target/dist/*
+
+  python-index:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: binaries-*
+          merge-multiple: true
+      - run: rm dist/*-linux.tar.gz
+      - uses: pypa/gh-action-pypi-publish@release/v1
