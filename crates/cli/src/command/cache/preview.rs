@@ -74,10 +74,10 @@ impl Preview {
             links * f64::from(self.host_gbits) / 8.0 * EFFICIENCY,
         );
         if on_host > self.host_memory.0 {
-            text += "warning:    the nodes do not fit on these hosts\n";
+            text += "warning:    the nodes do not fit on these hosts: use more or larger ones\n";
         }
         if self.hosts == 1 && self.survive == Some(Survive::Host) {
-            text += "warning:    surviving a host requires several\n";
+            text += "warning:    one host cannot survive its own failure: use at least three\n";
         }
         Ok(text)
     }
