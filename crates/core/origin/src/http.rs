@@ -20,7 +20,7 @@ use hyper::{
     header::{HeaderValue, PROXY_AUTHORIZATION, USER_AGENT},
     rt::{Read, ReadBufCursor, Write},
 };
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::{
     client::{
         legacy::{
@@ -29,14 +29,19 @@ use hyper_util::{
         },
         proxy::matcher::{Intercept, Matcher},
     },
-    rt::{TokioExecutor, TokioTimer},
+    rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use object_store::client::HttpError;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
-use tower::{Service, ServiceExt};
+use tower::{Service, ServiceExt, util::MapResponse};
 use url::Url;
 
-use crate::{error::OriginError, source, template::redact_url};
+use crate::{
+    aligned::{Aligned, BLOCK_BYTES},
+    error::OriginError,
+    source,
+    template::redact_url,
+};
 
 const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 
@@ -103,10 +108,13 @@ impl fmt::Debug for Proxy {
 /// The body of a request.
 pub type RequestBody = UnsyncBoxBody<Bytes, HttpError>;
 
+/// Turns a connection into the one that hyper uses.
+type Align = fn(MaybeHttpsStream<Socket>) -> TokioIo<Aligned<TokioIo<MaybeHttpsStream<Socket>>>>;
+
 /// An HTTP connection pool. Clones share it.
 #[derive(Clone, Debug)]
 pub struct HttpPool {
-    client: Client<HttpsConnector<Connector>, RequestBody>,
+    client: Client<MapResponse<HttpsConnector<Connector>, Align>, RequestBody>,
     connector: Connector,
 }
 
@@ -135,9 +143,11 @@ impl HttpPool {
         let connector = Connector { tcp, proxies };
         let tls = HttpsConnectorBuilder::new().with_tls_config(TLS.clone());
         let tls = tls.https_or_http().enable_http1();
+        let align: Align = |io| TokioIo::new(Aligned::new(TokioIo::new(io)));
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .build(tls.wrap_connector(connector.clone()));
+            .http1_max_buf_size(BLOCK_BYTES)
+            .build(tls.wrap_connector(connector.clone()).map_response(align));
         Self { client, connector }
     }
 

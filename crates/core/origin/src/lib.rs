@@ -22,12 +22,13 @@
 //! - `forward`, `directory_write`, `directory_parts`: the writes of each kind;
 //! - `directory_attributes`: the MD5s and directory markers that writes leave in a directory;
 //! - `signer`, `s3`, `secrets`, `credentials_file`: signatures and credential files;
-//! - [`http`]: connections and HTTP proxies.
+//! - [`http`], `aligned`: connections, HTTP proxies, and reads that need no further copy.
 //!
 //! This crate knows nothing about the cache. Its errors and logs never contain keys, URLs or
 //! credentials, except that an [`UploadError`] quotes the origin's own message.
 #![forbid(unsafe_code)]
 
+mod aligned;
 mod body;
 mod client;
 mod config;
