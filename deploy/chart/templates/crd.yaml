@@ -1758,7 +1758,7 @@ spec:
             x-kubernetes-validations:
             - message: "nodes.min: must be at most nodes.max"
               rule: has(self.capacity) || self.nodes.min <= self.nodes.max
-            - message: "nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
+            - message: "nodes.max: must be at least code.data + code.parity, or with capacity or code.survive Host at least code.parity + 1, because each chunk needs its own node"
               rule: >-
                 self.nodes.max >= self.code.data + self.code.parity || self.nodes.max >
                 self.code.parity && (has(self.capacity) || has(self.code.survive) && self.code.survive

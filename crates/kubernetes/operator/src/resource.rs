@@ -144,7 +144,7 @@ use self::{
     (
         "self.nodes.max >= self.code.data + self.code.parity || self.nodes.max > self.code.parity \
          && (has(self.capacity) || has(self.code.survive) && self.code.survive == 'Host')",
-        "nodes.max: must be at least code.data + code.parity, because each chunk needs its own node",
+        "nodes.max: must be at least code.data + code.parity, or with capacity or code.survive Host at least code.parity + 1, because each chunk needs its own node",
     ),
     (
         "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'",

@@ -164,7 +164,7 @@
 - what: too few nodes for the code
   status: 422
   fields:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.max: must be at least code.data + code.parity, or with capacity or code.survive Host at least code.parity + 1, because each chunk needs its own node"
     /reason: Invalid
 - what: min nodes above max nodes
   status: 422
@@ -334,7 +334,7 @@
 - what: scale a cache to too few nodes
   status: 422
   fields:
-    /message: "Cache.infinicache.io \"media\" is invalid: spec: Invalid value: \"object\": nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
+    /message: "Cache.infinicache.io \"media\" is invalid: spec: Invalid value: \"object\": nodes.max: must be at least code.data + code.parity, or with capacity or code.survive Host at least code.parity + 1, because each chunk needs its own node"
     /reason: Invalid
 - what: scale a Deployment
   status: 200
