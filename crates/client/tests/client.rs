@@ -2,7 +2,7 @@
 
 mod batches;
 mod proxy;
-#[path = "../../core/engine/tests/support/mod.rs"]
+#[path = "../../core/engine/tests/engine/support/mod.rs"]
 mod support;
 
 use std::{error::Error as _, fmt::Debug, io, time::Duration};

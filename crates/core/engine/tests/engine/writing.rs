@@ -1,17 +1,16 @@
 //! Tests that a value is stored completely or not at all, however nodes fail.
 
-mod support;
-
 use std::{io, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Source, Stream, duplicate, take_over, upload};
 use infinicache_wire::MemberId;
 use proptest::{collection::vec, prelude::*};
-use support::{
+use tokio::time::{Instant, timeout};
+
+use crate::support::{
     Behavior, FakeNode, FakePool, assert_nothing_buffered, commit, get, put, stripe, value,
 };
-use tokio::time::{Instant, timeout};
 
 const CODES: [&str; 2] = ["10+2", "4+2"];
 

@@ -1,13 +1,12 @@
 //! Tests the wake endpoint over real HTTP.
 
-mod support;
-
 use infinicache_wire::{
     LeaseOffer, Protocols, Request, RunId, Secret,
     wake::{Lifetimes, MAX_WAKE, Wake},
     wake_answer::{WakeAnswer, WakeRefusalKind},
 };
-use support::{Proxy, TestNode, http, refusal, secret};
+
+use crate::support::{Proxy, TestNode, http, put, refusal, secret};
 
 #[tokio::test]
 async fn valid_wake_gets_a_response_and_a_connection() {
@@ -196,7 +195,7 @@ async fn malformed_and_oversized_bodies_are_rejected() {
 async fn node_serves_health_and_metrics() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
-    link.ask(support::put(1, 0, 100)).await;
+    link.ask(put(1, 0, 100)).await;
     node.wake(&proxy.wake("s1")).await;
     http(node.address, "POST", "/wake", b"garbage").await;
 

@@ -1,7 +1,5 @@
 //! Tests how sessions end, with both immediate and held wake responses.
 
-mod support;
-
 use std::time::Duration;
 
 use infinicache_wire::{
@@ -9,11 +7,14 @@ use infinicache_wire::{
     wake::{Lifetimes, Wake},
     wake_answer::{SessionEnd, WakeAnswer},
 };
-use support::{Link, Proxy, TestNode, finish, get, http, put, secret, soon, unit_reply};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::Instant,
+};
+
+use crate::support::{
+    self, Link, Proxy, TestNode, finish, get, http, is_bye, put, secret, soon, unit_reply,
 };
 
 /// Limits with 500 ms cycles, a 100 ms guard and a maximum of 5 s.
@@ -241,7 +242,7 @@ async fn shutdown_ends_a_held_wake() {
     link.ask(put(1, 0, 1000)).await;
     let ended = node.terminate();
     assert_eq!(response.ended().await, "terminated");
-    assert!(support::is_bye(&link.frame().await.unwrap()));
+    assert!(is_bye(&link.frame().await.unwrap()));
     assert_eq!(link.ask(get(1, 0, 1000)).await, unit_reply(1, 0, 1000));
     let free = infinicache_wire::Request::Free {
         chunk: support::chunk(1),

@@ -1,17 +1,14 @@
 //! Tests that values are read back intact from any k of their chunks.
 
-mod hot_cache;
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::time::Duration;
 
 use infinicache_engine::{Error, Holders, Incident, Pool, Reader, read::read_into};
 use proptest::prelude::*;
-use support::{
+use tokio::time::Instant;
+
+use crate::support::{
     Behavior, FakeFound, FakePool, assert_nothing_buffered, get, get_range, put, stripe, value,
 };
-use tokio::time::Instant;
 
 /// Returns every subset of `count` chunks with at most `most` elements.
 fn patterns(count: usize, most: usize) -> Vec<Vec<usize>> {

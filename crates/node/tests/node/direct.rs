@@ -1,18 +1,17 @@
 //! Tests direct transfers between nodes, and between clients and nodes.
 
-mod support;
-
 use infinicache_wire::{
     Decoder, Frame, InstanceId, Outbox, Reply, Request, Secret,
     copy::Target,
     direct::{DirectAnswer, DirectCall},
     token::{Permission, Token},
 };
-use support::{Link, TestNode, chunk, finish, get, payload, put, secret, soon, unit_reply};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
+
+use crate::support::{Link, TestNode, chunk, finish, get, payload, put, secret, soon, unit_reply};
 
 fn copy(sequence: u64, units: u32, to: &Link) -> Request {
     Request::Copy {

@@ -1,9 +1,8 @@
 //! Tests draining after SIGTERM.
 
-mod support;
-
 use infinicache_wire::{Reply, Request, wake_answer::WakeRefusalKind};
-use support::{TestNode, chunk, finish, get, http, is_bye, put, refusal, soon, unit_reply};
+
+use crate::support::{TestNode, chunk, finish, get, http, is_bye, put, refusal, soon, unit_reply};
 
 #[tokio::test]
 async fn node_that_was_never_woken_exits_immediately() {

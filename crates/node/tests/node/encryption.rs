@@ -1,7 +1,5 @@
 //! Tests the encrypted links of a node: to its proxy, to other nodes and to clients.
 
-mod support;
-
 use infinicache_socket::{
     Keepalive, Listener, Stream,
     link::{LinkServer, LinkStream},
@@ -15,8 +13,9 @@ use infinicache_wire::{
     token::{Permission, Token},
     wake::Wake,
 };
-use support::{Proxy, TestNode, chunk, finish, get, put, secret, soon, unit_reply};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, join};
+
+use crate::support::{Proxy, TestNode, chunk, finish, get, put, secret, soon, unit_reply};
 
 const LENGTH: usize = 200_000;
 

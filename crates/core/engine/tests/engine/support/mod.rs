@@ -10,6 +10,8 @@ pub mod encoding;
 pub mod node;
 pub mod pool;
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use infinicache_engine::{Error, Reader, Upload, WriteOptions, pool::CommitOutcome, upload};
 
@@ -25,15 +27,24 @@ pub fn stripe(data: usize) -> usize {
 
 /// Returns `length` pseudorandom bytes, so that misplaced data is detected.
 pub fn value(length: usize) -> Bytes {
-    let mut state = length as u64 | 1 << 40;
-    let mut bytes = Vec::with_capacity(length + 8);
+    // Generating every byte is slow in a debug build. With a prime period, no two units are equal.
+    const PERIOD: usize = 1_000_003;
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut state = 1_u64 << 40;
+        let next = |_| {
+            state = state
+                .wrapping_mul(6364136223846793005)
+                .wrapping_add(1442695040888963407);
+            (state >> 56) as u8
+        };
+        (0..PERIOD).map(next).collect()
+    });
+    let mut bytes = Vec::with_capacity(length);
+    let mut rest = &NOISE[length * 7919 % PERIOD..];
     while bytes.len() < length {
-        state = state
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        bytes.extend_from_slice(&(state >> 16).to_le_bytes()[..6]);
+        bytes.extend_from_slice(&rest[..rest.len().min(length - bytes.len())]);
+        rest = &NOISE;
     }
-    bytes.truncate(length);
     bytes.into()
 }
 

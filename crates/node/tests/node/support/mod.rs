@@ -1,5 +1,4 @@
 //! Test helpers: an in-process node, a fake proxy and a minimal HTTP client.
-#![allow(dead_code, reason = "each test file uses only some helpers")]
 
 use std::{collections::HashMap, net::SocketAddr, time::Duration};
 

@@ -1,14 +1,13 @@
 //! Tests a node against a fake proxy over real sockets.
 
-mod support;
-
 use bytes::Bytes;
 use infinicache_wire::{
     Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, frame::NO_REPLY_ID,
     handshake::Welcome,
 };
-use support::{Link, Proxy, TestNode, chunk, finish, get, put, secret, soon, unit_reply};
 use tokio::io::AsyncWriteExt;
+
+use crate::support::{Link, Proxy, TestNode, chunk, finish, get, put, secret, soon, unit_reply};
 
 const LENGTHS: [usize; 6] = [1, 100, 4095, 5000, 16 << 10, MAX_PAYLOAD];
 

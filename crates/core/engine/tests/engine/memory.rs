@@ -1,15 +1,16 @@
 //! Tests that buffering is bounded and that transfers cannot deadlock on memory.
 
-mod support;
-
 use std::{future::pending, io, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use infinicache_engine::{Pool, Reader, Source, upload};
 use infinicache_erasure::UNIT_MAX;
-use support::{Behavior, FakePool, assert_nothing_buffered, commit, get, put, stripe, value};
 use tokio::time::{Instant, timeout};
+
+use crate::support::{
+    Behavior, FakePool, assert_nothing_buffered, commit, get, put, stripe, value,
+};
 
 /// The size of a full 4+2 stripe in bytes, including parity.
 const STRIPE: usize = 6 * UNIT_MAX;

@@ -1,0 +1,4 @@
+//! Tests the layout and the coding of values.
+
+mod coding;
+mod geometry;

@@ -1,0 +1,8 @@
+//! Tests the engine against fake nodes.
+
+mod hot_cache;
+mod memory;
+mod mux;
+mod reading;
+mod support;
+mod writing;
