@@ -168,15 +168,19 @@ fn documented_variables_exist() {
     for directory in ["crates", "tests"] {
         sources(&root().join(directory), &mut text);
     }
+    let literals = text.split("\"INFINICACHE_").skip(1);
+    let known: BTreeSet<&str> = literals
+        .filter_map(|rest| Some(rest.split_once('"')?.0))
+        .collect();
     let mut unknown = BTreeSet::new();
     for (path, document) in documents() {
         for rest in document.split("INFINICACHE_").skip(1) {
             let is_name_char =
                 |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
             let end = rest.find(|it: char| !is_name_char(it));
-            let name = format!("INFINICACHE_{}", &rest[..end.unwrap_or(rest.len())]);
-            if !text.contains(&format!("\"{name}\"")) {
-                unknown.insert(format!("{path}: {name}"));
+            let name = &rest[..end.unwrap_or(rest.len())];
+            if !known.contains(name) {
+                unknown.insert(format!("{path}: INFINICACHE_{name}"));
             }
         }
     }

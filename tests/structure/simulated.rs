@@ -28,6 +28,7 @@ fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Returns a message for each source of nondeterminism in a file.
 fn violations(name: &str, text: &str) -> Vec<String> {
     let mut violations = Vec::new();
+    let has_std_instant = text.contains("Duration, Instant}");
     let mut lines = code(text).peekable();
     while let Some((number, line)) = lines.next() {
         if line.trim_start().starts_with("//") {
@@ -35,7 +36,7 @@ fn violations(name: &str, text: &str) -> Vec<String> {
         }
         let banned = BANNED.iter().find(|(banned, _)| line.contains(banned));
         // tokio's `Instant` is allowed, because it follows the paused clock.
-        let is_tokio_clock = !text.contains("Duration, Instant}") && !line.contains("std::time");
+        let is_tokio_clock = !has_std_instant && !line.contains("std::time");
         if let Some((banned, instead)) = banned
             && !(*banned == "Instant::now()" && is_tokio_clock)
         {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     key,
-    kubernetes::{fits, hash, of_kind, owner, pod, schedule},
+    kubernetes::{fits, hash, matching, of_kind, owner, pod, schedule},
 };
 use crate::api::store::{Key, Store};
 
@@ -25,11 +25,12 @@ pub(super) fn act(store: &mut Store) {
     for (at, service) in of_kind(store, Kind::NODE) {
         serve(store, &at, service);
     }
-    for (at, pod) in of_kind(store, Kind::POD) {
+    let has_lost_revision = |pod: &Value| {
         let revision = pod["metadata"]["labels"][REVISION].as_str();
-        if revision.is_some_and(|it| !store.objects.contains_key(&key(Kind::REVISION, it))) {
-            store.remove(&at);
-        }
+        revision.is_some_and(|name| !store.objects.contains_key(&key(Kind::REVISION, name)))
+    };
+    for (at, _) in matching(store, Kind::POD, has_lost_revision) {
+        store.remove(&at);
     }
 }
 
@@ -125,13 +126,11 @@ fn create_revision(store: &mut Store, service: &Value, name: &str) -> bool {
 
 /// Marks these revisions of a node as active, and its others as reserve.
 fn route(store: &mut Store, name: &str, active: [&Value; 2]) {
-    for (key, mut revision) in of_kind(store, Kind::REVISION) {
-        if revision["metadata"]["labels"][SERVICE] == *name {
-            let is_active = active.iter().any(|it| **it == *key.1);
-            let state = if is_active { "active" } else { "reserve" };
-            revision["metadata"]["labels"][ROUTING] = json!(state);
-            store.replace(&key, revision);
-        }
+    for (key, mut revision) in of_node(store, Kind::REVISION, name) {
+        let is_active = active.iter().any(|it| **it == *key.1);
+        let state = if is_active { "active" } else { "reserve" };
+        revision["metadata"]["labels"][ROUTING] = json!(state);
+        store.replace(&key, revision);
     }
 }
 
@@ -143,9 +142,13 @@ fn revision(service: &Value) -> String {
 
 /// Returns the pods of a node.
 pub(super) fn pods(store: &Store, name: &str) -> Vec<(Key, Value)> {
-    let pods = of_kind(store, Kind::POD).into_iter();
-    pods.filter(|(_, pod)| pod["metadata"]["labels"][SERVICE] == *name)
-        .collect()
+    of_node(store, Kind::POD, name)
+}
+
+fn of_node(store: &Store, kind: Kind, name: &str) -> Vec<(Key, Value)> {
+    matching(store, kind, |object| {
+        object["metadata"]["labels"][SERVICE] == *name
+    })
 }
 
 /// Starts the pod of a node's latest revision, unless it exists.

@@ -1,5 +1,7 @@
 //! Models Kubernetes: rollouts of Deployments and DaemonSets, pod scheduling and garbage collection.
 
+use std::collections::BTreeSet;
+
 use infinicache_operator::{kinds::Kind, quantity};
 use serde_json::{Value, json};
 
@@ -49,8 +51,20 @@ pub(super) fn is_done(store: &Store) -> bool {
 
 /// Returns copies of the objects of a kind, so that the caller can modify the store.
 pub(super) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
-    let objects = store.objects.iter().filter(|(key, _)| key.0 == place(kind));
+    matching(store, kind, |_| true)
+}
+
+/// Like [`of_kind`], but copies only the objects that are wanted.
+pub(super) fn matching(
+    store: &Store,
+    kind: Kind,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Vec<(Key, Value)> {
+    let place = place(kind);
+    let objects = store.objects.range((place.clone(), String::new())..);
     objects
+        .take_while(|(key, _)| key.0 == place)
+        .filter(|(_, object)| is_wanted(object))
         .map(|(key, object)| (key.clone(), object.clone()))
         .collect()
 }
@@ -58,10 +72,14 @@ pub(super) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
 /// Deletes objects whose owners no longer exist.
 fn collect(store: &mut Store) {
     loop {
+        let objects = store.objects.values();
+        let uids: BTreeSet<_> = objects
+            .map(|object| object["metadata"]["uid"].as_str())
+            .collect();
         let is_orphan = |object: &Value| {
             let owners = object["metadata"]["ownerReferences"].as_array();
             let mut owners = owners.into_iter().flatten().peekable();
-            owners.peek().is_some() && owners.all(|owner| !store.has_uid(&owner["uid"]))
+            owners.peek().is_some() && owners.all(|owner| !uids.contains(&owner["uid"].as_str()))
         };
         let orphans: Vec<Key> = store
             .objects
@@ -80,32 +98,29 @@ fn collect(store: &mut Store) {
 
 /// Removes terminating pods and starts pending ones.
 pub(crate) fn run_pods(store: &mut Store) {
-    for (key, pod) in of_kind(store, Kind::POD) {
-        if !pod["metadata"]["deletionTimestamp"].is_null() {
-            store.remove(&key);
-        }
+    let is_terminating = |pod: &Value| !pod["metadata"]["deletionTimestamp"].is_null();
+    for (key, _) in matching(store, Kind::POD, is_terminating) {
+        store.remove(&key);
     }
     schedule(store);
 }
 
 /// Starts the pods that fit, oldest first.
 pub(super) fn schedule(store: &mut Store) {
-    let mut pods = of_kind(store, Kind::POD);
+    let mut pods = matching(store, Kind::POD, |pod| pod["status"]["podIP"].is_null());
     pods.sort_by_key(|(_, pod)| pod["metadata"]["uid"].to_string());
     for (key, mut pod) in pods {
-        if pod["status"]["podIP"].is_null() {
-            pod["status"] = if fits(store, &pod) {
-                status(&pod["spec"], hash(&key.1))
-            } else {
-                json!({ "phase": "Pending", "conditions": [{
+        pod["status"] = if fits(store, &pod) {
+            status(&pod["spec"], hash(&key.1))
+        } else {
+            json!({ "phase": "Pending", "conditions": [{
                     "type": "PodScheduled",
                     "status": "False",
                     "reason": "Unschedulable",
                     "message": "0/1 nodes are available: 1 Insufficient memory",
                 }] })
-            };
-            store.replace(&key, pod);
-        }
+        };
+        store.replace(&key, pod);
     }
 }
 
@@ -176,9 +191,7 @@ fn roll_out(store: &mut Store, at: &Key, mut deployment: Value, replicas: u64) {
     let template = deployment["spec"]["template"].clone();
     let uid = deployment["metadata"]["uid"].clone();
     let owned = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == uid;
-    let pods = of_kind(store, Kind::POD)
-        .into_iter()
-        .filter(|(_, pod)| owned(pod));
+    let pods = matching(store, Kind::POD, owned).into_iter();
     let revision = format!("{:x}", hash(&template.to_string()));
     let wanted: Vec<String> = (0..replicas)
         .map(|it| format!("{name}-{revision}-{it}"))

@@ -18,7 +18,10 @@ use infinicache_wire::{
 };
 use serde_json::{Map, Value, json};
 
-use super::{knative, kubernetes::of_kind};
+use super::{
+    knative,
+    kubernetes::{matching, of_kind},
+};
 use crate::api::{Api, store::Store};
 
 const POOL: &str = "infinicache.io/pool";
@@ -65,8 +68,9 @@ impl Pools {
 
     /// Scales empty nodes that have left their pool to zero.
     pub(super) fn abandon(&self, store: &mut Store) {
-        let nodes = of_kind(store, Kind::NODE).into_iter();
-        let left = nodes.filter(|(_, node)| node["metadata"]["labels"][POOL].is_null());
+        let left = matching(store, Kind::NODE, |node| {
+            node["metadata"]["labels"][POOL].is_null()
+        });
         for ((_, name), _) in left {
             let mut held = self.0.values().filter_map(|pool| pool.held.get(&name));
             if held.all(|bytes| *bytes == 0) {
@@ -240,16 +244,14 @@ fn key_in_use(cache: &str, store: &Store) -> String {
 
 /// Returns the name of a cache's first ready proxy pod.
 fn proxy(store: &Store, cache: &str) -> Option<String> {
-    let pods = of_kind(store, Kind::POD).into_iter();
     let is_it = |pod: &Value| {
         let labels = &pod["metadata"]["labels"];
         labels[CACHE] == cache
             && labels["app.kubernetes.io/component"] == "proxy"
             && pod["status"]["conditions"][0]["status"] == "True"
     };
-    pods.filter(|(_, pod)| is_it(pod))
-        .map(|(key, _)| key.1)
-        .next()
+    let pods = matching(store, Kind::POD, is_it);
+    pods.into_iter().next().map(|(key, _)| key.1)
 }
 
 /// Returns the ready nodes that have the pool label.
@@ -296,8 +298,10 @@ impl Proxies for Reporter {
 
     async fn report(&self, address: &str) -> Option<CacheReport> {
         let state = self.api.state();
-        let mut pods = of_kind(&state.store, Kind::POD).into_iter();
-        let (key, pod) = pods.find(|(_, pod)| pod["status"]["podIP"] == address)?;
+        let pods = matching(&state.store, Kind::POD, |pod| {
+            pod["status"]["podIP"] == address
+        });
+        let (key, pod) = pods.into_iter().next()?;
         let cache = pod["metadata"]["labels"][CACHE].as_str()?;
         let mut pools = self.pools.lock().unwrap();
         let is_ready = pod["status"]["conditions"][0]["status"] == "True";
