@@ -17,7 +17,7 @@ lint: tools
 
 # First tier: tests whose names contain FILTER
 test FILTER="":
-    cargo test --workspace --locked -- {{FILTER}}
+    CARGO_INCREMENTAL=1 cargo test --workspace --locked -- {{FILTER}}
 
 # Second tier, or some PARTS of it: peers, e2e, python, fuzz, image, wheel, long, simulation, upgrade
 test-full *PARTS: tools

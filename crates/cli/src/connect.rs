@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use futures_util::future::LocalBoxFuture;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::{Budget, HotCache};
@@ -131,7 +132,9 @@ impl Servers {
     ///
     /// As for [`Self::run`].
     pub fn inspect(&self, operation: impl AsyncFnOnce(&ProxySet) -> Result<()>) -> Result<()> {
-        run(self.proxies(), operation, ProxySet::flush)
+        run(self.proxies(), operation, async |proxies| {
+            proxies.flush().await;
+        })
     }
 
     async fn connect(&self, budget: usize) -> Result<Client> {
@@ -311,12 +314,7 @@ fn run<T>(
     operation: impl AsyncFnOnce(&T) -> Result<()>,
     close: impl AsyncFnOnce(&T),
 ) -> Result<()> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(cores.min(THREADS))
-        .enable_all()
-        .build()?;
-    let outcome = runtime.block_on(async {
+    block_on(Box::pin(async {
         let mut stop = Box::pin(stop()?);
         let cache = tokio::select! {
             connected = connecting => connected?,
@@ -328,7 +326,16 @@ fn run<T>(
         };
         let _ = time::timeout(CLOSE_TIMEOUT, close(&cache)).await;
         outcome
-    });
+    }))
+}
+
+fn block_on(command: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(cores.min(THREADS))
+        .enable_all()
+        .build()?;
+    let outcome = runtime.block_on(command);
     // Do not wait for a DNS lookup that is still running.
     runtime.shutdown_background();
     outcome

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use infinicache_host::{clock, hash::HashSet};
+use infinicache_host::{boxed, clock, hash::HashSet};
 use infinicache_remote::{BatchedWrite, Found, LeaderClient};
 use tokio::sync::Semaphore;
 
@@ -162,6 +162,7 @@ impl Client {
         results
     }
 
+    #[boxed]
     async fn get_window(
         &self,
         proxy: &LeaderClient,
@@ -246,6 +247,7 @@ async fn put_window(
 }
 
 /// Opens all writes, then sends all values, then commits all writes.
+#[boxed]
 async fn try_put_window(
     proxy: &LeaderClient,
     window: &[Entry],

@@ -101,9 +101,9 @@ impl Client {
         reader: impl AsyncRead + Unpin + Send,
         options: PutOptions,
     ) -> Result<Version, Error> {
-        let source = infinicache_engine::Stream(TimeoutReader::new(reader, self.deadline()));
+        let mut source = infinicache_engine::Stream(TimeoutReader::new(reader, self.deadline()));
         let key = key.as_ref();
-        let stored = store(self.proxy(key), key, source, options).await;
+        let stored = store(self.proxy(key), key, &mut source, options).await;
         stored.map_err(Failure::into_error)
     }
 
@@ -137,9 +137,9 @@ impl Client {
         B: Into<Bytes>,
         E: Into<Box<dyn error::Error + Send + Sync>>,
     {
-        let source = StreamSource::new(stream, self.deadline());
+        let mut source = StreamSource::new(stream, self.deadline());
         let key = key.as_ref();
-        let stored = store(self.proxy(key), key, source, options).await;
+        let stored = store(self.proxy(key), key, &mut source, options).await;
         stored.map_err(Failure::into_error)
     }
 }

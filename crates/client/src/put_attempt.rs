@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use infinicache_engine::{
-    CommitOutcome, Error as EngineError, Pool, Source, Upload, overwrite, upload,
+    CommitOutcome, DynSource, Error as EngineError, Pool, Source, Upload, overwrite, upload,
 };
+use infinicache_host::boxed;
 use infinicache_remote::{Checkpoint, LeaderClient, Resolution};
 
 use crate::{
@@ -51,7 +52,7 @@ pub(crate) async fn store_bytes(
     let options = options.size(value.len() as u64);
     let mut attempts = 1;
     loop {
-        let failure = match store(proxy, key, value.clone(), options).await {
+        let failure = match store(proxy, key, &mut value.clone(), options).await {
             Ok(version) => return Ok(version),
             Err(failure) => failure,
         };
@@ -63,10 +64,11 @@ pub(crate) async fn store_bytes(
 }
 
 /// Makes one attempt to store a value.
+#[boxed]
 pub(crate) async fn store(
     proxy: &LeaderClient,
     key: &[u8],
-    source: impl Source,
+    source: &mut dyn DynSource,
     options: PutOptions,
 ) -> Result<Version, Failure> {
     let upload = send(proxy, key, source, options, proxy.checkpoint()).await?;

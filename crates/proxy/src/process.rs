@@ -397,8 +397,8 @@ impl Clients<'_> {
         self,
         listeners: Vec<ClientListener>,
         access: Access,
-        shutdown: impl Future<Output = ()>,
-        resigning: impl Future<Output = ()>,
+        shutdown: impl Future<Output = ()> + Send,
+        resigning: impl Future<Output = ()> + Send,
     ) -> anyhow::Result<()> {
         let (cache, config) = (self.cache.clone(), self.config);
         let settings = ServerSettings {
@@ -427,7 +427,9 @@ impl Clients<'_> {
                 resigning.await;
             }
         };
-        server.serve(listeners, self.local, ending, answered).await;
+        server
+            .serve(listeners, self.local, Box::pin(ending), Box::pin(answered))
+            .await;
         over.into_inner().map_or(Ok(()), |why| Err(why.into()))
     }
 }

@@ -11,9 +11,12 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use infinicache_host::text::{
-    ensure_complete,
-    secret::{decode, password, read_raw},
+use infinicache_host::{
+    boxed,
+    text::{
+        ensure_complete,
+        secret::{decode, password, read_raw},
+    },
 };
 use infinicache_wire::Secret;
 
@@ -81,6 +84,7 @@ impl SecretSource {
     /// Keeps a [loaded](Self::load) secret in sync with its files. Never returns.
     ///
     /// An unreadable or invalid file is logged once, and the secret stays unchanged.
+    #[boxed]
     pub async fn follow(self, secret: Secret) {
         let Some(file) = self.secret_file.clone() else {
             return std::future::pending().await;

@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     runtime::Builder,
     sync::Semaphore,
@@ -291,10 +292,10 @@ async fn freeze_for_a_while(process: Process, next: &'static str) {
     tracing::debug!(next, millis, "held up");
     // Spawn the timer outside the process, or it would be frozen too.
     let entered = Entered::new(None);
-    spawn(async move {
+    spawn(Box::pin(async move {
         tokio::time::sleep(Duration::from_millis(millis)).await;
         process.thaw();
-    });
+    }));
     drop(entered);
     tokio::task::yield_now().await;
 }
@@ -326,10 +327,7 @@ fn now() -> Instant {
 }
 
 /// Spawns a task that ends with the current process.
-pub(crate) fn spawn<F>(future: F) -> JoinHandle<F::Output>
-where
-    F: Future<Output: Send + 'static> + Send + 'static,
-{
+pub(crate) fn spawn<T: Send + 'static>(future: BoxFuture<'static, T>) -> JoinHandle<T> {
     let spawned = tokio::spawn(Scoped::new(future));
     if let Some(process) = Process::current() {
         let mut state = process.state();
@@ -432,7 +430,7 @@ impl Process {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.enter(|| spawn(future))
+        self.enter(|| spawn(Box::pin(future)))
     }
 
     /// Runs `work` with this process as the current one.

@@ -80,11 +80,11 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, MuxLink, Pool, Source,
-    Upload, WriteOptions, overwrite, upload,
+    Budget, CommitOutcome, DynSource, Error, HotCache, Incident, LatencyTracker, MuxLink, Pool,
+    Source, Upload, WriteOptions, overwrite, upload,
 };
 use infinicache_erasure::Code;
-use infinicache_host::{fail_point, watch};
+use infinicache_host::{boxed, fail_point, watch};
 use infinicache_membership::Epoch;
 use infinicache_pool::Nodes;
 use infinicache_tiers::{Log, TierMetrics};
@@ -423,7 +423,18 @@ impl Cache {
         key: &[u8],
         size: u64,
         blind: bool,
-        source: impl Source,
+        mut source: impl Source,
+    ) -> Result<Upload<Self>, Error> {
+        self.upload_from(key, size, blind, &mut source).await
+    }
+
+    #[boxed]
+    async fn upload_from(
+        &self,
+        key: &[u8],
+        size: u64,
+        blind: bool,
+        source: &mut dyn DynSource,
     ) -> Result<Upload<Self>, Error> {
         let metrics = self.shared.metrics.clone();
         let source = MeteredSource { source, metrics };

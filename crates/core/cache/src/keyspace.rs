@@ -22,7 +22,6 @@ mod watch;
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, Upload, WriteOptions};
 use infinicache_pages::PageError;
 use infinicache_wire::{Attributes, Version, pages::Offsets, write_reference::WriteReference};
@@ -421,7 +420,7 @@ impl Keyspace {
     pub async fn revalidate(&self, key: &Bytes) -> Result<(), PageError> {
         let key = self.keys.encode_owned(key);
         self.tiers.fills.forget_miss(&key);
-        revalidation::revalidate(&self.cache, &key).boxed().await
+        revalidation::revalidate(&self.cache, &key).await
     }
 
     /// Sets when `key` expires, in Unix milliseconds, or makes it persistent. A time in the past

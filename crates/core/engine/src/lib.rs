@@ -49,7 +49,7 @@ pub use mux::{Mux, MuxLink, ask_at_once};
 pub use pool::{CommitOutcome, Holders, Incident, Pool};
 pub use read::Reader;
 pub use read_retry::{ReadError, ReadRetry, retry_pauses};
-pub use source::{Pieces, Source, Stream, zeros};
+pub use source::{DynSource, Pieces, Source, Stream, zeros};
 pub use write::{
     Upload,
     duplicate::duplicate,

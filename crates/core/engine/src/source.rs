@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, future::Future, io};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use infinicache_host::blank;
 use infinicache_wire::write_reference::WriteReference;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -19,7 +20,36 @@ pub trait Source: Send {
     }
 }
 
-impl<S: Source> Source for &mut S {
+/// The dyn compatible form of [`Source`], so that a write is not compiled again for each source.
+pub trait DynSource: Send {
+    /// Calls [`Source::read`].
+    fn read_boxed(&mut self, length: usize) -> BoxFuture<'_, io::Result<Bytes>>;
+
+    /// Calls [`Source::sent`].
+    fn sent_write(&self) -> Option<&WriteReference>;
+}
+
+impl<S: Source> DynSource for S {
+    fn read_boxed(&mut self, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.read(length))
+    }
+
+    fn sent_write(&self) -> Option<&WriteReference> {
+        self.sent()
+    }
+}
+
+impl Source for dyn DynSource + '_ {
+    fn read(&mut self, length: usize) -> impl Future<Output = io::Result<Bytes>> + Send {
+        self.read_boxed(length)
+    }
+
+    fn sent(&self) -> Option<&WriteReference> {
+        self.sent_write()
+    }
+}
+
+impl<S: Source + ?Sized> Source for &mut S {
     fn read(&mut self, length: usize) -> impl Future<Output = io::Result<Bytes>> + Send {
         S::read(self, length)
     }

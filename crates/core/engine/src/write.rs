@@ -41,7 +41,7 @@ use crate::{
     pool::{Holders, Pool},
     read::{reserve, stripe_memory, stripes_in_flight},
     rebuild::rebuild,
-    source::{Chained, Source},
+    source::{Chained, DynSource, Source},
     unit::put,
 };
 
@@ -71,9 +71,9 @@ pub async fn upload<P: Pool, S: Source>(
     pool: &P,
     key: &[u8],
     size: Option<u64>,
-    source: S,
+    mut source: S,
 ) -> Result<Upload<P>, Error> {
-    send(pool, key, size, false, source).await
+    send(pool, key, size, false, &mut source).await
 }
 
 /// Like [`upload`], for a [blind](crate::WriteOptions::is_blind) write, which does not depend on
@@ -86,17 +86,17 @@ pub async fn overwrite<P: Pool, S: Source>(
     pool: &P,
     key: &[u8],
     size: Option<u64>,
-    source: S,
+    mut source: S,
 ) -> Result<Upload<P>, Error> {
-    send(pool, key, size, true, source).await
+    send(pool, key, size, true, &mut source).await
 }
 
-async fn send<P: Pool, S: Source>(
+async fn send<P: Pool>(
     pool: &P,
     key: &[u8],
     size: Option<u64>,
     blind: bool,
-    mut source: S,
+    source: &mut dyn DynSource,
 ) -> Result<Upload<P>, Error> {
     if let Some(size) = size {
         return Upload::open(pool, key, Some(size), blind)
@@ -109,12 +109,12 @@ async fn send<P: Pool, S: Source>(
     // while waiting for the second could deadlock.
     let full = pool.full_stripe();
     let memory = reserve(pool.budget(), 2 * full).await?;
-    let head = source.read(full).await?;
+    let mut head = source.read(full).await?;
     let size = head.len();
     if size < full {
         let mut upload = Upload::open(pool, key, Some(size as u64), blind).await?;
         upload.adopt_reservation(size, memory);
-        return upload.send_sized(size as u64, head).await;
+        return upload.send_sized(size as u64, &mut head).await;
     }
     let mut upload = Upload::open(pool, key, None, blind).await?;
     upload.adopt_reservation(size, memory);
@@ -293,7 +293,7 @@ impl<P: Pool> Upload<P> {
         self.geometry.size()
     }
 
-    async fn send_sized(mut self, size: u64, mut source: impl Source) -> Result<Self, Error> {
+    async fn send_sized(mut self, size: u64, source: &mut dyn DynSource) -> Result<Self, Error> {
         let geometry = self.geometry;
         for stripe in 0..geometry.stripes() {
             let end = geometry.stripe_offset(stripe) + geometry.stripe_len(stripe) as u64;

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use hyper::{HeaderMap, StatusCode};
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, boxed, clock, random};
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::debug;
@@ -205,6 +205,7 @@ impl Client {
     }
 
     /// Waits for the permit of a request that is sent only once.
+    #[boxed]
     pub(crate) async fn acquire(&self) -> Result<Slot, OriginError> {
         self.limiter.acquire(Priority::Demand, clock::now()).await
     }

@@ -9,7 +9,7 @@ use std::{convert::Infallible, fs, os::unix::fs::MetadataExt};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use hyper::body::Frame;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 
 use crate::{
     directory_write::WriteCondition, error::OriginError, origin::Origin, source::ByteStream,
@@ -85,6 +85,7 @@ impl Origin {
 
     /// Deletes the part files of `upload` and of abandoned uploads. What it cannot delete is left to a
     /// later call.
+    #[boxed]
     pub async fn delete_part_files(&self, upload: u128) {
         let Some(writer) = self.writer() else {
             return;

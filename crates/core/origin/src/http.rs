@@ -31,6 +31,7 @@ use hyper_util::{
     },
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
+use infinicache_host::boxed;
 use object_store::client::HttpError;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 use tower::{Service, ServiceExt, util::MapResponse};
@@ -156,6 +157,7 @@ impl HttpPool {
     /// # Errors
     ///
     /// Fails if the connection does. The error does not contain the URL.
+    #[boxed]
     pub async fn send(
         &self,
         mut request: Request<RequestBody>,

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 
 use crate::{
     body::{Body, Transfer},
@@ -144,6 +144,7 @@ impl Origin {
     ///
     /// [`OriginError::Changed`] if the expected version is not the current one, or any other error.
     /// The body can fail in the same ways, except that an object that disappears has changed.
+    #[boxed]
     pub async fn read(&self, key: &[u8], request: ReadRequest) -> Result<Download, OriginError> {
         self.record(self.start_read(self.name(key)?, request).await)
     }
@@ -153,6 +154,7 @@ impl Origin {
     /// # Errors
     ///
     /// Any error except [`OriginError::Changed`].
+    #[boxed]
     pub async fn stat(&self, key: &[u8]) -> Result<ObjectInfo, OriginError> {
         self.record(negotiate::stat(&self.client, &self.name(key)?).await)
     }
@@ -163,6 +165,7 @@ impl Origin {
     /// # Errors
     ///
     /// Any error except [`OriginError::Changed`].
+    #[boxed]
     pub async fn revalidate(
         &self,
         key: &[u8],

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 
 use crate::{
     directory::Directory,
@@ -78,6 +78,7 @@ impl Origin {
     /// # Errors
     ///
     /// Fails if the origin does, or if it takes over 50 s.
+    #[boxed]
     pub async fn list_uploads(
         &self,
         query: &ListQuery,
@@ -105,6 +106,7 @@ impl Origin {
         Ok(Some(page))
     }
 
+    #[boxed]
     async fn page(&self, query: &ListQuery) -> Result<ObjectPage, OriginError> {
         let Some(names) = self.in_names(query) else {
             return Ok(ObjectPage::default());
@@ -143,6 +145,7 @@ impl Origin {
         Ok(page)
     }
 
+    #[boxed]
     async fn all(&self, prefix: &[u8]) -> Result<Vec<ListedObject>, OriginError> {
         let query = |prefix| ListQuery {
             prefix,

@@ -7,7 +7,7 @@ use hyper::{
     HeaderMap, Method, Request,
     header::{AUTHORIZATION, HOST, HeaderName, HeaderValue},
 };
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_sigv4::{
     CONTENT_SHA256, CanonicalRequest, IN_PATH, SigningKey, UNSIGNED_PAYLOAD, canonical_query,
     format_time,
@@ -99,6 +99,7 @@ impl S3Bucket {
 
     /// Returns a signed request for the object at `path`, or for the bucket if that is empty. The
     /// body is not signed.
+    #[boxed]
     pub(crate) async fn request(
         &self,
         method: Method,

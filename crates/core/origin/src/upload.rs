@@ -11,6 +11,7 @@ use hyper::{
     body::Frame,
     header::{ETAG, HeaderName, HeaderValue},
 };
+use infinicache_host::boxed;
 use quick_xml::escape::escape;
 
 use crate::{
@@ -87,6 +88,7 @@ impl Origin {
     /// # Errors
     ///
     /// Any error except [`OriginError::Changed`].
+    #[boxed]
     pub async fn stat_before_write(&self, key: &[u8]) -> Result<ObjectInfo, OriginError> {
         let request = Request {
             name: self.naming.name(key).ok_or(OriginError::NotFound)?,
@@ -239,6 +241,7 @@ impl Origin {
         }
     }
 
+    #[boxed]
     async fn send(
         &self,
         key: &[u8],
@@ -246,7 +249,7 @@ impl Origin {
         body: UploadBody,
     ) -> Result<Response<String>, UploadError> {
         let frames = body.map_ok(Frame::data).boxed();
-        let response = Box::pin(self.forward_with_checksum(key, request, frames)).await?;
+        let response = self.forward_with_checksum(key, request, frames).await?;
         check(response.map(|it| String::from_utf8_lossy(&it).into_owned()))
     }
 }

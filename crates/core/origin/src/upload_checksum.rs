@@ -12,7 +12,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use hyper::{HeaderMap, Response, body::Frame, header::HeaderValue};
-use infinicache_host::{blank, clock, task};
+use infinicache_host::{blank, boxed, clock, task};
 use md5::{Digest, Md5};
 
 use crate::{
@@ -94,6 +94,7 @@ impl Origin {
     ///
     /// Also [`OriginError::Unavailable`] when the origin turns out to refuse trailers. The next request
     /// then has none.
+    #[boxed]
     pub async fn forward_with_checksum(
         &self,
         key: &[u8],

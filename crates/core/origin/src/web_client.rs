@@ -10,6 +10,7 @@ use hyper::{
     HeaderMap, StatusCode,
     header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderValue, LOCATION},
 };
+use infinicache_host::boxed;
 use parking_lot::Mutex;
 use url::Url;
 
@@ -83,6 +84,7 @@ impl WebClient {
     /// # Errors
     ///
     /// Fails if the server stays unavailable, or redirects to a host that is not allowed.
+    #[boxed]
     pub async fn send(&self, request: WebRequest) -> Result<WebResponse, OriginError> {
         let mut attempts = Attempts::new(request.priority);
         attempts.max_retries = request.max_retries.unwrap_or(attempts.max_retries);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use infinicache_engine::LatencyTracker;
+use infinicache_host::boxed;
 use prometheus_client::registry::Registry;
 
 use crate::{
@@ -66,6 +67,7 @@ impl Nodes {
     }
 
     /// Runs the pool's periodic work until the leader must step down.
+    #[boxed]
     pub async fn run(self) {
         self.0.ticker.run().await;
     }
@@ -121,6 +123,7 @@ impl Nodes {
     }
 
     /// Resigns leadership permanently. Requests in progress must be answered before this is called.
+    #[boxed]
     pub async fn resign(&self) {
         self.0.resignation.resign().await;
     }

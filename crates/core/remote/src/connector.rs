@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, boxed, clock, random};
 use infinicache_socket::{
     Keepalive,
     link::{Binding, LinkStream},
@@ -153,6 +153,7 @@ impl Connector {
     ///
     /// [`Error::Connection`] if connecting fails, [`Error::Unreachable`] immediately during a
     /// backoff, or [`Error::Refused`] if the password is wrong.
+    #[boxed]
     pub(crate) async fn open(&self) -> Result<Connection, Error> {
         let end = clock::now() + DIAL_DEADLINE;
         loop {

@@ -4,9 +4,8 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use infinicache_engine::Error;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_wire::{HiddenDatabase, control::ControlCommand};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{sync::Semaphore, time};
@@ -115,11 +114,12 @@ impl Control {
         repeat: Repeat,
         request: Vec<Bytes>,
     ) -> Result<(BytesFrame, Owner), Error> {
-        let mut replies = self.pipeline(repeat, &[request]).boxed().await;
+        let mut replies = self.pipeline(repeat, &[request]).await;
         replies.pop().expect("each request has a result")
     }
 
     /// Like [`Self::request_with_owner`] for each of `requests`, in one round trip.
+    #[boxed]
     pub(crate) async fn pipeline(
         &self,
         repeat: Repeat,
@@ -152,16 +152,15 @@ impl Control {
         loop {
             let generation = self.endpoint.generation();
             let remaining = self.deadline.saturating_sub(clock::now() - began);
-            // Boxed, or the futures of callers would nest too deeply to compile.
-            let attempt = self.attempt(repeat, requests).boxed();
+            let attempt = self.attempt(repeat, requests);
             let result = time::timeout(remaining, attempt).await;
             let result = result.map_err(|_| Error::TimedOut("the proxy did not respond".into()))?;
             let Some(limit) = retry_limit(repeat, &result) else {
                 return result;
             };
             let is_changed = || self.endpoint.generation() != generation;
-            let has_leader = retries == 0 && is_changed()
-                || self.endpoint.wait_for_leader(began, retries).boxed().await;
+            let has_leader =
+                retries == 0 && is_changed() || self.endpoint.wait_for_leader(began, retries).await;
             if !has_leader || retries >= limit && !is_changed() {
                 return result;
             }
@@ -169,6 +168,7 @@ impl Control {
         }
     }
 
+    #[boxed]
     async fn attempt(&self, repeat: Repeat, requests: &[Vec<Bytes>]) -> Result<Replies, Error> {
         let _slot = self.slots.acquire().await.expect("never closed");
         let mut used = self.take_idle();
@@ -176,10 +176,10 @@ impl Control {
             let is_used = used.is_some();
             let (mut connection, generation) = match used.take() {
                 Some(idle) => idle,
-                None => match Box::pin(self.connect(repeat)).await {
+                None => match self.connect(repeat).await {
                     Ok(connected) => connected,
                     Err(error) => {
-                        used = Some(Box::pin(self.queue(error)).await?);
+                        used = Some(self.queue(error).await?);
                         continue;
                     }
                 },
@@ -198,7 +198,7 @@ impl Control {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy => {
                     drop(in_use);
                     let error = parse_error_reply(TOO_MANY_CLIENTS);
-                    used = Some(Box::pin(self.queue(error)).await?);
+                    used = Some(self.queue(error).await?);
                 }
                 // The peer may have just closed the idle connection. Retry once on a new one.
                 Ok(Err(error)) if is_used && repeat != Repeat::Never => {
@@ -221,6 +221,7 @@ impl Control {
 
     /// Returns the connection of another request after `error` has prevented a new one. A full proxy
     /// refuses TLS without a reason, so this applies to any failure to connect.
+    #[boxed]
     async fn queue(&self, error: Error) -> Result<Pooled, Error> {
         if !matches!(error, Error::Connection { .. } | Error::Unreachable(_)) {
             return Err(error);
@@ -232,6 +233,7 @@ impl Control {
             .ok_or(error)
     }
 
+    #[boxed]
     async fn connect(&self, repeat: Repeat) -> Result<(Connection, u64), Error> {
         let (endpoint, must_reply) = (&self.endpoint, repeat == Repeat::Never);
         let before = endpoint.generation();

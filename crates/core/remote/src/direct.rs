@@ -29,7 +29,7 @@ use futures_util::{
 use infinicache_engine::{MuxLink, NodeLink, mux::CALL_DEADLINE};
 use infinicache_erasure::Geometry;
 use infinicache_host::{
-    clock,
+    boxed, clock,
     hash::{HashMap, IdMap},
 };
 use infinicache_wire::{
@@ -349,6 +349,7 @@ impl Direct {
 
     /// Sends `request` to a busy `peer` once that accepts a link. Returns `None` if it is not busy, or has
     /// become unreachable.
+    #[boxed]
     async fn call_if_busy(
         &self,
         peer: &Peer,
@@ -378,7 +379,7 @@ impl Direct {
         request: &Request,
     ) -> Option<Reply> {
         match peer.call(link, request.clone()).await {
-            None => self.call_if_busy(peer, member, request).boxed().await,
+            None => self.call_if_busy(peer, member, request).await,
             reply => reply,
         }
     }
@@ -412,6 +413,7 @@ impl Routed {
     }
 
     /// Sends the request through the relay, and falls back to the direct link once it connects.
+    #[boxed]
     async fn call_while_dialling(&self, peer: &Peer, request: Request) -> Reply {
         let mut direct = pin!(async {
             peer.until_dialled().await;
@@ -459,10 +461,10 @@ impl NodeLink for Routed {
                 }
                 Some(Path::Linked(peer, link)) => direct.call(&peer, &link, member, &request).await,
                 Some(Path::Unlinked(peer)) if peer.is_busy() => {
-                    direct.call_if_busy(&peer, member, &request).boxed().await
+                    direct.call_if_busy(&peer, member, &request).await
                 }
                 Some(Path::Unlinked(peer)) => {
-                    return self.call_while_dialling(&peer, request).boxed().await;
+                    return self.call_while_dialling(&peer, request).await;
                 }
                 None => break,
             };

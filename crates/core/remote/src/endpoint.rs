@@ -19,7 +19,7 @@ use std::{
 
 use futures_util::{FutureExt, future::select_ok};
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, clock, fail_point, random, watch};
+use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random, watch};
 use infinicache_wire::control::{ControlCommand, PoolStatus};
 use parking_lot::Mutex;
 use tokio::time;
@@ -131,6 +131,7 @@ impl Endpoint {
     /// # Errors
     ///
     /// See [`Connector::open`].
+    #[boxed]
     pub(crate) async fn open(&self, must_reply: bool) -> Result<Connection, Error> {
         let current = self.current.lock().clone();
         let (leader, mut connection) = match self.enter(&current).await {
@@ -247,6 +248,7 @@ impl Endpoint {
     }
 
     /// Completes once this process has tracked no leader for the rest of the failover wait.
+    #[boxed]
     async fn until_leaderless(&self) {
         let wait = self.failover_wait.saturating_sub(SILENCE);
         if let Some(mut tracked) = self.tracked.clone() {
@@ -263,6 +265,7 @@ impl Endpoint {
     /// Waits for a leader on behalf of an operation that started at `began` and has been retried
     /// `retries` times. Returns false if there is none within the failover wait, and immediately if
     /// the cache has never been reached.
+    #[boxed]
     pub(crate) async fn wait_for_leader(&self, began: Instant, mut retries: u32) -> bool {
         let remaining = self.remaining_wait(began);
         if remaining.is_zero() || !self.known.lock().is_reached() {
@@ -284,6 +287,7 @@ impl Endpoint {
 
     /// Searches for a leader that serves requests, and returns whether there is one. Concurrent
     /// callers share a search, and a success is reused for `max_age`.
+    #[boxed]
     async fn search(&self, max_age: Duration) -> bool {
         let called = clock::now();
         let mut searched = self.searched.lock().await;

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool};
-use infinicache_host::{clock, task};
+use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     control::{ControlCommand, Located},
     key_lease::{Renewal, Renewed},
@@ -195,6 +195,7 @@ impl LeaderClient {
     }
 
     /// Runs one session, until reads become rare or a renewal fails.
+    #[boxed]
     async fn hold_leases(self) {
         let Some(holder) = self.holder() else { return };
         let result = self.renew_while_busy(holder).await;

@@ -25,7 +25,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
-use infinicache_host::{clock, hash::HashMap, random, task, watch};
+use infinicache_host::{boxed, clock, hash::HashMap, random, task, watch};
 use infinicache_socket::{local::LocalPort, tls::TlsClient};
 use infinicache_wire::{
     Attributes, HiddenDatabase, Secret, Version, WriteId,
@@ -351,6 +351,7 @@ impl LeaderClient {
     }
 
     /// Fetches and caches the pool's status.
+    #[boxed]
     pub async fn fetch_status(&self) -> Result<Arc<PoolStatus>, Error> {
         let fetched = self
             .control()

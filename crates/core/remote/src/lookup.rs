@@ -11,7 +11,7 @@ use std::{mem, ops::Range, sync::Arc};
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, Reservation, read::stripe_memory};
 use infinicache_erasure::Geometry;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_wire::{
     control::{ControlCommand, Located},
     pages::Wanted,
@@ -70,6 +70,7 @@ impl LeaderClient {
         self.look_up_as(None, keys, range, needs_location).await
     }
 
+    #[boxed]
     async fn look_up_as(
         &self,
         holder: Option<u64>,
@@ -106,7 +107,7 @@ impl LeaderClient {
             }
             let plain = |(at, _): &(usize, _)| self.request(&keys[*at], range, &Plan::default());
             let requests: Vec<_> = stale.iter().map(plain).collect();
-            let replies = Box::pin(self.control().pipeline(Repeat::Harmless, &requests)).await;
+            let replies = self.control().pipeline(Repeat::Harmless, &requests).await;
             for ((at, before), reply) in mem::take(&mut stale).into_iter().zip(replies) {
                 let plan = Plan {
                     before: before.clone(),

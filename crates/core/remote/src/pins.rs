@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Condition, Error, ReadRetry, WriteOptions, upload};
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_wire::{
     HiddenDatabase, Version,
     hidden_database::PINS_KEY,
@@ -46,7 +46,7 @@ impl LeaderClient {
             let (before, version) = hidden.read_pins().await?;
             let mut pins = before.clone();
             let result = change(&mut pins);
-            if pins == before || Box::pin(hidden.write_pins(&pins, version)).await? {
+            if pins == before || hidden.write_pins(&pins, version).await? {
                 return Ok(result);
             } else if !retry.may_restart(clock::now()) {
                 return Err(contended());
@@ -54,6 +54,7 @@ impl LeaderClient {
         }
     }
 
+    #[boxed]
     async fn read_pins(&self) -> Result<(Vec<Pin>, Option<Version>), Error> {
         let mut retry = ReadRetry::default();
         let Some(mut found) = self.look_up_location(&KEY, &(0..0)).await? else {
@@ -82,6 +83,7 @@ impl LeaderClient {
     }
 
     /// Returns `false` if the list no longer has `version`.
+    #[boxed]
     async fn write_pins(&self, pins: &[Pin], version: Option<Version>) -> Result<bool, Error> {
         // An empty list would keep the nodes awake.
         if let Some(version) = version.filter(|_| pins.is_empty()) {

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use infinicache_engine::{Budget, Error};
-use infinicache_host::task;
+use infinicache_host::{boxed, task};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::control::PoolStatus;
 
@@ -115,6 +115,7 @@ impl ProxySet {
     }
 
     /// Fetches the pool status of each proxy, paired with its address.
+    #[boxed]
     pub async fn pools(&self) -> Vec<(String, Result<PoolStatus, Error>)> {
         let view = async |proxy: &LeaderClient| {
             let view = proxy.fetch_status().await;
@@ -137,6 +138,7 @@ impl ProxySet {
     }
 
     /// Waits until all background notifications of finished reads and aborted writes are sent.
+    #[boxed]
     pub async fn flush(&self) {
         join_all(self.0.proxies.iter().map(LeaderClient::flush)).await;
     }

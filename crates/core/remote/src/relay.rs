@@ -13,7 +13,7 @@ use std::{
 };
 
 use infinicache_engine::{Error, Mux, MuxLink, NodeLink};
-use infinicache_host::hash::HashMap;
+use infinicache_host::{boxed, hash::HashMap};
 use infinicache_wire::{Decoder, Frame, MemberId, Reply, Request, control::ControlCommand};
 use parking_lot::Mutex;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
@@ -170,6 +170,7 @@ pub(crate) struct Relayed {
 
 impl Relayed {
     /// Returns the reply, or `None` if the link broke.
+    #[boxed]
     async fn try_call(&self, request: Request) -> Option<Reply> {
         let linked = match self.relay.linked(self.member).await {
             Ok(linked) => linked,

@@ -12,7 +12,7 @@ use infinicache_engine::{
     Error, Holders, Pool, ReadError, ReadRetry, Reader,
     read::{fetch, read_into, reserve, stripe_memory},
 };
-use infinicache_host::{blank, clock};
+use infinicache_host::{blank, boxed, clock};
 use infinicache_pages::{HeldPages, Origins, Pages};
 use infinicache_wire::{
     decode::LARGE_PAYLOAD,
@@ -174,7 +174,7 @@ impl ValueReader {
                     self.rest.start = end;
                     return Ok(unit);
                 }
-                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+                Err(error) => self.relocate(error, &mut retry).await?,
             }
         }
         let zeros = blank::bytes((end - self.rest.start) as usize);
@@ -213,7 +213,7 @@ impl ValueReader {
             .await
             {
                 Ok(length) => return Ok(length),
-                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+                Err(error) => self.relocate(error, &mut retry).await?,
             }
         }
         let mut length = 0;
@@ -227,6 +227,7 @@ impl ValueReader {
     }
 
     /// Returns the next pieces, and reads nothing beyond `end` ahead.
+    #[boxed]
     async fn next_before(&mut self, end: u64) -> Result<Vec<Bytes>, ReadFailure> {
         let mut retry = ReadRetry::default();
         while self.rest.start < end {
@@ -242,7 +243,7 @@ impl ValueReader {
                     self.ahead.release_until(self.rest.start);
                     return Ok(pieces);
                 }
-                Err(error) => Box::pin(self.relocate(error, &mut retry)).await?,
+                Err(error) => self.relocate(error, &mut retry).await?,
             }
         }
         Ok(Vec::new())
@@ -303,6 +304,7 @@ impl ValueReader {
     }
 
     /// Finds this version again after an attempt has failed with `error`.
+    #[boxed]
     async fn relocate(&mut self, error: Error, retry: &mut ReadRetry) -> Result<(), ReadFailure> {
         self.attempt = None;
         let Some(key) = self.key.clone() else {
@@ -337,6 +339,7 @@ impl ValueReader {
     }
 
     /// Returns the current location of this version.
+    #[boxed]
     async fn locate(&mut self, key: Bytes) -> Result<LocatedValue, ReadFailure> {
         if let Some(find_leader) = &self.options.find_leader
             && let Some(leader) = find_leader().await

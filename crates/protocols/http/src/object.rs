@@ -5,6 +5,7 @@ use std::{io, ops::Range, sync::Arc, time::Duration, vec};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use infinicache_engine::{Error, Holders, Pool};
+use infinicache_host::boxed;
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader};
 use infinicache_wire::{
@@ -40,6 +41,7 @@ pub struct Object {
 }
 
 impl Object {
+    #[boxed]
     pub(crate) async fn find(
         readers: &Arc<Readers>,
         key: &Bytes,

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOptions, upload};
-use infinicache_host::{backoff::Backoff, clock, fail_point, random};
+use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random};
 use infinicache_origin::KeyOrigins;
 use infinicache_pages::{Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
@@ -115,11 +115,12 @@ impl Store {
     /// Fails if no leader replies within the failover wait.
     pub async fn connect(&self) -> Result<&LeaderClient, Error> {
         if !self.has_connected.load(Relaxed) {
-            Box::pin(self.connect_first()).await?;
+            self.connect_first().await?;
         }
         Ok(self.leader())
     }
 
+    #[boxed]
     async fn connect_first(&self) -> Result<(), Error> {
         let (deadline, mut failures) = (clock::now() + self.failover_wait, 0);
         while let Err(error) = self.leader().fetch_status().await {
@@ -161,9 +162,7 @@ impl Store {
         if let Some(origins) = &self.first_pages
             && expected.start < NEAR_START.min(expected.end)
             && origins.origin_of(key).is_some()
-            && Box::pin(Object::find(&self.readers, key, 0..0))
-                .await?
-                .is_none()
+            && Object::find(&self.readers, key, 0..0).await?.is_none()
         {
             return Ok(None);
         }
@@ -191,6 +190,7 @@ impl Store {
     /// # Errors
     ///
     /// The failure has the body if the leader has refused to open the write.
+    #[boxed]
     pub async fn try_upload(
         &self,
         key: &Bytes,
@@ -324,6 +324,7 @@ impl Uncommitted {
     /// # Errors
     ///
     /// Unless the error is [`Error::NoWrite`], the value may or may not have been stored.
+    #[boxed]
     pub async fn commit(
         self,
         attributes: Attributes,

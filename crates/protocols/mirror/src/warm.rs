@@ -15,7 +15,7 @@ use http::{
     HeaderMap, HeaderValue,
     header::{AUTHORIZATION, RANGE},
 };
-use infinicache_host::{backoff::Backoff, text::unquote};
+use infinicache_host::{backoff::Backoff, boxed, text::unquote};
 use infinicache_http::Store;
 use infinicache_origin::{OriginOptions, json::Json};
 use tokio::time;
@@ -108,6 +108,7 @@ impl Warmer {
     /// # Errors
     ///
     /// Fails if the mirror or the cache does.
+    #[boxed]
     pub async fn keys_of(&self, item: &Item) -> Result<Vec<String>, WarmError> {
         pinned::keys_of(&self.client, item).await
     }
@@ -118,6 +119,7 @@ impl Warmer {
     /// # Errors
     ///
     /// Fails if the mirror does, or if nothing matches.
+    #[boxed]
     pub async fn list(&self, artifact: &Artifact, platform: &str) -> Result<Vec<Item>, WarmError> {
         match &artifact.kind {
             Kind::Repository { info, path } => self.list_repository(info, path).await,

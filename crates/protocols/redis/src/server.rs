@@ -7,7 +7,7 @@ pub(crate) mod streak;
 
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
-use futures_util::future::{self, join_all};
+use futures_util::future::{self, BoxFuture, join_all};
 use infinicache_cache::Cache;
 use infinicache_connection::{ClientSlot, Connection, Error, Input, Output, Shedder, Turns};
 use infinicache_host::{clock, task};
@@ -91,12 +91,23 @@ impl Server {
     /// received on it are answered. Peers are closed last, because they depend on this proxy.
     /// `answered` runs as soon as all commands are answered; connections take a second more to
     /// close.
-    pub async fn serve(
+    pub fn serve<'a>(
+        self,
+        listeners: Vec<ClientListener>,
+        local: LocalListener,
+        shutdown: BoxFuture<'a, ()>,
+        answered: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, ()> {
+        // Boxed, so that the commands are compiled in this crate and not in each that calls it.
+        Box::pin(self.run(listeners, local, shutdown, answered))
+    }
+
+    async fn run(
         self,
         listeners: Vec<ClientListener>,
         mut local: LocalListener,
-        shutdown: impl Future,
-        answered: impl Future,
+        shutdown: BoxFuture<'_, ()>,
+        answered: BoxFuture<'_, ()>,
     ) {
         let connections = TaskTracker::new();
         let slots = Arc::new(Semaphore::new(self.config.max_connections));

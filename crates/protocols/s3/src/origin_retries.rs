@@ -6,7 +6,7 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, StreamExt, TryStreamExt,
+    StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use http::{HeaderMap, Method, Response};
@@ -36,11 +36,7 @@ pub(crate) async fn forward(
     request: &ForwardRequest,
     mut frames: Frames,
 ) -> Result<Response<Bytes>> {
-    let send = |frames: Frames| {
-        key.origin
-            .forward_with_checksum(&key.name, request, frames)
-            .boxed()
-    };
+    let send = |frames: Frames| key.origin.forward_with_checksum(&key.name, request, frames);
     // A condition could fail because of the first attempt.
     let is_repeatable = matches!(request.method, Method::PUT | Method::DELETE)
         && request.length <= MAX_REPEATED_BYTES

@@ -93,8 +93,7 @@ impl Runner {
                     .read_page(&object, &record, index)
                     .context(OTHER_ORIGIN)?;
                 self.nodes
-                    .write(write, size, StreamedPage::new(body, size))
-                    .boxed()
+                    .write(write, size, &mut StreamedPage::new(body, size))
                     .await?;
             }
             Task::Part {
@@ -120,11 +119,11 @@ impl Runner {
                 source,
                 targets,
                 routes,
-            } => self.nodes.rebuild(source, &targets, routes).boxed().await?,
+            } => self.nodes.rebuild(source, &targets, routes).await?,
             Task::Rewrite { source, write } => {
                 let size = source.size;
-                let source = ChunkSource::from(self.nodes.stream(source, 0..size)?);
-                self.nodes.write(write, size, source).boxed().await?;
+                let mut source = ChunkSource::from(self.nodes.stream(source, 0..size)?);
+                self.nodes.write(write, size, &mut source).await?;
             }
             Task::Mirror(target) => {
                 let warmer =

@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Expiry, WriteOptions};
 use infinicache_erasure::{Code, Geometry};
-use infinicache_host::{fail_point, stall_point, sync_point};
+use infinicache_host::{boxed, fail_point, stall_point, sync_point};
 use infinicache_membership::{
     Epoch, finish_quorum::FinishQuorum, label, quorum_timeout::CALL_TIMEOUT,
 };
@@ -144,6 +144,7 @@ impl Commits {
         deciding.instrument(span(write, size)).await
     }
 
+    #[boxed]
     async fn try_commit(
         &self,
         write: WriteId,
@@ -411,7 +412,7 @@ impl Commits {
                 {
                     self.deletes.until_earlier_cleared(key).await?;
                 } else {
-                    Box::pin(self.deletes.delete(replaced, "replaced", disposal)).await?;
+                    self.deletes.delete(replaced, "replaced", disposal).await?;
                 }
             }
             None => self.deletes.until_cleared(key).await?,

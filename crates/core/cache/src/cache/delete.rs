@@ -11,7 +11,7 @@ use std::{
 
 use infinicache_engine::{Error, HotCache};
 use infinicache_erasure::{Code, UNIT_MAX};
-use infinicache_host::{clock, fail_point, task};
+use infinicache_host::{boxed, clock, fail_point, task};
 use infinicache_membership::{
     delete_quorum::DeleteQuorum,
     quorum_timeout::{CALL_TIMEOUT, QuorumTimeout},
@@ -94,6 +94,7 @@ impl Deletes {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if the outcome is unknown.
+    #[boxed]
     pub(super) async fn delete(
         &self,
         object: &Arc<Object>,

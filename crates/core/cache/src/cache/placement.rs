@@ -18,7 +18,7 @@ use infinicache_engine::{
     placement::{Candidate, place},
 };
 use infinicache_erasure::{Code, Geometry};
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_membership::label;
 use infinicache_platform::Site;
 use infinicache_pool::{Member, Nodes, Usable};
@@ -437,6 +437,7 @@ impl Placement {
 
     /// Finds `width` members on nodes other than `holders` and `avoided`, waking nodes if necessary.
     /// The holders count toward the spread over hosts and zones.
+    #[boxed]
     pub(crate) async fn place(
         &self,
         class: NodeClass,

@@ -32,7 +32,7 @@ impl Keyspace {
 
     /// Like [`Self::list_keys`], but ignores unflushed writes.
     pub(super) async fn list_flushed(&self, request: &ListRequest) -> Result<ListPage, PageError> {
-        match self.list_origin_page(request).boxed().await? {
+        match self.list_origin_page(request).await? {
             Some(page) => Ok(page),
             None => Ok(self.list_catalog(request).await),
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_origin::{ListQuery, ListedObject};
 use infinicache_pages::PageError;
 use infinicache_wire::{
@@ -28,6 +28,7 @@ use crate::{
 
 impl Keyspace {
     /// Returns a page from the origin of the prefix, or `None` if it has none that can be listed.
+    #[boxed]
     pub(super) async fn list_origin_page(
         &self,
         request: &ListRequest,

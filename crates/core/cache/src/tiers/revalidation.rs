@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_host::{clock, fail_point, task};
+use infinicache_host::{boxed, clock, fail_point, task};
 use infinicache_pages::PageError;
 use infinicache_wire::Version;
 
@@ -218,6 +218,7 @@ async fn is_current(cache: &Cache, record: &OriginRecord) -> Result<bool, PageEr
 
 /// Asks the origin about the cached version of a stored key, and [expires](expire) it unless that is
 /// still current. Does nothing if the key has no origin or is not cached.
+#[boxed]
 pub(crate) async fn revalidate(cache: &Cache, key: &Bytes) -> Result<(), PageError> {
     let metadata = cache.metadata();
     let found = metadata

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::join_all};
 use infinicache_engine::Error;
-use infinicache_host::{clock, stall_point, task};
+use infinicache_host::{boxed, clock, stall_point, task};
 use infinicache_membership::label;
 use infinicache_wire::{Version, write_back::ThroughReason};
 use tokio::sync::oneshot;
@@ -51,6 +51,7 @@ pub(crate) async fn append(
 }
 
 /// Queues `change`, and commits groups whenever it gets the tail, until one of them has included `change`.
+#[boxed]
 async fn commit(cache: &Cache, backlog: &Backlog, change: Change) -> Result<Version, Error> {
     cache
         .writes()

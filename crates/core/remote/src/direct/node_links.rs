@@ -14,10 +14,11 @@ use std::{
 
 use futures_util::FutureExt;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, NodeLink, Pool, Reader,
-    Source, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload,
+    Budget, CommitOutcome, DynSource, Error, Holders, Incident, LatencyTracker, NodeLink, Pool,
+    Reader, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload,
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
+use infinicache_host::boxed;
 use infinicache_pages::from_nodes;
 use infinicache_wire::{
     MemberId, Reply, Request, WriteId,
@@ -119,6 +120,7 @@ impl NodeLinks {
     /// # Errors
     ///
     /// Fails unless all targets have all units.
+    #[boxed]
     pub async fn rebuild(
         &self,
         located: Located,
@@ -171,7 +173,13 @@ impl NodeLinks {
     /// # Errors
     ///
     /// Fails if `source` or any of the write's members does.
-    pub async fn write(&self, opened: Opened, size: u64, source: impl Source) -> Result<(), Error> {
+    #[boxed]
+    pub async fn write(
+        &self,
+        opened: Opened,
+        size: u64,
+        source: &mut dyn DynSource,
+    ) -> Result<(), Error> {
         let routes = opened.routes.clone();
         let _routes = self
             .direct
@@ -265,11 +273,7 @@ impl NodeLink for Unrelayed {
                     }
                 }
                 Some(Path::Unlinked(peer)) if peer.is_busy() => {
-                    let reply = self
-                        .direct
-                        .call_if_busy(&peer, self.member, &request)
-                        .boxed()
-                        .await;
+                    let reply = self.direct.call_if_busy(&peer, self.member, &request).await;
                     return reply.unwrap_or(Reply::Unreachable);
                 }
                 Some(Path::Unlinked(peer)) if peer.connects_in_time().boxed().await => {}

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Upload, take_over};
 use infinicache_erasure::Code;
+use infinicache_host::boxed;
 use infinicache_wire::{
     control::{ControlCommand, ExtentBatch, Located, Opened, PageReply, StoredExtent},
     pages::{BatchRequest, FindPage, Intent, Offsets, Record, Wanted},
@@ -182,6 +183,7 @@ impl LeaderClient {
     }
 
     /// Returns a batch of the extents of `range` that are on the nodes. Nothing is fetched.
+    #[boxed]
     pub(crate) async fn locate_extents(
         &self,
         key: &Bytes,

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_erasure::{Code, Geometry};
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_wire::{
     control::{ControlCommand, Located},
     token::Permission,
@@ -57,6 +57,7 @@ impl LeaderClient {
         Ok(replies.map(|it| it?.map(found).transpose()).collect())
     }
 
+    #[boxed]
     async fn locate_by(
         &self,
         key: &[u8],

@@ -3,12 +3,11 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use infinicache_engine::{
     Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, Pool, WriteOptions,
 };
 use infinicache_erasure::UNIT_MAX;
-use infinicache_host::{clock, task};
+use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
     control::{CommitReply, ControlCommand, Opened, Placed, PoolStatus},
@@ -79,6 +78,7 @@ impl LeaderClient {
 
     /// Opens a write for each key and size, in one round trip. This runs to completion even if the
     /// caller is canceled, so that no write is left open.
+    #[boxed]
     pub(crate) async fn open_writes(
         &self,
         values: Vec<(Bytes, Option<u64>)>,
@@ -223,14 +223,14 @@ impl Pool for LeaderClient {
 
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
         let value = (Bytes::copy_from_slice(key), size);
-        let opened = self.open_writes(vec![value], blind).boxed().await.pop();
+        let opened = self.open_writes(vec![value], blind).await.pop();
         match opened.expect("each write has a result") {
             // An older leader stores parts as plain values.
             Err(error) if is_syntax_error(&error) && self.1.part_of.is_some() => {
                 let mut plain = self.clone();
                 plain.1.part_of = None;
                 let value = (Bytes::copy_from_slice(key), size);
-                let mut opened = plain.open_writes(vec![value], blind).boxed().await;
+                let mut opened = plain.open_writes(vec![value], blind).await;
                 opened.swap_remove(0).map(Unclaimed::claim)
             }
             opened => opened.map(Unclaimed::claim),

@@ -127,7 +127,7 @@ impl Running {
             registry,
             address,
             shutdown,
-            ended: tokio::spawn(server.serve(listeners, local, stop, async {})),
+            ended: tokio::spawn(server.serve(listeners, local, Box::pin(stop), Box::pin(async {}))),
         }
     }
 

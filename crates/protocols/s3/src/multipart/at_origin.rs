@@ -45,7 +45,7 @@ pub(crate) async fn complete(
     };
     // An earlier completion, whose response was lost, may have ended the upload.
     if error.code == S3Error::NO_SUCH_UPLOAD.code
-        && let Ok(info) = key.origin.stat(&key.name).boxed().await
+        && let Ok(info) = key.origin.stat(&key.name).await
         && let Some(etag) = info.etag
         && multipart_etag(parts).as_deref() == Some(etag.trim_matches('"'))
     {

@@ -75,6 +75,6 @@ fn explain(error: OriginError) -> io::Error {
 /// Deletes the files of `upload`, if the request's origin is a directory.
 pub(super) async fn delete(call: &Call, upload: &Upload) {
     if let Some(key) = call.services.buckets.origin(&call.stored_key()) {
-        key.origin.delete_part_files(upload.wire_id.0).boxed().await;
+        key.origin.delete_part_files(upload.wire_id.0).await;
     }
 }

@@ -131,9 +131,9 @@ impl Transfer {
     ) -> Result<Current, UploadError> {
         // No request follows for a delete of a missing object, so that would hide a missing bucket.
         let found = if self.key.is_delete {
-            origin.stat(name).boxed().await
+            origin.stat(name).await
         } else {
-            origin.stat_before_write(name).boxed().await
+            origin.stat_before_write(name).await
         };
         match found {
             Ok(info) => Ok(Current::Present(info.into())),
