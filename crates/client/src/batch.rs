@@ -261,7 +261,7 @@ async fn try_put_window(
     let mut sending = Vec::with_capacity(window.len());
     for ((key, value), pool) in window.iter().zip(&writes) {
         let options = options.size(value.len() as u64);
-        sending.push(send(pool, key, value.clone(), options, checkpoint));
+        sending.push(async move { send(pool, key, &mut value.clone(), options, checkpoint).await });
     }
     let uploads = join_all(sending).await;
 

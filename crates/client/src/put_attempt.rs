@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{
-    CommitOutcome, DynSource, Error as EngineError, Pool, Source, Upload, overwrite, upload,
+    CommitOutcome, DynSource, Error as EngineError, Pool, Upload, upload_dyn,
 };
 use infinicache_host::boxed;
 use infinicache_remote::{Checkpoint, LeaderClient, Resolution};
@@ -79,15 +79,12 @@ pub(crate) async fn store(
 pub(crate) async fn send<P: Pool>(
     pool: &P,
     key: &[u8],
-    source: impl Source,
+    source: &mut dyn DynSource,
     options: PutOptions,
     checkpoint: Checkpoint,
 ) -> Result<Upload<P>, Failure> {
-    let sent = if options.write_options().is_blind() {
-        overwrite(pool, key, options.size, source).await
-    } else {
-        upload(pool, key, options.size, source).await
-    };
+    let is_blind = options.write_options().is_blind();
+    let sent = upload_dyn(pool, key, options.size, is_blind, source).await;
     sent.map_err(|error| match error {
         EngineError::NoWrite => Failure::Aborted(Error::WRITE_ABORTED),
         EngineError::Unreachable(_)

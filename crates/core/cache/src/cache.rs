@@ -81,7 +81,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::{
     Budget, CommitOutcome, DynSource, Error, HotCache, Incident, LatencyTracker, MuxLink, Pool,
-    Source, Upload, WriteOptions, overwrite, upload,
+    Source, Upload, WriteOptions, upload_dyn,
 };
 use infinicache_erasure::Code;
 use infinicache_host::{boxed, fail_point, watch};
@@ -423,8 +423,10 @@ impl Cache {
         key: &[u8],
         size: u64,
         blind: bool,
-        mut source: impl Source,
+        source: impl Source,
     ) -> Result<Upload<Self>, Error> {
+        let metrics = self.shared.metrics.clone();
+        let mut source = MeteredSource { source, metrics };
         self.upload_from(key, size, blind, &mut source).await
     }
 
@@ -436,13 +438,7 @@ impl Cache {
         blind: bool,
         source: &mut dyn DynSource,
     ) -> Result<Upload<Self>, Error> {
-        let metrics = self.shared.metrics.clone();
-        let source = MeteredSource { source, metrics };
-        if blind {
-            overwrite(self, key, Some(size), source).await
-        } else {
-            upload(self, key, Some(size), source).await
-        }
+        upload_dyn(self, key, Some(size), blind, source).await
     }
 
     /// Checks that the cache may serve requests.

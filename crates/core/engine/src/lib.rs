@@ -54,5 +54,5 @@ pub use write::{
     Upload,
     duplicate::duplicate,
     handover::{hand_over, take_over},
-    overwrite, upload,
+    overwrite, upload, upload_dyn,
 };

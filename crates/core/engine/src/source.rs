@@ -20,32 +20,22 @@ pub trait Source: Send {
     }
 }
 
-/// The dyn compatible form of [`Source`], so that a write is not compiled again for each source.
+/// The dyn compatible form of [`Source`], so that a write is not compiled again for each source. It
+/// only reads, so check [`Source::sent`] first.
 pub trait DynSource: Send {
     /// Calls [`Source::read`].
     fn read_boxed(&mut self, length: usize) -> BoxFuture<'_, io::Result<Bytes>>;
-
-    /// Calls [`Source::sent`].
-    fn sent_write(&self) -> Option<&WriteReference>;
 }
 
 impl<S: Source> DynSource for S {
     fn read_boxed(&mut self, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         Box::pin(self.read(length))
     }
-
-    fn sent_write(&self) -> Option<&WriteReference> {
-        self.sent()
-    }
 }
 
 impl Source for dyn DynSource + '_ {
     fn read(&mut self, length: usize) -> impl Future<Output = io::Result<Bytes>> + Send {
         self.read_boxed(length)
-    }
-
-    fn sent(&self) -> Option<&WriteReference> {
-        self.sent_write()
     }
 }
 

@@ -73,7 +73,7 @@ pub async fn upload<P: Pool, S: Source>(
     size: Option<u64>,
     mut source: S,
 ) -> Result<Upload<P>, Error> {
-    send(pool, key, size, false, &mut source).await
+    upload_dyn(pool, key, size, false, &mut source).await
 }
 
 /// Like [`upload`], for a [blind](crate::WriteOptions::is_blind) write, which does not depend on
@@ -88,10 +88,15 @@ pub async fn overwrite<P: Pool, S: Source>(
     size: Option<u64>,
     mut source: S,
 ) -> Result<Upload<P>, Error> {
-    send(pool, key, size, true, &mut source).await
+    upload_dyn(pool, key, size, true, &mut source).await
 }
 
-async fn send<P: Pool>(
+/// Runs [`overwrite`] if `blind`, and otherwise [`upload`], without boxing each read a second time.
+///
+/// # Errors
+///
+/// See those functions.
+pub async fn upload_dyn<P: Pool>(
     pool: &P,
     key: &[u8],
     size: Option<u64>,

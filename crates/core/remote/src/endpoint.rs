@@ -248,7 +248,6 @@ impl Endpoint {
     }
 
     /// Completes once this process has tracked no leader for the rest of the failover wait.
-    #[boxed]
     async fn until_leaderless(&self) {
         let wait = self.failover_wait.saturating_sub(SILENCE);
         if let Some(mut tracked) = self.tracked.clone() {

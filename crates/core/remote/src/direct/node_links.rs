@@ -15,7 +15,7 @@ use std::{
 use futures_util::FutureExt;
 use infinicache_engine::{
     Budget, CommitOutcome, DynSource, Error, Holders, Incident, LatencyTracker, NodeLink, Pool,
-    Reader, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload,
+    Reader, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload_dyn,
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
 use infinicache_host::boxed;
@@ -184,7 +184,7 @@ impl NodeLinks {
         let _routes = self
             .direct
             .register(opened.write, Permission::Put, routes, &[]);
-        upload(&self.transfer(Some(opened)), b"", Some(size), source)
+        upload_dyn(&self.transfer(Some(opened)), b"", Some(size), false, source)
             .await
             .inspect_err(|_| self.record_failure())?;
         Ok(())
