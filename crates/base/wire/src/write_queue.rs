@@ -38,10 +38,14 @@ impl<H> Default for Outbox<H> {
 }
 
 impl<H: AsRef<[u8]>> Outbox<H> {
-    /// Appends a head and its payload. At most one of them may be empty.
+    /// Appends a head and its payload.
+    ///
+    /// # Panics
+    ///
+    /// Panics if both are empty.
     pub fn push(&mut self, head: H, payload: Bytes) {
         let length = head.as_ref().len() + payload.len();
-        debug_assert!(length > 0, "head and payload are both empty");
+        assert!(length > 0, "head and payload are both empty");
         self.remaining += length;
         self.entries.push_back((head, payload));
     }
