@@ -21,6 +21,7 @@ use infinicache_host::clock;
 use infinicache_http::{Handler, HttpMetrics, ServerOptions, Store};
 use infinicache_mirror::{Mirror, MirrorMetrics, MirrorOptions, MirrorSpec};
 use infinicache_origin::OriginOptions;
+use infinicache_pages::LeaderPages;
 use infinicache_remote::LeaderClient;
 use infinicache_s3::S3Options;
 use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
@@ -73,6 +74,8 @@ pub struct GatewayContext {
     pub has_secret: bool,
     /// True if the leader should not even fetch the first page of an origin's object.
     pub fetches_first_pages: bool,
+    /// The pages that the leader fetches, while it is in this process.
+    pub leader_pages: LeaderPages,
     /// A client without the pool secret, if the address of `leader` may be that of a hibernating cache.
     pub probe: Option<LeaderClient>,
     /// The limits of each port.
@@ -197,7 +200,8 @@ impl Gateway {
         context: GatewayContext,
     ) -> anyhow::Result<Self> {
         let origins = context.policies.clone().map(|it| it as _);
-        let mut store = Store::new(context.leader, origins, context.failover_wait);
+        let mut store = Store::new(context.leader, origins, context.failover_wait)
+            .with_leader_pages(context.leader_pages);
         if let Some(policies) = &context.policies
             && context.fetches_first_pages
         {

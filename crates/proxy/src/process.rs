@@ -18,6 +18,7 @@ use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{clock, task, watch};
+use infinicache_pages::LeaderPages;
 use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
 use infinicache_redis::{Access, Metrics as RedisMetrics, Server, ServerSettings, SlowLog};
@@ -151,6 +152,7 @@ async fn serve(
         secret,
         slow_log,
         local,
+        leader_pages: ports.leader_pages.clone(),
         has_peers: term.is_some(),
         shedder: term
             .as_ref()
@@ -382,6 +384,7 @@ struct Clients<'a> {
     secret: Secret,
     slow_log: Arc<SlowLog>,
     local: LocalListener,
+    leader_pages: LeaderPages,
     has_peers: bool,
     shedder: Shedder,
 }
@@ -413,6 +416,7 @@ impl Clients<'_> {
             shedder: self.shedder,
         };
         let server = Server::new(cache.clone(), settings);
+        self.leader_pages.set(server.keyspace().pages());
         let over = OnceLock::new();
         let ending = async {
             tokio::select! {

@@ -25,7 +25,8 @@ pub const MIN_PAGE_BYTES: u64 = 1 << 10;
 /// The maximum size of an object.
 pub const MAX_OBJECT_BYTES: u64 = 1 << 46;
 
-/// The size of the blocks in which a page reaches its readers.
+/// The size of the blocks in which a page reaches its readers. The origin client reads in blocks of
+/// the same size, or each would have to be copied.
 const BLOCK_BYTES: u64 = 256 << 10;
 
 /// How long a fetch lease lasts unless it is renewed.

@@ -126,6 +126,7 @@ impl Front {
                 .bind(self.listen.ip(), Keepalive::INTERNAL, None);
             let mut context = GatewayContext {
                 fetches_first_pages: false,
+                leader_pages: Default::default(),
                 probe: Some(probe.clone()),
                 leader,
                 failover_wait,

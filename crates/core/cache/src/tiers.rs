@@ -78,7 +78,7 @@ const RESOLVE_BATCH: usize = 16;
 
 /// The restores, fills and fetches in progress, which client requests start and wait for.
 pub(crate) struct Tiers {
-    pages: Pages,
+    pub(crate) pages: Pages,
     restores: Arc<Restores>,
     pub(crate) fills: Arc<Fills>,
     pub(crate) leases: RemoteLeases,

@@ -55,6 +55,19 @@ struct Shared {
     /// The latest flight of each page, by object and page number.
     flights: Mutex<BTreeMap<(Version, u64), Weak<Flight>>>,
     runs: Runs,
+    leader: LeaderPages,
+}
+
+/// The pages of the leader, for other readers in its process. It is empty while the process does
+/// not lead. Clones are the same slot.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderPages(Arc<Mutex<Weak<Shared>>>);
+
+impl LeaderPages {
+    /// Fills the slot until `pages` and its clones are dropped.
+    pub fn set(&self, pages: &Pages) {
+        *self.0.lock() = Arc::downgrade(&pages.0);
+    }
 }
 
 /// A guard that keeps fetched pages in memory as a reader does, within the same time limits.
@@ -71,11 +84,17 @@ impl HeldPages {
 impl Pages {
     /// Creates the readers' shared state. Pages in memory count toward `budget`.
     pub fn new(budget: Budget) -> Self {
+        Self::with_leader(budget, LeaderPages::default())
+    }
+
+    /// Like [`Self::new`], but a page that `leader` has in memory is read there instead of relayed.
+    pub fn with_leader(budget: Budget, leader: LeaderPages) -> Self {
         Self(Arc::new(Shared {
             memory: Memory::new(&budget),
             budget,
             flights: Mutex::default(),
             runs: Runs::default(),
+            leader,
         }))
     }
 
@@ -119,6 +138,22 @@ impl Pages {
         let flight = self.0.flights.lock().get(&(record.id, index))?.upgrade()?;
         let covers = flight.range.start <= range.start && range.end <= flight.range.end;
         (covers && flight.ended().is_none()).then_some(flight)
+    }
+
+    /// Returns the leader's flight for `range` of an origin's object, and a reservation for its bytes.
+    /// That bounds how much of the leader's memory stalled readers can pin.
+    pub(crate) fn borrow(
+        &self,
+        record: &Record,
+        range: &Range<u64>,
+    ) -> Option<(Arc<Flight>, Reservation)> {
+        if !record.source().is_external() {
+            return None;
+        }
+        let leader = Self(self.0.leader.0.lock().upgrade()?);
+        let flight = leader.join(record, record.page_of(range.start), range)?;
+        let length = (range.end - range.start) as usize;
+        Some((flight, self.budget().reserve_spare(length)?))
     }
 
     /// Starts fetching a page.

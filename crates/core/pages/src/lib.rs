@@ -38,5 +38,5 @@ pub use crate::{
     directory::{
         Body, Chunks, Directory, Lease, OpenRange, Origins, Page, PageError, PageQuery, from_nodes,
     },
-    fetches::{Filling, HeldPages, Pages},
+    fetches::{Filling, HeldPages, LeaderPages, Pages},
 };

@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_engine::Reservation;
 use infinicache_host::{backoff::Backoff, clock, task};
 use infinicache_wire::pages::{Intent, Record};
 use tokio::{task::JoinHandle, time};
@@ -79,6 +80,8 @@ fn slow_start(pages: u64, elapsed: Duration) -> u64 {
 /// The place from which a reader gets its next bytes.
 enum Supply {
     Memory(Arc<Flight>),
+    /// A flight of the leader in this process, and the memory for the bytes that are left.
+    Borrowed(Arc<Flight>, Reservation),
     Stored(Chunks),
     Relayed(Chunks),
 }
@@ -145,6 +148,14 @@ impl Reader {
                 Err(End::Failed(error)) => return Err(error),
                 Err(End::Released) => return Ok(None),
             },
+            Supply::Borrowed(flight, memory) => {
+                // Only the leader decides what a failure of its fetch means, so ask it again.
+                let Ok(pieces) = flight.read(self.range.start..segment.end).await else {
+                    return Ok(None);
+                };
+                let hold = |piece: Bytes| memory.split(piece.len()).hold(piece);
+                pieces.into_iter().map(hold).collect()
+            }
             Supply::Stored(chunks) | Supply::Relayed(chunks) => {
                 let ended = || PageError::Interrupted("a page ended early".into());
                 chunks.try_next().await?.ok_or_else(ended)?
@@ -332,7 +343,12 @@ impl Finder {
                 Page::Busy => return Ok(None),
                 Page::Relayed(until) => {
                     end = until.min(limit).max(end);
-                    Supply::Relayed(directory.relay(range.start..end))
+                    match pages.borrow(directory.record(), &(range.start..end)) {
+                        Some((flight, memory)) if query.intent == Intent::Read => {
+                            Supply::Borrowed(flight, memory)
+                        }
+                        _ => Supply::Relayed(directory.relay(range.start..end)),
+                    }
                 }
             },
         };

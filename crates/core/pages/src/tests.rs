@@ -40,6 +40,9 @@ struct State {
     extent_ends: Vec<u64>,
     /// The offsets at which an extent was found.
     found_at: Vec<u64>,
+    /// True if the leader is fetching the first page with its lookup.
+    relays_first_page: bool,
+    relayed: Vec<Range<u64>>,
 }
 
 struct Object {
@@ -135,6 +138,7 @@ impl Directory for Object {
         let range = (query.range.start - start) as usize..(query.range.end - start) as usize;
         let page = match state.stored.get(&query.index).cloned() {
             _ if query.intent == Intent::Bypass => Page::Missing(None),
+            None if query.index == 0 && state.relays_first_page => Page::Relayed(PAGE),
             Some(_) if state.are_nodes_down => Page::Stored(
                 stream::iter([Err(PageError::Interrupted("down".into()))]).boxed(),
                 end,
@@ -162,8 +166,10 @@ impl Directory for Object {
         time::sleep(wait).map(|()| body).into_stream().boxed()
     }
 
-    fn relay(&self, _: Range<u64>) -> Chunks {
-        unreachable!("no page is relayed")
+    fn relay(&self, range: Range<u64>) -> Chunks {
+        let pieces = vec![self.part(&range)];
+        self.state.lock().relayed.push(range);
+        stream::iter([Ok(pieces)]).boxed()
     }
 }
 
@@ -305,4 +311,58 @@ async fn unequal_extents_are_read_ahead_and_resumed() {
     // Each extent is found before the previous one is resumed.
     let expected = [0, 10, 1, 2 * PAGE + 5, 11, 2 * PAGE + 6];
     assert_eq!(object.state.lock().found_at, expected);
+}
+
+/// Returns the pages of a gateway, and a leader in its process that has the first half of `object`'s
+/// only page.
+async fn gateway_beside_leader(object: &Object, budget: u64) -> (Pages, Pages, Filling) {
+    let (leader, slot) = (process(64 * MIB), LeaderPages::default());
+    slot.set(&leader);
+    object.state.lock().relays_first_page = true;
+    let mut filling = leader.begin(&object.record, 0);
+    filling.reserve().await.unwrap();
+    let mut half = Blocks::new(stream::iter([Ok(object.part(&(0..MIB)))]).boxed());
+    filling.receive(&mut half, 0..MIB, false).await.unwrap();
+    let gateway = Pages::with_leader(Budget::new(budget as usize), slot);
+    (gateway, leader, filling)
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_reads_the_leaders_page_in_place() {
+    let object = Object::new(1, PAGE);
+    let (gateway, _leader, mut filling) = gateway_beside_leader(&object, 64 * MIB).await;
+    let mut rest = Blocks::new(object.fetch(MIB..PAGE, Intent::Read));
+    let (read, received) = tokio::join!(
+        object.read(&gateway, 5..PAGE),
+        filling.receive(&mut rest, MIB..PAGE, true)
+    );
+    assert_eq!((read, received), (Ok(()), Ok(())));
+    assert_eq!(object.state.lock().relayed, []);
+    assert_eq!(gateway.budget().used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_asks_the_leader_again_if_its_fetch_fails() {
+    let object = Object::new(1, PAGE);
+    let (gateway, _leader, mut filling) = gateway_beside_leader(&object, 64 * MIB).await;
+    object.state.lock().has_changed = true;
+    let mut rest = Blocks::new(object.fetch(MIB..PAGE, Intent::Read));
+    let (read, received) = tokio::join!(
+        object.read(&gateway, 0..PAGE),
+        filling.receive(&mut rest, MIB..PAGE, true)
+    );
+    assert_eq!((read, received), (Ok(()), Err(PageError::Changed)));
+    assert_eq!(object.state.lock().relayed.pop(), Some(MIB..PAGE));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_readers_borrow_at_most_a_quarter_of_the_gateways_budget() {
+    let object = Object::new(1, PAGE);
+    let (gateway, _leader, _filling) = gateway_beside_leader(&object, 8 * MIB).await;
+    let mut unsent = Vec::new();
+    for _ in 0..5 {
+        unsent.push(gateway.read(object.clone(), 0..MIB).try_next().await);
+    }
+    assert_eq!(object.state.lock().relayed.len(), 3);
+    assert_eq!(gateway.budget().used() as u64, 2 * MIB);
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOptions, upload};
 use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random};
 use infinicache_origin::KeyOrigins;
-use infinicache_pages::{Origins, Pages};
+use infinicache_pages::{LeaderPages, Origins, Pages};
 use infinicache_remote::{LeaderClient, Resolution};
 use infinicache_wire::{Attributes, Version, listing::ListRequest};
 use tokio::time;
@@ -75,6 +75,19 @@ impl Store {
     pub fn fetching_first_pages(self, origins: Arc<dyn KeyOrigins>) -> Self {
         Self {
             first_pages: Some(origins),
+            ..self
+        }
+    }
+
+    /// Makes readers take a page from the memory of a leader in this process, instead of a relayed copy.
+    #[must_use]
+    pub fn with_leader_pages(self, pages: LeaderPages) -> Self {
+        Self {
+            readers: Arc::new(Readers {
+                leader: self.leader().clone(),
+                origins: self.readers.origins.clone(),
+                pages: Pages::with_leader(self.leader().budget().clone(), pages),
+            }),
             ..self
         }
     }
@@ -199,8 +212,7 @@ impl Store {
     ) -> Result<Uncommitted, UploadFailure> {
         let leader = self.connect().await?;
         let mut source = BodySource::new(body, size, leader.budget().clone()).await?;
-        let uploaded = Box::pin(upload(leader, key, size, &mut source)).await;
-        let upload = match uploaded {
+        let upload = match upload(leader, key, size, &mut source).await {
             Ok(upload) => upload,
             Err(error) => {
                 let body = source.into_unread();

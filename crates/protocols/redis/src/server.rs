@@ -8,7 +8,7 @@ pub(crate) mod streak;
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use futures_util::future::{self, BoxFuture, join_all};
-use infinicache_cache::Cache;
+use infinicache_cache::{Cache, Keyspace};
 use infinicache_connection::{ClientSlot, Connection, Error, Input, Output, Shedder, Turns};
 use infinicache_host::{clock, task};
 use infinicache_resp::ClientMemory;
@@ -82,6 +82,11 @@ impl Server {
             draining: Draining::default(),
             abandoned: CancellationToken::new(),
         }
+    }
+
+    /// Returns the handle from which those of its clients derive.
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.state.keyspace
     }
 
     /// Serves `listeners`, and the peers in this process on `local`, until `shutdown` completes.

@@ -13,6 +13,7 @@ use infinicache_cache::{Cache, Policies};
 use infinicache_engine::{Budget, HotCache, Pool};
 use infinicache_host::{task, watch};
 use infinicache_http::{ServerOptions, Store};
+use infinicache_pages::LeaderPages;
 use infinicache_remote::{LeaderClient, PeerEncryption, ProxyOptions};
 use infinicache_socket::local::LocalPort;
 use infinicache_wire::Secret;
@@ -39,6 +40,7 @@ pub(crate) struct ProxyGateway<'a> {
     /// The address of its plaintext Redis port.
     pub(crate) own_address: SocketAddr,
     pub(crate) local: LocalPort,
+    pub(crate) leader_pages: LeaderPages,
     /// The address of the leader, if the proxy has peers.
     pub(crate) leader: Option<watch::Receiver<Option<SocketAddr>>>,
     pub(crate) is_front_only: bool,
@@ -63,6 +65,7 @@ impl<'a> ProxyGateway<'a> {
             config,
             own_address: ports.redis[0].listener.local_addr()?,
             local: ports.local.clone(),
+            leader_pages: ports.leader_pages.clone(),
             leader: None,
             is_front_only: false,
             secret: secret.clone(),
@@ -136,6 +139,7 @@ impl<'a> ProxyGateway<'a> {
             has_secret: true,
             probe: None,
             fetches_first_pages: self.is_front_only,
+            leader_pages: self.leader_pages,
             server: ServerOptions {
                 max_connections: max_http_connections()
                     .min(config.max_connections.unwrap_or(usize::MAX)),

@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use anyhow::Context;
+use infinicache_pages::LeaderPages;
 use infinicache_socket::{
     Keepalive, Listener,
     client_listener::ClientListener,
@@ -20,6 +21,8 @@ pub struct Ports {
     pub redis: Vec<ClientListener>,
     /// The port on which the gateway reaches the leader in its own process.
     pub local: LocalPort,
+    /// The pages of that leader, which the gateway reads without a copy through the port.
+    pub leader_pages: LeaderPages,
     /// The listeners for HTTP clients, until the gateway takes them.
     pub gateway: GatewayPorts,
     /// The listener of the admin port.
@@ -140,6 +143,7 @@ impl Ports {
         Ok(Self {
             redis,
             local: LocalPort::default(),
+            leader_pages: LeaderPages::default(),
             gateway,
             admin: Arc::new(admin),
             certificate: tls.map(Certificate::new),

@@ -93,6 +93,7 @@ async fn serve(
     let http_ports = mem::take(&mut ports.gateway);
     let own_address = ports.redis[0].listener.local_addr()?;
     let admin_port = ports.admin.clone();
+    let leader_pages = ports.leader_pages.clone();
     let listeners = ports.redis.iter().filter(|it| !it.is_for_peers);
     let listeners = listeners.cloned().collect();
     let certificate = ports.certificate.clone();
@@ -109,6 +110,7 @@ async fn serve(
         config: &replica.options.proxy,
         own_address,
         local: replica.local.clone(),
+        leader_pages,
         leader: Some(replica.leader_address.subscribe()),
         is_front_only: replica.options.front_only,
         secret: replica.secret.clone(),

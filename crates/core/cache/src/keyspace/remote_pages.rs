@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use infinicache_engine::{Error, Holders, Pool, ReadError};
 use infinicache_host::clock;
-use infinicache_pages::PageError;
+use infinicache_pages::{PageError, Pages};
 use infinicache_wire::{
     WriteId,
     control::PageReply,
@@ -35,6 +35,11 @@ use crate::{
 const MIN_REST_BYTES: u64 = 128 << 20;
 
 impl Keyspace {
+    /// Returns the pages that the leader fetches itself.
+    pub fn pages(&self) -> &Pages {
+        &self.tiers.pages
+    }
+
     /// Locates a page, or a batch of extents. With `can_fetch`, a missing page is leased to `owned`.
     ///
     /// # Errors
