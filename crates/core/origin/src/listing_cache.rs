@@ -331,8 +331,14 @@ mod tests {
         }
     }
 
+    /// Compiles `pattern` once. As a strategy of its own, it would be compiled for each value.
+    fn matching(pattern: &str) -> impl Strategy<Value = String> + use<> {
+        proptest::string::string_regex(pattern).unwrap()
+    }
+
     fn queries() -> impl Strategy<Value = ListQuery> {
-        ("[ab/]{0,2}", "(/|b|a/)?", "([ab/]{1,3})?", 1..5_usize)
+        let [prefix, delimiter, after] = ["[ab/]{0,2}", "(/|b|a/)?", "([ab/]{1,3})?"].map(matching);
+        (prefix, delimiter, after, 1..5_usize)
             .prop_map(|(prefix, delimiter, after, limit)| query(&prefix, &delimiter, &after, limit))
     }
 
@@ -345,9 +351,9 @@ mod tests {
 
         #[test]
         fn stored_listing_answers_until_a_write_changes_it(
-            mut names in collection::btree_set("[ab/]{1,4}", 0..14),
+            mut names in collection::btree_set(matching("[ab/]{1,4}"), 0..14),
             page_size in 1..5_usize,
-            written in "[ab/]{1,4}",
+            written in matching("[ab/]{1,4}"),
             asked in queries(),
         ) {
             let mut cache = ListingCache::default();
@@ -361,9 +367,9 @@ mod tests {
 
         #[test]
         fn answer_is_a_start_of_the_origins(
-            mut names in collection::btree_set("[ab/]{1,4}", 0..14),
+            mut names in collection::btree_set(matching("[ab/]{1,4}"), 0..14),
             earlier in collection::vec((queries(), 1..6_usize), 1..8),
-            written in "[ab/]{1,4}",
+            written in matching("[ab/]{1,4}"),
             asked in collection::vec(queries(), 8),
         ) {
             let mut cache = ListingCache::default();
