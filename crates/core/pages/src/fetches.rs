@@ -13,7 +13,7 @@ use std::{
 use infinicache_engine::{Budget, Reservation, read::reserve};
 use infinicache_host::{clock, task};
 use infinicache_wire::{Version, pages::Record};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 
 use crate::{
@@ -52,10 +52,19 @@ pub struct Pages(Arc<Shared>);
 struct Shared {
     budget: Budget,
     memory: Arc<Memory>,
-    /// The latest flight of each page, by object and page number.
-    flights: Mutex<BTreeMap<(Version, u64), Weak<Flight>>>,
+    flights: Mutex<Flights>,
     runs: Runs,
     leader: LeaderPages,
+}
+
+/// The latest flight of each page, by object and page number.
+type Flights = BTreeMap<(Version, u64), Weak<Flight>>;
+
+/// Returns the flight of page `id` if it has, or will have, `range`.
+fn covering(flights: &Flights, id: (Version, u64), range: &Range<u64>) -> Option<Arc<Flight>> {
+    let flight = flights.get(&id)?.upgrade()?;
+    let covers = flight.range.start <= range.start && range.end <= flight.range.end;
+    (covers && flight.ended().is_none()).then_some(flight)
 }
 
 /// The pages of the leader, for other readers in its process. It is empty while the process does
@@ -100,7 +109,7 @@ impl Pages {
 
     /// Announces a page that the caller will receive itself. Readers wait for it from now on.
     pub fn begin(&self, record: &Record, index: u64) -> Filling {
-        self.begin_part(record, index, record.page(index))
+        self.begin_part(self.0.flights.lock(), record, index, record.page(index))
     }
 
     /// Holds the pages of `range` that are in memory, for a reader that is about to start again.
@@ -135,9 +144,7 @@ impl Pages {
         index: u64,
         range: &Range<u64>,
     ) -> Option<Arc<Flight>> {
-        let flight = self.0.flights.lock().get(&(record.id, index))?.upgrade()?;
-        let covers = flight.range.start <= range.start && range.end <= flight.range.end;
-        (covers && flight.ended().is_none()).then_some(flight)
+        covering(&self.0.flights.lock(), (record.id, index), range)
     }
 
     /// Returns the leader's flight for `range` of an origin's object, and a reservation for its bytes.
@@ -172,14 +179,17 @@ impl Pages {
         let (page, block) = (record.page(index), record.block_bytes());
         let first = range.start - (range.start - page.start) % block;
         let last = page.start + (range.end - page.start).next_multiple_of(block);
+        // Without a lease, only this lock keeps two readers from starting the same fetch.
+        let flights = self.0.flights.lock();
         let (whole, split) = match &lease {
-            // Another reader may have started the same uncached fetch since this one checked.
-            None if let Some(flight) = self.join(record, index, &range) => return flight,
+            None if let Some(flight) = covering(&flights, (record.id, index), &range) => {
+                return flight;
+            }
             None => (first..last.min(page.end), first),
             Some(_) if first - page.start < SKIP_BYTES => (page.clone(), page.start),
             Some(_) => (page, first),
         };
-        let mut filling = self.begin_part(record, index, whole.clone());
+        let mut filling = self.begin_part(flights, record, index, whole.clone());
         let flight = filling.flight.clone();
         // Take the memory now if possible, or the reader's own read-ahead would get it first.
         let length = whole.end - whole.start;
@@ -203,10 +213,16 @@ impl Pages {
         flight
     }
 
-    fn begin_part(&self, record: &Record, index: u64, range: Range<u64>) -> Filling {
+    fn begin_part(
+        &self,
+        mut flights: MutexGuard<'_, Flights>,
+        record: &Record,
+        index: u64,
+        range: Range<u64>,
+    ) -> Filling {
         let flight = Arc::new(Flight::new(range, record.block_bytes()));
         let id = (record.id, index);
-        self.0.flights.lock().insert(id, Arc::downgrade(&flight));
+        flights.insert(id, Arc::downgrade(&flight));
         Filling {
             pages: self.clone(),
             id,

@@ -2,8 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter,
     ops::Range,
     sync::Arc,
+    thread,
     time::Duration,
 };
 
@@ -19,7 +21,10 @@ use infinicache_wire::{
     pages::{Intent, Record},
 };
 use parking_lot::Mutex;
-use tokio::time::{self, Instant};
+use tokio::{
+    runtime::Handle,
+    time::{self, Instant},
+};
 
 use super::*;
 
@@ -190,6 +195,47 @@ async fn staggered_readers_in_several_processes_fetch_each_byte_once() {
     assert_eq!(object.fetched_bytes(), size);
     time::sleep(Duration::from_secs(5)).await;
     assert!(processes.iter().all(|it| it.budget().used() == 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_readers_share_pages_that_are_not_stored() {
+    let size = 3 * PAGE + 7;
+    let (object, pages) = (Object::new(1, size), process(64 * MIB));
+    object.state.lock().is_full = true;
+    join_all((0..8).map(async |number| {
+        time::sleep(LATENCY / 8 * number).await;
+        object.read(&pages, 0..size).await.unwrap();
+    }))
+    .await;
+    assert_eq!(object.fetched_bytes(), size);
+}
+
+#[tokio::test]
+async fn readers_on_two_threads_start_one_fetch_of_each_page() {
+    const PAGES: u64 = 20_000;
+    let mut object = Object::new(1, 0);
+    Arc::get_mut(&mut object).unwrap().record.size = PAGES * PAGE;
+    let (pages, runtime) = (process(64 * MIB), Handle::current());
+    // Joining a fetch is faster than starting it, so the later thread catches up with the other.
+    // The fetches themselves never run, because this test does not yield.
+    let fetch_all = || {
+        let _entered = runtime.enter();
+        let fetch = |index| {
+            let query = PageQuery {
+                index,
+                range: object.record.page(index),
+                intent: Intent::Read,
+            };
+            pages.fetch(object.clone(), query, None, None)
+        };
+        Vec::from_iter((0..PAGES).map(fetch))
+    };
+    let (ours, theirs) = thread::scope(|scope| {
+        let other = scope.spawn(fetch_all);
+        (fetch_all(), other.join().unwrap())
+    });
+    let repeated = iter::zip(&ours, &theirs).filter(|(one, other)| !Arc::ptr_eq(one, other));
+    assert_eq!(repeated.count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
