@@ -343,11 +343,13 @@ impl Finder {
                 Page::Busy => return Ok(None),
                 Page::Relayed(until) => {
                     end = until.min(limit).max(end);
-                    match pages.borrow(directory.record(), &(range.start..end)) {
-                        Some((flight, memory)) if query.intent == Intent::Read => {
-                            Supply::Borrowed(flight, memory)
-                        }
-                        _ => Supply::Relayed(directory.relay(range.start..end)),
+                    let rest = range.start..end;
+                    if query.intent == Intent::Read
+                        && let Some((flight, memory)) = pages.borrow(directory.record(), &rest)
+                    {
+                        Supply::Borrowed(flight, memory)
+                    } else {
+                        Supply::Relayed(directory.relay(rest))
                     }
                 }
             },
