@@ -3,6 +3,7 @@
 use std::fs;
 
 use futures_util::future::join_all;
+use infinicache_wire::pages::PAGE_BYTES;
 use redis::AsyncCommands;
 use rustix::process::Signal;
 
@@ -10,7 +11,7 @@ use crate::{
     cluster::{Cluster, Node, Options, until},
     minio::Minio,
     processes::kill,
-    resp::{Raw, query},
+    resp::Raw,
     scratch::Scratch,
     stored::{SIZES, Stored},
     values::Value,
@@ -161,30 +162,30 @@ async fn frozen_store_fails_only_changes_to_backed_up_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_share_one_fetch_and_restore_keeps_watch() {
-    let store = Scratch::new("shared");
-    let policies = store.0.join("policies");
-    fs::write(&policies, "key* park-after=1s").unwrap();
+    let s3 = Minio::start().await;
+    let relay = s3.pausing_relay(3 << 20).await;
     let cluster = Cluster::start(|up| {
-        backing_up(up, store.0.display())
+        parking(s3.configure(up), "s3://bucket")
+            .env("AWS_ENDPOINT", relay.url())
             .env("INFINICACHE_CHECKPOINT_EVERY", 99)
-            .env("INFINICACHE_POLICY_FILE", policies.display())
     })
     .await;
-    let (mut raw, value) = (cluster.raw().await, Value::new(1, 10 << 20));
+    let (mut raw, value) = (cluster.raw().await, Value::new(1, PAGE_BYTES));
     raw.set("key", &value).await;
     raw.prepare("WATCH key").await;
     until_proxy_metric(&cluster, "objects_parked", 1).await;
-    // Otherwise the value could be parked again before the last reader has it.
-    fs::write(&policies, "changed* park-after=1s").unwrap();
-    until("the policy has changed", async || {
-        let info: String = query(&mut cluster.redis().await, "INFO", "everything").await;
-        info.contains("keys=changed*").then_some(())
-    })
-    .await;
-    // Only readers that overlap share a fetch, so all of them start before any takes its bytes.
+    let written = cluster.total_of_nodes("received_bytes_total").await;
+    // Only readers that overlap share a fetch. The page stays incomplete until all of them, and the
+    // restore, have their first bytes. A client that does not read would not be enough for that,
+    // because the proxy reads up to a page ahead of it.
     let mut readers = join_all([(); 8].map(|()| cluster.raw())).await;
     let lengths = join_all(readers.iter_mut().map(|reader| reader.begin_get("key"))).await;
     assert_eq!(lengths, [Some(value.size); 8]);
+    until("the restore has begun", async || {
+        (cluster.total_of_nodes("received_bytes_total").await > written).then_some(())
+    })
+    .await;
+    relay.resume();
     let reads = readers
         .iter_mut()
         .map(|reader| reader.end_get(value.size, async || ()));
@@ -192,7 +193,7 @@ async fn readers_share_one_fetch_and_restore_keeps_watch() {
     until_proxy_metric(&cluster, "restored_objects_total", 1).await;
     assert_eq!(
         proxy_metric(&cluster, "store_read_bytes_total").await >> 20,
-        10
+        value.size as usize >> 20
     );
     raw.prepare("MULTI").await;
     assert_eq!(raw.ask("EXEC").await, "*0");

@@ -106,6 +106,7 @@ mod origin;
 mod other_clients;
 mod overwrites;
 mod pages;
+mod pausing_relay;
 mod pieces;
 mod redis_changes;
 mod redis_cli;

@@ -8,6 +8,7 @@ use tokio::process::{Child, Command};
 
 use crate::{
     cluster::{Options, WAIT_TIMEOUT, until},
+    pausing_relay::PausingRelay,
     processes::{kill, ports},
     scratch::Scratch,
 };
@@ -63,6 +64,11 @@ impl Minio {
 
     pub(crate) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
+    }
+
+    /// Starts a relay to this server that pauses each connection after `bytes` of responses.
+    pub(crate) async fn pausing_relay(&self, bytes: u64) -> PausingRelay {
+        PausingRelay::start(([127, 0, 0, 1], self.port).into(), bytes).await
     }
 
     /// Adds this server's endpoint and credentials to a cache's options.
