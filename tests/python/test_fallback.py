@@ -19,7 +19,7 @@ from samples import assert_same, assorted
 
 from infinicache import Client
 from infinicache._bucket_origin import for_load
-from infinicache.checkpoint import LatestUnknownError, Reader, Run
+from infinicache.checkpoint import LatestUnknownError, Reader, Run, Writer
 from infinicache.safetensors import iterate, load, save
 
 
@@ -98,7 +98,7 @@ def load_from_both_sides(path: str, behind: Path, unreachable: str) -> None:
 
 def test_ranks_never_mix_the_cache_with_an_origin_that_is_behind(tmp_path: Path, path: str) -> None:
     dcp.save({"a": torch.zeros(1)}, checkpoint_id=tmp_path / path.partition("/")[2])
-    dcp.save({"a": torch.ones(1)}, checkpoint_id=f"infinicache://{path}")
+    dcp.save({"a": torch.ones(1)}, storage_writer=Writer(path))
     with job(2, load_from_both_sides, path, tmp_path, closed_port()) as ranks:
         wait(ranks)
 
