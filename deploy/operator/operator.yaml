@@ -308,9 +308,9 @@ spec:
             fieldRef:
               fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
-          value: dev.local/infinicache-proxy:0.3.0
+          value: dev.local/infinicache-proxy:0.4.0
         - name: INFINICACHE_NODE_IMAGE
-          value: dev.local/infinicache-node:0.3.0
+          value: dev.local/infinicache-node:0.4.0
         - name: INFINICACHE_KNATIVE_NAMESPACE
           value: knative-serving
         - name: INFINICACHE_MONITORING_NAMESPACE
@@ -319,7 +319,7 @@ spec:
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
           value: json
-        image: dev.local/infinicache-operator:0.3.0
+        image: dev.local/infinicache-operator:0.4.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
@@ -664,9 +664,9 @@ spec:
             fieldRef:
               fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
-          value: dev.local/infinicache-proxy:0.3.0
+          value: dev.local/infinicache-proxy:0.4.0
         - name: INFINICACHE_NODE_IMAGE
-          value: dev.local/infinicache-node:0.3.0
+          value: dev.local/infinicache-node:0.4.0
         - name: INFINICACHE_KNATIVE_NAMESPACE
           value: knative-serving
         - name: INFINICACHE_MONITORING_NAMESPACE
@@ -675,7 +675,7 @@ spec:
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
           value: json
-        image: dev.local/infinicache-operator:0.3.0
+        image: dev.local/infinicache-operator:0.4.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:

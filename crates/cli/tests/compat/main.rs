@@ -23,6 +23,8 @@ mod variables;
 mod client_api_0_1_0;
 #[path = "0.2.0/client_api.rs"]
 mod client_api_0_2_0;
+#[path = "0.3.0/client_api.rs"]
+mod client_api_0_3_0;
 #[path = "523de487/client_api.rs"]
 mod client_api_523de487;
 #[path = "ef2c92a/client_api.rs"]

@@ -24,6 +24,10 @@ const VERSIONS: &[Release] = &[
         name: "523de487",
         version: "0.2.0",
     },
+    Release {
+        name: "0.3.0",
+        version: "0.3.0",
+    },
 ];
 
 /// The lists that begin with a later release than the first, and that release. `ef2c92a` had no

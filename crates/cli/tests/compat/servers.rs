@@ -32,6 +32,12 @@ user default on nopass ~* &* +@all
 user tenant on >password ~* &* +@all prefix=tenant: quota=1mb
 ";
 
+/// The certificate metrics exist only if there is a TLS port. No test connects to it.
+const TLS_FILES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../tests/e2e/kubernetes/tls"
+);
+
 /// One running server of each kind.
 struct Servers {
     /// HTTP addresses, by the name that the lists use for the server.
@@ -49,7 +55,7 @@ impl Servers {
         fs::write(&keys, "key secret-only-for-tests *:write\n").unwrap();
         let saves = directory.path().join("saves");
         fs::create_dir(&saves).unwrap();
-        let [s3, mirror] = ports().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let [s3, mirror, tls] = ports().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let upstream = start_upstream().await;
         let gateway = [
             format!(
@@ -65,6 +71,9 @@ impl Servers {
             format!("--mirror=huggingface=http://{upstream}"),
             format!("--mirror=oci=http://{upstream}"),
             format!("--mirror-port={}", mirror.port()),
+            format!("--tls-port={}", tls.port()),
+            format!("--tls-cert-file={TLS_FILES}/server.crt"),
+            format!("--tls-key-file={TLS_FILES}/server.key"),
         ];
         let start = async |proxies: &str, flags: &[String]| {
             let cache = Cache::start(PROGRAM, |up| {
@@ -213,6 +222,9 @@ async fn released_routes_respond() {
         let (status, _) = request(*address, "GET", &format!("{bucket}/no-such-route")).await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{server}");
     }
+    // Some of S3's routes differ only in their parameters.
+    let (status, _) = request(servers.addresses["s3"], "GET", "/files?ic-no-such-route").await;
+    assert_eq!(status, StatusCode::NOT_IMPLEMENTED);
     let mut routes = Vec::from_iter(release::released("routes.txt"));
     // The activator's POST routes replace nodes, which could change the leader.
     routes.sort_by_key(|route| route.starts_with("activator POST"));
@@ -222,7 +234,10 @@ async fn released_routes_respond() {
             panic!("routes.txt: expected SERVER METHOD PATH, found {route:?}");
         };
         let (status, _) = request(servers.addresses[server], method, path).await;
-        if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&status) {
+        if matches!(
+            status,
+            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED
+        ) {
             missing.push(format!("{route}: {status}"));
         }
     }

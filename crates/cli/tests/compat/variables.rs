@@ -2,6 +2,7 @@
 
 use std::{env, fs};
 
+use infinicache_client::BucketClient;
 use infinicache_daemon::telemetry;
 use infinicache_operator::events::{self, CacheEvent};
 use infinicache_tiers::Provider;
@@ -34,6 +35,8 @@ async fn released_variables_without_a_flag_take_effect() {
     probes.extend(kubernetes().await);
     probes.extend(s3().await);
     probes.extend(bucket_client().await);
+    probes.extend(bucket_credentials().await);
+    probes.extend(mirror_logins().await);
     probes.extend(google_and_azure().await);
     let effective = probes.into_iter().filter(|(_, has_effect)| *has_effect);
     let current: Items = effective.map(|(name, _)| name.to_owned()).collect();
@@ -65,7 +68,11 @@ async fn evaluate(task: &str) -> String {
         // Builds the client from the environment. It sends no request.
         ("store-is-valid", url) => Provider::new(url).is_ok().to_string(),
         // This sends no request either.
-        ("bucket-client", _) => format!("{:?}", infinicache_client::BucketClient::from_env()),
+        ("bucket-client", _) => format!("{:?}", BucketClient::from_env()),
+        ("list-buckets", _) => {
+            let client = BucketClient::from_env().unwrap();
+            format!("{:?}", client.list_buckets().await)
+        }
         ("publish-event", url) => {
             let recorder = events::recorder(&harness::kubernetes_client(url));
             let cache = json!({
@@ -118,6 +125,40 @@ async fn bucket_client() -> [Probe; 3] {
         ("AWS_CA_BUNDLE", bundle.contains("compat.crt")),
         ("AWS_ENDPOINT_URL", endpoint.contains("54321")),
         ("INFINICACHE_SERVERS", servers.contains("54321")),
+    ]
+}
+
+async fn bucket_credentials() -> [Probe; 3] {
+    let mut s3 = MockServer::start().await;
+    let url = s3.url.clone();
+    let servers = ("INFINICACHE_SERVERS", url.as_str());
+    let ca_file = ("INFINICACHE_CA_FILE", "compat.crt");
+    let key_id = ("INFINICACHE_ACCESS_KEY_ID", "compat-key");
+    let secret = ("INFINICACHE_SECRET_ACCESS_KEY", "compat-secret");
+    let with_ca_file = in_child("bucket-client", &[servers, ca_file]).await;
+    // One half of a key pair is an error, which shows that the half was read.
+    let with_secret = in_child("bucket-client", &[servers, secret]).await;
+    in_child("list-buckets", &[servers, key_id, secret]).await;
+    [
+        (ca_file.0, with_ca_file.contains("compat.crt")),
+        (key_id.0, s3.requests().await.contains("=compat-key/")),
+        (secret.0, with_secret.starts_with("Err")),
+    ]
+}
+
+async fn mirror_logins() -> [Probe; 2] {
+    // An invalid login is an error that names its variable, which shows that it was read.
+    let probe = async |variable: &'static str, source: &str| {
+        let mirror = MockServer::start().await;
+        let mut warm = harness::command(PROGRAM);
+        warm.args(["warm", source, "--mirror-url", &mirror.url])
+            .env(variable, "two\nlines");
+        let error = String::from_utf8(harness::run(&mut warm).await.stderr).unwrap();
+        (variable, error.contains(&format!("{variable}: expected")))
+    };
+    [
+        probe("HF_TOKEN", "hf://acme/model").await,
+        probe("INFINICACHE_REGISTRY_AUTH", "oci://example.com/acme/app:v1").await,
     ]
 }
 
