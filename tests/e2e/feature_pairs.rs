@@ -1,9 +1,9 @@
 //! Runs a basic workload with every pair of features.
 //!
-//! Six configurations cover each pair in all four on/off combinations. With
-//! `INFINICACHE_E2E_EACH_PAIR=1`, each of the 21 pairs also runs on its own.
+//! Six configurations cover each pair in all four on/off combinations. An ignored test runs each
+//! of the 21 pairs on its own.
 
-use std::{env, fs, net::SocketAddr, path::PathBuf};
+use std::{fs, net::SocketAddr, path::PathBuf};
 
 use rustix::process::Signal;
 use tokio::process::Command;
@@ -93,11 +93,10 @@ async fn store_disk() {
 }
 
 #[tokio::test]
-async fn each_pair_on_its_own_if_requested() {
-    if env::var_os("INFINICACHE_E2E_EACH_PAIR").is_some() {
-        for pair in pairs() {
-            run(&pair).await;
-        }
+#[ignore = "starts a cache for each pair; run it to find the pair that fails a configuration"]
+async fn each_pair_on_its_own() {
+    for pair in pairs() {
+        run(&pair).await;
     }
 }
 

@@ -18,6 +18,7 @@
 //! - [`exposition`]: a strict parser for Prometheus metrics;
 //! - [`wire`]: a TCP proxy that injects faults between the nodes and the proxy;
 //! - [`minio`]: a real S3 server;
+//! - [`python`]: runs the Python tests in `tests/clients`;
 //! - [`random`]: a seeded random number generator.
 //!
 //! Tests:
@@ -52,6 +53,7 @@ mod minio;
 mod outside;
 #[path = "../../crates/cli/tests/processes/mod.rs"]
 mod processes;
+mod python;
 mod random;
 mod resp;
 #[path = "../support/scratch.rs"]

@@ -4,25 +4,20 @@
 //! The tests and their servers are in `tests/clients/mirrors`. `scripts/install-tools` installs the
 //! programs and the model that they need.
 
-use std::{path::Path, process::Command};
+use crate::python;
 
-use crate::outside::{self, output_text};
-
-/// Runs the tests in a Python module.
-fn run(module: &str) {
-    run_with("python3", module);
+/// Runs the tests in a Python module or class.
+fn run(name: &str) {
+    run_with("python3", name);
 }
 
-fn run_with(python: &str, module: &str) {
-    let output = outside::run(
-        Command::new("timeout")
-            .args(["290", python, "-B", "-m", "unittest"])
-            .args(["--verbose", "--buffer", &format!("mirrors.{module}")])
-            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients"))
-            .env("AWS_EC2_METADATA_DISABLED", "true")
-            .env("INFINICACHE_TEST_BINARY", outside::infinicache()),
-    );
-    assert!(output.status.success(), "{}", output_text(&output));
+fn run_with(interpreter: &str, name: &str) {
+    python::run_tests(interpreter, &format!("mirrors.{name}"));
+}
+
+#[test]
+fn all_python_tests_have_wrappers() {
+    python::assert_all_tests_have_wrappers("mirrors", include_str!("mirrors.rs"));
 }
 
 #[test]
@@ -102,8 +97,7 @@ fn preload() {
 
 #[test]
 fn hub_origin() {
-    let python = concat!(env!("CARGO_TARGET_TMPDIR"), "/../tools/s3/bin/python");
-    run_with(python, "test_hub_origin");
+    run_with(python::WITH_BOTO3, "test_hub_origin");
 }
 
 #[test]

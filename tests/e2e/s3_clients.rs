@@ -14,7 +14,7 @@ use std::{fs, net::TcpListener, os::fd::OwnedFd};
 
 use rustix::process::Signal;
 
-use crate::{cluster::until, processes::kill, replicas::roles, scratch::Scratch};
+use crate::{cluster::until, processes::kill, python, replicas::roles, scratch::Scratch};
 use gateway::{BUCKETS, Gateway, scripts};
 
 /// Runs the checks in one file against a new cache.
@@ -24,6 +24,15 @@ async fn pytest(file: &str) {
     pytest.args("-m pytest --quiet --tb=short -p no:cacheprovider".split(' '));
     let status = pytest.arg(scripts().join(file)).status().await;
     assert!(status.unwrap().success());
+}
+
+#[test]
+fn all_python_tests_have_wrappers() {
+    let wrappers = concat!(
+        include_str!("s3_clients.rs"),
+        include_str!("s3_clients/changes.rs")
+    );
+    python::assert_all_tests_have_wrappers("s3", wrappers);
 }
 
 #[tokio::test]

@@ -1,81 +1,123 @@
 //! Runs boto3 against write-back buckets, with MinIO as the origin.
 //!
-//! The tests are in `tests/clients/write_back`. Those of an upgrade run only if
-//! `INFINICACHE_OLD_BINARY` and `INFINICACHE_PREVIOUS_BINARY` name builds of earlier releases.
+//! The tests are in `tests/clients/write_back`.
 
-use std::{path::Path, process::Command};
+use crate::python::{self, WITH_BOTO3};
 
-use crate::outside::{self, output_text};
+/// Runs the tests in a Python module or class.
+fn run(name: &str) {
+    python::run_tests(WITH_BOTO3, &format!("write_back.{name}"));
+}
 
-/// Runs a Python module with its arguments.
-fn run(line: &str) {
-    let python = concat!(env!("CARGO_TARGET_TMPDIR"), "/../tools/s3/bin/python");
-    let output = outside::run(
-        Command::new("timeout")
-            .args(["290", python, "-B", "-m"])
-            .args(line.split(' '))
-            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients"))
-            .env("AWS_EC2_METADATA_DISABLED", "true")
-            .env("INFINICACHE_TEST_BINARY", outside::infinicache()),
-    );
-    assert!(output.status.success(), "{}", output_text(&output));
+#[test]
+fn all_python_tests_have_wrappers() {
+    python::assert_all_tests_have_wrappers("write_back", include_str!("write_back.rs"));
 }
 
 #[test]
 fn requests() {
-    run("unittest --verbose --buffer write_back.test_requests");
+    run("test_requests");
+}
+
+#[test]
+fn full_cache() {
+    run("test_full.Full");
+}
+
+#[test]
+fn full_cache_with_a_directory_as_origin() {
+    run("test_full.DirectoryOrigin");
+}
+
+#[test]
+fn slow_flush() {
+    run("test_full.SlowFlush");
+}
+
+#[test]
+fn flush() {
+    run("test_flush");
+}
+
+#[test]
+fn copies() {
+    run("test_copies");
+}
+
+#[test]
+fn directories() {
+    run("test_directories");
+}
+
+#[test]
+fn reads_of_written_objects() {
+    run("test_written.Reads");
+}
+
+#[test]
+fn memory_of_written_objects() {
+    run("test_written.Memory");
+}
+
+#[test]
+fn revalidation() {
+    run("test_revalidation");
+}
+
+#[test]
+fn giving_up() {
+    run("test_give_up");
+}
+
+#[test]
+fn workers() {
+    run("test_workers");
+}
+
+#[test]
+fn losses() {
+    run("test_restarts.Losses");
+}
+
+#[test]
+fn stops() {
+    run("test_restarts.Stops");
+}
+
+#[test]
+fn worker_two_nodes_and_the_leader_are_killed() {
+    python::run_module(WITH_BOTO3, "write_back.rounds --rounds 3 --caches 1");
 }
 
 mod long {
+    use crate::python::{self, WITH_BOTO3};
+
+    /// Tries more orders and times of the failures than the short form.
+    #[test]
+    fn worker_two_nodes_and_the_leader_are_killed() {
+        python::run_module(WITH_BOTO3, "write_back.rounds --rounds 12 --caches 3");
+    }
+}
+
+/// `scripts/test-full upgrade` builds the earlier releases, and runs these.
+mod upgrade {
     use super::run;
 
     #[test]
-    fn full_cache() {
-        run("unittest --verbose --buffer write_back.test_full");
+    #[ignore = "needs INFINICACHE_OLD_BINARY"]
+    fn from_before_write_back() {
+        run("test_upgrades.BeforeWriteBack");
     }
 
     #[test]
-    fn flush() {
-        run("unittest --verbose --buffer write_back.test_flush");
+    #[ignore = "needs INFINICACHE_PREVIOUS_BINARY"]
+    fn from_before_workers() {
+        run("test_upgrades.BeforeWorkers");
     }
 
     #[test]
-    fn copies() {
-        run("unittest --verbose --buffer write_back.test_copies");
-    }
-
-    #[test]
-    fn directories() {
-        run("unittest --verbose --buffer write_back.test_directories");
-    }
-
-    #[test]
-    fn written_objects() {
-        run("unittest --verbose --buffer write_back.test_written");
-    }
-
-    #[test]
-    fn revalidation() {
-        run("unittest --verbose --buffer write_back.test_revalidation");
-    }
-
-    #[test]
-    fn giving_up() {
-        run("unittest --verbose --buffer write_back.test_give_up");
-    }
-
-    #[test]
-    fn workers() {
-        run("unittest --verbose --buffer write_back.test_workers");
-    }
-
-    #[test]
-    fn restarts() {
-        run("unittest --verbose --buffer write_back.test_restarts");
-    }
-
-    #[test]
-    fn worker_two_nodes_and_the_leader_are_killed() {
-        run("write_back.rounds --rounds 12 --caches 3");
+    #[ignore = "needs INFINICACHE_LATEST_BINARY"]
+    fn from_the_latest_release() {
+        run("test_upgrades.LatestRelease");
     }
 }

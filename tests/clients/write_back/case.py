@@ -20,6 +20,8 @@ class Case(unittest.TestCase):
     """The bucket `ckpt` and its origin. Requests go to the first proxy."""
 
     minio: Minio
+    # False for tests that send hundreds of MiB, where SHA-256 takes a quarter of the time. The CRC32 remains.
+    signs_payloads = True
 
     @classmethod
     def setUpClass(cls) -> None:
@@ -31,7 +33,8 @@ class Case(unittest.TestCase):
         self.port = self.sandbox.ports()
         self.log = self.sandbox.root / "log"
         self.admin = f"http://{LOCAL}:{self.port + 1}"
-        self.s3 = client(f"http://{LOCAL}:{self.port + 2}")
+        signing = {} if self.signs_payloads else {"payload_signing_enabled": False}
+        self.s3 = client(f"http://{LOCAL}:{self.port + 2}", s3=signing)
         self.addCleanup(lambda: print(self.log.read_text()[-5000:]))
 
     def start(self, settings: str = ",survive=nodes", hosts: str = "aaaaaa", flags: str = "") -> None:
@@ -39,17 +42,21 @@ class Case(unittest.TestCase):
         self.hosts = hosts
         self.flags = flags
         self.bucket = f"ckpt={self.origin.url},write=back{settings}"
-        self.nodes = [self.start_node(it) for it in range(len(hosts))]
+        self.nodes = self.start_nodes(len(hosts))
         self.proxy = self.start_proxy(self.bucket)
         self.until_ready()
 
-    def start_node(self, index: int) -> subprocess.Popen[bytes]:
-        port = self.port + 10 + index
-        line = f"node --name n{index} --host {self.hosts[index]} --memory 16MiB --listen-address {LOCAL}"
-        line += f" --port {port} --direct-port {port + 10} --drain 60s"
-        node = self.sandbox.start([BINARY, *line.split()], self.sandbox.root / "nodes.log", **VARIABLES)
-        until(lambda: fetch(f"http://{LOCAL}:{port}", "/healthz").status == 200, "the node listens")
-        return node
+    def start_nodes(self, count: int) -> list[subprocess.Popen[bytes]]:
+        """Starts the first `count` nodes concurrently, and waits until they listen."""
+        ports = range(self.port + 10, self.port + 10 + count)
+        nodes = []
+        for index, port in enumerate(ports):
+            line = f"node --name n{index} --host {self.hosts[index]} --memory 16MiB --listen-address {LOCAL}"
+            line += f" --port {port} --direct-port {port + 10} --drain 60s"
+            nodes.append(self.sandbox.start([BINARY, *line.split()], self.sandbox.root / "nodes.log", **VARIABLES))
+        for port in ports:
+            until(lambda port=port: fetch(f"http://{LOCAL}:{port}", "/healthz").status == 200, "the node listens")
+        return nodes
 
     def start_proxy(self, bucket: str, index: int = 0, binary: Path = BINARY) -> subprocess.Popen[bytes]:
         port = self.port + 5 * index
@@ -75,7 +82,7 @@ class Case(unittest.TestCase):
         for process in [self.proxy, *self.nodes[:nodes]]:
             process.kill()
             process.wait(WAIT_TIMEOUT)
-        self.nodes[:nodes] = map(self.start_node, range(nodes))
+        self.nodes[:nodes] = self.start_nodes(nodes)
         self.proxy = self.start_proxy(bucket or self.bucket)
         self.until_ready()
 

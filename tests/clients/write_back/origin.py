@@ -14,12 +14,16 @@ from mirrors.clients import fetch
 from mirrors.system import LOCAL, TOOLS, Sandbox, until
 
 KEYS = {"AWS_ACCESS_KEY_ID": "tests", "AWS_SECRET_ACCESS_KEY": "only-for-tests", "AWS_EC2_METADATA_DISABLED": "true"}
+# A session takes 0.2 s to load the description of S3, so all clients share one. It is not thread-safe.
+SESSION = boto3.Session(KEYS["AWS_ACCESS_KEY_ID"], KEYS["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
+SESSION_LOCK = threading.Lock()
 
 
-def client(url: str, attempts: int = 1) -> Any:
-    session = boto3.Session(KEYS["AWS_ACCESS_KEY_ID"], KEYS["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
-    config = Config(retries={"total_max_attempts": attempts, "mode": "standard"}, proxies={})
-    return session.client("s3", endpoint_url=url, config=config)
+def client(url: str, attempts: int = 1, **options: Any) -> Any:
+    """Returns an S3 client. `options` are those of botocore's `Config`."""
+    config = Config(retries={"total_max_attempts": attempts, "mode": "standard"}, proxies={}, **options)
+    with SESSION_LOCK:
+        return SESSION.client("s3", endpoint_url=url, config=config)
 
 
 class Minio:

@@ -170,7 +170,7 @@ class Flush(ScriptedCase):
         traced.write_text(f'#!/bin/sh\nexec strace -D -f -y -e trace=fsync -o "{trace}" "{BINARY}" "$@"\n')
         traced.chmod(0o755)
         self.hosts, self.flags = "aaa", ""
-        self.nodes = [self.start_node(index) for index in range(3)]
+        self.nodes = self.start_nodes(3)
         self.proxy = self.start_proxy(f"ckpt=file://{files},write=back,survive=nodes", binary=traced)
         self.until_ready()
         with trace.open() as lines:

@@ -9,12 +9,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import boto3
-from botocore.config import Config
 from mirrors.system import MIB, WAIT_TIMEOUT
 
 from .case import Case
-from .origin import KEYS, Relay
+from .origin import Relay, client
 
 BYTES = random.Random(1).randbytes(25 * MIB)
 
@@ -33,6 +31,8 @@ class Saves(Case):
 
 
 class Full(Saves):
+    signs_payloads = False
+
     def test_ranks_send_more_than_the_pool_holds(self) -> None:
         self.start()
         puts = {f"put-{rank}": BYTES[rank : 8 * MIB] for rank in range(10)}
@@ -45,48 +45,6 @@ class Full(Saves):
         self.start(",survive=nodes,backlog=28MiB,quota=10MiB")
         self.upload("a", BYTES)
         self.assert_flushes({"a": BYTES})
-
-    def test_upload_to_a_directory_exceeds_its_quota_and_the_bound(self) -> None:
-        files = self.sandbox.directory()
-        self.origin.url = f"file://{files}"
-        self.start(",survive=nodes,quota=10MiB")
-        self.upload("a", BYTES)
-        self.assertTrue((files / "a").read_bytes() == BYTES)
-
-    def test_upload_to_a_directory_exceeds_the_pool(self) -> None:
-        files = self.sandbox.directory()
-        self.origin.url = f"file://{files}"
-        self.start()
-        self.s3.put_object(Bucket="scratch", Key="neighbour", Body=BYTES)
-        self.upload("back", BYTES * 4)
-        self.assert_metric("writes_total", 1, ',mode="backlog"')
-        self.assertTrue(self.s3.get_object(Bucket="scratch", Key="neighbour")["Body"].read() == BYTES)
-        self.restart(bucket=f"ckpt={self.origin.url},write=through")
-        self.upload("through", BYTES * 4)
-        self.assertEqual(sorted(os.listdir(files)), ["back", "through"])
-        for key in ("back", "through"):
-            self.assertTrue((files / key).read_bytes() == self.get(key) == BYTES * 4)
-
-    def test_part_files_are_hidden_and_end_with_their_upload(self) -> None:
-        files = self.sandbox.directory()
-        abandoned = files / ".infinicache-upload-parts/abandoned"
-        abandoned.mkdir(parents=True)
-        os.utime(abandoned, (0, 0))
-        self.origin.url = f"file://{files}"
-        self.start(",survive=nodes,quota=1MiB")
-        uploads = [{"Bucket": "ckpt", "Key": key} for key in ("aborted", "completed")]
-        for upload in uploads:
-            upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
-            for body in (BYTES[: 6 * MIB], BYTES[1 : 6 * MIB]):
-                etag = self.s3.upload_part(**upload, PartNumber=1, Body=body)["ETag"]
-        self.assertEqual(len(os.listdir(abandoned.parent)), 3)
-        self.assertEqual(self.s3.list_objects_v2(Bucket="ckpt", Delimiter="/")["KeyCount"], 0)
-        self.restart()
-        self.s3.abort_multipart_upload(**uploads[0])
-        self.assertEqual(os.listdir(abandoned.parent), [uploads[1]["UploadId"]])
-        self.s3.complete_multipart_upload(**uploads[1], MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
-        self.assertEqual(os.listdir(files), ["completed"])
-        self.assertTrue((files / "completed").read_bytes() == body)
 
     def test_saves_spare_the_only_copies_of_a_neighbour(self) -> None:
         self.start()
@@ -154,6 +112,54 @@ class Full(Saves):
         self.assert_flushes({"fits": b"small"})
 
 
+class DirectoryOrigin(Saves):
+    signs_payloads = False
+
+    def test_upload_to_a_directory_exceeds_its_quota_and_the_bound(self) -> None:
+        files = self.sandbox.directory()
+        self.origin.url = f"file://{files}"
+        self.start(",survive=nodes,quota=10MiB")
+        self.upload("a", BYTES)
+        self.assertTrue((files / "a").read_bytes() == BYTES)
+
+    def test_upload_to_a_directory_exceeds_the_pool(self) -> None:
+        files = self.sandbox.directory()
+        self.origin.url = f"file://{files}"
+        self.start()
+        # The pool holds 64 MiB.
+        huge = BYTES * 3
+        self.s3.put_object(Bucket="scratch", Key="neighbour", Body=BYTES)
+        self.upload("back", huge)
+        self.assert_metric("writes_total", 1, ',mode="backlog"')
+        self.assertTrue(self.s3.get_object(Bucket="scratch", Key="neighbour")["Body"].read() == BYTES)
+        self.restart(bucket=f"ckpt={self.origin.url},write=through")
+        self.upload("through", huge)
+        self.assertEqual(sorted(os.listdir(files)), ["back", "through"])
+        for key in ("back", "through"):
+            self.assertTrue((files / key).read_bytes() == self.get(key) == huge)
+
+    def test_part_files_are_hidden_and_end_with_their_upload(self) -> None:
+        files = self.sandbox.directory()
+        abandoned = files / ".infinicache-upload-parts/abandoned"
+        abandoned.mkdir(parents=True)
+        os.utime(abandoned, (0, 0))
+        self.origin.url = f"file://{files}"
+        self.start(",survive=nodes,quota=1MiB")
+        uploads = [{"Bucket": "ckpt", "Key": key} for key in ("aborted", "completed")]
+        for upload in uploads:
+            upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+            for body in (BYTES[: 6 * MIB], BYTES[1 : 6 * MIB]):
+                etag = self.s3.upload_part(**upload, PartNumber=1, Body=body)["ETag"]
+        self.assertEqual(len(os.listdir(abandoned.parent)), 3)
+        self.assertEqual(self.s3.list_objects_v2(Bucket="ckpt", Delimiter="/")["KeyCount"], 0)
+        self.restart()
+        self.s3.abort_multipart_upload(**uploads[0])
+        self.assertEqual(os.listdir(abandoned.parent), [uploads[1]["UploadId"]])
+        self.s3.complete_multipart_upload(**uploads[1], MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        self.assertEqual(os.listdir(files), ["completed"])
+        self.assertTrue((files / "completed").read_bytes() == body)
+
+
 class SlowFlush(Saves):
     def test_clients_wait_longer_than_their_timeout(self) -> None:
         is_released = threading.Event()
@@ -170,9 +176,7 @@ class SlowFlush(Saves):
         earlier = {f"slow-{number}": b"small" for number in range(90)} | {"shard": BYTES[: 12 * MIB]}
         for key, body in earlier.items():
             self.put(key, body)
-        session = boto3.Session(KEYS["AWS_ACCESS_KEY_ID"], KEYS["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
-        config = Config(connect_timeout=25, read_timeout=25, retries={"total_max_attempts": 1}, proxies={})
-        self.s3 = session.client("s3", endpoint_url=self.s3.meta.endpoint_url, config=config)
+        self.s3 = client(self.s3.meta.endpoint_url, connect_timeout=25, read_timeout=25)
         later = dict.fromkeys(["put", "upload", "copy"], earlier["shard"]) | {"huge": BYTES, "tagged": b"small"}
         with ThreadPoolExecutor(5) as threads:
             saves = [

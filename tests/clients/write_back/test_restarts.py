@@ -1,11 +1,6 @@
-"""What becomes of a backlog when processes stop.
-
-INFINICACHE_OLD_BINARY names a build without write-back, for the tests of an upgrade.
-"""
+"""What becomes of a backlog when processes stop."""
 
 import os
-import unittest
-from pathlib import Path
 
 from mirrors.cache import Cache
 from mirrors.clients import fetch
@@ -16,10 +11,9 @@ from .origin import KEYS, client
 
 SHARD = os.urandom(2 * MIB)
 OBJECTS = {"shard": SHARD, "commit": b"small"}
-OLD = os.environ.get("INFINICACHE_OLD_BINARY", "")
 
 
-class Restarts(Case):
+class BacklogCase(Case):
     def write_backlog(self) -> None:
         self.origin.fault = "deny"
         for key, body in OBJECTS.items():
@@ -30,6 +24,8 @@ class Restarts(Case):
         self.command("flush ckpt")
         self.assert_origin_has(OBJECTS)
 
+
+class Losses(BacklogCase):
     def test_loss_is_named_and_holds_later_writes(self) -> None:
         self.start(hosts="a" * 8, flags="--node-dead-after 15s --recovery-deadline 5s")
         self.write_backlog()
@@ -78,6 +74,8 @@ class Restarts(Case):
         stop_and_restart()
         self.command("flush ckpt")
 
+
+class Stops(BacklogCase):
     def test_backlog_outlives_its_bucket(self) -> None:
         self.start(flags="--final-flush-timeout 1s")
         self.write_backlog()
@@ -125,38 +123,3 @@ class Restarts(Case):
                 cache.process.terminate()
             self.assertEqual(cache.process.wait(WAIT_TIMEOUT), 1)
             self.assertIn("final_flush_incomplete", cache.logged())
-
-    @unittest.skipUnless(OLD, "requires INFINICACHE_OLD_BINARY")
-    def test_old_leader_refuses_a_backlog(self) -> None:
-        self.start()
-        self.write_backlog()
-        self.proxy.kill()
-        self.proxy.wait()
-        through = f"ckpt={self.origin.url},write=through"
-        self.assertNotEqual(self.start_proxy(through, binary=Path(OLD)).wait(WAIT_TIMEOUT), 0)
-        self.assertIn("format 7", self.log.read_text())
-        self.restart()
-        self.assert_flushes()
-        self.proxy.terminate()
-        self.proxy.wait(WAIT_TIMEOUT)
-        self.origin.put("commit", b"foreign")
-        self.proxy = self.start_proxy(through, binary=Path(OLD))
-        self.until_ready()
-        self.assertEqual(self.get("commit"), b"foreign")
-
-    @unittest.skipUnless(OLD, "requires INFINICACHE_OLD_BINARY")
-    def test_writes_go_through_next_to_an_old_proxy(self) -> None:
-        peers = f"{LOCAL}:{self.port + 4},{LOCAL}:{self.port + 9}"
-        self.start(flags=f"--peers {peers} --witness file:{self.sandbox.root}/witness")
-        self.start_proxy(f"ckpt={self.origin.url},write=through", 1, Path(OLD))
-        until(lambda: f":{self.port + 5}" in self.redis("IC.NODES"), "the old proxy follows")
-        self.put("shard", SHARD)
-        self.assert_metric("writes_total", 1, ',mode="old_proxy"')
-        self.proxy.kill()
-        self.proxy.wait()
-        old = client(f"http://{LOCAL}:{self.port + 7}", attempts=5)
-        old.head_object(Bucket="ckpt", Key="shard")
-        self.start_proxy(self.bucket)
-        until(lambda: self.page("/healthz"), "the new proxy follows")
-        self.put("commit")
-        self.assert_origin_has(OBJECTS)

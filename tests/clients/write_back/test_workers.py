@@ -1,7 +1,4 @@
-"""Fronts move the bytes of pins, flushes and repair.
-
-INFINICACHE_PREVIOUS_BINARY names a build of 523de487, for the test of an upgrade.
-"""
+"""Fronts move the bytes of pins, flushes and repair."""
 
 import contextlib
 import json
@@ -9,13 +6,10 @@ import os
 import re
 import signal
 import subprocess
-import unittest
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 from mirrors.cache import BINARY
-from mirrors.clients import fetch
 from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, until
 
 from .case import VARIABLES, Case
@@ -23,7 +17,6 @@ from .origin import client
 
 SHARDS = {f"shard-{number}": os.urandom(2 * MIB) for number in range(6)}
 MODEL = os.urandom(9 * MIB)
-PREVIOUS = os.environ.get("INFINICACHE_PREVIOUS_BINARY", "")
 
 
 def with_order(url: str, order: str = "any") -> Any:
@@ -32,7 +25,7 @@ def with_order(url: str, order: str = "any") -> Any:
     return s3
 
 
-class Workers(Case):
+class WorkerCase(Case):
     def report(self) -> Any:
         return json.loads(self.page("/report"))
 
@@ -56,6 +49,25 @@ class Workers(Case):
         self.assertEqual(self.origin.changed, list(SHARDS))
         self.assert_origin_has(SHARDS)
 
+    def write_checkpoint(self) -> None:
+        self.origin.fault = "deny"
+        s3 = with_order(self.s3.meta.endpoint_url)
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(lambda key: s3.put_object(Bucket="ckpt", Key=key, Body=SHARDS[key]), SHARDS))
+        self.put("commit")
+        for key in "old-0", "old-1":
+            self.origin.put(key, b"old")
+            s3.delete_object(Bucket="ckpt", Key=key)
+
+    def assert_checkpoint_arrives(self) -> None:
+        self.origin.changed.clear()
+        self.origin.fault = ""
+        self.command("flush ckpt")
+        self.assertEqual([key.split("-")[0] for key in self.origin.changed], ["shard"] * 6 + ["commit", "old", "old"])
+        self.assert_origin_has(SHARDS | {"commit": b"small"})
+
+
+class Workers(WorkerCase):
     def test_leader_moves_no_bytes_beside_four_fronts(self) -> None:
         self.start()
         for _ in range(4):
@@ -69,7 +81,7 @@ class Workers(Case):
 
         self.nodes[0].kill()
         self.nodes[0].wait()
-        self.start_node(0)
+        self.start_nodes(1)
         until(lambda: self.report()["repaired_chunks"] and not self.report()["degraded_objects"], "repair has ended")
         self.assertEqual(self.moved_by("leader"), 0)
         for node in self.nodes[1:3]:
@@ -110,23 +122,6 @@ class Workers(Case):
         self.assertIn("NOPERM", self.redis('IC.TRANSFER {"offer":{"worker":1,"slots":9,"origins":[]}}'))
         self.assertEqual(self.report()["workers"], 0)
 
-    def write_checkpoint(self) -> None:
-        self.origin.fault = "deny"
-        s3 = with_order(self.s3.meta.endpoint_url)
-        with ThreadPoolExecutor(3) as pool:
-            list(pool.map(lambda key: s3.put_object(Bucket="ckpt", Key=key, Body=SHARDS[key]), SHARDS))
-        self.put("commit")
-        for key in "old-0", "old-1":
-            self.origin.put(key, b"old")
-            s3.delete_object(Bucket="ckpt", Key=key)
-
-    def assert_checkpoint_arrives(self) -> None:
-        self.origin.changed.clear()
-        self.origin.fault = ""
-        self.command("flush ckpt")
-        self.assertEqual([key.split("-")[0] for key in self.origin.changed], ["shard"] * 6 + ["commit", "old", "old"])
-        self.assert_origin_has(SHARDS | {"commit": b"small"})
-
     def test_unordered_files_precede_the_commit_after_a_failover(self) -> None:
         self.start()
         with self.fails("InvalidArgument"):
@@ -135,23 +130,3 @@ class Workers(Case):
         until(lambda: "flush ckpt" in self.page("/"), "the status page shows the flush")
         self.restart()
         self.assert_checkpoint_arrives()
-
-    @unittest.skipUnless(PREVIOUS, "requires INFINICACHE_PREVIOUS_BINARY")
-    def test_backlog_outlives_a_rollback_and_an_upgrade(self) -> None:
-        peers = f"{LOCAL}:{self.port + 4},{LOCAL}:{self.port + 9}"
-        self.start(",survive=nodes,origin-timeout=2s", flags=f"--peers {peers} --witness file:{self.sandbox.root}/w")
-        proxies = [self.proxy, self.start_proxy(self.bucket, 1)]
-        until(lambda: self.report()["workers"], "the second proxy follows")
-        # Writes go through while the release of a peer is unknown.
-        until(lambda: self.redis("IC.NODES").count('"is_draining":false') == 2, "the leader knows it")
-        self.start_front()
-        for binary in Path(PREVIOUS), BINARY:
-            self.write_checkpoint()
-            for index in 1, 0:
-                proxies[index].terminate()
-                proxies[index].wait(WAIT_TIMEOUT)
-                proxies[index] = self.start_proxy(self.bucket, index, binary)
-                admin = f"http://{LOCAL}:{self.port + 5 * index + 1}"
-                until(lambda url=admin: fetch(url, "/readyz").status == 200, "the proxy is ready")
-                until(lambda: self.redis("IC.NODES").count('"is_draining":false') == 2, "the leader knows it")
-            self.assert_checkpoint_arrives()

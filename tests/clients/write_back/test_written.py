@@ -22,7 +22,7 @@ def metric(page: str, name: str) -> float:
     return sum(map(float, values))
 
 
-class Written(Case):
+class WrittenCase(Case):
     def save(self, key: str, body: bytes = SHARD) -> str:
         etag = self.put(key, body)
         self.command("flush ckpt")
@@ -51,6 +51,8 @@ class Written(Case):
         with self.fails("503"):
             self.head(key)
 
+
+class Reads(WrittenCase):
     def test_outage_and_failover_leave_them_readable(self) -> None:
         self.start(",survive=nodes,ttl=2s,backlog=24MiB")
         objects = {"empty": b"", "small": b"small", "large": LARGE}
@@ -100,6 +102,10 @@ class Written(Case):
         head = self.head("small")
         self.assertEqual((head["ETag"], head["Metadata"]), (etag, {"a": "b"}))
         self.assertEqual((self.get("small"), self.origin.downloads), (b"small", 0))
+
+
+class Memory(WrittenCase):
+    signs_payloads = False
 
     def test_saves_evict_earlier_saves_first(self) -> None:
         self.start(flags="--protect-recent 0s")
