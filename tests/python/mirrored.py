@@ -25,10 +25,11 @@ class Mirror:
 
 
 @contextlib.contextmanager
-def start() -> Iterator[Mirror]:
+def start(settings: str = "") -> Iterator[Mirror]:
+    """Starts a hub and its mirror. `settings` are appended to `--mirror`."""
     with Sandbox() as sandbox:
         hub = Hub(sandbox)
         [port] = reserve_ports(1)
         flags = f"--mirror-port {port} --mirror huggingface={hub.url},origin-redirect-host={hub.downloads.address}"
-        with contextlib.closing(Cache(sandbox.root, ["scratch"], flags)) as cache:
+        with contextlib.closing(Cache(sandbox.root, ["scratch"], flags + settings)) as cache:
             yield Mirror(hub, cache, f"http://127.0.0.1:{port}")

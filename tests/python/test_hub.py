@@ -13,6 +13,7 @@ import safetensors.torch as reference
 import torch
 from harness import MIB, TIMEOUT, TOOLS, closed_port, until
 from mirrored import Mirror, Network, Reply, Sandbox, Server
+from mirrored import start as start_mirror
 from samples import assert_same
 
 from infinicache import Client
@@ -45,18 +46,27 @@ def test_real_model_comes_from_the_nodes_also_while_the_hub_is_down(mirror: Mirr
         assert_same(dict(iterate("hf://acme/real@main/vision/weights.safetensors")), reference.load_file(REAL))
 
 
-def test_load_stays_with_its_commit(mirror: Mirror) -> None:
-    repository = mirror.hub.add("acme/moving", sharded(1))
-    repository.commit(sharded(3), "refs/pr/1")
+def test_load_stays_with_its_commit() -> None:
+    # By default, the mirror itself would hide the move for 2 s.
+    with start_mirror(",revalidate-after=0s") as mirror:
+        client = Client(mirror_url=mirror.url)
+        repository = mirror.hub.add("acme/moving", sharded(1))
+        first = repository.refs["main"]
+        repository.commit(sharded(3), "refs/pr/1")
 
-    def move(request: Any) -> None:
-        if request.path.endswith(".safetensors"):
-            repository.commit(sharded(2))
+        def last_values(url: str) -> list[float]:
+            return [tensor[-1].item() for tensor in load(url, client=client).values()]
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(mirror.hub, "intercept", move)
-        assert [tensor[-1] for tensor in load("hf://acme/moving").values()] == [1, 1]
-    assert load("hf://acme/moving@refs%2Fpr%2F1")["b"][0] == 3
+        def move(request: Any) -> None:
+            # A load cannot ask for a shard before it has the index.
+            if request.path.endswith(".index.json") and repository.refs["main"] == first:
+                repository.commit(sharded(2))
+
+        mirror.hub.intercept = move
+        assert last_values("hf://acme/moving") == [1, 1]
+        assert repository.refs["main"] != first
+        assert last_values("hf://acme/moving") == [2, 2]
+        assert last_values("hf://acme/moving@refs%2Fpr%2F1") == [3, 3]
 
 
 @pytest.mark.parametrize("access", ["gated", "private"])

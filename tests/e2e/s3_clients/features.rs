@@ -5,9 +5,10 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
+use futures_util::future::select_all;
 use redis::AsyncCommands;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     time,
 };
@@ -118,7 +119,11 @@ impl S3 {
 }
 
 fn value(length: usize) -> Vec<u8> {
-    (0..length).map(|at| (at % 251) as u8).collect()
+    // Without optimization, computing each byte would take 7 s for 200 MiB.
+    let period = Vec::from_iter(0..251);
+    let mut value = period.repeat(length.div_ceil(period.len()));
+    value.truncate(length);
+    value
 }
 
 #[tokio::test]
@@ -271,18 +276,37 @@ async fn stalled_connections_are_limited_and_then_closed() {
     assert_eq!(s3.status("GET /b/k").await, 404);
 }
 
+/// Opens a connection and completes one request on it. Returns `None` if the port is full.
+async fn idle_connection(s3: S3) -> Option<BufReader<TcpStream>> {
+    let mut stream = BufReader::new(TcpStream::connect(s3.0).await.unwrap());
+    stream.write_all(b"HEAD /b HTTP/1.1\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    stream.read_line(&mut response).await.unwrap();
+    if response.starts_with("HTTP/1.1 200") {
+        return Some(stream);
+    }
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.ends_with("too many connections\n"), "{response}");
+    None
+}
+
 #[tokio::test]
 async fn idle_connections_make_room_on_a_full_port() {
-    let (_cluster, s3) = S3::start("b", |up| up.env("INFINICACHE_MAX_CONNECTIONS", 20)).await;
+    const LIMIT: usize = 20;
+    let (_cluster, s3) = S3::start("b", |up| up.env("INFINICACHE_MAX_CONNECTIONS", LIMIT)).await;
+    // On a busy machine, the first connections can be closed before the last ones are open.
     let mut idle = Vec::new();
-    for _ in 0..20 {
-        let mut stream = TcpStream::connect(s3.0).await.unwrap();
-        stream.write_all(b"HEAD /b HTTP/1.1\r\n\r\n").await.unwrap();
+    while let Some(stream) = idle_connection(s3).await {
         idle.push(stream);
+        assert!(idle.len() < 10 * LIMIT, "the port did not become full");
     }
     // An idle connection otherwise stays for 100 s.
-    let status = time::timeout(std::time::Duration::from_secs(60), s3.status("GET /b/k"));
-    assert_eq!(status.await, Ok(404));
+    let closing = idle
+        .iter_mut()
+        .map(|stream| Box::pin(async move { stream.read_to_end(&mut Vec::new()).await }));
+    let closed = time::timeout(WAIT_TIMEOUT, select_all(closing)).await;
+    closed.expect("an idle connection is closed").0.unwrap();
+    assert_eq!(s3.status("GET /b/k").await, 404);
 }
 
 #[tokio::test]
