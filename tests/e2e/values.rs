@@ -60,17 +60,24 @@ impl Value {
     pub(crate) fn part(&self, start: u64, end: u64) -> Vec<u8> {
         let end = end.min(self.size);
         let start = start.min(end);
-        let mut bytes = Vec::with_capacity((end - start) as usize + WORD);
         let who = u64::from(self.number) << 32 | u64::from(self.writer);
         let seed = mix(who ^ mix(self.size));
-        for place in start / WORD as u64..end.div_ceil(WORD as u64) {
+        let mut place = start / WORD as u64;
+        let mut words = vec![[0; WORD]; (end.div_ceil(WORD as u64) - place) as usize];
+        // Without optimization, an iterator and `extend_from_slice` make this five times slower, and
+        // it then takes more CPU time than the cache under test.
+        let mut unfilled = &mut words[..];
+        while let [next, rest @ ..] = unfilled {
             let word = match place {
                 0 => who,
                 1 => self.size,
                 _ => mix(seed.wrapping_add(place)),
             };
-            bytes.extend_from_slice(&word.to_le_bytes());
+            *next = word.to_le_bytes();
+            unfilled = rest;
+            place += 1;
         }
+        let mut bytes = words.into_flattened();
         bytes.drain(..(start as usize % WORD).min(bytes.len()));
         bytes.truncate((end - start) as usize);
         bytes
