@@ -50,31 +50,31 @@ measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-c
 measure-valkey *ARGUMENTS:
     [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
     cargo build --release --locked
-    tests/measure/valkey target/release/infinicache {{ARGUMENTS}}
+    benchmarks/valkey target/release/infinicache {{ARGUMENTS}}
 
 # Measure read-through from a slow origin
 measure-origin *ARGUMENTS:
     cargo build --release --locked
     mkdir -p target/measured
-    tests/measure/origin {{ARGUMENTS}} >target/measured/origin.md
+    benchmarks/origin {{ARGUMENTS}} >target/measured/origin.md
     @cat target/measured/origin.md
 
 # Measure what revalidation costs warm Parquet queries
 measure-revalidation *ARGUMENTS: tools
     cargo build --release --locked
-    target/tools/s3/bin/python tests/measure/revalidation target/release/infinicache {{ARGUMENTS}}
+    target/tools/s3/bin/python benchmarks/revalidation target/release/infinicache {{ARGUMENTS}}
 
 # Compare the S3 gateway with MinIO and nginx
 measure-s3 *ARGUMENTS: tools
     [ -x target/nginx/usr/sbin/nginx ] || (mkdir -p target/nginx && cd target/nginx && apt-get download nginx && dpkg -x nginx_*.deb .)
     cargo build --release --locked
-    tests/measure/s3 target/release/infinicache {{ARGUMENTS}}
+    benchmarks/s3 target/release/infinicache {{ARGUMENTS}}
 
 # Compare encrypted links with plain ones, and with Valkey over TLS
 measure-encryption *ARGUMENTS:
     [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
     cargo build --release --locked
-    tests/measure/encryption target/release/infinicache {{ARGUMENTS}}
+    benchmarks/encryption target/release/infinicache {{ARGUMENTS}}
 
 # Measure loads, saves and bulk transfers on 128 simulated hosts
 measure-scale *ARGUMENTS:
@@ -82,64 +82,64 @@ measure-scale *ARGUMENTS:
 
 [private]
 rivals: tools
-    target/tools/s3/bin/python -m pip install --quiet --upgrade --no-deps --target target/rivals -r tests/measure/requirements.txt
+    target/tools/s3/bin/python -m pip install --quiet --upgrade --no-deps --target target/rivals -r benchmarks/requirements.txt
     cargo build --release --locked
     scripts/build-python --release
 
 # Compare checkpoints with s3torchconnector and a local tmpfs
 measure-saves *ARGUMENTS: rivals
-    tests/measure/saves target/release/infinicache {{ARGUMENTS}}
+    benchmarks/saves target/release/infinicache {{ARGUMENTS}}
 
 # Compare the Python package with Mooncake Store
 measure-mooncake *ARGUMENTS: rivals
-    PYTHONPATH="$PWD/target/python:$PWD/target/rivals" unshare --map-root-user --net sh -c 'ip link set lo up && target/tools/s3/bin/python tests/measure/mooncake-store target/release/infinicache {{ARGUMENTS}}'
+    PYTHONPATH="$PWD/target/python:$PWD/target/rivals" unshare --map-root-user --net sh -c 'ip link set lo up && target/tools/s3/bin/python benchmarks/mooncake-store target/release/infinicache {{ARGUMENTS}}'
 
 # Compare cold reads with nginx's cache
 measure-fills *ARGUMENTS:
     cargo build --release --locked
-    tests/measure/fills target/release/infinicache {{ARGUMENTS}}
+    benchmarks/fills target/release/infinicache {{ARGUMENTS}}
 
 # Compare the Python package with the Rust library and the Run:ai model streamer
 measure-python *ARGUMENTS: tools
     cargo build --release --locked
     scripts/build-python --release
-    tests/measure/python target/release/infinicache {{ARGUMENTS}}
+    benchmarks/python target/release/infinicache {{ARGUMENTS}}
 
 # Measure how soon a write-back bucket acknowledges a checkpoint, and how fast it flushes
 measure-write-back *ARGUMENTS: tools
     cargo build --release --locked
     scripts/build-python --release
-    tests/measure/write-back target/release/infinicache {{ARGUMENTS}}
+    benchmarks/write-back target/release/infinicache {{ARGUMENTS}}
 
 # Compare an origin bucket with the caches of nginx and Varnish; needs nginx, varnishd and wrk
 measure-caches *ARGUMENTS:
     cargo build --release --locked
-    tests/measure/caches target/release/infinicache {{ARGUMENTS}}
+    benchmarks/caches target/release/infinicache {{ARGUMENTS}}
 
 # Load one model on 8 hosts with limited links; needs root and nginx
 measure-hosts *ARGUMENTS: tools
     cargo build --release --locked
-    sudo tests/measure/hosts target/release/infinicache {{ARGUMENTS}}
+    sudo benchmarks/hosts target/release/infinicache {{ARGUMENTS}}
 
 # Measure multipart uploads, and the leader's CPU time for cached pages
 measure-multipart *ARGUMENTS: tools
     cargo build --release --locked
     mkdir -p target/measured
-    tests/measure/multipart target/release/infinicache {{ARGUMENTS}} >target/measured/multipart.md
+    benchmarks/multipart target/release/infinicache {{ARGUMENTS}} >target/measured/multipart.md
     @cat target/measured/multipart.md
 
 # Compare the bytes fetched from an origin with the least possible, and memory-time with Valkey's
 measure-eviction *ARGUMENTS:
     [ -x target/valkey/bin/valkey-server ] || micromamba create -y -q -p "$PWD/target/valkey" -c conda-forge valkey-server=9.1
     cargo build --release --locked
-    tests/measure/eviction target/release/infinicache {{ARGUMENTS}}
-    tests/measure/memory-time target/release/infinicache --valkey target/valkey/bin/valkey-server
+    benchmarks/eviction target/release/infinicache {{ARGUMENTS}}
+    benchmarks/memory-time target/release/infinicache --valkey target/valkey/bin/valkey-server
 
 # Measure the mirrors with huggingface_hub and skopeo
 measure-mirrors *ARGUMENTS: tools
     cargo build --release --locked
     mkdir -p target/measured
-    target/tools/venv/bin/python tests/measure/mirrors {{ARGUMENTS}} >target/measured/mirrors.md
+    target/tools/venv/bin/python benchmarks/mirrors {{ARGUMENTS}} >target/measured/mirrors.md
     @cat target/measured/mirrors.md
 
 # Upgrade the proxies from COMMIT to this tree under load, with --s3 also of S3 clients; needs root
@@ -147,7 +147,7 @@ rolling-update COMMIT *ARGUMENTS:
     rm -rf target/before && mkdir -p target/before && git archive {{COMMIT}} | tar -x -C target/before
     cd target/before && cargo build --release --locked
     cargo build --release --locked
-    sudo tests/measure/failover target/release/infinicache --before target/before/target/release/infinicache --kinds resign --times 3 {{ARGUMENTS}}
+    sudo benchmarks/failover target/release/infinicache --before target/before/target/release/infinicache --kinds resign --times 3 {{ARGUMENTS}}
 
 # Run a fuzz target for SECONDS
 fuzz TARGET SECONDS="60":

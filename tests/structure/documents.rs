@@ -14,7 +14,8 @@ pub(crate) fn root() -> PathBuf {
 
 /// Returns the path and text of each document that describes the current product.
 pub(crate) fn documents() -> Vec<(String, String)> {
-    let mut paths = vec!["deploy/README.md".to_owned()];
+    let mut paths =
+        Vec::from(["benchmarks", "deploy", "tests"].map(|it| format!("{it}/README.md")));
     for directory in [
         "",
         "docs/",
@@ -165,7 +166,7 @@ fn sources(directory: &Path, text: &mut String) {
 #[test]
 fn documented_variables_exist() {
     let mut text = String::new();
-    for directory in ["crates", "tests"] {
+    for directory in ["benchmarks", "crates", "tests"] {
         sources(&root().join(directory), &mut text);
     }
     let literals = text.split("\"INFINICACHE_").skip(1);

@@ -50,7 +50,7 @@ enum Row {
     Repair,
     /// A pin, a cold load and a flush with two proxies and no fronts
     Proxies,
-    /// The clusters of tests/measure/hosts
+    /// The clusters of benchmarks/hosts
     Hosts,
 }
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from .processes import Failed, Processes
 
-TARGET = Path(__file__).resolve().parents[3] / "target"
+TARGET = Path(__file__).resolve().parents[2] / "target"
 
 
 class Worker:

@@ -1,4 +1,4 @@
-"""The published runs of tests/measure/failover."""
+"""The published runs of benchmarks/failover."""
 
 import collections
 import os

@@ -1,1 +1,0 @@
-"""The parts of tests/measure/valkey. Each has `ROWS`, and `measure`, which yields their results."""
