@@ -15,7 +15,7 @@
 //! also passed a self-test on this CPU, because the build machine may not have been able to run it.
 //! [`Kernel::available`] lists the kernels that this machine can run. The tests compare each with
 //! [`Kernel::SCALAR`], and that with another library. To add an instruction set, add a module like
-//! `avx2` and an entry in `supported_kernels`.
+//! `avx2`, an entry in `supported_kernels`, and its name in `tests/coding`.
 
 mod check;
 mod portable;

@@ -168,19 +168,3 @@ pub(crate) fn break_pipe() {
 pub(crate) fn is_refused() -> bool {
     PIPE.with_borrow(Option::is_none)
 }
-
-/// Returns whether the kernel allows the system calls. It does not use [`Pipe`], so that a bug there
-/// cannot pass for a refusal.
-#[cfg(test)]
-#[allow(unsafe_code, reason = "the kernel keeps references to the bytes")]
-pub(crate) fn kernel_splices() -> bool {
-    let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).unwrap();
-    let null = File::options().write(true).open("/dev/null").unwrap();
-    let slices = [IoSliceRaw::from_slice(b"x")];
-    let flags = SpliceFlags::NONBLOCK;
-    let result = fcntl_setpipe_size(&writer, PIPE_BYTES)
-        // SAFETY: This is the pipe's writing end, and the byte is a constant.
-        .and_then(|_| unsafe { vmsplice(&writer, &slices, flags) })
-        .and_then(|_| splice(&reader, None, &null, None, 1, flags));
-    !matches!(result, Err(Errno::PERM | Errno::ACCESS | Errno::NOSYS))
-}

@@ -1,10 +1,70 @@
 //! Checks that every kernel matches reed-solomon-erasure and recovers every tolerable loss.
+//!
+//! Each check is a test for each kernel. Those of a kernel that this CPU lacks are ignored, which the
+//! standard harness can decide only at compile time.
 
-use std::iter;
+use std::{iter, process::ExitCode};
 
 use infinicache_erasure::{Code, Coder, Geometry, Kernel};
+use libtest_mimic::{Arguments, Trial};
 use proptest::{collection::vec, prelude::*};
 use reed_solomon_erasure::galois_8::ReedSolomon;
+
+/// The kernels of all architectures.
+const KERNELS: [&str; 5] = ["scalar", "avx2", "gfni-avx2", "gfni-avx512", "neon"];
+
+type Check = fn(Kernel);
+
+const CHECKS: [(&str, Check); 7] = [
+    (
+        "parity_matches_the_reference_library",
+        parity_matches_the_reference_library,
+    ),
+    (
+        "unaligned_units_encode_correctly",
+        unaligned_units_encode_correctly,
+    ),
+    (
+        "any_k_chunks_rebuild_the_others",
+        any_k_chunks_rebuild_the_others,
+    ),
+    (
+        "every_tolerable_loss_is_recovered",
+        every_tolerable_loss_is_recovered,
+    ),
+    ("chunk_order_does_not_matter", chunk_order_does_not_matter),
+    (
+        "widest_codes_encode_and_rebuild",
+        widest_codes_encode_and_rebuild,
+    ),
+    (
+        "replicas_rebuild_from_one_copy",
+        replicas_rebuild_from_one_copy,
+    ),
+];
+
+fn main() -> ExitCode {
+    // A kernel that has failed its self-test must fail here too, instead of being ignored.
+    let supported = [Kernel::available(), Kernel::rejected()].concat();
+    for kernel in &supported {
+        assert!(
+            KERNELS.contains(&kernel.name()),
+            "add {kernel:?} to KERNELS"
+        );
+    }
+    let mut trials = Vec::new();
+    for name in KERNELS {
+        let kernel = supported.iter().copied().find(|it| it.name() == name);
+        for (check_name, check) in CHECKS {
+            let trial = Trial::test(format!("{name}::{check_name}"), move || {
+                check(kernel.ok_or("this CPU lacks the kernel's instructions")?);
+                Ok(())
+            });
+            trials.push(trial.with_ignored_flag(kernel.is_none()));
+        }
+    }
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+}
 
 /// Returns cheap pseudorandom bytes.
 fn noise(len: usize, seed: u64) -> Vec<u8> {
@@ -94,91 +154,75 @@ fn ragged() -> impl Strategy<Value = (Code, Vec<Vec<u8>>, usize)> {
     codes().prop_flat_map(move |code| (Just(code), vec(unit.clone(), code.data()), 0..70usize))
 }
 
-proptest! {
-    #[test]
-    fn all_kernels_match_reference_library((code, units, skip) in ragged()) {
+fn parity_matches_the_reference_library(kernel: Kernel) {
+    proptest!(|((code, units, skip) in ragged())| {
         let data: Vec<_> = units.iter().map(|unit| &unit[skip.min(unit.len())..]).collect();
         let expected = expected_parity(code, &data);
-        for kernel in Kernel::available() {
-            let coder = Coder::with_kernel(code, kernel);
-            prop_assert_eq!(&parity(&coder, &data), &expected, "{:?}", kernel);
-            prop_assert_eq!(&coder.parity(&data), &expected, "{:?}", kernel);
-        }
-    }
+        let coder = Coder::with_kernel(code, kernel);
+        prop_assert_eq!(&parity(&coder, &data), &expected);
+        prop_assert_eq!(&coder.parity(&data), &expected);
+    });
+}
 
-    #[test]
-    fn unaligned_units_encode_correctly(
-        code in codes(),
-        len in prop_oneof![0..300usize, 4000..4200usize],
-        skip in 0..65usize,
-        seed: u64,
-    ) {
+fn unaligned_units_encode_correctly(kernel: Kernel) {
+    let lengths = prop_oneof![0..300usize, 4000..4200usize];
+    proptest!(|(code in codes(), len in lengths, skip in 0..65usize, seed in any::<u64>())| {
         let bytes: Vec<_> = (0..code.data()).map(|i| noise(skip + i + len, seed ^ i as u64)).collect();
         let data: Vec<_> = bytes.iter().enumerate().map(|(i, unit)| &unit[skip + i..]).collect();
         let expected = expected_parity(code, &data);
-        for kernel in Kernel::available() {
-            let mut buffer = vec![vec![0xee; skip + len + 64]; code.parity()];
-            let mut out: Vec<_> = buffer.iter_mut().map(|buffer| &mut buffer[skip..skip + len]).collect();
-            Coder::with_kernel(code, kernel).encode(&data, &mut out);
-            for (buffer, expected) in buffer.iter().zip(&expected) {
-                prop_assert_eq!(&buffer[skip..skip + len], &expected[..], "{:?}", kernel);
-                let around = buffer[..skip].iter().chain(&buffer[skip + len..]);
-                prop_assert!(around.copied().all(|byte| byte == 0xee), "wrote outside the output");
-            }
+        let mut buffer = vec![vec![0xee; skip + len + 64]; code.parity()];
+        let mut out: Vec<_> = buffer.iter_mut().map(|buffer| &mut buffer[skip..skip + len]).collect();
+        Coder::with_kernel(code, kernel).encode(&data, &mut out);
+        for (buffer, expected) in buffer.iter().zip(&expected) {
+            prop_assert_eq!(&buffer[skip..skip + len], &expected[..]);
+            let around = buffer[..skip].iter().chain(&buffer[skip + len..]);
+            prop_assert!(around.copied().all(|byte| byte == 0xee), "wrote outside the output");
         }
-    }
+    });
+}
 
-    #[test]
-    fn any_k_chunks_rebuild_the_others(
-        code in codes(),
-        size in prop_oneof![1..3000u64, 1..3_000_000u64],
-        shuffled in Just((0..20usize).collect::<Vec<_>>()).prop_shuffle(),
-    ) {
+fn any_k_chunks_rebuild_the_others(kernel: Kernel) {
+    let sizes = prop_oneof![1..3000u64, 1..3_000_000u64];
+    let orders = Just((0..20usize).collect::<Vec<_>>()).prop_shuffle();
+    proptest!(|(code in codes(), size in sizes, shuffled in orders)| {
         let order: Vec<_> = shuffled.into_iter().filter(|&chunk| chunk < code.width()).collect();
         let (have, lost) = order.split_at(code.data());
         let geometry = Geometry::new(size, code);
-        for kernel in Kernel::available() {
-            let coder = Coder::with_kernel(code, kernel);
-            let last = stripe(&coder, geometry, geometry.stripes() - 1);
-            assert_rebuilt(&coder, &last, have, lost);
-        }
-    }
+        let coder = Coder::with_kernel(code, kernel);
+        let last = stripe(&coder, geometry, geometry.stripes() - 1);
+        assert_rebuilt(&coder, &last, have, lost);
+    });
 }
 
-#[test]
-fn every_tolerable_loss_is_recovered() {
+fn every_tolerable_loss_is_recovered(kernel: Kernel) {
     for code in ["10+2", "4+2", "1+2", "3+3"] {
         let code: Code = code.parse().unwrap();
         // Data units of three cache lines each, except for a short last one.
         let geometry = Geometry::new(192 * (code.data() as u64 - 1) + 17, code);
-        for kernel in Kernel::available() {
-            let coder = Coder::with_kernel(code, kernel);
-            let units = stripe(&coder, geometry, 0);
-            for losses in 0_u32..1 << code.width() {
-                if losses.count_ones() as usize > code.parity() {
-                    continue;
-                }
-                let (lost, have): (Vec<_>, Vec<_>) =
-                    (0..code.width()).partition(|chunk| losses >> chunk & 1 == 1);
-                assert_rebuilt(&coder, &units, &have, &lost);
+        let coder = Coder::with_kernel(code, kernel);
+        let units = stripe(&coder, geometry, 0);
+        for losses in 0_u32..1 << code.width() {
+            if losses.count_ones() as usize > code.parity() {
+                continue;
             }
+            let (lost, have): (Vec<_>, Vec<_>) =
+                (0..code.width()).partition(|chunk| losses >> chunk & 1 == 1);
+            assert_rebuilt(&coder, &units, &have, &lost);
         }
     }
 }
 
-#[test]
-fn chunk_order_does_not_matter() {
-    let coder = Coder::new("4+2".parse().unwrap());
+fn chunk_order_does_not_matter(kernel: Kernel) {
+    let coder = Coder::with_kernel("4+2".parse().unwrap(), kernel);
     let units = stripe(&coder, Geometry::new(900, coder.code()), 0);
     assert_rebuilt(&coder, &units, &[5, 0, 4, 2], &[3, 1]);
     assert_rebuilt(&coder, &units, &[5, 0, 4, 2], &[1]);
     assert_rebuilt(&coder, &units, &[5, 4, 3, 2, 1], &[0]);
 }
 
-#[test]
-fn widest_codes_encode_and_rebuild() {
+fn widest_codes_encode_and_rebuild(kernel: Kernel) {
     for (data, parity) in [(1, 254), (254, 1), (128, 127)] {
-        let coder = Coder::new(Code::new(data, parity).unwrap());
+        let coder = Coder::with_kernel(Code::new(data, parity).unwrap(), kernel);
         let units = stripe(&coder, Geometry::new(data as u64 * 64, coder.code()), 0);
         assert_eq!(
             units[data..],
@@ -190,8 +234,7 @@ fn widest_codes_encode_and_rebuild() {
     }
 }
 
-#[test]
-fn replicas_rebuild_from_one_copy() {
-    let coder = Coder::new("1+2".parse().unwrap());
+fn replicas_rebuild_from_one_copy(kernel: Kernel) {
+    let coder = Coder::with_kernel("1+2".parse().unwrap(), kernel);
     assert_rebuilt(&coder, &vec![b"value".to_vec(); 3], &[2], &[0, 1]);
 }

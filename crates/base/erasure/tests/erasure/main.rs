@@ -1,4 +1,0 @@
-//! Tests the layout and the coding of values.
-
-mod coding;
-mod geometry;
