@@ -264,7 +264,8 @@ fn consistent_while_link_encryption_is_switched() {
 }
 
 /// Runs scenarios with saves, and checks that each kind of request and of `events` has occurred.
-fn check_saves(saves: Saves, faults: Faults, events: &[&str]) {
+/// Returns the summed counters.
+fn check_saves(saves: Saves, faults: Faults, events: &[&str]) -> Outcome {
     let count = SAVE_SEEDS.count();
     let mut sum = Outcome::default();
     // Unoptimized, one seed takes several seconds.
@@ -293,6 +294,7 @@ fn check_saves(saves: Saves, faults: Faults, events: &[&str]) {
             "no {kind}: {sum:?}"
         );
     }
+    sum
 }
 
 #[test]
@@ -311,13 +313,19 @@ fn saves_survive_nodes_hosts_and_leaders() {
 }
 
 #[test]
-#[ignore = "slow unless optimized: `just test-full` runs it"]
 fn saves_that_are_lost_are_reported() {
-    check_saves(
+    let mut sum = check_saves(
         Saves::FailingPool,
         Faults::Beyond,
         &["reported loss", "decision"],
     );
+    // A run that loses nothing shows nothing, so the short form continues until one does.
+    let scenario = Scenario::random(Faults::Beyond).with_saves(Saves::FailingPool);
+    let mut spare = 0..SAVE_SEEDS.full;
+    while !sum.served.contains_key("reported loss") {
+        let offset = spare.next().expect("some seed loses a save");
+        sum.count(&search_from(first_seed() + offset, 1, &scenario));
+    }
 }
 
 #[test]
