@@ -2,7 +2,7 @@
 
 use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use infinicache_host::watch;
+use infinicache_host::{boxed, watch};
 use tokio::time;
 
 use crate::{
@@ -131,6 +131,7 @@ pub async fn establish(stream: Stream, tls: Option<&TlsServer>) -> io::Result<Cl
 /// # Errors
 ///
 /// Fails if a handshake fails or times out.
+#[boxed]
 pub async fn establish_client_or_link(
     stream: Stream,
     tls: Option<&TlsServer>,

@@ -43,6 +43,7 @@ impl ContentMd5 {
     /// # Errors
     ///
     /// Fails if `body` does.
+    #[boxed]
     pub async fn of(body: UploadBody) -> io::Result<Self> {
         let mut md5 = Md5::new();
         let mut batches = body.ready_chunks(16);

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use infinicache_engine::Mux;
-use infinicache_host::{shared_task::SharedTask, sync_point, task};
+use infinicache_host::{boxed, shared_task::SharedTask, sync_point, task};
 use infinicache_socket::{Listener, Stream, link::LinkServer, maybe_tls::MaybeTlsReader};
 use infinicache_wire::{ByeReason, Decoder, Frame, Outbox, handshake::Hello};
 use tokio::{
@@ -22,6 +22,7 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 const HANDSHAKES: usize = 256;
 
 /// Accepts connections from nodes. Never returns.
+#[boxed]
 pub async fn open(listener: Listener, admission: Arc<Admission>) {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
     let quiet_links = SharedTask::start();

@@ -50,6 +50,7 @@ impl ProxySet {
     /// # Errors
     ///
     /// See [`Self::connect`].
+    #[boxed]
     pub async fn connect_with_failover(
         mut addresses: Vec<Address>,
         options: ProxyOptions,

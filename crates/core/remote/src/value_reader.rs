@@ -361,6 +361,7 @@ impl ValueReader {
     }
 }
 
+#[boxed]
 async fn read_unit(leader: &LeaderClient, found: &LocatedValue) -> Result<Bytes, Error> {
     let memory = stripe_memory(&found.geometry());
     let mut memory = reserve(leader.budget(), memory).await?;

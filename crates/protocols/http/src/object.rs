@@ -130,6 +130,7 @@ impl Object {
     /// # Errors
     ///
     /// Fails if the first bytes cannot be read.
+    #[boxed]
     pub async fn read(self, range: Range<u64>) -> Result<ByteStream, ReadFailure> {
         let readers = self.readers;
         let record = self.found.located().record.as_ref();

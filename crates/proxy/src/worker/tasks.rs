@@ -17,7 +17,6 @@ use infinicache_host::clock;
 use infinicache_http::Store;
 use infinicache_mirror::warm::{Item, WarmError, Warmer};
 use infinicache_origin::{Origin, UploadBody};
-use infinicache_pages::{ChunkSource, StreamedPage};
 use infinicache_remote::NodeLinks;
 use infinicache_wire::{
     control::StoredExtent,
@@ -92,9 +91,7 @@ impl Runner {
                     .policies
                     .read_page(&object, &record, index)
                     .context(OTHER_ORIGIN)?;
-                self.nodes
-                    .write(write, size, &mut StreamedPage::new(body, size))
-                    .await?;
+                self.nodes.write_page(write, size, body).await?;
             }
             Task::Part {
                 object,
@@ -120,11 +117,7 @@ impl Runner {
                 targets,
                 routes,
             } => self.nodes.rebuild(source, &targets, routes).await?,
-            Task::Rewrite { source, write } => {
-                let size = source.size;
-                let mut source = ChunkSource::from(self.nodes.stream(source, 0..size)?);
-                self.nodes.write(write, size, &mut source).await?;
-            }
+            Task::Rewrite { source, write } => self.nodes.rewrite(write, source).await?,
             Task::Mirror(target) => {
                 let warmer =
                     Warmer::private(&self.sources.mirrors, &self.sources.origins, &self.store)?;

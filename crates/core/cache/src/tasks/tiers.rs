@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use infinicache_daemon::follow;
 use infinicache_engine::Pool;
+use infinicache_host::boxed;
 use tokio_util::sync::CancellationToken;
 
 use super::set::BackgroundTasks;
@@ -116,6 +117,7 @@ impl TierShutdown {
     }
 
     /// Drives the final backup. Completes only if the process must stop immediately.
+    #[boxed]
     pub async fn until_interrupted(&self) {
         self.requested.cancelled().await;
         let backup = async {

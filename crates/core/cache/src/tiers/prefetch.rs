@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use infinicache_engine::{Error, WriteOptions, upload};
-use infinicache_host::{clock, task};
+use infinicache_host::{boxed, clock, task};
 use infinicache_pages::{PageError, StreamedPage};
 use infinicache_wire::{
     pages::{Intent, PageSource},
@@ -165,6 +165,7 @@ impl Cache {
     /// # Errors
     ///
     /// Fails if the origin does.
+    #[boxed]
     pub async fn fetch_missing_pages(&self, key: &[u8]) -> Result<(), Error> {
         let Some(record) = self
             .metadata()

@@ -8,7 +8,7 @@ use std::{
 };
 
 use infinicache_engine::Error;
-use infinicache_host::{clock, fail_point, watch};
+use infinicache_host::{boxed, clock, fail_point, watch};
 use infinicache_origin::Origin;
 use infinicache_wire::{
     Version,
@@ -108,6 +108,7 @@ impl Transfers {
     }
 
     /// Waits until a transfer may start. Every permit is returned in bounded time, so this needs no deadline.
+    #[boxed]
     pub(crate) async fn acquire(&self, demand: Demand) -> Permit {
         let (sender, receiver) = oneshot::channel();
         self.update(|state| {

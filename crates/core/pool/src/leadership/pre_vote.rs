@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use infinicache_host::{clock, random};
+use infinicache_host::{boxed, clock, random};
 use infinicache_membership::fence;
 use infinicache_wire::{
     Protocols, RunId, Secret, UnknownFields,
@@ -43,6 +43,7 @@ impl PreVote {
 }
 
 /// Asks `members` whether they still have a leader, and waits up to `deadline` for their replies.
+#[boxed]
 pub async fn pre_vote(members: &[NodeAddress], secret: &Secret, deadline: Duration) -> PreVote {
     let (client, until) = (
         WakeClient::new(deadline, secret.clone()),

@@ -19,7 +19,7 @@ use infinicache_engine::{
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
 use infinicache_host::boxed;
-use infinicache_pages::from_nodes;
+use infinicache_pages::{Body, ChunkSource, StreamedPage, from_nodes};
 use infinicache_wire::{
     MemberId, Reply, Request, WriteId,
     control::{Located, Opened, Placed, Route},
@@ -188,6 +188,29 @@ impl NodeLinks {
             .await
             .inspect_err(|_| self.record_failure())?;
         Ok(())
+    }
+
+    /// Like [`write`](Self::write), for the `size` bytes of a page that an origin sends.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `body` or any of the write's members does.
+    #[boxed]
+    pub async fn write_page(&self, opened: Opened, size: u64, body: Body) -> Result<(), Error> {
+        self.write(opened, size, &mut StreamedPage::new(body, size))
+            .await
+    }
+
+    /// Like [`write`](Self::write), for a copy of the value at `source`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value cannot be read, or any of the write's members fails.
+    #[boxed]
+    pub async fn rewrite(&self, opened: Opened, source: Located) -> Result<(), Error> {
+        let size = source.size;
+        let mut source = ChunkSource::from(self.stream(source, 0..size)?);
+        self.write(opened, size, &mut source).await
     }
 
     fn transfer(&self, opened: Option<Opened>) -> Transfer {

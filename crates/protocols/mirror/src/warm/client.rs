@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header::LINK};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use infinicache_host::{clock, text::unquote};
+use infinicache_host::{boxed, clock, text::unquote};
 use infinicache_http::{ByteStream, Handler};
 use infinicache_origin::http::{HttpPool, RequestBody};
 use infinicache_origin::json::Json;
@@ -121,6 +121,7 @@ impl Client {
         self.send(Method::GET, target, headers).await
     }
 
+    #[boxed]
     pub(super) async fn send(
         &self,
         method: Method,
