@@ -1,5 +1,8 @@
 # Shortcuts for the commands in CONTRIBUTING.md and docs/development.md. Run `just` to list them.
 
+# The programs of `just tools`, such as cargo-nextest, unless they are installed already.
+export PATH := env("PATH") + ":" + justfile_directory() / "target/tools/conda/bin"
+
 _default:
     @just --list --unsorted
 
@@ -15,9 +18,13 @@ tools:
 lint: tools
     scripts/lint
 
-# First tier: tests whose names contain FILTER
-test FILTER="":
-    CARGO_INCREMENTAL=1 cargo test --workspace --locked -- {{FILTER}}
+# First tier, without doctests and with a timeout for each test; FILTERS select tests by name
+test *FILTERS:
+    cargo nextest run --workspace --locked {{FILTERS}}
+
+# Unit tests of one CRATE, such as cache, without building the crates above it
+test-crate CRATE *FILTERS:
+    cargo nextest run --package {{ if CRATE == "cli" { "infinicache" } else { "infinicache-" + CRATE } }} --lib --locked {{FILTERS}}
 
 # Second tier, or some PARTS of it: peers, e2e, python, fuzz, image, wheel, long, simulation, upgrade
 test-full *PARTS: tools
@@ -41,7 +48,7 @@ seeds COUNT="1000" *FILTERS:
     set -euo pipefail
     export SIMULATION_SEED=${SIMULATION_SEED:-$((RANDOM << 30 | RANDOM << 15))} SIMULATION_COUNT={{COUNT}}
     echo "SIMULATION_SEED=$SIMULATION_SEED SIMULATION_COUNT=$SIMULATION_COUNT"
-    TEST_TIMEOUT=0 cargo test -p infinicache-sim --profile simulation --test seeds -- --include-ignored --skip same_seed {{FILTERS}}
+    cargo test -p infinicache-sim --profile simulation --test seeds -- --include-ignored --skip same_seed {{FILTERS}}
 
 # Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
 measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-saves measure-mooncake measure-fills measure-write-back measure-encryption measure-eviction
@@ -160,7 +167,7 @@ alone:
 
 # Coverage of the first tier, and of the tests that need a real Redis or Kubernetes API server
 coverage: tools
-    PATH="$PWD/target/tools/conda/bin:$PATH" TEST_TIMEOUT=3600 cargo llvm-cov --workspace --locked --html -- --include-ignored
+    PATH="$PWD/target/tools/conda/bin:$PATH" cargo llvm-cov --workspace --locked --html -- --include-ignored --skip gfni- --skip neon::
 
 # Print the section of CHANGELOG.md for VERSION
 notes VERSION:

@@ -65,6 +65,7 @@ fn node_image_contains_no_proxy_code() {
         .filter(|name| name.starts_with("infinicache"))
         .collect();
     let expected = [
+        "infinicache-allocator",
         "infinicache-daemon",
         "infinicache-host",
         "infinicache-node",

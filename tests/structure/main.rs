@@ -45,6 +45,21 @@ fn pure_crates_do_not_depend_on_tokio() {
     }
 }
 
+/// Cargo has no way to inherit a profile without its overrides.
+#[test]
+fn production_profile_undoes_every_release_override() {
+    let manifest = std::fs::read_to_string(crates().join("../Cargo.toml")).unwrap();
+    let overrides = |profile: &str| {
+        let header = format!("[profile.{profile}.package]");
+        let section = manifest.lines().skip_while(|line| *line != header).skip(1);
+        let section = section.take_while(|line| !line.starts_with('['));
+        Vec::from_iter(section.filter_map(|line| line.split_once(" = ")))
+    };
+    let expected = Vec::from_iter(overrides("release").into_iter().map(|(key, _)| (key, "3")));
+    assert!(!expected.is_empty());
+    assert_eq!(overrides("production"), expected);
+}
+
 #[test]
 fn files_have_no_import_cycles() {
     let imports = Imports::of_files(&crates());

@@ -6,10 +6,6 @@ use std::process::ExitCode;
 use infinicache::{command::Cli, exit};
 use infinicache_daemon::{files, variables};
 
-// Nodes and proxies run from this binary, so it uses the allocator of their standalone binaries.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
 fn main() -> ExitCode {
     // A local cluster or a benchmark can need more sockets than the default limit allows.
     files::raise_limit();

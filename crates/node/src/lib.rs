@@ -80,4 +80,4 @@ mod transfer;
 
 pub use config::Config;
 pub use local_link::LocalLink;
-pub use node::{Node, run, run_process};
+pub use node::{Node, run, run_process, warn_of_large_pages};

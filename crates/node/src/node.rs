@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
-use infinicache_daemon::{SecretSource, memory, signals};
+use infinicache_daemon::{SecretSource, signals};
 use infinicache_host::{clock, random, task};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_wire::{InstanceId, footprint};
@@ -109,18 +109,14 @@ pub fn run(
     config: Config,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
-    let running = async {
-        memory::enable_decay();
-        warn_of_large_pages();
-        Node::bind(config).await?.run(shutdown).await
-    };
+    let running = async { Node::bind(config).await?.run(shutdown).await };
     running.boxed()
 }
 
 /// Warns if the allocator's pages are larger than those that the node accounts for. Units then
 /// share slabs, and a slab is returned to the system only when all of its units are deleted.
-fn warn_of_large_pages() {
-    if let Some(page_bytes) = memory::allocator_page_bytes().filter(|it| *it > footprint::PAGE) {
+pub fn warn_of_large_pages(page_bytes: Option<u64>) {
+    if let Some(page_bytes) = page_bytes.filter(|it| *it > footprint::PAGE) {
         warn!(
             event = "large_allocator_pages",
             page_bytes,

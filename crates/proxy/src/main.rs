@@ -6,11 +6,6 @@ use clap::Parser;
 use infinicache_daemon::{files, signals, telemetry, variables};
 use infinicache_proxy::{flag_groups, replica::ReplicaOptions};
 
-/// Unit buffers are allocated and freed constantly. jemalloc reuses them without page faults, and
-/// returns unused ones to the operating system.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
 /// The infinicache proxy: serves Redis clients from a pool of nodes that it wakes on demand.
 #[derive(Parser)]
 #[command(name = "infinicache-proxy", version, mut_args = flag_groups::group)]
@@ -31,6 +26,7 @@ fn main() -> anyhow::Result<()> {
 async fn run(options: ReplicaOptions) -> anyhow::Result<()> {
     let _traces = telemetry::init(&telemetry::filter_from_env(), &options.traces)?;
     files::raise_limit();
+    infinicache_allocator::enable_decay();
     let tiers = options.proxy.tiers.clone();
     let interrupted = tiers.interrupted.clone();
     let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;

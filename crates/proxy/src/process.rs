@@ -15,7 +15,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_cache::{BackgroundTasks, Cache};
 use infinicache_connection::Shedder;
-use infinicache_daemon::{files, memory};
+use infinicache_daemon::files;
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{clock, task, watch};
 use infinicache_pages::LeaderPages;
@@ -80,7 +80,6 @@ async fn serve(
     term: Option<Term>,
     shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
-    memory::enable_decay();
     let code = config.code()?;
     let watcher = watch_platform(&config).await?;
     let secret = config.secret.load()?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use futures_util::future::join;
 use infinicache_cache::{OriginOptions, Policies};
-use infinicache_daemon::{SecretSource, follow, memory, signals};
+use infinicache_daemon::{SecretSource, follow, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::task;
 use infinicache_proxy::{
@@ -81,7 +81,7 @@ pub struct Front {
 impl Front {
     pub fn run(mut self) -> Result<()> {
         self.servers.encrypt_links = self.encrypt_links;
-        memory::enable_decay();
+        infinicache_allocator::enable_decay();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
             let stop = signals::stop()?;

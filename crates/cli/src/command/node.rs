@@ -15,6 +15,8 @@ impl Node {
     pub fn run(self) -> Result<()> {
         leash::die_with_parent()?;
         launcher::set_process_name();
+        infinicache_allocator::enable_decay();
+        infinicache_node::warn_of_large_pages(infinicache_allocator::page_bytes());
         infinicache_node::run_process(self.config)
     }
 }

@@ -20,6 +20,7 @@ impl Proxy {
     pub fn run(self) -> Result<()> {
         leash::die_with_parent()?;
         launcher::set_process_name();
+        infinicache_allocator::enable_decay();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         let tiers = self.options.proxy.tiers.clone();
         let interrupted = tiers.interrupted.clone();

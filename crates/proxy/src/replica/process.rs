@@ -8,7 +8,7 @@ use futures_util::{
     future::{BoxFuture, select},
 };
 use infinicache_connection::Timeouts;
-use infinicache_daemon::{files, memory};
+use infinicache_daemon::files;
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
 use infinicache_platform::witness::Witness;
@@ -87,7 +87,6 @@ async fn serve(
     shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
     options.check()?;
-    memory::enable_decay();
     let secret = options.proxy.secret.load()?;
     let mut ports = Ports::bind(&options.proxy, true).await?;
     let http_ports = mem::take(&mut ports.gateway);
