@@ -6,7 +6,9 @@ repository=$PWD
 
 # The scripts expect cargo's output in target/.
 export CARGO_TARGET_DIR=$PWD/target
-# Install directory of scripts/install-tools.
+# Tools and compiled third-party crates, shared by all checkouts. It is safe to delete.
+export cache=${XDG_CACHE_HOME:-$HOME/.cache}/infinicache
+# scripts/install-tools links this to its directory in the cache.
 tools=$PWD/target/tools
 export PATH=$tools/venv/bin:$tools/conda/bin:$PATH
 
@@ -21,6 +23,9 @@ export VERSION FEATURES MATURIN PYTEST
 export PYO3_BUILD_EXTENSION_MODULE=1
 
 step() { printf '\n== %s (%ss)\n' "$*" "$SECONDS"; }
+
+# Prints a short hash of standard input.
+digest() { sha256sum | cut -c 1-16; }
 
 fail() {
     echo "$0: $*" >&2

@@ -16,7 +16,7 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     strategy:
       fail-fast: false
       matrix:
@@ -24,6 +24,7 @@ jobs:
           - .ci/run
           - scripts/install-tools && scripts/test-full fuzz image wheel
           - scripts/install-tools && scripts/test-full long simulation
+          - scripts/lint default-features
     container:
       # Debian 12 has the Redis version that tests compare with.
       image: rust:1.95-bookworm
@@ -40,11 +41,15 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      - uses: ./.github/actions/cache
+        with:
+          name: check-${{ strategy.job-index }}
       - run: ${{ matrix.command }}
+      - run: scripts/cache-crates save
 
   images:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       # Use the same base images as users.

@@ -48,8 +48,12 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: echo "INFINICACHE_E2E_SEED=$GITHUB_RUN_ID" | tee -a "$GITHUB_ENV"
+      - uses: ./.github/actions/cache
+        with:
+          name: nightly-${{ strategy.job-index }}
       - run: scripts/install-tools
       - run: scripts/test-full ${{ matrix.parts }}
+      - run: scripts/cache-crates save
 
   # Upgrades last week's build to this one, one proxy at a time.
   rolling-update:

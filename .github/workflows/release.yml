@@ -12,12 +12,31 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  upgrade:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The earlier releases are built from the history.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$PWD"
+      - run: scripts/install-tools
+      - run: scripts/test-full upgrade
+
   binaries:
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 180
     # Linked against the runner's newer C library, the programs would not start on the systems below.
     container: rust:1.95-bookworm
     steps:
@@ -76,7 +95,7 @@ jobs:
           'dnf install -y diffutils python3.11 && /src/scripts/release/check-wheels python3.11'
 
   publish:
-    needs: [ci, systems, wheels]
+    needs: [ci, upgrade, systems, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
