@@ -82,7 +82,7 @@ def exceptions(cache: Cache, origin: Minio, path: str) -> Iterator[str]:
         "ambiguous-directory": lambda: load(f"{path}/two"),
         "missing-variant": lambda: load(path, variant="fp16"),
         "variant-of-file": lambda: load(model, variant="fp16"),
-        "invalid-selection": lambda: load(model, select=lambda *_: "rows"),
+        "invalid-selection": lambda: load(model, select=lambda *_: "rows"),  # type: ignore[arg-type]
         "invalid-group": lambda: load(model, group=mock.sentinel.group),
         "iterate-missing-model": lambda: next(iterate(f"{path}/absent")),
         "invalid-hub-url": lambda: load("hf://", client=no_mirror),
