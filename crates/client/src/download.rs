@@ -13,6 +13,7 @@ use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
+use infinicache_host::boxed;
 use infinicache_remote::{ReadFailure, ValueReader, try_allocate};
 use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};
 
@@ -46,6 +47,7 @@ pub struct DownloadPieces {
 
 impl Download {
     /// Starts a download. Waits for the first stripe, so that an unreadable value fails here.
+    #[boxed]
     pub(crate) async fn begin(
         mut reader: ValueReader,
         metadata: Metadata,

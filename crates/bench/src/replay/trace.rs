@@ -72,7 +72,12 @@ impl Trace {
     /// # Errors
     ///
     /// Returns an error for the first invalid line, or if there is nothing to replay.
-    pub fn read(from: impl Read, limits: TraceLimits) -> Result<Self, TraceError> {
+    pub fn read(mut from: impl Read, limits: TraceLimits) -> Result<Self, TraceError> {
+        Self::read_dyn(&mut from, limits)
+    }
+
+    /// Not generic, so that the parser is compiled and optimized with this crate.
+    fn read_dyn(from: &mut dyn Read, limits: TraceLimits) -> Result<Self, TraceError> {
         let mut rows = Rows::new(from)?;
         let mut reader = TraceReader {
             trace: Self::default(),
