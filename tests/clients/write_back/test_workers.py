@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -79,6 +80,9 @@ class Workers(WorkerCase):
         self.assertEqual(self.origin.downloads, 4)
         self.assertEqual([self.moved_by("leader"), self.moved_by("worker")], [0, 30 * MIB])
 
+        # A link that closes within its first second counts as a failed connection. Its front would back off
+        # from the new node at the same address, and leave a repair to the leader.
+        time.sleep(1)
         self.nodes[0].kill()
         self.nodes[0].wait()
         self.start_nodes(1)
