@@ -23,6 +23,7 @@ use crate::{
     digest::Digest,
     error::MirrorError,
     fetcher::{Downloads, Fetcher, Location},
+    hashing::Hashing,
     metrics::MirrorMetrics,
     response::MetadataResponse,
     shared_work::SharedWork,
@@ -55,6 +56,7 @@ pub(crate) struct Files {
     pub(crate) sealing: SharedWork<String, bool>,
     pub(crate) verifying_permits: Semaphore,
     pub(crate) sealing_permits: Semaphore,
+    pub(crate) hashing: Hashing,
 }
 
 impl Files {
@@ -73,6 +75,7 @@ impl Files {
             sealing: SharedWork::default(),
             verifying_permits: Semaphore::new(MAX_VERIFYING),
             sealing_permits: Semaphore::new(MAX_VERIFYING),
+            hashing: Hashing::default(),
         })
     }
 

@@ -15,7 +15,8 @@
 //! - `authorization`, `credentials`, `credentials_file` and `access`: whose credentials go where;
 //! - `responses`, `request`, `response`, `response_store` and `health`: metadata and permission;
 //! - `selection` and `content`: the ranges that a request asks for, and the body that has them;
-//! - `file` and `source`: where a file's bytes are; `verify`, `digest` and `held_back`: their check;
+//! - `file` and `source`: where a file's bytes are;
+//! - `verify`, `digest`, `hashing` and `held_back`: their check;
 //! - `fetcher`, `upstream`, `limits` and `tokens`: requests to an upstream;
 //! - `storage`: requests to the cache;
 //! - [`warm`]: a client of the port;
@@ -34,6 +35,7 @@ mod fetcher;
 mod file;
 #[cfg(any(test, fuzzing))]
 mod fuzzing;
+mod hashing;
 mod headers;
 mod health;
 mod held_back;

@@ -102,15 +102,18 @@ impl CheckedRead {
                 }
             };
         }
-        match &mut self.check {
-            Check::Unneeded => {}
-            Check::Inline(hasher) => hasher.update(&pieces),
+        let hasher = match &mut self.check {
+            Check::Unneeded => None,
+            Check::Inline(hasher) => Some(hasher),
             Check::Deferred { bypassed, .. } => {
                 if supply == Supply::Upstream && bypassed.is_none() {
                     *bypassed = Some((at, Box::default()));
                 }
-                bypassed.iter_mut().for_each(|it| it.1.update(&pieces));
+                bypassed.as_mut().map(|(_, hasher)| hasher)
             }
+        };
+        if let Some(hasher) = hasher {
+            Box::pin(file.files.hashing.update(hasher, &pieces)).await;
         }
         Ok(Some(pieces))
     }
@@ -151,8 +154,8 @@ impl CheckedRead {
                         is_sealed: true,
                         ..
                     }) = file.find(Need::Optional).await
-                    && let Ok(sealed) =
-                        hash(Hasher::default(), object.read_stored(start..self.range.end)).await
+                    && let stored = object.read_stored(start..self.range.end)
+                    && let Ok(sealed) = hash(file, Hasher::default(), stored).await
                     && sealed != hasher.finish()
                 {
                     return Err(file.reject(None).await);
@@ -201,9 +204,9 @@ async fn stored_pages(file: &File, wait: Duration) -> Option<Cached> {
     }
 }
 
-async fn hash(mut hasher: Hasher, mut chunks: Chunks) -> Result<Digest, PageError> {
+async fn hash(file: &File, mut hasher: Hasher, mut chunks: Chunks) -> Result<Digest, PageError> {
     while let Some(pieces) = chunks.try_next().await? {
-        hasher.update(&pieces);
+        file.files.hashing.update(&mut hasher, &pieces).await;
     }
     Ok(hasher.finish())
 }
@@ -254,7 +257,8 @@ fn seal(file: &Arc<File>) -> Outcome<bool> {
         ) else {
             return Ok(false);
         };
-        match hash(digest.hasher(file.size), object.read_stored(0..file.size)).await {
+        let stored = object.read_stored(0..file.size);
+        match hash(&file, digest.hasher(file.size), stored).await {
             Ok(actual) if actual == *digest => file.seal(&object),
             Ok(_) => return Err(file.reject(Some(&object)).await),
             Err(_) => return Ok(false),
