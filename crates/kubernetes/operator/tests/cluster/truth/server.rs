@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use hyper_util::{client::legacy, rt::TokioExecutor};
 use infinicache_operator::{
     install::{self, Installation},
     kinds::Kind,
@@ -15,13 +16,19 @@ use infinicache_operator::{
 use kube::{
     Api, Client, Config,
     api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, PostParams},
+    client::{ConfigExt, retry::RetryPolicy},
     config::{KubeConfigOptions, Kubeconfig},
 };
 use serde_json::{Value, json};
 use tokio::{net::TcpSocket, time};
+use tower::{BoxError, ServiceBuilder};
 
 /// The startup timeout, generous enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(120);
+
+/// How long an idle connection is reused. The API server closes one after 90 s, or after 32 s if it
+/// has never had a request. With kube's 90 s, a request can be sent just as that happens, and fails.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The token of the cluster administrator.
 const ADMIN: &str = "admin";
@@ -154,7 +161,16 @@ impl Server {
         let config = Config::from_custom_kubeconfig(config, &options)
             .await
             .unwrap();
-        Client::try_from(config).unwrap()
+        let connections = legacy::Builder::new(TokioExecutor::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .build(config.rustls_https_connector().unwrap());
+        let service = ServiceBuilder::new()
+            .layer(config.base_uri_layer())
+            .retry(RetryPolicy::server_retry())
+            .option_layer(config.auth_layer().unwrap())
+            .map_err(BoxError::from)
+            .service(connections);
+        Client::new(service, config.default_namespace)
     }
 
     /// Installs the manifests of `deploy/operator` and stub CRDs for Knative. Returns an admin
