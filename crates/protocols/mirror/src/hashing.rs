@@ -66,7 +66,7 @@ mod tests {
         let hashing = Hashing::default();
         let mut hasher = Hasher::default();
         runtime.block_on(async {
-            let (release, released) = mpsc::channel::<()>();
+            let (release, released) = mpsc::sync_channel::<()>(0);
             let _busy = task::spawn_blocking(move || released.recv());
             hashing.update(&mut hasher, &[content.slice(..10)]).await;
 
