@@ -149,21 +149,25 @@ class Steps:
             if kept < keep:
                 required = self._required_files(step)
                 kept += required is not None and required <= files.keys()
-            elif step != spared and not _is_in_progress(list(files.values()), self.layout.commit_file):
+            elif step != spared and not self._is_in_progress(step, list(files.values())):
                 # These go first, so that a partly deleted checkpoint never looks complete.
                 first = {path for path in files if path.endswith(self.layout.commit_file)}
                 self.client.delete_many(first)
                 self.client.delete_many(files.keys() - first, unordered=True)
 
-
-def _is_in_progress(files: list[ObjectInfo], commit_file: str) -> bool:
-    """Returns whether a directory has recent files that no commit covers, as during an asynchronous save."""
-    since = time.time() - ABANDONED_AFTER
-    if commits := [file.modified for file in files if file.path.endswith(f"/{commit_file}")]:
-        since = max(since, *commits)
-        # Jobs add logs and the like afterwards.
-        files = [file for file in files if file.path.endswith((".distcp", ".safetensors"))]
-    return any(file.modified > since for file in files)
+    def _is_in_progress(self, step: int, files: list[ObjectInfo]) -> bool:
+        """Returns whether a step has recent files that no commit covers, as during an asynchronous save."""
+        since = time.time() - ABANDONED_AFTER
+        if commits := [file.modified for file in files if file.path.endswith(f"/{self.layout.commit_file}")]:
+            since = max(since, *commits)
+            # Jobs add logs and the like afterwards.
+            files = [file for file in files if file.path.endswith((".distcp", ".safetensors"))]
+        recent = {file.path for file in files if file.modified > since}
+        if recent and commits:
+            # A write-back bucket lists a cached file with the time of its write, and an evicted one with that of
+            # its flush. So a commit's own files may look newer than the commit.
+            recent -= self._required_files(step) or set()
+        return bool(recent)
 
 
 class StepSave:

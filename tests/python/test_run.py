@@ -1,5 +1,6 @@
 """Finding the newest checkpoint and deleting old ones, also while the origin is down."""
 
+import dataclasses
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -114,6 +115,22 @@ def test_rotation_counts_only_complete_earlier_steps(
     save(Run(f"{path}/other"), 1, 2)
     dcp.save({"a": 1}, checkpoint_id=f"{path}/other/3", storage_writer=run.writer(11))
     assert directories(client, f"{path}/other") == {"1", "2", "3"}
+
+
+def test_rotation_deletes_a_step_whose_data_is_listed_as_newer_than_its_commit(client: Client, path: str) -> None:
+    class LateData(Client):
+        """Lists data files as a write-back bucket does once it has only the time of their flush."""
+
+        def list(self, *arguments: Any, **options: Any) -> Any:
+            for file in super().list(*arguments, **options):
+                delay = 5 if file.path.endswith(".distcp") else 0
+                yield dataclasses.replace(file, modified=file.modified + delay)
+
+    save(Run(path), 1, 2)
+    # Step 1 is being saved again.
+    client.put(f"{path}/1/__0_0_0123456789ab.distcp", b"")
+    save(Run(path, keep=1, client=LateData()), 3)
+    assert directories(client, path) == {"1", "3"}
 
 
 def test_save_and_resume_while_the_origin_is_down(tmp_path: Path) -> None:
