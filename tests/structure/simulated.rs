@@ -7,6 +7,7 @@ use super::without_tests;
 /// Banned APIs, each with its replacement.
 const BANNED: &[(&str, &str)] = &[
     ("Instant::now()", "host::clock"),
+    (".elapsed()", "host::clock"),
     ("SystemTime::now()", "host::clock"),
     ("getrandom::", "host::random"),
     ("RandomState", "host::hash"),
@@ -101,6 +102,7 @@ fn finds_real_clocks_and_unbiased_selects() {
     let text = "\
 fn work() {
     let now = std::time::Instant::now();
+    let silence = heard.elapsed();
     tokio::select! {
         () = one() => {}
     }
@@ -115,5 +117,5 @@ mod tests {
     tokio::spawn(test);
 }
 ";
-    assert_eq!(violations("a.rs", text).len(), 2);
+    assert_eq!(violations("a.rs", text).len(), 3);
 }

@@ -8,6 +8,8 @@
 
 use std::{sync::Arc, time::Instant};
 
+use infinicache_host::clock;
+
 use super::{departures::Departures, ping::Pings, suspicion::Suspicion};
 use crate::{
     leadership::prepare_phase::PreparePhase,
@@ -45,7 +47,7 @@ impl Predecessors {
             }
             // A replaced member without a link has already been declared lost.
             let Some(link) = member.link() else { continue };
-            let silence = link.mux().heard().max(since).elapsed();
+            let silence = clock::now().saturating_duration_since(link.mux().heard().max(since));
             let is_empty = member.memory.is_empty();
             let can_release = is_empty && !self.membership.may_be_member(member.id);
             if silence > self.timing.dead_after || can_release {
