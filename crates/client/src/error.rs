@@ -69,7 +69,7 @@ pub enum ErrorKind {
     Unauthorized,
     /// An address, key, value or option is invalid. Retrying will not help.
     InvalidInput,
-    /// The reader or stream passed to a put failed. Its error is the source of this one.
+    /// The reader or stream passed to a put failed, or a local file did. Its error is the source of this one.
     Io,
     /// The server is not an infinicache proxy, or runs an incompatible version.
     Protocol,
@@ -121,6 +121,19 @@ impl Error {
         };
         let source = None;
         Self { kind, text, source }
+    }
+
+    pub(crate) fn with_source(kind: ErrorKind, text: String, source: io::Error) -> Self {
+        Self {
+            source: Some(Cause(source)),
+            ..Self::new(kind, text)
+        }
+    }
+
+    /// Puts `context` before the message.
+    pub(crate) fn context(self, context: fmt::Arguments<'_>) -> Self {
+        let text = Message::Formatted(format!("{context}: {self}"));
+        Self { text, ..self }
     }
 
     const fn constant(kind: ErrorKind, text: &'static str) -> Self {

@@ -6,6 +6,7 @@ mod buckets;
 #[cfg(feature = "object_store")]
 mod cache_store;
 mod deprecated;
+pub mod directory;
 mod download;
 // Public only because it was in the first release.
 #[doc(hidden)]

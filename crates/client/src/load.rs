@@ -16,7 +16,7 @@ pub const WINDOW: usize = 4;
 
 /// The span within which hosts differ. Its 64 parts have 10 chunks on each of 64 nodes. With more, hosts
 /// would fetch a model that does not fit into the cache at different times, and so each for itself.
-const BLOCK_BYTES: u64 = 2 << 30;
+pub(crate) const BLOCK_BYTES: u64 = 2 << 30;
 
 /// Returns the order in which to run requests of these `sizes`, as indexes. Each block of consecutive
 /// requests starts at a random one.

@@ -117,6 +117,10 @@ impl BucketClient {
         options.build(addresses.as_deref().unwrap_or("127.0.0.1:6378").split(','))
     }
 
+    pub(crate) fn options(&self) -> &BucketOptions {
+        &self.gateways.options
+    }
+
     /// Returns a handle to the bucket `name`, without checking that it exists.
     pub fn bucket(&self, name: impl Into<String>) -> Bucket {
         Bucket {

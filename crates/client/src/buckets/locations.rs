@@ -39,6 +39,8 @@ struct State {
     spans: VecDeque<Span>,
     /// True if the last response had bytes, so that requests gain nothing by waiting for each other.
     is_cold: bool,
+    /// True if any response had bytes.
+    has_been_cold: bool,
 }
 
 #[derive(Debug)]
@@ -131,6 +133,7 @@ impl Locations {
     pub(super) fn record(&self, range: Range<u64>, extents: &[StoredExtent]) {
         let mut state = self.state.lock();
         state.is_cold = extents.is_empty();
+        state.has_been_cold |= state.is_cold;
         if let Some(last) = extents.last()
             && !range.is_empty()
         {
@@ -142,6 +145,10 @@ impl Locations {
             });
             state.spans.truncate(MAX_SPANS);
         }
+    }
+
+    pub(super) fn has_been_cold(&self) -> bool {
+        self.state.lock().has_been_cold
     }
 
     /// Forgets all locations, because whatever has moved one extent has probably moved others.

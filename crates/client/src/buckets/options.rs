@@ -10,9 +10,9 @@ use infinicache_wire::write_back::ORDER_HEADER;
 pub struct BucketOptions {
     pub(super) access_key: Option<AccessKey>,
     pub(super) token: Option<Token>,
-    pub(super) authorities: Option<PathBuf>,
-    pub(super) deadline: Duration,
-    pub(super) failover_wait: Duration,
+    pub(crate) authorities: Option<PathBuf>,
+    pub(crate) deadline: Duration,
+    pub(crate) failover_wait: Duration,
     pub(super) budget: usize,
     pub(super) is_direct: bool,
 }
@@ -99,6 +99,15 @@ impl BucketOptions {
     pub fn direct(mut self, direct: bool) -> Self {
         self.is_direct = direct;
         self
+    }
+
+    /// Returns the options for the same cache's mirror, which must not get the access key.
+    pub(crate) fn for_mirror(&self, token: Option<&str>) -> Self {
+        Self {
+            access_key: None,
+            token: token.map(|token| Token(token.to_owned())),
+            ..self.clone()
+        }
     }
 }
 

@@ -300,6 +300,11 @@ impl ObjectReader {
         };
         read.finish(windows::plan(ranges), None).boxed().await
     }
+
+    /// Returns whether any bytes have come from the gateway instead of the nodes.
+    pub(crate) fn has_used_gateway(&self) -> bool {
+        self.locations.has_been_cold()
+    }
 }
 
 /// The way to the next bytes of a window.

@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorKind};
 const REGION: &str = "us-east-1";
 
 /// The name by which a gateway knows that interim responses keep this client waiting.
-const USER_AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
+pub(crate) const USER_AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 
 /// The body of a request.
 pub(super) type Body = StreamBody<BoxStream<'static, io::Result<Frame<Bytes>>>>;

@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorKind};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// The failed attempts of one request.
-pub(super) struct Retry {
+pub(crate) struct Retry {
     wait: Duration,
     first_failure: Option<Instant>,
     failures: u32,
@@ -20,7 +20,7 @@ pub(super) struct Retry {
 
 impl Retry {
     /// Allows retries for `wait` after the first failure.
-    pub(super) fn new(wait: Duration) -> Self {
+    pub(crate) fn new(wait: Duration) -> Self {
         Self {
             wait,
             first_failure: None,
@@ -30,7 +30,7 @@ impl Retry {
     }
 
     /// Waits before the next attempt, or returns the final error.
-    pub(super) async fn after(&mut self, error: Error) -> Result<(), Error> {
+    pub(crate) async fn after(&mut self, error: Error) -> Result<(), Error> {
         let is_in_doubt = error.kind() == ErrorKind::OutcomeUnknown;
         self.is_in_doubt |= is_in_doubt;
         let now = clock::now();

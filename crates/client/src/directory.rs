@@ -1,0 +1,50 @@
+//! Turns a hub's repository or a bucket's prefix into a directory of real files.
+//!
+//! ```
+//! # infinicache_local::run(async |address| {
+//! # let client = infinicache_client::BucketOptions::default().build([address])?;
+//! # let parent = tempfile::tempdir().unwrap();
+//! # let path = parent.path().join("tiny");
+//! use infinicache_client::directory::DirectoryOptions;
+//!
+//! let bucket = client.bucket("models");
+//! bucket.put("tiny/config.json", vec!["{}".into()], &Default::default()).await?;
+//!
+//! let options = DirectoryOptions::default().exclude("*.bin");
+//! client.fetch_directory("models/tiny", &path, options).await?;
+//! assert_eq!(std::fs::read(path.join("config.json")).unwrap(), b"{}");
+//! # Ok::<_, infinicache_client::Error>(()) }).unwrap();
+//! ```
+//!
+//! [`BucketClient::fetch_directory`](crate::BucketClient::fetch_directory) does everything. A [`Source`] offers its
+//! steps to callers that keep the files elsewhere, such as in memory.
+
+// In reading order:
+//
+// - `fetch`: the whole operation; `options` and `manifest`: its arguments and results;
+// - `name` and `patterns`: parse what the caller asks for;
+// - `source`: the cache or its fallback; `resolve`: chooses the files; `saves`: keeps saves apart;
+// - `hub`: a hub's API; `web`: its HTTP client;
+// - `fill`: moves bytes into files;
+// - `workspace`: the lock and the hidden directory; `destination`: replaces the visible one.
+
+mod destination;
+mod fetch;
+mod fill;
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzzing;
+mod hub;
+mod manifest;
+mod name;
+mod options;
+mod patterns;
+mod resolve;
+mod saves;
+mod source;
+mod web;
+mod workspace;
+
+pub use manifest::{Commit, FileEntry, Manifest};
+pub use options::{DirectoryOptions, Event, Origin, OriginFile};
+pub use source::Source;

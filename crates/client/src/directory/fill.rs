@@ -1,0 +1,323 @@
+//! Moves the bytes of a source into files.
+//!
+//! They pass through a few reused buffers. Mapping the files would take longer, because the kernel then zeroes each
+//! page first.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use infinicache_host::task;
+use parking_lot::Mutex;
+use sha1::Sha1;
+use sha2::Sha256;
+use tokio::{sync::Semaphore, task::JoinError, time};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    manifest::{Digest, FileEntry, total_size},
+    options::Event,
+    saves::SAVED_BY,
+    source::Source,
+};
+use crate::{
+    buckets::read::ObjectReader,
+    error::{Error, ErrorKind},
+    load,
+};
+
+/// The size of a buffer, which is that of a cached page.
+const PIECE_BYTES: u64 = load::STAGING_BYTES as u64;
+
+/// The limit on buffers, of which there are two for each core. Their 128 MiB cover 10 ms at 100 Gbit/s.
+const MAX_BUFFERS: usize = 16;
+
+/// The number of files that are open. Small ones cost round trips instead of bytes.
+const OPEN_FILES: usize = 32;
+
+/// How many of them have several pieces. The kernel writes to a file from one thread at a time, so one is too few.
+/// With more, a model that exceeds the cache would be evicted between its fetch from the origin and its read.
+const LARGE_FILES: usize = load::WINDOW;
+
+/// The size up to which a file does not wait for a buffer.
+const SMALL_BYTES: u64 = 1 << 20;
+
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What the files of one fill share.
+struct Fill {
+    source: Source,
+    done: Arc<AtomicU64>,
+    large_files: Semaphore,
+    /// The concurrent pieces of one file. Without this limit, the first would take all buffers.
+    pieces_per_file: usize,
+    buffer_permits: Semaphore,
+    buffers: Mutex<Vec<Vec<u8>>>,
+}
+
+/// One file on its way.
+struct Transfer {
+    fill: Arc<Fill>,
+    entry: FileEntry,
+    path: PathBuf,
+    file: File,
+    /// Held during a write. A second writer would spin on the kernel's lock of the file.
+    writing: tokio::sync::Mutex<()>,
+    /// `None` if one request reads the file.
+    reader: Option<ObjectReader>,
+    has_used_fallback: AtomicBool,
+    is_marked_as_saved: AtomicBool,
+}
+
+impl Source {
+    /// Writes `files` of a manifest to their names in `directory`, and verifies them. Each must exist there as an
+    /// empty file, or as a link to one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::PreconditionFailed`] if a file has changed since it was listed, and [`ErrorKind::Io`] if
+    /// it cannot be written. After an error or a cancellation, any of the files may be incomplete.
+    pub async fn fill(&self, files: &[FileEntry], directory: &Path) -> Result<(), Error> {
+        let done = Arc::new(AtomicU64::new(0));
+        self.fill_counting(files, directory, done).await
+    }
+
+    /// Like [`Self::fill`], and adds the written bytes to `done`.
+    pub(super) async fn fill_counting(
+        &self,
+        files: &[FileEntry],
+        directory: &Path,
+        done: Arc<AtomicU64>,
+    ) -> Result<(), Error> {
+        files.iter().try_for_each(FileEntry::check_name)?;
+        let cores = task::cores().map_or(1, usize::from);
+        let buffers = (2 * cores).clamp(LARGE_FILES, MAX_BUFFERS);
+        let large_files = files.iter().filter(|file| file.size > PIECE_BYTES).count();
+        let fill = Arc::new(Fill {
+            source: self.clone(),
+            done,
+            large_files: Semaphore::new(LARGE_FILES),
+            pieces_per_file: buffers.div_ceil(large_files.clamp(1, LARGE_FILES)).max(2),
+            buffer_permits: Semaphore::new(buffers),
+            buffers: Mutex::default(),
+        });
+        let total = total_size(files);
+        let report = || {
+            let done = fill.done.load(Relaxed);
+            self.report(Event::Progress { done, total });
+        };
+        let transfers = stream::iter(0..files.len()).map(|index| {
+            let entry = files[index].clone();
+            let path = directory.join(&entry.name);
+            in_task(Transfer::run(fill.clone(), entry, path))
+        });
+        let mut transfers = transfers.buffer_unordered(OPEN_FILES).try_collect::<()>();
+        loop {
+            report();
+            if let Ok(result) = time::timeout(PROGRESS_INTERVAL, &mut transfers).await {
+                report();
+                return result;
+            }
+        }
+    }
+}
+
+impl Transfer {
+    async fn run(fill: Arc<Fill>, entry: FileEntry, path: PathBuf) -> Result<(), Error> {
+        let is_large = entry.size > PIECE_BYTES;
+        let mut permit = None;
+        let mut reader = None;
+        if is_large {
+            permit = fill.large_files.acquire().await.ok();
+            reader = open_reader(&fill.source, &entry).await?;
+        }
+        // This step writes nothing, so it is harmless if it outlives a cancellation and the directory's lock.
+        let opened = path.clone();
+        let file = blocking(move || {
+            let file = File::options().read(true).write(true).open(&opened);
+            file.map_err(cannot("open", &opened))
+        });
+        let file = file.await?;
+        let transfer = Arc::new(Self {
+            fill: fill.clone(),
+            entry,
+            path,
+            file,
+            writing: tokio::sync::Mutex::default(),
+            reader,
+            has_used_fallback: AtomicBool::new(false),
+            is_marked_as_saved: AtomicBool::new(false),
+        });
+
+        // An empty file has one piece too, whose request checks its version.
+        let pieces = transfer.entry.size.div_ceil(PIECE_BYTES).max(1);
+        // Each block of the order is independent, so a listed size that is absurd allocates little.
+        let blocks = (0..pieces).step_by(load::BLOCK_BYTES as usize / PIECE_BYTES as usize);
+        let order = blocks.flat_map(move |first| {
+            let count = (pieces - first).min(load::BLOCK_BYTES / PIECE_BYTES);
+            let indexes = load::order(&vec![PIECE_BYTES; count as usize]).into_iter();
+            indexes.map(move |index| (first + index as u64) * PIECE_BYTES)
+        });
+        let copies = stream::iter(order).map(|offset| in_task(transfer.clone().copy(offset)));
+        let copies = copies
+            .buffer_unordered(fill.pieces_per_file)
+            .try_collect::<()>();
+        copies.boxed().await?;
+        drop(permit);
+        transfer.verify().await
+    }
+
+    async fn copy(self: Arc<Self>, offset: u64) -> Result<(), Error> {
+        let fill = self.fill.clone();
+        let length = (self.entry.size - offset).min(PIECE_BYTES) as usize;
+        let is_pooled = self.entry.size > SMALL_BYTES;
+        let mut _permit = None;
+        let mut buffer = if is_pooled {
+            _permit = fill.buffer_permits.acquire().await.ok();
+            let unused = fill.buffers.lock().pop();
+            unused.unwrap_or_else(|| vec![0; PIECE_BYTES as usize])
+        } else {
+            vec![0; length]
+        };
+        self.read(offset, &mut buffer[..length]).await?;
+        let transfer = self.clone();
+        let write = move || {
+            let written = transfer.file.write_all_at(&buffer[..length], offset);
+            written.map_err(cannot("write", &transfer.path))?;
+            Ok(buffer)
+        };
+        let writing = self.writing.lock().await;
+        let buffer = blocking(write).await?;
+        drop(writing);
+        if is_pooled {
+            fill.buffers.lock().push(buffer);
+        }
+        fill.done.fetch_add(length as u64, Relaxed);
+        Ok(())
+    }
+
+    async fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
+        let source = &self.fill.source;
+        let entry = &self.entry;
+        if !source.is_on_fallback() {
+            let ranges = &mut [(offset, &mut *buffer)];
+            let (bucket, key) = source.locate(&entry.path);
+            let result = match &self.reader {
+                Some(reader) => reader.read_ranges_into(ranges).await,
+                None => {
+                    let etag = source.condition(entry);
+                    bucket.read_ranges_into(key, etag, ranges).await
+                }
+            };
+            match result {
+                Ok(info) if info.size != entry.size => return Err(source.changed(entry)),
+                Ok(info) => {
+                    let is_marked = info.metadata.contains_key(SAVED_BY);
+                    self.is_marked_as_saved.fetch_or(is_marked, Relaxed);
+                    return Ok(());
+                }
+                Err(error) => source.fall_back(source.about(entry, error))?,
+            }
+        }
+        self.has_used_fallback.store(true, Relaxed);
+        let range = offset..offset + buffer.len() as u64;
+        buffer.copy_from_slice(&source.read_fallback(entry, range).await?);
+        Ok(())
+    }
+
+    /// Compares the file with its digest, unless the cache has vouched for that.
+    async fn verify(self: Arc<Self>) -> Result<(), Error> {
+        // The nodes' bytes have checksums, and a mirror names the nodes only of files that match their digest.
+        let is_from_nodes = !self.has_used_fallback.load(Relaxed)
+            && self
+                .reader
+                .as_ref()
+                .is_some_and(|it| !it.has_used_gateway());
+        let (expected, kind, problem) = match &self.entry.digest {
+            Some(Digest::Saved(hash)) if self.is_marked_as_saved.load(Relaxed) => {
+                let problem = "belongs to another save than the weights";
+                (hash, ErrorKind::PreconditionFailed, problem)
+            }
+            Some(Digest::Sha256(hash) | Digest::GitBlob(hash)) if !is_from_nodes => {
+                (hash, ErrorKind::Protocol, "does not match the hub's digest")
+            }
+            _ => return Ok(()),
+        };
+        let transfer = self.clone();
+        let hashing = blocking(move || match transfer.entry.digest {
+            Some(Digest::GitBlob(_)) => {
+                transfer.hash::<Sha1>(&format!("blob {}\0", transfer.entry.size))
+            }
+            _ => transfer.hash::<Sha256>(""),
+        });
+        if hashing.await? == *expected {
+            return Ok(());
+        }
+        Err(Error::new(kind, format!("{:?} {problem}", self.entry.name)))
+    }
+
+    fn hash<H: sha2::Digest>(&self, header: &str) -> Result<String, Error> {
+        let mut hasher = H::new();
+        hasher.update(header);
+        let size = self.entry.size;
+        let mut buffer = vec![0; size.min(SMALL_BYTES) as usize];
+        for offset in (0..size).step_by(SMALL_BYTES as usize) {
+            let piece = &mut buffer[..(size - offset).min(SMALL_BYTES) as usize];
+            let read = self.file.read_exact_at(piece, offset);
+            read.map_err(cannot("read", &self.path))?;
+            hasher.update(piece);
+        }
+        let hash = hasher.finalize();
+        Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+}
+
+/// Returns the reader of a large file, unless the fallback has to supply it.
+async fn open_reader(source: &Source, entry: &FileEntry) -> Result<Option<ObjectReader>, Error> {
+    if source.is_on_fallback() {
+        return Ok(None);
+    }
+    let (bucket, key) = source.locate(&entry.path);
+    let etag = match source.condition(entry) {
+        Some(etag) => etag.to_owned(),
+        None => match bucket.stat(key).await {
+            Ok(info) => info.etag,
+            Err(error) => return source.fall_back(source.about(entry, error)).map(|()| None),
+        },
+    };
+    let whole = Vec::from_iter(Some(0..entry.size));
+    Ok(Some(bucket.reader(key, &etag, whole)))
+}
+
+/// Runs `work` in a task, so that several cores share the copying. Dropping the result cancels it.
+async fn in_task(
+    work: impl Future<Output = Result<(), Error>> + Send + 'static,
+) -> Result<(), Error> {
+    let joined = AbortOnDropHandle::new(task::spawn(work)).await;
+    joined.map_err(of_task)?
+}
+
+/// Runs `work` on a thread that may block. It continues after a cancellation.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    task::spawn_blocking(work).await.map_err(of_task)?
+}
+
+fn of_task(error: JoinError) -> Error {
+    Error::with_source(ErrorKind::Io, "a task failed".into(), error.into())
+}
+
+/// Returns the conversion of an error that has prevented `action` on `path`.
+pub(super) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |source| Error::with_source(ErrorKind::Io, format!("cannot {action} {path:?}"), source)
+}

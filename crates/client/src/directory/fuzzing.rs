@@ -1,0 +1,133 @@
+//! Properties of the parsers, for the seeded tests and the fuzz target.
+
+use std::{
+    collections::BTreeMap,
+    path::{Component, Path},
+    time::UNIX_EPOCH,
+};
+
+use super::{
+    hub::next_query,
+    manifest::FileEntry,
+    name::{Name, is_relative_path},
+    patterns::{Pattern, Patterns},
+    saves::{CommitFile, INDEX, Listed, Listing, MANIFEST},
+};
+
+/// Treats each line of `text` as a source's name, a pattern, a key, and the contents of a commit file.
+///
+/// # Panics
+///
+/// Panics if a property does not hold.
+pub fn check(text: &str) {
+    let mut listing = Listing::default();
+    let mut commits = BTreeMap::new();
+    for line in text.lines() {
+        check_name(line);
+        check_pattern(line);
+        assert!(next_query(line).is_none_or(|query| line.contains(query)));
+        let mut name = line;
+        for file in [INDEX, MANIFEST] {
+            if let Some(commit) = CommitFile::parse(file, line.as_bytes()) {
+                commits.insert(file.to_owned(), commit);
+                name = file;
+            }
+        }
+        let entry = FileEntry {
+            name: name.to_owned(),
+            path: name.to_owned(),
+            size: 0,
+            etag: String::new(),
+            digest: None,
+        };
+        let modified_at = UNIX_EPOCH;
+        listing
+            .files
+            .insert(name.to_owned(), Listed { entry, modified_at });
+    }
+    if listing.keep_one_save(&commits).is_ok() {
+        assert!(
+            listing
+                .files
+                .iter()
+                .all(|(name, file)| *name == file.entry.name)
+        );
+        assert!(
+            listing
+                .missing
+                .iter()
+                .all(|name| !listing.files.contains_key(name))
+        );
+    }
+}
+
+fn check_name(text: &str) {
+    if is_relative_path(text) {
+        let is_normal = |component| matches!(component, Component::Normal(_));
+        assert!(Path::new(text).components().all(is_normal));
+    }
+    if let Ok(Name::Repository(repository)) = Name::parse(text) {
+        // Other processes get this URL, and must find the same directory.
+        let Ok(Name::Repository(pinned)) = Name::parse(&repository.url_at("abc")) else {
+            panic!("{text:?} has no valid URL");
+        };
+        assert_eq!(pinned.url_at("abc"), repository.url_at("abc"));
+    }
+}
+
+fn check_pattern(text: &str) {
+    let selects = |pattern: &str, name: &str| {
+        let patterns = Patterns {
+            include: vec![Pattern::new(pattern)],
+            exclude: Vec::new(),
+        };
+        patterns.selects(name)
+    };
+    let escape = |character| match character {
+        '*' | '?' | '[' => format!("[{character}]"),
+        _ => character.to_string(),
+    };
+    assert!(selects(&String::from_iter(text.chars().map(escape)), text));
+    if selects(text, text) {
+        assert!(selects(&format!("*{text}"), &format!("a/b{text}")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+
+    const PIECES: [&str; 22] = [
+        "\n",
+        "\nhf://",
+        "/",
+        "@",
+        "%2F",
+        "a",
+        "é",
+        ".",
+        "*",
+        "[",
+        "]",
+        "!",
+        "-",
+        "datasets",
+        "refs/pr",
+        "<a?b>; next",
+        ".spare/",
+        ".requires-manifest",
+        "model-0123456789ab-1-of-1.safetensors",
+        "\n{\"id\": \"0123456789abcdef0123456789abcdef\", \"files\": [\"a\", \"../a\"]}\n",
+        "\n{\"weight_map\": {\"w\": \"a\"}, \"metadata\": {\"infinicache_files\": {\"é\": \"\"}}}\n",
+        "\0",
+    ];
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(2000) })]
+
+        #[test]
+        fn parsers_keep_their_properties(pieces in vec(select(&PIECES[..]), 0..30)) {
+            super::check(&pieces.concat());
+        }
+    }
+}

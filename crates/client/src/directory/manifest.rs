@@ -1,0 +1,132 @@
+//! The files of one version of a source.
+
+use serde::{Deserialize, Serialize};
+
+use super::name::is_relative_path;
+use crate::error::{Error, ErrorKind};
+
+/// The limit on a source's files, whose descriptions then take about 400 MB. A terabyte in shards of 512 MiB has
+/// 2,000, and a step of 1,024 ranks about 4,000.
+const MAX_FILES: usize = 1_000_000;
+
+/// The selected files of one version of a source. Its serialized form is for processes of the same release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Manifest {
+    /// The source's URL, which for a hub names the commit.
+    pub url: String,
+    /// Whether the fallback has described the files, because the cache was unreachable.
+    pub is_from_fallback: bool,
+    /// The files, sorted by name.
+    pub files: Vec<FileEntry>,
+    /// The names of files that belong to a save, but have been deleted or evicted.
+    pub missing: Vec<String>,
+}
+
+/// One version of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileEntry {
+    /// The path within the directory. A key such as `../a` gives a name that no method here accepts.
+    pub name: String,
+    /// `BUCKET/KEY`, or the path of the file's URL at the hub.
+    pub path: String,
+    /// The size in bytes.
+    pub size: u64,
+    /// The ETag, with its quotes.
+    pub etag: String,
+    pub(super) digest: Option<Digest>,
+}
+
+/// A hash in hexadecimal digits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Digest {
+    /// The SHA-256 of a hub's large file.
+    Sha256(String),
+    /// The ID that Git gives to a hub's small file.
+    GitBlob(String),
+    /// The SHA-256 that a save has recorded. It does not apply once a person has replaced the file.
+    Saved(String),
+}
+
+/// A commit of a hub's repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Commit {
+    /// `OWNER/NAME`, with `datasets/` or `spaces/` before it unless it is a model.
+    pub repository: String,
+    /// Its 40 hexadecimal digits.
+    pub hash: String,
+    /// The path that the source names within the repository, which is empty for the root.
+    pub path: String,
+    /// The paths of the repository's files. A hub may leave some out if there are over 10,000.
+    pub names: Vec<String>,
+    /// Whether the hub itself has answered, because the mirror was unreachable.
+    pub is_from_fallback: bool,
+}
+
+impl Manifest {
+    /// Fails unless a directory can have all the files.
+    pub(super) fn check_names(&self) -> Result<(), Error> {
+        for file in &self.files {
+            file.check_name()?;
+            let is_file = |name: &&str| {
+                self.files
+                    .binary_search_by(|it| it.name[..].cmp(name))
+                    .is_ok()
+            };
+            let mut parents = file
+                .name
+                .match_indices('/')
+                .map(|(end, _)| &file.name[..end]);
+            if let Some(parent) = parents.find(is_file) {
+                let text = format!(
+                    "the source has both {parent:?} and {:?}: exclude one",
+                    file.name
+                );
+                return Err(Error::new(ErrorKind::InvalidInput, text));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FileEntry {
+    /// Returns a text that two files share only if they have the same bytes.
+    pub(super) fn version(&self) -> String {
+        match &self.digest {
+            Some(Digest::Sha256(hash) | Digest::GitBlob(hash)) => hash.clone(),
+            // With the hash, a file is checked again whenever another save claims it.
+            Some(Digest::Saved(hash)) => format!("{} {} {hash}", self.path, self.etag),
+            None => format!("{} {}", self.path, self.etag),
+        }
+    }
+
+    pub(super) fn check_name(&self) -> Result<(), Error> {
+        if is_relative_path(&self.name) {
+            return Ok(());
+        }
+        let text = format!("{:?} is not a valid file name: exclude it", self.name);
+        Err(Error::new(ErrorKind::InvalidInput, text))
+    }
+}
+
+/// Refuses a listing that has grown too long.
+pub(super) fn check_count(files: usize) -> Result<(), Error> {
+    if files <= MAX_FILES {
+        return Ok(());
+    }
+    let text = format!("the source has more than {MAX_FILES} files: name a subdirectory");
+    Err(Error::new(ErrorKind::InvalidInput, text))
+}
+
+/// Returns the sum of the files' sizes.
+pub(super) fn total_size(files: &[FileEntry]) -> u64 {
+    let sizes = files.iter().map(|file| file.size);
+    sizes.fold(0, u64::saturating_add)
+}
+
+/// Returns whether `text` consists of `length` lower-case hexadecimal digits.
+pub(super) fn is_hex(text: &str, length: usize) -> bool {
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    text.len() == length && text.bytes().all(is_digit)
+}

@@ -1,0 +1,364 @@
+//! Sends GET and HEAD requests to a hub or a mirror. Follows redirects, and retries.
+
+use std::{io, path::PathBuf, sync::OnceLock, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Empty};
+use hyper::client::conn::http1;
+use hyper_util::{
+    client::proxy::matcher::{Intercept, Matcher},
+    rt::TokioIo,
+};
+use infinicache_host::{backoff::Backoff, clock, random, task};
+use infinicache_socket::{Keepalive, Stream, maybe_tls::plain, tls::TlsClient};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    buckets::{options::BucketOptions, request::USER_AGENT, retry::Retry},
+    error::{Error, ErrorKind},
+};
+
+const MAX_REDIRECTS: usize = 10;
+
+/// The limit on a body. A commit's description takes about 60 bytes for each of at most 100,000 files.
+const MAX_BODY_BYTES: usize = 64 << 20;
+
+/// The limit on the head of a proxy's response to CONNECT.
+const MAX_TUNNEL_HEAD_BYTES: usize = 16 << 10;
+
+/// How long one request waits for a rate limit to end. The public hub counts in windows of 300 s.
+const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(330);
+
+/// Added to the stated time, so that the 1,024 ranks of a job do not return together.
+const RATE_LIMIT_SPREAD: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+
+/// The kinds of servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It has the cache's CA, is reached directly, and is not waited for, because there may be a fallback.
+    Mirror,
+    /// It has a public CA, may be behind `HTTPS_PROXY`, and is the last resort.
+    Hub,
+}
+
+/// A client of one server, and of those to which that redirects.
+pub(super) struct Web {
+    /// Without a trailing slash.
+    url: String,
+    site: String,
+    role: Role,
+    authorization: Option<HeaderValue>,
+    authorities: Option<PathBuf>,
+    deadline: Duration,
+    failover_wait: Duration,
+    proxies: Matcher,
+    tls: OnceLock<Result<TlsClient, String>>,
+    /// At most one for each site and concurrent request.
+    idle: Mutex<Vec<Connection>>,
+}
+
+struct Connection {
+    site: String,
+    sender: http1::SendRequest<Empty<Bytes>>,
+    _driver: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+/// A whole response.
+pub(super) struct Fetched {
+    /// The URL after all redirects.
+    pub(super) url: Uri,
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+impl Web {
+    pub(super) fn new(
+        url: &str,
+        role: Role,
+        token: Option<&str>,
+        options: &BucketOptions,
+    ) -> Result<Self, Error> {
+        let invalid = |text: String| Error::new(ErrorKind::InvalidInput, text);
+        let parsed = parse_url(url).ok_or_else(|| {
+            invalid(format!(
+                "{url:?}: expected the http:// or https:// URL of a mirror or a hub"
+            ))
+        })?;
+        if token.is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err(invalid("the hub's token has invalid characters".into()));
+        }
+        let (authorities, proxies) = match role {
+            Role::Mirror => (options.authorities.clone(), Matcher::builder().build()),
+            Role::Hub => (None, Matcher::from_env()),
+        };
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            site: site_of(&parsed),
+            role,
+            authorization: token.and_then(|token| format!("Bearer {token}").try_into().ok()),
+            authorities,
+            deadline: options.deadline,
+            failover_wait: options.failover_wait,
+            proxies,
+            tls: OnceLock::new(),
+            idle: Mutex::default(),
+        })
+    }
+
+    /// Returns the URL of `target`, which is a percent-encoded path and query without the first slash.
+    pub(super) fn url_of(&self, target: &str) -> Result<Uri, Error> {
+        parse_url(&format!("{}/{target}", self.url))
+            .ok_or_else(|| Error::new(ErrorKind::InvalidInput, "a name is too long for a URL"))
+    }
+
+    /// Returns a successful response.
+    pub(super) async fn request(
+        &self,
+        method: Method,
+        url: &Uri,
+        range: Option<&str>,
+    ) -> Result<Fetched, Error> {
+        let mut retry = Retry::new(self.failover_wait);
+        let give_up_at = clock::now() + MAX_RATE_LIMIT_WAIT;
+        let mut waits = 0;
+        loop {
+            let error = match Box::pin(self.follow(&method, url.clone(), range)).await {
+                Ok(response) if response.status.is_success() => return Ok(response),
+                Ok(response) => match response.rate_limit() {
+                    Some(wait) if self.role == Role::Hub && clock::now() + wait < give_up_at => {
+                        let spread = RATE_LIMIT_SPREAD.jittered(waits, random::u32().unwrap_or(0));
+                        time::sleep(wait + spread).await;
+                        waits += 1;
+                        continue;
+                    }
+                    _ => response.to_error(),
+                },
+                Err(error) => error,
+            };
+            retry
+                .after(error)
+                .await
+                .map_err(|error| match (self.role, error.kind()) {
+                    (Role::Mirror, ErrorKind::Unreachable) => error.context(format_args!(
+                        "the mirror failed; check its URL, the cache's --mirror flag, and the hub"
+                    )),
+                    _ => error,
+                })?;
+        }
+    }
+
+    async fn follow(
+        &self,
+        method: &Method,
+        mut url: Uri,
+        range: Option<&str>,
+    ) -> Result<Fetched, Error> {
+        for _ in 0..=MAX_REDIRECTS {
+            // The rest of a download's URL is a credential.
+            let site = site_of(&url);
+            let failed = |source| Error::with_source(ErrorKind::Unreachable, site, source);
+            let response = self.exchange(method, url, range).await.map_err(failed)?;
+            let location = response.header("location");
+            let Some(location) = location.filter(|_| response.status.is_redirection()) else {
+                return Ok(response);
+            };
+            url = join(&response.url, location).ok_or_else(|| invalid("a redirect has no URL"))?;
+        }
+        Err(invalid("there are too many redirects"))
+    }
+
+    async fn exchange(
+        &self,
+        method: &Method,
+        url: Uri,
+        range: Option<&str>,
+    ) -> io::Result<Fetched> {
+        let site = site_of(&url);
+        let proxy = self.proxies.intercept(&url);
+        let mut request = Request::builder()
+            .method(method)
+            .header(header::HOST, url.authority().map_or("", |it| it.as_str()))
+            .header(header::USER_AGENT, USER_AGENT);
+        request = match &proxy {
+            Some(proxy) if !is_tls(&url) => match proxy.basic_auth() {
+                Some(login) => request.uri(&url).header(header::PROXY_AUTHORIZATION, login),
+                None => request.uri(&url),
+            },
+            _ => request.uri(url.path_and_query().map_or("/", |it| it.as_str())),
+        };
+        if let Some(range) = range {
+            request = request.header(header::RANGE, range);
+        }
+        if let Some(authorization) = &self.authorization
+            && site == self.site
+        {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        let request = request.body(Empty::new()).map_err(io::Error::other)?;
+
+        let mut connection = match self.reuse(&site) {
+            Some(connection) => connection,
+            None => time::timeout(self.deadline, self.connect(&url, proxy)).await??,
+        };
+        let sending = connection.sender.send_request(request);
+        let response = time::timeout(self.deadline, sending).await?;
+        let (head, mut frames) = response.map_err(io::Error::other)?.into_parts();
+        let mut body = BytesMut::new();
+        while let Some(frame) = time::timeout(self.deadline, frames.frame()).await? {
+            let frame = frame.map_err(io::Error::other)?;
+            body.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if body.len() > MAX_BODY_BYTES {
+                return Err(io::Error::other("the response is too long"));
+            }
+        }
+        self.idle.lock().push(connection);
+        Ok(Fetched {
+            url,
+            status: head.status,
+            headers: head.headers,
+            body: body.freeze(),
+        })
+    }
+
+    fn reuse(&self, site: &str) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        idle.retain(|connection| !connection.sender.is_closed());
+        let is_usable = |it: &Connection| it.site == site && it.sender.is_ready();
+        let position = idle.iter().rposition(is_usable)?;
+        Some(idle.swap_remove(position))
+    }
+
+    async fn connect(&self, url: &Uri, proxy: Option<Intercept>) -> io::Result<Connection> {
+        let first_hop = address_of(proxy.as_ref().map_or(url, Intercept::uri));
+        let connecting = infinicache_socket::connect(&first_hop, Keepalive::INTERNAL, |_| Ok(()));
+        let mut stream = connecting.await?;
+        let (reader, writer) = if is_tls(url) {
+            if let Some(proxy) = &proxy {
+                open_tunnel(&mut stream, &address_of(url), proxy).await?;
+            }
+            let new = || TlsClient::new(self.authorities.as_deref()).map_err(|it| it.to_string());
+            let tls = self.tls.get_or_init(new).clone();
+            let host = url.host().unwrap_or_default();
+            tls.map_err(io::Error::other)?.connect(stream, host).await?
+        } else {
+            plain(stream)
+        };
+        let handshake = http1::handshake(TokioIo::new(tokio::io::join(reader, writer)));
+        let (sender, driver) = handshake.await.map_err(io::Error::other)?;
+        Ok(Connection {
+            site: site_of(url),
+            sender,
+            _driver: AbortOnDropHandle::new(task::spawn(driver)),
+        })
+    }
+}
+
+/// Asks the proxy behind `stream` to connect it to `address`.
+async fn open_tunnel(stream: &mut Stream, address: &str, proxy: &Intercept) -> io::Result<()> {
+    let mut request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n").into_bytes();
+    if let Some(login) = proxy.basic_auth() {
+        request.extend([b"Proxy-Authorization: ", login.as_bytes(), b"\r\n"].concat());
+    }
+    stream.write_all(&[&request[..], b"\r\n"].concat()).await?;
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_TUNNEL_HEAD_BYTES {
+        head.push(stream.read_u8().await?);
+    }
+    let head = String::from_utf8_lossy(&head);
+    let status_line = head.lines().next().unwrap_or_default();
+    match status_line.split(' ').nth(1) {
+        Some("200") => Ok(()),
+        _ => Err(io::Error::other(format!(
+            "the proxy replied {status_line:?}"
+        ))),
+    }
+}
+
+impl Fetched {
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Returns the time until a rate limit ends, if this is a refusal that states one.
+    fn rate_limit(&self) -> Option<Duration> {
+        if self.status != StatusCode::TOO_MANY_REQUESTS {
+            return None;
+        }
+        let parameters = self.header("ratelimit").unwrap_or_default().split(';');
+        let mut stated = parameters
+            .filter_map(|parameter| parameter.trim().strip_prefix("t="))
+            .chain(self.header("retry-after"));
+        let seconds: u32 = stated.find_map(|text| text.trim().parse().ok())?;
+        Some(Duration::from_secs(seconds.into()))
+    }
+
+    fn to_error(&self) -> Error {
+        let status = self.status.as_u16();
+        let kind = match status {
+            401 | 403 => return refused(),
+            404 => ErrorKind::NotFound,
+            429 | 500.. => ErrorKind::Unreachable,
+            _ => ErrorKind::Protocol,
+        };
+        let reason = self.header("x-error-message");
+        let reason = reason.or(self.status.canonical_reason()).unwrap_or("");
+        let text = format!(
+            "{} replied with status {status}: {reason}",
+            site_of(&self.url)
+        );
+        Error::new(kind, text)
+    }
+}
+
+/// Returns the error for a repository that the caller may not read. A hub says the same of one that does not exist.
+pub(super) fn refused() -> Error {
+    let text = "access denied: check the name and the mirror's rules; \
+                a gated or private model requires your own HF_TOKEN";
+    Error::new(ErrorKind::Unauthorized, text)
+}
+
+/// Returns the error for a response that no hub sends.
+pub(super) fn invalid(reason: &str) -> Error {
+    let text = format!("invalid response of a hub: {reason}; check the mirror's URL");
+    Error::new(ErrorKind::Protocol, text)
+}
+
+fn parse_url(text: &str) -> Option<Uri> {
+    let is_web = |url: &Uri| matches!(url.scheme_str(), Some("http" | "https"));
+    text.parse().ok().filter(is_web)
+}
+
+fn is_tls(url: &Uri) -> bool {
+    url.scheme_str() == Some("https")
+}
+
+fn address_of(url: &Uri) -> String {
+    let port = url.port_u16().unwrap_or(if is_tls(url) { 443 } else { 80 });
+    format!("{}:{port}", url.host().unwrap_or_default())
+}
+
+fn site_of(url: &Uri) -> String {
+    format!("{}://{}", url.scheme_str().unwrap_or(""), address_of(url))
+}
+
+/// Returns the URL that `reference` stands for in a response to `base`.
+fn join(base: &Uri, reference: &str) -> Option<Uri> {
+    let scheme = base.scheme_str()?;
+    let authority = base.authority()?;
+    if reference.starts_with("//") {
+        parse_url(&format!("{scheme}:{reference}"))
+    } else if reference.starts_with('/') {
+        parse_url(&format!("{scheme}://{authority}{reference}"))
+    } else {
+        let (directory, _) = base.path().rsplit_once('/')?;
+        let relative = || parse_url(&format!("{scheme}://{authority}{directory}/{reference}"));
+        parse_url(reference).or_else(relative)
+    }
+}
