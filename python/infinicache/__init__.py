@@ -5,7 +5,8 @@ The modules `fsspec`, `safetensors`, `checkpoint` and `transformers` need other 
 
 from ._async_client import AsyncClient
 from ._client import Client
+from ._directory import Directory, fetch_directory
 from ._native import VERSION as __version__
 from ._types import ObjectInfo, Page
 
-__all__ = ["AsyncClient", "Client", "ObjectInfo", "Page", "__version__"]
+__all__ = ["AsyncClient", "Client", "Directory", "ObjectInfo", "Page", "__version__", "fetch_directory"]

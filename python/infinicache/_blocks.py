@@ -21,6 +21,10 @@ class Block:
     start: int
     end: int
     parts: dict[int, list[int]]
+    # Ranges of different batches never share a block.
+    batch: int = 0
+    # False for a piece after which its ranges continue.
+    is_last: bool = True
 
     @property
     def length(self) -> int:
@@ -31,11 +35,42 @@ class Block:
         return len(self.parts) > 1
 
 
-def plan(ranges: Sequence[Sequence[tuple[str, int, int]]]) -> list[Block]:
-    """Returns disjoint blocks for the `(path, start, end)` of each rank. Empty ranges are in none."""
+def plan(ranges: Sequence[Sequence[tuple[int, str, int, int]]]) -> list[Block]:
+    """Returns blocks for the `(batch, path, start, end)` of each rank, sorted by those. Empty ranges are in none."""
     ordered = sorted((*span, rank, index) for rank, spans in enumerate(ranges) for index, span in enumerate(spans))
-    singles = (Block(path, start, end, {rank: [index]}) for path, start, end, rank, index in ordered if start < end)
+    singles = (
+        Block(path, start, end, {rank: [index]}, batch)
+        for batch, path, start, end, rank, index in ordered
+        if start < end
+    )
     return _merge(_merge(singles, lambda first, second: second.start < first.end), _are_neighbours)
+
+
+def split(block: Block) -> list[Block]:
+    """Cuts a long shared block into pieces, so that several ranks read it, and none needs a second copy of it."""
+    # A long block is one tensor, so a multiple of every element's size cuts none.
+    step = BLOCK_BYTES - BLOCK_BYTES % 16
+    if not block.is_shared or block.length <= BLOCK_BYTES:
+        return [block]
+    starts = range(block.start, block.end, step)
+    return [
+        dataclasses.replace(block, start=start, end=min(start + step, block.end), is_last=start == starts[-1])
+        for start in starts
+    ]
+
+
+def number_batches(sizes: Iterable[int]) -> list[int]:
+    """Returns the batch of each size, such that a batch is no longer than a block, or has one member."""
+    batches = []
+    batch = 0
+    length = 0
+    for size in sizes:
+        if length and length + size > BLOCK_BYTES:
+            batch += 1
+            length = 0
+        batches.append(batch)
+        length += size
+    return batches
 
 
 def _are_neighbours(first: Block, second: Block) -> bool:
@@ -48,7 +83,8 @@ def _are_neighbours(first: Block, second: Block) -> bool:
 def _merge(blocks: Iterable[Block], belong_together: Callable[[Block, Block], bool]) -> list[Block]:
     merged: list[Block] = []
     for block in blocks:
-        if merged and merged[-1].path == block.path and belong_together(merged[-1], block):
+        is_same_run = merged and (merged[-1].batch, merged[-1].path) == (block.batch, block.path)
+        if is_same_run and belong_together(merged[-1], block):
             merged[-1].end = max(merged[-1].end, block.end)
             for rank, indexes in block.parts.items():
                 merged[-1].parts.setdefault(rank, []).extend(indexes)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from datetime import datetime
 from typing import Any
 
 from ._client import Client
@@ -10,13 +11,15 @@ from ._fallback import FailoverClient, changed
 from ._types import ObjectInfo, Page
 
 
-def for_load(client: Client, path: str) -> Client:
+def for_load(client: Client, path: str, has_switched: bool = False) -> Client:
     """Returns the client for one load of `BUCKET/KEY`, which uses the bucket's fallback if it has one."""
     url = client._sources.fallback.get(path.partition("/")[0])
-    return FailoverClient(client, _BucketOrigin(url)) if url else client
+    return FailoverClient(client, BucketOrigin(url), has_switched) if url else client
 
 
-class _BucketOrigin:
+class BucketOrigin:
+    """The files at an fsspec URL, under their paths in the cache."""
+
     def __init__(self, url: str) -> None:
         from fsspec.core import url_to_fs
 
@@ -50,9 +53,21 @@ class _BucketOrigin:
                 page.prefixes.append(f"{path}/")
         return page
 
+    def list_all(self, prefix: str) -> list[ObjectInfo]:
+        """Returns the files below a prefix that ends with a slash."""
+        root = self._translate(prefix)
+        found = self._fs.find(root.rstrip("/"), detail=True)
+        return [_describe(prefix + name[len(root) :], found[name]) for name in found if name.startswith(root)]
+
 
 def _describe(path: str, details: dict[str, Any]) -> ObjectInfo:
     version = details.get("ETag") or details.get("etag") or details.get("mtime")
     if version is None:
         raise OSError(errno.ENOTSUP, "the fallback reports neither an ETag nor a modification time", path)
-    return ObjectInfo(path, details["size"], '"' + str(version).strip('"') + '"', 0, None, {}, None)
+    time: Any = details.get("LastModified") or details.get("mtime") or 0
+    seconds = time.timestamp() if isinstance(time, datetime) else time if isinstance(time, int | float) else 0
+    return ObjectInfo(path, details["size"], '"' + str(version).strip('"') + '"', max(seconds, 0), None, {}, None)
+
+
+# The name in the pickles of release 0.3.
+_BucketOrigin = BucketOrigin

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import builtins
+import copy
+import dataclasses
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
@@ -162,6 +164,14 @@ class Client(BaseClient):
     def buckets(self) -> builtins.list[str]:
         """Returns the names of the buckets that the access key may use."""
         return self._connection.buckets().wait()
+
+    def _with_hub_token(self, token: str | bool | None) -> Client:
+        """Returns a client with a token as huggingface_hub takes it, where False means none and True the usual one."""
+        if token is None or token is True:
+            return self
+        client = copy.copy(self)
+        client._sources = dataclasses.replace(self._sources, hf_token=token or "")
+        return client
 
 
 def directory_pages(client: Client, directory: str) -> Iterator[Page]:

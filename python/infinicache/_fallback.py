@@ -36,7 +36,7 @@ class Origin(Protocol):
     def list_directory(self, directory: str) -> Page: ...
 
 
-def warn(url: str, error: OSError) -> None:
+def warn(url: str, error: OSError | str) -> None:
     """Reports the switch to `url`."""
     warnings.warn(f"the cache is unreachable, so this load reads {url}: {error}", RuntimeWarning, stacklevel=2)
 

@@ -1,92 +1,132 @@
-"""Copies a checkpoint between the local disks of a job and a bucket. Its manifest is written last."""
+"""Copies a directory between the local disks of a job and a bucket, where its files keep their names.
+
+The library's directory function reads these saves. `GUARD` tells it that the files count only with their `MANIFEST`,
+which is written last. Before a complete save is replaced, the new one is stored in `SPARE`, so one always exists.
+"""
 
 from __future__ import annotations
 
 import errno
+import glob
 import json
 import mmap
 import os
-import shutil
 import tempfile
 import uuid
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from ._background import Lookup
 from ._client import Client, run_batch, wait
 from ._group import Group
-from ._native import REQUEST_BYTES, Operation
-from ._safetensors_header import sibling
+from ._native import Operation
+from ._source import Source
 from ._steps import Layout
 from ._types import WriteOptions
 
 MANIFEST = ".manifest.json"
-LAYOUT = Layout(MANIFEST, lambda data: set(json.loads(data)["files"]))
+GUARD = ".requires-manifest"
+SPARE = ".spare"
+LAYOUT = Layout(MANIFEST, lambda data: set(json.loads(data)["files"]), SPARE, GUARD)
+# The files by which the library and the callback for `Trainer` recognize their local directories.
+RECORD = ".infinicache.json"
+OWNER = ".infinicache-path"
 
 _CONCURRENT_FILES = 4
 # The ends of the names by which a loader takes a directory for a whole model.
 _MODEL_ENDS = "model.safetensors", ".index.json"
 
 
-def upload(client: Client, folder: Path, directory: str, ranks: Group, before_commit: Callable[[], None]) -> None:
-    """Stores each file that any rank has in `folder`, once."""
+def names_in(folder: Path) -> list[str]:
+    """Returns the files below `folder` that belong in a bucket."""
+    names = (file.relative_to(folder).as_posix() for file in folder.rglob("*") if file.is_file())
+    return sorted(name for name in names if name not in (MANIFEST, GUARD, RECORD, OWNER))
+
+
+def start_put(client: Client, file: Path, path: str, options: WriteOptions) -> Operation[str]:
+    """Starts to store a local file, without reading it into memory."""
+    with open(file, "rb") as opened:
+        data = mmap.mmap(opened.fileno(), 0, prot=mmap.PROT_READ) if os.fstat(opened.fileno()).st_size else b""
+    return client._put(path, data, options)
+
+
+def upload(
+    client: Client,
+    folder: Path,
+    directory: str,
+    ranks: Group,
+    *,
+    may_exist: bool = True,
+    before_commit: Callable[[], None] = lambda: None,
+) -> None:
+    """Stores each file that any rank has in `folder`, once. Without `may_exist`, the directory has no complete save."""
     # This is a barrier: other ranks of this host may still be writing.
     ranks.gather(None)
-    own = [file.relative_to(folder).as_posix() for file in folder.rglob("*") if file.is_file()]
     holders: dict[str, list[int]] = {}
-    for rank, names in enumerate(ranks.gather(own)):
+    for rank, names in enumerate(ranks.gather(names_in(folder))):
         for name in names:
             holders.setdefault(name, []).append(rank)
-    holders.pop(MANIFEST, None)
     if not holders:
         raise FileNotFoundError(errno.ENOENT, "no rank has this checkpoint", str(folder))
     share = [name for at, (name, found) in enumerate(holders.items()) if found[at % len(found)] == ranks.rank]
     last = {name for name in holders if name.endswith(_MODEL_ENDS)}
 
-    def start(name: str) -> Operation[str]:
-        with open(folder / name, "rb") as file:
-            data = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) if os.fstat(file.fileno()).st_size else b""
-        return client._put(f"{directory}/{name}", data, WriteOptions(unordered=name not in last))
+    def store(target: str, before_commit: Callable[[], None]) -> None:
+        def put(names: Iterable[str]) -> None:
+            def start(name: str) -> Operation[str]:
+                return start_put(client, folder / name, f"{target}/{name}", WriteOptions(unordered=name not in last))
 
-    def put(names: Iterable[str]) -> None:
-        run_batch(map(start, names), wait, _CONCURRENT_FILES)
-        ranks.gather(None)
+            run_batch(map(start, names), wait, _CONCURRENT_FILES)
+            ranks.gather(None)
 
-    def commit() -> None:
-        before_commit()
-        client.put(f"{directory}/{MANIFEST}", json.dumps({"id": uuid.uuid4().hex, "files": sorted(holders)}).encode())
+        def begin() -> None:
+            client.put(f"{directory}/{GUARD}", b"")
+            # An earlier save must not look complete while its files are replaced.
+            client.delete(f"{target}/{MANIFEST}")
+            client.delete_many(f"{target}/{name}" for name in last)
 
-    # An earlier save of this step must not look complete while its files are replaced.
-    ranks.once(lambda: client.delete_many(f"{directory}/{name}" for name in (MANIFEST, *last)))
-    put(name for name in share if name not in last)
-    put(name for name in share if name in last)
-    ranks.once(commit)
+        def commit() -> None:
+            before_commit()
+            client.put(f"{target}/{MANIFEST}", json.dumps({"id": uuid.uuid4().hex, "files": sorted(holders)}).encode())
+
+        ranks.once(begin)
+        put(name for name in share if name not in last)
+        put(name for name in share if name in last)
+        ranks.once(commit)
+
+    def delete_spare() -> None:
+        client.delete(f"{spare}/{MANIFEST}")
+        client.delete_many((f"{spare}/{name}" for name in holders), unordered=True)
+
+    spare = f"{directory}/{SPARE}"
+    # Without a manifest, a spare that an interrupted upload has left is the only complete save, and must stay.
+    if may_exist and ranks.once(lambda: _may_have_manifest(client, directory)):
+        store(spare, lambda: None)
+    store(directory, before_commit)
+    if may_exist:
+        ranks.once(delete_spare)
 
 
-def download(client: Client, directory: str, folder: Path) -> None:
-    """Replaces `folder` with one save of a checkpoint. After a failure, it is unchanged."""
-    path = f"{directory}/{MANIFEST}"
-    manifest = client.get(path)
+def _may_have_manifest(client: Client, directory: str) -> bool:
+    try:
+        return any(Lookup(lambda: client.stat_many([f"{directory}/{MANIFEST}"])).result())
+    except OSError:
+        # A write-back bucket cannot rule it out while its origin is down.
+        return True
+
+
+def download(client: Client, directory: str, names: Iterable[str], folder: Path) -> None:
+    """Replaces `folder` with these files of one save. After a failure, it is unchanged."""
     folder.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".download-", dir=folder.parent) as temporary:
         new = Path(temporary, "new")
-        for name in LAYOUT.files(manifest):
-            _download_file(client, sibling(path, name), new / name)
-        if client.get(path) != manifest:
-            raise OSError(errno.ESTALE, "the checkpoint was replaced during its download", directory)
-        shutil.rmtree(folder, ignore_errors=True)
+        # The origin of a write-back bucket may have an older save.
+        Source(client, directory, map(glob.escape, names), may_fall_back=False).fetch(str(new))
+        (new / RECORD).unlink()
+        # Deleting it in place could leave something that looks complete.
+        if folder.exists():
+            folder.rename(Path(temporary, "old"))
         new.rename(folder)
-
-
-def _download_file(client: Client, path: str, target: Path) -> None:
-    info = client.stat(path)
-    reader = client._connection.reader(path, info.etag, [(0, info.size)])
-    buffer = memoryview(bytearray(min(info.size, REQUEST_BYTES)))
-    target.parent.mkdir(parents=True, exist_ok=True)
-    with open(target, "wb") as file:
-        for offset in range(0, info.size, REQUEST_BYTES):
-            piece = buffer[: info.size - offset]
-            client._read_ranges_into(path, [(offset, piece)], reader).wait()
-            file.write(piece)
 
 
 def writes_for_disk(folder: Path, ranks: Group) -> bool:

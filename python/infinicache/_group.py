@@ -19,15 +19,22 @@ class Group:
     joins the next check. The process group's own timeout covers a rank that hangs.
     """
 
-    def __init__(self, group: dist.ProcessGroup | None) -> None:
+    def __init__(self, group: dist.ProcessGroup | None, device: torch.device | None = None) -> None:
+        """`device` is where this rank's tensors go. A group that is bound to no GPU uses that, if it is one."""
         if group is not None and not isinstance(group, dist.ProcessGroup):
             raise TypeError(f"expected a process group that contains this rank, not {group!r}")
         self._group = group
         self._is_in_step = True
         self.rank = group.rank() if group else 0
         self.size = group.size() if group else 1
-        uses_gpu = group and "nccl" in dist.get_backend_config(group) and torch.cuda.is_available()
-        self.device = torch.device("cuda" if uses_gpu else "cpu")
+        backends = dist.get_backend_config(group) if group else "cpu:"
+        self.gpu: torch.device | None = None
+        if "nccl" in backends and torch.cuda.is_available():
+            # Without an index, it is the thread's current GPU.
+            given = device if device and device.type == "cuda" else torch.device("cuda")
+            self.gpu = getattr(group, "bound_device_id", None) or given
+        # The device of checks and of Python objects.
+        self.device = self.gpu if self.gpu and "cpu:" not in backends else torch.device("cpu")
 
     def __enter__(self) -> Group:
         return self
@@ -43,12 +50,22 @@ class Group:
         if self.size == 1:
             return
         self._is_in_step = False
-        failed = torch.tensor([int(failure is not None)], device=self.device)
-        dist.all_reduce(failed, group=self._group)
-        if failed.item():
+        if self.any(failure is not None):
             rank, reason = next((rank, reason) for rank, reason in enumerate(self._gather(failure)) if reason)
             raise RuntimeError(f"rank {rank} of the group failed: {reason}")
         self._is_in_step = True
+
+    def any(self, flag: bool) -> bool:
+        """Returns whether the flag is set in any rank. It does not check for failures."""
+        if self.size == 1:
+            return flag
+        count = torch.tensor([int(flag)], device=self.device)
+        dist.all_reduce(count, group=self._group)
+        return bool(count.item())
+
+    def _on_device(self) -> contextlib.AbstractContextManager[object]:
+        """PyTorch sends objects through the thread's current GPU, which is the first one unless it has been set."""
+        return torch.cuda.device(self.device) if self.device.type == "cuda" else contextlib.nullcontext()
 
     @contextlib.contextmanager
     def collective(self) -> Iterator[None]:
@@ -61,7 +78,8 @@ class Group:
     def _gather(self, value: T) -> list[T]:
         values = [value] * self.size
         if self.size > 1:
-            dist.all_gather_object(values, value, self._group)
+            with self._on_device():
+                dist.all_gather_object(values, value, self._group)
         return values
 
     def gather(self, value: T) -> list[T]:
@@ -70,7 +88,7 @@ class Group:
             return self._gather(value)
 
     def broadcast(self, tensor: torch.Tensor, rank: int) -> None:
-        """Fills a tensor on `device` with that of `rank`."""
+        """Fills a tensor on `device` or `gpu` with that of `rank`. All ranks must use the same kind."""
         assert self._group
         with self.collective():
             dist.broadcast(tensor, dist.get_global_rank(self._group, rank), self._group)
@@ -84,7 +102,7 @@ class Group:
             outcome[0] = call() if self.rank == 0 else None
         except (OSError, ValueError) as error:
             outcome[1] = error
-        with self.collective():
+        with self.collective(), self._on_device():
             dist.broadcast_object_list(outcome, dist.get_global_rank(self._group, 0), self._group)
         if outcome[1]:
             raise outcome[1]

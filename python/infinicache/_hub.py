@@ -1,4 +1,4 @@
-"""Reads one commit of a hub's model through the cache's mirror.
+"""Reads ranges of one commit of a hub's model through the cache's mirror.
 
 Its files have the paths of their URLs, `OWNER/NAME/resolve/COMMIT/FILE`, so the native client reads them like objects.
 """
@@ -6,97 +6,38 @@ Its files have the paths of their URLs, `OWNER/NAME/resolve/COMMIT/FILE`, so the
 from __future__ import annotations
 
 import builtins
-import contextlib
 import dataclasses
 import errno
-import json
-import os
-import re
+import functools
+import threading
 from collections.abc import Iterable
-from pathlib import Path
-from urllib.parse import quote, unquote
 
-from . import _fallback, _http
+from . import _fallback
 from ._client import Client
 from ._native import Connection
-from ._settings import HUB, variable
+from ._settings import HUB, HUB_SCHEME, hub_token, mirror_url
+from ._source import Entry, Source
 from ._types import ObjectInfo, Page
 
-SCHEME = "hf://"
+REFUSED = "access denied: check the name and the mirror's rules; a gated or private model requires your own HF_TOKEN"
 
-_URL = re.compile(r"hf://(\w[\w.-]*(?:/\w[\w.-]*|(?!/)))(?:@([^/]+))?(/.+)?", re.I | re.A)
-# A description takes about 60 bytes for each of a repository's 100,000 files at most.
-_MAX_DESCRIPTION_BYTES = 64 << 20
-
-
-def is_url(path: object) -> bool:
-    """Returns whether `path` has the hub's scheme."""
-    return isinstance(path, str) and path.lower().startswith(SCHEME)
+# The library holds a response in memory, and so limits it.
+_MAX_RANGE_BYTES = 32 << 20
 
 
 @dataclasses.dataclass(frozen=True)
 class Commit:
-    """One version of a repository, and the names of its files."""
+    """The library's `Commit`."""
 
     repository: str
     hash: str
-    names: frozenset[str]
+    path: str
+    names: list[str]
     is_from_fallback: bool
 
     @property
     def root(self) -> str:
         return f"{self.repository}/resolve/{self.hash}"
-
-    def url(self, path: str) -> str:
-        """Returns the `hf://` URL of a path below `root`."""
-        return f"{SCHEME}{self.repository}@{self.hash}{path.removeprefix(self.root)}"
-
-
-def resolve(client: Client, url: str) -> tuple[Commit, str]:
-    """Returns the commit that `url` names now, and the path of its file or directory."""
-    if not (match := _URL.fullmatch(url)):
-        raise ValueError(f"{url!r}: expected {SCHEME}OWNER/NAME[@REVISION][/PATH]")
-    repository, revision, rest = match.groups("")
-    target = f"api/models/{repository}/revision/{quote(unquote(revision) or 'main', safe='')}"
-    hub = None
-    try:
-        mirror = _http.Server(_mirror_url(client), _token(client), client._timeout, client._ca_file)
-        _, body = mirror.request("GET", target, _MAX_DESCRIPTION_BYTES)
-    except _fallback.UNREACHABLE as error:
-        if not (hub := _hub_server(client)):
-            raise
-        _fallback.warn(hub.url, error)
-        _, body = hub.request("GET", target, _MAX_DESCRIPTION_BYTES)
-    with contextlib.suppress(ValueError, LookupError, TypeError):
-        description = json.loads(body)
-        names = frozenset(str(file["rfilename"]) for file in description["siblings"])
-        if re.fullmatch("[0-9a-f]{40}", description["sha"]):
-            commit = Commit(repository, description["sha"], names, hub is not None)
-            return commit, commit.root + rest
-    raise OSError(errno.EPROTO, "the response describes no commit: check the mirror's URL", url)
-
-
-def _mirror_url(client: Client) -> str:
-    url = client._sources.mirror_url or variable("INFINICACHE_MIRROR_URL") or variable("HF_ENDPOINT")
-    return url or "http://127.0.0.1:9001"
-
-
-def _hub_server(client: Client) -> _http.Server | None:
-    url = client._sources.fallback.get(HUB)
-    return _http.Server(url, _token(client), client._timeout) if url else None
-
-
-def _token(client: Client) -> str | None:
-    """Returns the token that huggingface_hub would use."""
-    if client._sources.hf_token is not None:
-        return client._sources.hf_token or None
-    if token := variable("HF_TOKEN") or variable("HUGGING_FACE_HUB_TOKEN"):
-        return token
-    home = variable("HF_HOME") or f"{variable('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
-    try:
-        return Path(os.path.expanduser(variable("HF_TOKEN_PATH") or f"{home}/token")).read_text("utf-8-sig").strip()
-    except OSError:
-        return None
 
 
 class CommitClient(Client):
@@ -105,9 +46,11 @@ class CommitClient(Client):
     def __init__(self, client: Client, commit: Commit) -> None:
         self._paths = {f"{commit.root}/{name}" for name in commit.names}
         timeout_ms = round(client._timeout * 1000)
-        self._connection = Connection([_mirror_url(client)], None, client._ca_file, timeout_ms, _token(client) or None)
-        if hub := _hub_server(client):
-            self._connection = _fallback.FailoverClient(self, _HubOrigin(hub), commit.is_from_fallback)._connection
+        sources = client._sources
+        self._connection = Connection([mirror_url(sources)], None, client._ca_file, timeout_ms, hub_token(sources))
+        if HUB in sources.fallback:
+            origin = _HubOrigin(client, commit)
+            self._connection = _fallback.FailoverClient(self, origin, commit.is_from_fallback)._connection
 
     def stat_many(self, paths: Iterable[str]) -> builtins.list[ObjectInfo | None]:
         paths = list(paths)
@@ -122,27 +65,34 @@ class CommitClient(Client):
 
 
 class _HubOrigin:
-    def __init__(self, hub: _http.Server) -> None:
-        self.url = hub.url
-        self._hub = hub
-        self._files: dict[str, ObjectInfo] = {}
+    def __init__(self, client: Client, commit: Commit) -> None:
+        self.url = client._sources.fallback[HUB]
+        self._source = Source(client, f"{HUB_SCHEME}{commit.repository}@{commit.hash}")
+        self._source.use_fallback()
+        self._listing = threading.Lock()
+
+    @functools.cached_property
+    def _files(self) -> dict[str, Entry]:
+        return {file["path"]: file for file in self._source.resolve().files}
+
+    def _find(self, path: str) -> Entry:
+        with self._listing:
+            if path not in self._files:
+                raise FileNotFoundError(errno.ENOENT, "the commit has no such file", path)
+            return self._files[path]
 
     def stat(self, path: str) -> ObjectInfo:
-        if path not in self._files:
-            headers, _ = self._hub.request("HEAD", quote(path), 0)
-            etag = (headers["x-linked-etag"] or headers["etag"] or "").removeprefix("W/").strip('"')
-            size = int(headers["x-linked-size"] or headers["content-length"])
-            self._files[path] = ObjectInfo(path, size, f'"{etag}"', 0, None, {}, None)
-        return self._files[path]
+        file = self._find(path)
+        return ObjectInfo(path, file["size"], file["etag"], 0, None, {}, None)
 
     def read(self, file: ObjectInfo, ranges: list[tuple[int, int]]) -> list[bytes]:
-        pieces = []
-        for start, end in ranges:
-            headers, piece = self._hub.request("GET", quote(file.path), end - start, Range=f"bytes={start}-{end - 1}")
-            if len(piece) != end - start or not headers.get("content-range", "bytes 0-").startswith(f"bytes {start}-"):
-                raise OSError(errno.EPROTO, "the hub did not send the requested range", file.path)
-            pieces.append(piece)
-        return pieces
+        entry = self._find(file.path)
+
+        def read_range(start: int, end: int) -> bytes:
+            offsets = range(start, end, _MAX_RANGE_BYTES)
+            return b"".join(self._source.read(entry, at, min(end, at + _MAX_RANGE_BYTES)) for at in offsets)
+
+        return [read_range(start, end) for start, end in ranges]
 
     def list_directory(self, directory: str) -> Page:
         raise OSError(errno.ENOTSUP, "only the commit lists its files", directory)

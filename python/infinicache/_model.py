@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import errno
 from collections.abc import Callable, Generator, Iterable
@@ -11,16 +10,17 @@ from typing import TypeAlias
 
 import torch
 
-from . import _http, _hub
-from ._base import SCHEME, strip_scheme
+from . import _hub
+from ._base import strip_scheme
 from ._bucket_origin import for_load
 from ._client import Client, or_default
 from ._group import Group
 from ._model_files import choose, find_tensors
 from ._safetensors_header import Unsupported
-from ._stream import fill_together, stream
-from ._tensors import Read, Stored, allocate, prepare
-from ._types import ObjectInfo
+from ._settings import is_hub_url
+from ._source import Source
+from ._stream import fill_together, iterate
+from ._tensors import Read, Stored, allocate
 
 Select: TypeAlias = Callable[[str, tuple[int, ...]], slice | tuple[slice, ...] | EllipsisType | None]
 
@@ -35,24 +35,21 @@ def agree(path: str, variant: str | None, ranks: Group) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class Model:
-    """The tensors that `ranks` have found together. `file` is their index, or the only file."""
+    """The tensors that `ranks` have found together."""
 
     client: Client
     ranks: Group
-    commit: _hub.Commit | None
-    directory: str
-    file: ObjectInfo
     tensors: dict[str, Stored | Unsupported]
 
     @classmethod
     def open(cls, name: str, variant: str | None, client: Client | None, ranks: Group) -> Model:
         """Chooses the version, and reads its headers."""
         settings = or_default(client)
-        commit = None
         reader: Client
-        if _hub.is_url(name):
+        if is_hub_url(name):
             url = agree(name, variant, ranks)
-            commit, path = ranks.once(lambda: _hub.resolve(settings, url))
+            commit = ranks.once(lambda: _hub.Commit(**Source(settings, url).commit()))
+            path = f"{commit.root}/{commit.path}".rstrip("/")
             reader = _hub.CommitClient(settings, commit)
         else:
             path = agree(strip_scheme(name), variant, ranks)
@@ -60,17 +57,8 @@ class Model:
         try:
             file = ranks.once(lambda: choose(reader, path, variant))
         except PermissionError as error:
-            raise PermissionError(errno.EACCES, _http.REFUSED, name) if commit else error from None
-        directory = path.rpartition("/")[0] if file.path == path else path
-        return cls(reader, ranks, commit, directory, file, ranks.once(lambda: find_tensors(reader, file)))
-
-    def url(self, path: str) -> str:
-        """Returns the URL with which another process opens one of the model's paths."""
-        return self.commit.url(path) if self.commit else SCHEME + path
-
-    def shards(self) -> list[ObjectInfo]:
-        """Returns the files that have the tensors."""
-        return list({tensor.file.path: tensor.file for tensor in self.tensors.values()}.values())
+            raise PermissionError(errno.EACCES, _hub.REFUSED, name) if is_hub_url(name) else error from None
+        return cls(reader, ranks, ranks.once(lambda: find_tensors(reader, file)))
 
     def load(self, select: Select | None) -> dict[str, torch.Tensor]:
         """See `safetensors.load`."""
@@ -83,25 +71,8 @@ class Model:
         self, select: Select | None, device: torch.device, progress: bool
     ) -> Generator[tuple[str, torch.Tensor], None, None]:
         """See `safetensors.iterate`."""
-        selected = self.select(self.tensors, select)
-        names = list(selected)
-        sources = list(selected.values())
-
-        def make_reads(indexes: list[int]) -> list[Read]:
-            targets = zip(indexes, allocate([sources[index] for index in indexes], device), strict=True)
-            return [prepare(Read(names[index], sources[index], target)) for index, target in targets]
-
-        with contextlib.ExitStack() as stack:
-            if progress:
-                from tqdm.auto import tqdm
-
-                total = sum(source.span for source in sources)
-                bar = stack.enter_context(tqdm(total=total, unit="B", unit_scale=True, disable=self.ranks.rank > 0))
-            for read in stack.enter_context(contextlib.closing(stream(self.client, sources, make_reads, self.ranks))):
-                if progress:
-                    bar.update(read.source.span)
-                yield read.name, read.target.view(selected[read.name].dtype)
-                del read
+        selected = list(self.select(self.tensors, select).items())
+        return iterate(self.client, selected, self.ranks, device, progress=progress)
 
     def select(self, names: Iterable[str], select: Select | None) -> dict[str, Stored]:
         """Returns the parts of these tensors that `select` wants."""
@@ -112,10 +83,7 @@ class Model:
             if index is None:
                 continue
             if isinstance(source, Unsupported):
-                raise ValueError(
-                    f"{source.file.path}: PyTorch {torch.__version__} cannot represent tensor {name!r}, "
-                    f"with the dtype {source.code} and the shape {source.shape}: skip it with select"
-                )
+                raise ValueError(f"{source.describe(name)}: skip it with select")
             slices = () if index is ... else index if isinstance(index, tuple) else (index,)
             if not all(isinstance(it, slice) for it in slices):
                 raise TypeError(f"{name}: select returned {index!r}: expected slices, ... or None")

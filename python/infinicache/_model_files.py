@@ -17,6 +17,7 @@ from ._tensors import Stored
 from ._types import ObjectInfo
 
 INDEX = "model.safetensors.index.json"
+SINGLE_FILE = "model.safetensors"
 # The entry in the metadata of an index with the SHA-256 of each file that `save` stored beside the weights.
 SAVED_FILES = "infinicache_files"
 # The metadata that marks those files.
@@ -37,14 +38,14 @@ def find_tensors(client: Client, file: ObjectInfo) -> dict[str, Stored | Unsuppo
     """Returns the tensors of a file or an index."""
     budget = Budget()
     if not file.path.lower().endswith(".json"):
-        return _read_headers(client, [file], budget)[0]
+        return read_headers(client, [file], budget)[0]
 
     weight_map = header.parse_index(_read_json(client, file), budget)
     shards = run_batch(map(client._stat, sorted(set(weight_map.values()))), wait)
     found: dict[str, Stored | Unsupported] = {}
     # The libraries load all that the shards have, and of two tensors with one name the later. Other loaders follow
     # the index, so that choice is safe only if the index agrees.
-    for tensors in _read_headers(client, shards, budget):
+    for tensors in read_headers(client, shards, budget):
         for name, tensor in tensors.items():
             if name in found and weight_map.get(name) in (None, found[name].file.path):
                 raise ValueError(
@@ -188,7 +189,8 @@ def _read_start(client: Client, file: ObjectInfo, length: int) -> bytearray:
     return client.get_ranges(file.path, [(0, length)], etag=file.etag)[0]
 
 
-def _read_headers(client: Client, files: list[ObjectInfo], budget: Budget) -> list[dict[str, Stored | Unsupported]]:
+def read_headers(client: Client, files: list[ObjectInfo], budget: Budget) -> list[dict[str, Stored | Unsupported]]:
+    """Returns the tensors of each file."""
     remaining = iter(files)
 
     # Each header is parsed as it arrives, so that only one long one is in memory.

@@ -7,7 +7,8 @@ import hashlib
 import json
 import uuid
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -16,19 +17,63 @@ from ._background import Lookup
 from ._buffers import check_allocated
 from ._client import Client, run_batch
 from ._dtensor import is_dtensor, local_tensor
+from ._folder import GUARD, MANIFEST, names_in, start_put
 from ._group import Group
-from ._model_files import INDEX, SAVED_BY, SAVED_FILES, saved_files, shards_of
+from ._model_files import INDEX, SAVED_BY, SAVED_FILES, SINGLE_FILE, saved_files, shards_of
 from ._native import Operation
 from ._safetensors_header import DTYPES, sibling
-from ._steps import Layout, Steps, StepSave, check_keep, parse_step
+from ._steps import Layout, check_keep, parse_step, rotation_for
 from ._types import WriteOptions
 
 # The size of a shard, unless one tensor is larger. A rank has two in memory.
 SHARD_BYTES = 512 << 20
 
-_SINGLE_FILE = "model.safetensors"
 _LAYOUT = Layout(INDEX, lambda data: set(json.loads(data)["weight_map"].values()))
 _CODES = {dtype: code for code, dtype in DTYPES.items()}
+
+
+def check_directory(directory: str, keep: int | None) -> None:
+    """Raises ValueError if a model cannot be saved there."""
+    if directory.lower().endswith((".safetensors", ".json")):
+        raise ValueError(f"{directory}: expected a directory")
+    check_keep(keep)
+    parent, _, step = directory.rpartition("/")
+    if keep and (not parent or parse_step(step) is None):
+        raise ValueError(f"{directory}: with keep, the directory's name must be a step, such as 100")
+
+
+class _Commit:
+    """All that follows the shards. Create it before them, so that its lookups run meanwhile."""
+
+    def __init__(
+        self, client: Client, directory: str, files: Mapping[str, bytes], keep: int | None, keeps_files: bool
+    ) -> None:
+        """With `keeps_files`, the other files of the last save become part of this one."""
+        self._client = client
+        self._directory = directory
+        self._files = files
+        self._old_files = Lookup(lambda: _find_old_files(client, directory, bool(files), keeps_files))
+        self._rotation = rotation_for(client, directory, keep, _LAYOUT)
+
+    def run(self, weight_map: dict[str, str], metadata: dict[str, Any]) -> None:
+        client = self._client
+        index = f"{self._directory}/{INDEX}"
+        others = {sibling(index, name): data for name, data in self._files.items()}
+        digests = {name: hashlib.sha256(data).hexdigest() for name, data in self._files.items()}
+        marked = WriteOptions(metadata={SAVED_BY: "infinicache"})
+        run_batch((client._put(path, data, marked) for path, data in others.items()), Operation.wait)
+        try:
+            old, kept = self._old_files.result()
+        except OSError as error:
+            warnings.warn(f"the shards of an earlier model in {self._directory} may remain: {error}", stacklevel=5)
+            # transformers would prefer this file to the index.
+            old = {f"{self._directory}/{SINGLE_FILE}"}
+            kept = {}
+        document = {"metadata": metadata | {SAVED_FILES: kept | digests}, "weight_map": weight_map}
+        client.put(index, json.dumps(document).encode())
+        client.delete_many(old - others.keys(), unordered=True)
+        if self._rotation:
+            self._rotation.rotate()
 
 
 def write(
@@ -38,22 +83,20 @@ def write(
     files: Mapping[str, bytes],
     keep: int | None,
     group: Group,
+    *,
+    stores_aliases: bool = False,
+    keeps_files: bool = False,
 ) -> None:
     """Saves the tensors, which all ranks must have. The ranks take turns in writing a shard."""
-    index = f"{directory}/{INDEX}"
+    check_directory(directory, keep)
     _check(tensors, group)
-    check_keep(keep)
-    parent, _, step = directory.rpartition("/")
-    if keep and (not parent or parse_step(step) is None):
-        raise ValueError(f"{directory}: with keep, the directory's name must be a step, such as 100")
-    if files.keys() & {INDEX, _SINGLE_FILE}:
-        raise ValueError(f"files cannot include {INDEX} or {_SINGLE_FILE}")
-    others = {sibling(index, name): data for name, data in files.items()}
-    digests = {name: hashlib.sha256(data).hexdigest() for name, data in files.items()}
-    shards = group.once(lambda: _plan(tensors))
+    if files.keys() & {INDEX, SINGLE_FILE}:
+        raise ValueError(f"files cannot include {INDEX} or {SINGLE_FILE}")
+    for name in files:
+        sibling(f"{directory}/{INDEX}", name)
+    shards = group.once(lambda: _plan(tensors, stores_aliases))
     if group.rank == 0:
-        old_files = Lookup(lambda: _find_old_files(client, directory, bool(files)))
-        rotation = StepSave(Steps(client, parent, _LAYOUT), int(step), keep) if keep else None
+        commit = _Commit(client, directory, files, keep, keeps_files)
 
     def uploads() -> Iterator[Operation[str]]:
         for number, (file, names) in enumerate(shards.items()):
@@ -68,26 +111,31 @@ def write(
             if own:
                 yield client._put(f"{directory}/{file}", _serialize(own), WriteOptions(unordered=True))
 
-    def commit() -> None:
-        weight_map = {name: file for file, names in shards.items() for name in names}
-        metadata = {"total_size": sum(_size(tensors[name]) for name in weight_map), SAVED_FILES: digests}
-        marked = WriteOptions(metadata={SAVED_BY: "infinicache"})
-        run_batch((client._put(path, data, marked) for path, data in others.items()), Operation.wait)
-        try:
-            old = old_files.result()
-        except OSError as error:
-            warnings.warn(f"the shards of an earlier model in {directory} may remain: {error}", stacklevel=5)
-            # transformers would prefer this file to the index.
-            old = {f"{directory}/{_SINGLE_FILE}"}
-        client.put(index, json.dumps({"metadata": metadata, "weight_map": weight_map}).encode())
-        client.delete_many(old - others.keys(), unordered=True)
-        if rotation:
-            rotation.rotate()
-
     run_batch(uploads(), Operation.wait, 2)
     # This is a barrier: no rank may have failed.
     group.gather(None)
-    group.once(commit)
+    weight_map = {name: file for file, names in shards.items() for name in names}
+    group.once(lambda: commit.run(weight_map, {"total_size": sum(_size(tensors[name]) for name in weight_map)}))
+
+
+def write_folder(client: Client, directory: str, folder: Path, keep: int | None, keeps_files: bool) -> None:
+    """Saves a local directory that has `model.safetensors` or its index. Only the names of the shards change."""
+    if (folder / INDEX).exists():
+        index = json.loads((folder / INDEX).read_bytes())
+    else:
+        with open(folder / SINGLE_FILE, "rb") as file:
+            header = json.loads(file.read(int.from_bytes(file.read(8), "little")))
+        header.pop("__metadata__", None)
+        size = max((tensor["data_offsets"][1] for tensor in header.values()), default=0)
+        index = {"metadata": {"total_size": size}, "weight_map": dict.fromkeys(header, SINGLE_FILE)}
+    shards = sorted(set(index["weight_map"].values()))
+    renamed = dict(zip(shards, _shard_names(len(shards)), strict=True))
+    files = {name: (folder / name).read_bytes() for name in names_in(folder) if name not in (INDEX, *shards)}
+    commit = _Commit(client, directory, files, keep, keeps_files)
+    unordered = WriteOptions(unordered=True)
+    uploads = (start_put(client, folder / shard, f"{directory}/{renamed[shard]}", unordered) for shard in shards)
+    run_batch(uploads, Operation.wait, 2)
+    commit.run({name: renamed[shard] for name, shard in index["weight_map"].items()}, index["metadata"])
 
 
 def _size(tensor: torch.Tensor) -> int:
@@ -110,15 +158,26 @@ def _check(tensors: Mapping[str, Any], group: Group) -> None:
         raise ValueError("all ranks must save tensors with the same names, dtypes and shapes")
 
 
-def _plan(tensors: Mapping[str, torch.Tensor]) -> dict[str, list[str]]:
-    """Returns the names in each shard. Tied weights are stored once, under the first name."""
+def memory_of(tensor: torch.Tensor) -> Hashable:
+    """Returns a value that two tensors share if they are the same view of the same memory."""
+    local = local_tensor(tensor)
+    return local.device, local.data_ptr(), local.dtype, local.shape, local.stride(), local.is_conj()
+
+
+def _shard_names(count: int) -> list[str]:
+    # The library recognizes these names, to leave out the shards of other saves.
+    unique = uuid.uuid4().hex[:12]
+    return [f"model-{unique}-{at:05}-of-{count:05}.safetensors" for at in range(1, count + 1)]
+
+
+def _plan(tensors: Mapping[str, torch.Tensor], stores_aliases: bool) -> dict[str, list[str]]:
+    """Returns the names in each shard. Without `stores_aliases`, tied weights get only their first name."""
     shards: list[list[str]] = []
     size = 0
     seen = set()
     for name, tensor in tensors.items():
-        local = local_tensor(tensor)
-        memory = local.device, local.data_ptr(), local.dtype, local.shape, local.stride(), local.is_conj()
-        if memory in seen and local.numel():
+        memory = memory_of(tensor)
+        if memory in seen and local_tensor(tensor).numel() and not stores_aliases:
             continue
         seen.add(memory)
         if not shards or size + _size(tensor) > SHARD_BYTES:
@@ -126,13 +185,12 @@ def _plan(tensors: Mapping[str, torch.Tensor]) -> dict[str, list[str]]:
             size = 0
         shards[-1].append(name)
         size += _size(tensor)
-    unique = uuid.uuid4().hex[:12]
-    return {f"model-{unique}-{at:05}-of-{len(shards):05}.safetensors": names for at, names in enumerate(shards, 1)}
+    return dict(zip(_shard_names(len(shards)), shards, strict=True))
 
 
 def _serialize(tensors: dict[str, torch.Tensor]) -> tuple[bytes | torch.Tensor, ...]:
-    # This order aligns each tensor.
-    names = sorted(tensors, key=lambda name: -tensors[name].dtype.itemsize)
+    # This order aligns each tensor, and suits loaders that read by name.
+    names = sorted(tensors, key=lambda name: (-tensors[name].dtype.itemsize, name))
     header: dict[str, Any] = {"__metadata__": {"format": "pt"}}
     offset = 0
     for name in names:
@@ -146,15 +204,29 @@ def _serialize(tensors: dict[str, torch.Tensor]) -> tuple[bytes | torch.Tensor, 
     return len(text).to_bytes(8, "little") + text, *(tensors[name] for name in names)
 
 
-def _find_old_files(client: Client, directory: str, replaces_files: bool) -> set[str]:
-    """Returns what a new save of `directory` replaces. The shards of a save in progress are in no index."""
-    single, index = client.stat_many(f"{directory}/{name}" for name in (_SINGLE_FILE, INDEX))
+def _find_old_files(
+    client: Client, directory: str, has_files: bool, keeps_files: bool
+) -> tuple[set[str], dict[str, str]]:
+    """Returns the paths that a new save replaces, and the digests of the files that it takes over.
+
+    The shards of a save in progress are in no index.
+    """
+    names = SINGLE_FILE, INDEX, GUARD, MANIFEST
+    single, index, guard, manifest = client.stat_many(f"{directory}/{name}" for name in names)
     paths = {single.path} if single else set()
+    # An interrupted save of the other kind would hide this one.
+    if guard and not manifest:
+        paths.add(guard.path)
+    kept: dict[str, str] = {}
     if not index:
-        return paths
+        return paths, kept
     with contextlib.suppress(ValueError):
         paths |= {path for path in shards_of(client, index) if path.endswith(".safetensors")}
-        if replaces_files:
-            files = client.stat_many(sibling(index.path, name) for name in saved_files(client, index) or ())
-            paths |= {file.path for file in files if file and SAVED_BY in file.metadata}
-    return paths
+        saved = (saved_files(client, index) or {}) if has_files else {}
+        files = client.stat_many(sibling(index.path, name) for name in saved)
+        for (name, digest), file in zip(saved.items(), files, strict=True):
+            if file and keeps_files:
+                kept[name] = digest
+            elif file and SAVED_BY in file.metadata:
+                paths.add(file.path)
+    return paths, kept

@@ -36,10 +36,11 @@ def _snapshot(value: Any) -> Any:
     return copy.deepcopy(value)
 
 
-class Staging:
-    """Makes a writer an `AsyncStager` where PyTorch's own staging does not copy CPU tensors."""
+if VERSION < (2, 7):
 
-    if VERSION < (2, 7):
+    class Staging:
+        """Makes a writer an `AsyncStager`, because PyTorch's own staging does not copy CPU tensors."""
+
         _synchronize_after_execute = False
         should_synchronize_after_execute = False
 
@@ -48,3 +49,13 @@ class Staging:
 
         def synchronize_staging(self) -> None:
             pass
+
+else:
+    from torch.distributed.checkpoint.staging import BlockingAsyncStager
+
+    class Staging(BlockingAsyncStager):  # type: ignore[no-redef]
+        """Stages as `FileSystemWriter` does. The stager for other writers loses the signs of conjugate views."""
+
+        cache_staged_state_dict = False
+        type_check = False
+        state_dict_cache = None

@@ -57,6 +57,12 @@ class Unsupported:
     code: str
     shape: tuple[int, ...]
 
+    def describe(self, name: str) -> str:
+        return (
+            f"{self.file.path}: PyTorch {torch.__version__} cannot represent tensor {name!r}, "
+            f"with the dtype {self.code} and the shape {self.shape}"
+        )
+
 
 class Budget:
     """The memory that is left to describe one model."""

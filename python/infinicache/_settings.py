@@ -6,9 +6,11 @@ import dataclasses
 import os
 import re
 from collections.abc import Mapping
+from pathlib import Path
 
 # The name of the mirror's fallback. No bucket has a name that is this short.
 HUB = "hf"
+HUB_SCHEME = "hf://"
 
 
 def variable(name: str) -> str | None:
@@ -52,3 +54,27 @@ class Sources:
     fallback: dict[str, str] = dataclasses.field(default_factory=dict)
     mirror_url: str | None = None
     hf_token: str | None = dataclasses.field(default=None, repr=False)
+
+
+def is_hub_url(path: object) -> bool:
+    """Returns whether `path` has the hub's scheme."""
+    return isinstance(path, str) and path.lower().startswith(HUB_SCHEME)
+
+
+def mirror_url(sources: Sources) -> str:
+    url = sources.mirror_url or variable("INFINICACHE_MIRROR_URL") or variable("HF_ENDPOINT")
+    return url or "http://127.0.0.1:9001"
+
+
+def hub_token(sources: Sources) -> str | None:
+    """Returns the token that huggingface_hub would use."""
+    if sources.hf_token is not None:
+        return sources.hf_token or None
+    if token := variable("HF_TOKEN") or variable("HUGGING_FACE_HUB_TOKEN"):
+        return token
+    home = variable("HF_HOME") or f"{variable('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+    try:
+        file = Path(os.path.expanduser(variable("HF_TOKEN_PATH") or f"{home}/token"))
+        return file.read_text("utf-8-sig").strip() or None
+    except OSError:
+        return None

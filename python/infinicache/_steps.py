@@ -7,6 +7,7 @@ bucket then still serves what was written through it, but cannot list.
 from __future__ import annotations
 
 import dataclasses
+import errno
 import pickle
 import re
 import time
@@ -26,10 +27,16 @@ ABANDONED_AFTER = 3600
 
 @dataclasses.dataclass(frozen=True)
 class Layout:
-    """A format of checkpoints: the file that is written last, and a function from it to the names of the others."""
+    """A format of checkpoints: the file that is written last, and a function from it to the names of the others.
+
+    The subdirectory `spare` may have a whole checkpoint while the step's own has no commit file. The file `guard` tells
+    readers that a commit file is required.
+    """
 
     commit_file: str
     files: Callable[[bytes], set[str]]
+    spare: str | None = None
+    guard: str | None = None
 
 
 def _pytorch_files(metadata: bytes) -> set[str]:
@@ -104,14 +111,29 @@ class Steps:
     def _has(self, step: int | str, name: str) -> bool:
         return all(self.client.stat_many([f"{self.directory}/{step}/{name}"]))
 
+    def _commit(self, step: int) -> tuple[str, set[str]] | None:
+        """Returns the directory of the step's commit file and the names in that file, if there is one."""
+        own = f"{self.directory}/{step}"
+        for directory in [own, f"{own}/{self.layout.spare}"] if self.layout.spare else [own]:
+            [data] = self.client.get_many([f"{directory}/{self.layout.commit_file}"])
+            try:
+                if data is not None:
+                    return directory, self.layout.files(data)
+            except Exception as error:
+                # It may be a good checkpoint of another PyTorch, so an older one is no substitute.
+                raise OSError(f"cannot parse the metadata of step {step}: {error!r}") from error
+        return None
+
+    def file_names(self, step: int) -> set[str]:
+        """Returns the names that the step's commit file has."""
+        if (commit := self._commit(step)) is None:
+            raise FileNotFoundError(errno.ENOENT, "no such checkpoint", f"{self.directory}/{step}")
+        return commit[1]
+
     def _required_files(self, step: int) -> set[str] | None:
         """Returns the paths that the step's commit file names, if it has one."""
-        [data] = self.client.get_many([f"{self.directory}/{step}/{self.layout.commit_file}"])
-        try:
-            return None if data is None else {f"{self.directory}/{step}/{name}" for name in self.layout.files(data)}
-        except Exception as error:
-            # It may be a good checkpoint of another PyTorch, so an older one is no substitute.
-            raise OSError(f"cannot parse the metadata of step {step}: {error!r}") from error
+        commit = self._commit(step)
+        return None if commit is None else {f"{commit[0]}/{name}" for name in commit[1]}
 
     def _is_complete(self, step: int) -> bool:
         if (paths := self._required_files(step)) is None:
@@ -152,8 +174,10 @@ class Steps:
             elif step != spared and not self._is_in_progress(step, list(files.values())):
                 # These go first, so that a partly deleted checkpoint never looks complete.
                 first = {path for path in files if path.endswith(self.layout.commit_file)}
+                last = files.keys() & {f"{self.directory}/{step}/{self.layout.guard}"}
                 self.client.delete_many(first)
-                self.client.delete_many(files.keys() - first, unordered=True)
+                self.client.delete_many(files.keys() - first - last, unordered=True)
+                self.client.delete_many(last)
 
     def _is_in_progress(self, step: int, files: list[ObjectInfo]) -> bool:
         """Returns whether a step has recent files that no commit covers, as during an asynchronous save."""
@@ -198,3 +222,9 @@ class StepSave:
         except OSError as error:
             directory = f"{self._steps.directory}/{self._step}"
             warnings.warn(f"saved {directory}, but older files may remain: {error}", stacklevel=2)
+
+
+def rotation_for(client: Client, directory: str, keep: int | None, layout: Layout) -> StepSave | None:
+    """Starts the rotation for a save to `PARENT/STEP`, if `keep` asks for one."""
+    parent, _, step = directory.rpartition("/")
+    return StepSave(Steps(client, parent, layout), int(step), keep) if keep else None

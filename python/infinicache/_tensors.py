@@ -146,21 +146,56 @@ def prepare(read: Read) -> Read:
         # Not every PyTorch that has this dtype can copy it.
         read.source = dataclasses.replace(read.source, dtype=torch.uint8)
         read.target = read.target.view(torch.uint8)
-    source = read.source
     target = read.target = read.target.detach()
     try:
         check_allocated(target)
     except ValueError as error:
         raise ValueError(f"{read.name}: {error}") from None
+    read.is_staged = not (target.is_cpu and is_verbatim(read))
+    return read
+
+
+def is_verbatim(read: Read) -> bool:
+    """Returns whether the target's memory will have exactly the bytes of the source's span."""
+    source = read.source
     dimensions = zip(source.shape, source.strides, dense_strides(source.shape), strict=True)
-    read.is_staged = not (
-        target.is_cpu
-        and is_plain(target)
-        and target.is_contiguous()
-        and target.dtype == source.dtype
+    return (
+        is_plain(read.target)
+        and read.target.is_contiguous()
+        and read.target.dtype == source.dtype
         and all(size == 1 or stride == dense for size, stride, dense in dimensions)
     )
-    return read
+
+
+def clip(read: Read, start: int, end: int) -> Iterator[Read]:
+    """Yields the parts of a read that are between two offsets of its file. Neither may be within an element."""
+    source = read.source
+    start -= source.offset
+    end -= source.offset
+    if end <= 0 or source.span <= max(start, 0):
+        return
+    if start <= 0 and source.span <= end:
+        yield read
+        return
+    dimension = _outermost(source)
+    rows = source.shape[dimension]
+    step = source.strides[dimension] * source.dtype.itemsize
+    row_span = source.span - (rows - 1) * step
+    touched = range(max(0, (start - row_span) // step + 1), min(rows, -(-end // step)))
+    whole = range(max(0, -(-start // step)), min(rows, (end - row_span) // step + 1))
+    if whole:
+        yield _rows(read, dimension, slice(whole.start, whole.stop))
+    for row in (*range(touched.start, whole.start), *range(whole.stop, touched.stop)) if whole else touched:
+        yield from clip(_rows(read, dimension, slice(row, row + 1)), start + source.offset, end + source.offset)
+
+
+def _outermost(source: Stored) -> int:
+    return max((at for at, size in enumerate(source.shape) if size > 1), key=lambda at: source.strides[at])
+
+
+def _rows(read: Read, dimension: int, rows: slice) -> Read:
+    slices = (slice(None),) * dimension + (rows,)
+    return Read(read.name, read.source.sliced(slices), read.target[slices], read.is_staged)
 
 
 def _cost(read: Read) -> float:
@@ -173,12 +208,10 @@ def _split(read: Read) -> Iterator[Read]:
     if _cost(read) <= 1:
         yield read
         return
-    source = read.source
-    dimension = max((it for it, size in enumerate(source.shape) if size > 1), key=lambda it: source.strides[it])
-    middle = source.shape[dimension] // 2
+    dimension = _outermost(read.source)
+    middle = read.source.shape[dimension] // 2
     for half in slice(middle), slice(middle, None):
-        slices = (slice(None),) * dimension + (half,)
-        yield from _split(Read(read.name, source.sliced(slices), read.target[slices], read.is_staged))
+        yield from _split(_rows(read, dimension, half))
 
 
 def to_requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
@@ -198,11 +231,12 @@ def to_requests(reads: Iterable[Read]) -> Iterator[list[Read]]:
 
 
 class Pipeline:
-    """Runs requests in order, `WINDOW` at a time. They continue while the caller does other work."""
+    """Runs requests in order, `window` at a time. They continue while the caller does other work."""
 
-    def __init__(self, client: Client, planned: Iterable[Stored]) -> None:
+    def __init__(self, client: Client, planned: Iterable[Stored], window: int = WINDOW) -> None:
         """Announces to the cache what the requests will read."""
         self._client = client
+        self._window = window
         self._waiting: collections.deque[list[Read]] = collections.deque()
         self._running: collections.deque[tuple[Operation[ObjectInfo], list[tuple[Read, torch.Tensor]]]]
         self._running = collections.deque()
@@ -224,7 +258,7 @@ class Pipeline:
     def add(self, requests: Iterable[list[Read]]) -> int:
         """Queues requests, and returns the number of all so far."""
         self._waiting.extend(requests)
-        while self._waiting and len(self._running) < WINDOW:
+        while self._waiting and len(self._running) < self._window:
             self._start(self._waiting.popleft())
         return self._finished + len(self._running) + len(self._waiting)
 

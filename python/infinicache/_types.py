@@ -1,6 +1,6 @@
 """The records that the native module receives and returns."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +28,18 @@ class Page:
     """Paths up to and including the delimiter, which stand for all objects below them."""
     next_token: str | None
     """The `token` for the next page, if there is one."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceOptions:
+    """The library's `DirectoryOptions`."""
+
+    include: list[str]
+    exclude: list[str]
+    mirror_url: str | None = None
+    hub_token: str | None = field(default=None, repr=False)
+    hub_fallback: str | None = None
+    has_bucket_fallback: bool = False
 
 
 @dataclass(frozen=True, slots=True)

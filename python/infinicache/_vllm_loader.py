@@ -1,42 +1,58 @@
-"""Streams a model's weights into vLLM, which gets a local directory with everything else."""
+"""Streams a model's weights into vLLM, which gets a local directory with everything else.
+
+vLLM's own loader decides what is loaded. It runs on tiny files with the model's names, and the stream then yields the
+real tensors of the sequence that it has produced.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import copy
+import dataclasses
 import errno
+import glob
 import hashlib
 import os
 import re
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import torch
-from vllm import envs
+from vllm.config.load import LoadConfig
 from vllm.distributed import get_pp_group, get_tp_group
 from vllm.engine.arg_utils import EngineArgs
 from vllm.model_executor.model_loader import DefaultModelLoader
-from vllm.model_executor.model_loader.ep_weight_filter import should_skip_weight
 from vllm.model_executor.models.utils import PPMissingLayer
 
-from . import _config_files, _hub
+from . import _stream, _vllm_directory
 from ._base import SCHEME
-from ._client import Client, run_batch, wait
+from ._client import Client
 from ._group import Group
-from ._model import Model
-from ._safetensors_header import data_offset
+from ._model_files import read_headers
+from ._safetensors_header import Budget, Unsupported
+from ._settings import HUB_SCHEME
+from ._snapshot import Snapshot, Snapshots
+from ._source import Source, retry_if_replaced
+from ._tensors import Stored
+from ._vllm_directory import logger
 
 # The key in the loader's configuration under which the workers get the result of `prepare`.
 _PREPARED = "infinicache_model"
+# Ray's actors get only the variables with these prefixes.
+_RAY_PREFIXES = "VLLM_RAY_EXTRA_ENV_VAR_PREFIXES_TO_COPY"
+# A larger tensor stays in main memory, as all do with vLLM's own loader. The GPU also holds the model by then.
+_MAX_GPU_BYTES = 1 << 30
+# The share of a host's memory that its ranks' copies of one tensor may take. Beyond it, they map one file instead.
+_MAX_MEMORY_SHARE = 0.25
 
 
 def check_interfaces() -> None:
     """Raises AttributeError if vLLM lacks something that would otherwise be overridden or set without effect."""
     for cls, names in (
-        (DefaultModelLoader, "_get_weights_iterator get_all_weights load_model"),
+        (DefaultModelLoader, "_get_weights_iterator _prepare_weights get_all_weights load_model"),
         (EngineArgs, "create_engine_config hf_token load_format model revision served_model_name tokenizer"),
     ):
         for name in names.split():
@@ -45,61 +61,65 @@ def check_interfaces() -> None:
 
 def prepare(arguments: Any) -> None:
     """Chooses the model's version, and replaces its name in vLLM's arguments with a local directory."""
+    prefixes = {*os.environ.get(_RAY_PREFIXES, "").split(","), "INFINICACHE_"} - {""}
+    os.environ[_RAY_PREFIXES] = ",".join(sorted(prefixes))
     name = arguments.model
     if os.path.isdir(name):
         return
-    model = Model.open(_url(name, arguments.revision), None, _client(arguments.hf_token), Group(None))
-    files = _local_files(model)
-    # vLLM reuses compiled code only under the same path, and recognizes some models by their names.
-    digest = hashlib.sha256()
-    for file, content in sorted(files.items()):
-        digest.update(file.encode() + hashlib.sha256(content).digest())
-    folder = Path(envs.VLLM_CACHE_ROOT, "infinicache", f"{digest.hexdigest()[:20]}-{quote(name, safe='')[-200:]}")
-    _create(folder, files)
-    prepared = {"folder": str(folder), "directory": model.url(model.directory), "file": model.url(model.file.path)}
-    prepared["version"] = _version(model)
+    snapshots = Snapshots(_client(arguments.hf_token), _url(name, arguments.revision), Group(None))
+
+    def create() -> dict[str, Any]:
+        snapshot = snapshots.take()
+        if not {"config.json", "params.json"} & snapshot.files.keys():
+            raise FileNotFoundError(errno.ENOENT, "the model has no config.json", snapshot.manifest.url)
+        try:
+            weights = _choose(DefaultModelLoader(LoadConfig()), snapshot, DefaultModelLoader.Source(name, None))[0]
+        except RuntimeError:
+            # The model's class may know where they are.
+            weights = []
+        return {
+            "name": name,
+            "url": "/".join(filter(None, [snapshot.manifest.url, snapshot.weights])),
+            "weights": weights,
+            "version": _version(snapshot, weights),
+            "folder": str(_vllm_directory.create(snapshot, weights, name)),
+        }
+
+    prepared = retry_if_replaced(create)
     arguments.model_loader_extra_config = {**arguments.model_loader_extra_config, _PREPARED: prepared}
     arguments.served_model_name = arguments.served_model_name or name
-    arguments.model = str(folder)
+    arguments.model = prepared["folder"]
     if arguments.tokenizer == name:
-        arguments.tokenizer = str(folder)
+        arguments.tokenizer = prepared["folder"]
 
 
 def _url(name: str, revision: str | None) -> str:
     if "://" in name:
         return re.sub("(?i)^s3://", SCHEME, name)
     # If vLLM has read the configuration itself, the revision knows its commit.
-    return f"{_hub.SCHEME}{name}@{quote(getattr(revision, 'resolved', revision or 'main'), safe='')}"
+    return f"{HUB_SCHEME}{name}@{quote(getattr(revision, 'resolved', revision or 'main'), safe='')}"
 
 
 def _client(token: str | bool | None) -> Client:
-    return Client(hf_token=None if token is None or token is True else token or "")
+    return Client()._with_hub_token(token)
 
 
-def _version(model: Model) -> str:
-    return hashlib.sha256(repr([(file.path, file.etag) for file in model.shards()]).encode()).hexdigest()
+def _version(snapshot: Snapshot, weights: list[str]) -> str:
+    present = [name for name in weights if snapshot.files.get(name)]
+    versions = [(file.path, file.etag) for file in _vllm_directory.stat(snapshot, present)]
+    return hashlib.sha256(repr(versions).encode()).hexdigest()
 
 
-def _local_files(model: Model) -> dict[str, bytes]:
-    """Also returns the header of each shard, from which vLLM infers dtypes, quantized layers and tied weights."""
-    shards = model.shards()
-    starts = run_batch((model.client._get(file.path, 0, 8, file.etag) for file in shards), wait)
-    ends = zip(shards, map(data_offset, shards, starts), strict=True)
-    headers = run_batch((model.client._get(file.path, 0, end, file.etag) for file, end in ends), wait)
-    names = [file.path.removeprefix(f"{model.directory}/") for file in shards]
-    return _config_files.read(model) | dict(zip(names, headers, strict=True))
-
-
-def _create(folder: Path, files: dict[str, bytes]) -> None:
-    """Creates the directory in one step, unless it exists."""
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=folder.parent) as temporary:
-        _config_files.write(files, new := Path(temporary, "new"))
+def _choose(loader: Any, snapshot: Snapshot, source: Any) -> tuple[list[str], bool]:
+    """Returns the files that vLLM takes for the weights of a source, and whether they are safetensors."""
+    with tempfile.TemporaryDirectory(prefix="infinicache-") as folder:
+        _vllm_directory.write_files(Path(folder), _vllm_directory.outline(snapshot))
+        options = source.subfolder, None, source.fall_back_to_pt, source.allow_patterns_overrides
         try:
-            new.rename(folder)
-        except OSError:
-            if not folder.is_dir():
-                raise
+            _, paths, is_safetensors, *_ = loader._prepare_weights(folder, *options)
+        except (RuntimeError, FileNotFoundError) as error:
+            raise type(error)(str(error).replace(folder, snapshot.manifest.url)) from None
+        return sorted(os.path.relpath(path, folder) for path in paths), is_safetensors
 
 
 class Loader(DefaultModelLoader):
@@ -117,15 +137,17 @@ class Loader(DefaultModelLoader):
         pass
 
     def load_model(self, vllm_config: Any, model_config: Any, **options: Any) -> Any:
+        prepared = self._prepared
         # Not every rank loads a draft model.
-        if self._prepared and model_config is vllm_config.model_config:
+        if prepared and model_config is vllm_config.model_config:
             # Each host may have chosen its own version.
             for group in get_tp_group(), get_pp_group():
-                if len(set(Group(group.cpu_group).gather(self._prepared["version"]))) > 1:
+                if len(set(Group(group.cpu_group).gather(prepared["version"]))) > 1:
                     raise self._replaced()
-            if not os.path.isdir(self._prepared["folder"]):
-                model = Model.open(self._prepared["file"], None, _client(model_config.hf_token), Group(None))
-                _create(Path(self._prepared["folder"]), _local_files(model))
+            if not os.path.isdir(prepared["folder"]):
+                snapshot = Snapshots(_client(model_config.hf_token), prepared["url"], Group(None)).take()
+                self._check_version(snapshot)
+                _vllm_directory.create(snapshot, prepared["weights"], prepared["name"], Path(prepared["folder"]))
         return super().load_model(vllm_config=vllm_config, model_config=model_config, **options)
 
     def get_all_weights(self, model_config: Any, model: torch.nn.Module) -> Any:
@@ -137,37 +159,117 @@ class Loader(DefaultModelLoader):
         return super().get_all_weights(model_config, model)
 
     def _get_weights_iterator(self, source: Any) -> Iterator[tuple[str, torch.Tensor]]:
-        if not (url := self._find(source)):
-            yield from super()._get_weights_iterator(source)
-            return
-        self.counter_before_loading_weights: float = self.counter_before_loading_weights or time.perf_counter()
-
-        def select(name: str, _shape: object) -> Any:
-            names = self._mapper.apply_list([source.prefix + name]) if self._mapper else [source.prefix + name]
-            is_elsewhere = any(mapped.startswith(self._other_stages) for mapped in names)
-            return None if is_elsewhere or should_skip_weight(name, self.local_expert_ids) else ...
-
-        peers = get_tp_group()
-        group = peers.device_group if peers.device.type == "cuda" else peers.cpu_group
-        with Group(group if self._is_distributed and peers.world_size > 1 else None) as ranks:
-            model = Model.open(url, None, _client(self._token), ranks)
-            if url == self._prepared.get("file") and _version(model) != self._prepared["version"]:
-                raise self._replaced()
-            for name, tensor in model.iterate(select, ranks.device, self.load_config.use_tqdm_on_load):
-                yield source.prefix + name, tensor
-
-    def _find(self, source: Any) -> str | None:
-        """Returns the URL of a source's weights, or None if they are local."""
         is_prepared = source.model_or_path == self._prepared.get("folder")
         if not is_prepared and os.path.isdir(source.model_or_path):
-            return None
-        patterns = source.allow_patterns_overrides or []
-        if len(patterns) > 1 or "*" in "".join(patterns) or self.load_config.safetensors_load_strategy == "torchao":
-            raise ValueError("the load format infinicache supports neither torchao nor weights that a pattern selects")
-        parts = [part for part in (source.subfolder, *patterns) if part]
-        if not is_prepared:
-            return "/".join([_url(source.model_or_path, source.revision), *parts])
-        return "/".join([self._prepared["directory"], *parts]) if parts else self._prepared["file"]
+            yield from super()._get_weights_iterator(source)
+            return
+        url = self._prepared["url"] if is_prepared else _url(source.model_or_path, source.revision)
+        peers = get_tp_group()
+        group = peers.device_group if peers.device.type == "cuda" else peers.cpu_group
+        with Group(group if self._is_distributed and peers.world_size > 1 else None, peers.device) as ranks:
+            snapshot = Snapshots(_client(self._token), url, ranks).take()
+            names, headers, obstacle = ranks.once(
+                lambda: self._inspect(snapshot, source, is_prepared, peers.world_size)
+            )
+            if not obstacle:
+                yield from self._stream(snapshot, self._sequence(snapshot, source, headers), ranks)
+                return
+            folder = self._fetch(snapshot, url, names, obstacle)
+            # The fetch has resolved the name again.
+            if is_prepared:
+                ranks.gather(None)
+                ranks.once(lambda: self._check_version(snapshot))
+        yield from super()._get_weights_iterator(dataclasses.replace(source, model_or_path=folder))
+
+    def _inspect(
+        self, snapshot: Snapshot, source: Any, is_prepared: bool, copies: int
+    ) -> tuple[list[str], dict[str, dict[str, Stored | Unsupported]], str | None]:
+        """Returns the files that vLLM chooses, their tensors, and the reason why they cannot be streamed, if any."""
+        names, is_safetensors = _choose(self, snapshot, source)
+        files = _vllm_directory.stat(snapshot, names) if is_safetensors else []
+        # After the lookups, so that it covers them.
+        if is_prepared:
+            self._check_version(snapshot)
+        if not is_safetensors:
+            return names, {}, "its weights are not safetensors"
+        if self.load_config.safetensors_load_strategy == "torchao":
+            return names, {}, "torchao builds each tensor from several stored ones"
+        headers = dict(zip(names, read_headers(snapshot.reader, files, Budget()), strict=True))
+        largest = max((tensor.span for tensors in headers.values() for tensor in tensors.values()), default=0)
+        if largest * copies > _MAX_MEMORY_SHARE * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"):
+            return names, {}, f"each rank would need its own copy of a tensor of {largest >> 20} MiB"
+        return names, headers, None
+
+    def _fetch(self, snapshot: Snapshot, url: str, names: list[str], obstacle: str) -> str:
+        """Returns a real directory with these weights, of which the ranks of a host fetch one copy."""
+        if snapshot.weights:
+            raise ValueError(f"{url}: name the model's directory, because {obstacle}")
+        folder = _vllm_directory.path_for(url, names)
+        logger.warning("Cannot stream %s, because %s. Fetching its weights to %s instead.", url, obstacle, folder)
+        include = [*map(glob.escape, names), "*.index.json"]
+        shows_progress = self.load_config.use_tqdm_on_load
+        Source(snapshot.client, snapshot.manifest.url, include, progress=shows_progress).fetch(str(folder))
+        return str(folder)
+
+    def _sequence(
+        self, snapshot: Snapshot, source: Any, headers: dict[str, dict[str, Stored | Unsupported]]
+    ) -> list[tuple[str, Stored]]:
+        """Returns the tensors that vLLM's own loader would yield, in its order."""
+        files = list(headers.values())
+        probes = {name: _vllm_directory.probe(at, list(tensors)) for at, (name, tensors) in enumerate(headers.items())}
+        shows_progress = self.load_config.use_tqdm_on_load
+        with tempfile.TemporaryDirectory(prefix="infinicache-") as folder:
+            _vllm_directory.write_files(Path(folder), _vllm_directory.outline(snapshot) | probes)
+            self.load_config.use_tqdm_on_load = False
+            try:
+                yielded = super()._get_weights_iterator(dataclasses.replace(source, model_or_path=folder))
+                found = [(name, files[int(number)][name.removeprefix(source.prefix)]) for name, number in yielded]
+            finally:
+                self.load_config.use_tqdm_on_load = shows_progress
+        sequence = []
+        for name, tensor in found:
+            if isinstance(tensor, Unsupported):
+                raise ValueError(tensor.describe(name))
+            sequence.append((name, tensor))
+        return sequence
+
+    def _stream(
+        self, snapshot: Snapshot, sequence: list[tuple[str, Stored]], ranks: Group
+    ) -> Iterator[tuple[str, torch.Tensor]]:
+        is_elsewhere = [self._is_of_other_stage(name) for name, _ in sequence]
+        tensors = _stream.iterate(
+            snapshot.reader,
+            [tensor for tensor, is_skipped in zip(sequence, is_elsewhere, strict=True) if not is_skipped],
+            ranks,
+            ranks.gpu or ranks.device,
+            progress=self.load_config.use_tqdm_on_load,
+            is_ordered=True,
+            max_device_bytes=_MAX_GPU_BYTES,
+        )
+        with contextlib.closing(tensors):
+            for (name, stored), is_skipped in zip(sequence, is_elsewhere, strict=True):
+                # vLLM discards these. If a model used one after all, it would fail instead of loading wrong values.
+                yield (
+                    (name, torch.empty(stored.shape, dtype=stored.dtype, device="meta"))
+                    if is_skipped
+                    else next(tensors)
+                )
+            # This rank must also join the broadcasts that follow its last tensor.
+            next(tensors, None)
+
+    def _is_of_other_stage(self, name: str) -> bool:
+        if not self._other_stages:
+            return False
+        names = self._mapper.apply_list([name]) if self._mapper else [name]
+        return any(mapped.startswith(self._other_stages) for mapped in names)
+
+    def _check_version(self, snapshot: Snapshot) -> None:
+        try:
+            is_same = _version(snapshot, self._prepared["weights"]) == self._prepared["version"]
+        except FileNotFoundError:
+            is_same = False
+        if not is_same:
+            raise self._replaced()
 
     def _replaced(self) -> OSError:
-        return OSError(errno.ESTALE, "the model was replaced after vLLM read its configuration", self._prepared["file"])
+        return OSError(errno.ESTALE, "the model was replaced after vLLM read its configuration", self._prepared["url"])

@@ -52,7 +52,7 @@ def load_into(
 ) -> None:
     """Fills existing tensors, such as a `state_dict()`, and converts to their dtypes. See `load` for the arguments.
 
-    Before any tensor changes, raises KeyError if one is not in the model and not tied to one that is, and ValueError
+    Before any tensor changes, raises KeyError if one is not in the model and no part of one that is, and ValueError
     if its shape differs. Other tensors of the model are not read. Of a DTensor, only this rank's shard is.
     """
     with Group(group) as ranks:
@@ -60,8 +60,8 @@ def load_into(
         model = Model.open(path, variant, client, ranks)
         stored = [name for name in tensors if name in model.tensors]
         for name in tensors:
-            # The format stores tied weights under only one of their names.
-            if name not in model.tensors and not any(_are_tied(tensors[name], tensors[it]) for it in stored):
+            # The format stores tied weights, and views of a tensor, under only one name.
+            if name not in model.tensors and not any(_is_part_of(tensors[name], tensors[it]) for it in stored):
                 raise KeyError(f"{path} has no tensor {name!r}")
         reads = [Read(name, source, tensors[name]) for name, source in model.select(stored, select).items()]
         fill_together(model.client, [part for read in reads for part in local_reads(read)], ranks)
@@ -81,7 +81,7 @@ def iterate(
 
     It reads up to 128 MiB ahead. Each tensor is in new memory on `device`. `progress` shows a bar, and requires tqdm.
     """
-    with Group(group) as ranks:
+    with Group(group, torch.device(device)) as ranks:
         yield from Model.open(path, variant, client, ranks).iterate(select, torch.device(device), progress)
 
 
@@ -105,8 +105,6 @@ def save(
     with Group(group) as ranks:
         _check_mapping(tensors)
         directory = agree(strip_scheme(path), None, ranks)
-        if directory.lower().endswith((".safetensors", ".json")):
-            raise ValueError(f"{path}: expected a directory")
         write(or_default(client), directory, tensors, files or {}, keep, ranks)
 
 
@@ -115,7 +113,18 @@ def _check_mapping(tensors: object) -> None:
         raise TypeError(f"expected tensors by name, such as a state_dict(), got {type(tensors).__name__}")
 
 
-def _are_tied(one: torch.Tensor, other: torch.Tensor) -> bool:
-    one = local_tensor(one)
-    other = local_tensor(other)
-    return one.device == other.device and one.dtype == other.dtype and one.is_set_to(other)
+def _is_part_of(view: torch.Tensor, whole: torch.Tensor) -> bool:
+    """Returns whether filling `whole` fills all of `view`."""
+    view = local_tensor(view)
+    whole = local_tensor(whole)
+    if view.device != whole.device or view.untyped_storage().data_ptr() != whole.untyped_storage().data_ptr():
+        return False
+    if view.dtype == whole.dtype and view.is_set_to(whole):
+        return True
+    has_gaps = _end(whole) - whole.data_ptr() != whole.nbytes
+    return not has_gaps and view.numel() > 0 and whole.data_ptr() <= view.data_ptr() and _end(view) <= _end(whole)
+
+
+def _end(tensor: torch.Tensor) -> int:
+    last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    return tensor.data_ptr() + (last + 1) * tensor.element_size()

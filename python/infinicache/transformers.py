@@ -2,31 +2,28 @@
 
 from __future__ import annotations
 
-import copy
-import json
-import tempfile
-import warnings
-import weakref
+import re
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import torch.distributed as dist
 import transformers
 
-from . import _config_files, _folder, safetensors
+from . import _adapters, _folder, _pretrained_saver
 from ._base import strip_scheme
 from ._client import Client, or_default
 from ._group import Group
-from ._model import Model
-from ._steps import Steps, StepSave, check_keep
+from ._lazy_directory import LazyDirectory
+from ._model import agree
+from ._pretrained_loader import Load, is_model_class, with_usual_name
+from ._settings import is_hub_url
+from ._snapshot import Snapshots
+from ._source import retry_if_replaced
+from ._steps import Steps, check_keep
+from ._trainer_run import TrainerRun
 
 __all__ = ["CheckpointCallback", "from_pretrained", "save_pretrained"]
-
-_TOKENIZER_FILES = "tokenizer", "vocab", "spiece", "sentencepiece"
-# What transformers would ignore, because it gets no name.
-_SOURCE_OPTIONS = "gguf_file", "revision", "subfolder", "token"
-# What its auto classes keep from the configuration.
-_MODEL_OPTIONS = "dtype", "generation_config", "quantization_config", "torch_dtype"
 
 
 def from_pretrained(
@@ -38,67 +35,55 @@ def from_pretrained(
     client: Client | None = None,
     **options: Any,
 ) -> tuple[Any, Any]:
-    """Returns a model with its configuration, and its tokenizer or None. No weights are written to disk.
+    """Returns what `model_class.from_pretrained` returns for a local copy of `path`, and the tokenizer or None.
 
-    See `safetensors.load` for `path`, `variant` and `group`. `model_class` defaults to the architecture that the
-    configuration names. `options`, such as `dtype` or `trust_remote_code`, are those of its `from_pretrained`.
+    `path` is `hf://OWNER/NAME[@REVISION][/PATH]` or a directory in a bucket. Only the files that transformers opens
+    are fetched, and they are kept in memory. `model_class` defaults to the architecture that the configuration names.
+    `variant` and `options`, such as `dtype` or `trust_remote_code`, go to that method.
+
+    All ranks of `group` must make the call. They get the same version, and those on one host share one copy.
     """
-    for name in options.keys() & _SOURCE_OPTIONS:
-        raise TypeError(f"{name} is not supported: use hf://OWNER/NAME@REVISION/DIRECTORY, and HF_TOKEN")
-    temporary = tempfile.TemporaryDirectory(prefix="infinicache-")
-    folder = temporary.name
-    trusts_code = options.pop("trust_remote_code", False)
+    if model_class is not None and not hasattr(model_class, "from_pretrained"):
+        raise TypeError(f"expected a class with from_pretrained, such as AutoModel, not {model_class!r}")
+    client = or_default(client)
+    for name in "revision", "subfolder", "token":
+        if options.get(name) is None:
+            options.pop(name, None)
+    if variant is not None:
+        options["variant"] = variant
+    if is_hub_url(path):
+        path = _at_revision(path, options.pop("revision", None))
+        client = client._with_hub_token(options.get("token"))
+    elif "revision" in options:
+        raise TypeError(f"{path}: a bucket has no revisions; only hf://OWNER/NAME@REVISION does")
+    else:
+        path = strip_scheme(path)
+
+    def load() -> tuple[Any, Any]:
+        snapshot = snapshots.take()
+        if model_class is None or is_model_class(model_class):
+            snapshot = with_usual_name(
+                snapshot if options.get("subfolder") else _adapters.with_base(snapshot, ranks), options
+            )
+        directory = LazyDirectory(snapshot, ranks)
+        try:
+            return Load(snapshot, directory, options).run(model_class)
+        except BaseException:
+            # A traceback would keep the weights in memory.
+            directory.memory.close()
+            raise
+
     with Group(group) as ranks:
-        stored = Model.open(path, variant, client, ranks)
-        files = ranks.once(lambda: _config_files.read(stored))
-        _config_files.write(files, Path(folder))
-        options = _with_config(folder, trusts_code, options)
-        model_class = _choose_class(folder, trusts_code, options["config"], model_class)
-        weights = stored.load(None)
-    if "generation_config.json" in files:
-        options.setdefault("generation_config", transformers.GenerationConfig.from_pretrained(folder))
-    elif "generation_config" not in options:
-        options["generation_config"] = transformers.GenerationConfig.from_model_config(json.loads(files["config.json"]))
-    model = model_class.from_pretrained(None, state_dict=weights, **options)
-    # An adapter records this as the name of its base.
-    source = stored.commit.repository if stored.commit else stored.url(stored.directory)
-    named = model[0] if options.get("output_loading_info") else model
-    named.name_or_path = named.config.name_or_path = source
-    if not any(name.startswith(_TOKENIZER_FILES) for name in files):
-        temporary.cleanup()
-        return model, None
-    tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=trusts_code)
-    tokenizer.name_or_path = source
-    # Some tokenizers copy their files when they are saved.
-    weakref.finalize(tokenizer, temporary.cleanup)
-    return model, tokenizer
+        snapshots = Snapshots(client, agree(path, variant, ranks), ranks)
+        return retry_if_replaced(load)
 
 
-def _with_config(folder: str, trusts_code: bool, options: dict[str, Any]) -> dict[str, Any]:
-    """Returns `options` with a `config` in place of those that override its fields."""
-    if "config" in options:
-        return options
-    kept = {name: options.pop(name) for name in _MODEL_OPTIONS if name in options}
-    config, unused = transformers.AutoConfig.from_pretrained(
-        folder, return_unused_kwargs=True, trust_remote_code=trusts_code, **options
-    )
-    return {name: unused[name] for name in unused.keys() & options} | kept | {"config": config}
-
-
-def _choose_class(folder: str, trusts_code: bool, config: Any, model_class: Any) -> Any:
-    architecture = (config.architectures or [""])[0]
-    for auto_class, reference in getattr(config, "auto_map", {}).items() if trusts_code else ():
-        if auto_class == model_class.__name__ if model_class else str(reference).endswith(f".{architecture}"):
-            return transformers.dynamic_module_utils.get_class_from_dynamic_module(reference, folder)
-    if not model_class and not hasattr(transformers, architecture):
-        raise ValueError(f"unknown architecture {architecture!r}: pass a model_class, such as AutoModelForCausalLM")
-    # An auto class cannot load without a name.
-    if (classes := getattr(model_class, "_model_mapping", None)) is not None:
-        chosen: Any = classes[type(config)] if type(config) in classes else None
-        if getattr(chosen, "config_class", None) is not type(config):
-            raise ValueError(f"{model_class.__name__} has no single class for {config.model_type}: pass a concrete one")
-        return chosen
-    return model_class or getattr(transformers, architecture)
+def _at_revision(url: str, revision: str | None) -> str:
+    if revision is None:
+        return url
+    if "@" in url:
+        raise TypeError(f"{url} already names its revision")
+    return re.sub("(?i)^hf://[^/]+(/[^/]+)?", lambda match: f"{match[0]}@{quote(revision, safe='')}", url)
 
 
 def save_pretrained(
@@ -109,32 +94,23 @@ def save_pretrained(
     keep: int | None = None,
     group: dist.ProcessGroup | None = None,
     client: Client | None = None,
+    **options: Any,
 ) -> None:
-    """Saves a model, which may be sharded, with its configuration and tokenizer. See `safetensors.save`."""
-    with Group(group), tempfile.TemporaryDirectory(prefix="infinicache-") as folder:
-        is_special = getattr(model, "hf_quantizer", None) or hasattr(model, "peft_config")
-        if is_special or not isinstance(model, transformers.PreTrainedModel):
-            raise TypeError("expected a plain, unquantized PreTrainedModel; with an adapter, call merge_and_unload()")
-        config = copy.deepcopy(model.config)
-        config.architectures = [type(model).__name__.removeprefix("FSDP")]
-        config.dtype = model.dtype
-        for part in config, model.generation_config if model.can_generate() else None, tokenizer:
-            if part is not None:
-                part.save_pretrained(folder)
-        paths = filter(Path.is_file, Path(folder).rglob("*"))
-        files = {file.relative_to(folder).as_posix(): file.read_bytes() for file in paths}
-        # Other programs expect the names and shapes of the hub, which transformers changes when it loads.
-        tensors = transformers.core_model_loading.revert_weight_conversion(model, model.state_dict())
-        # Of tied weights, the first is stored.
-        tensors = dict(sorted(tensors.items(), key=lambda item: item[0] in model.all_tied_weights_keys))
-    safetensors.save(path, tensors, files=files, keep=keep, group=group, client=client)
+    """Stores what the `save_pretrained` of `model` and of `tokenizer`, which may be a processor, would write.
+
+    They write to a temporary directory, and `options` go to the model's. Only a model with `DTensor`s, as after
+    `fully_shard`, is written directly by all ranks of `group`. See `safetensors.save` for `keep`.
+    """
+    with Group(group) as ranks:
+        directory = agree(strip_scheme(path), None, ranks)
+        _pretrained_saver.save(or_default(client), directory, model, tokenizer, keep, ranks, options)
 
 
 class CheckpointCallback(transformers.TrainerCallback):
     """Copies each checkpoint of a `Trainer` to `path/STEP`, and the newest one back when a `Trainer` is created.
 
-    `checkpoint` is then its local directory, or None if there is none: pass that as `resume_from_checkpoint`. The last
-    `keep` checkpoints remain, by default `save_total_limit`, and also the best one.
+    `checkpoint` is the local directory of the newest, or None if there is none: pass that as `resume_from_checkpoint`.
+    The last `keep` checkpoints remain, by default `save_total_limit`, and also the best one.
     """
 
     def __init__(self, path: str, *, keep: int | None = None, client: Client | None = None) -> None:
@@ -142,56 +118,58 @@ class CheckpointCallback(transformers.TrainerCallback):
         self.checkpoint: str | None = None
         self._keep = keep
         self._steps = Steps(or_default(client), strip_scheme(path).rstrip("/"), _folder.LAYOUT)
-        self._has_looked = False
+        self._run: TrainerRun | None = None
 
     def on_init_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         if "://" in str(args.output_dir):
             raise ValueError(f"output_dir must be a local directory, not {args.output_dir}")
         self.checkpoint = None
+        run = TrainerRun(self._steps, Path(args.output_dir), self._keep or max(args.save_total_limit or 0, 0))
         with _world() as ranks:
-            if (step := ranks.once(self._steps.latest)) is not None:
-                if _folder.writes_for_disk(Path(args.output_dir), ranks):
-                    self._restore(args, step)
-                self.checkpoint = str(_local(args, step))
-        self._has_looked = True
+            if (step := run.start(ranks)) is not None:
+                self.checkpoint = str(run.folder(step))
+        self._run = run
 
-    def _restore(self, args: Any, step: int) -> None:
-        _folder.download(self._steps.client, f"{self._steps.directory}/{step}", _local(args, step))
-        file = _local(args, step) / "trainer_state.json"
-        state = json.loads(file.read_bytes())
-        if best := state.get("best_global_step"):
-            try:
-                if best != step:
-                    _folder.download(self._steps.client, f"{self._steps.directory}/{best}", _local(args, best))
-            except FileNotFoundError as error:
-                warnings.warn(f"the best checkpoint is missing: {error}", stacklevel=2)
-            else:
-                # The other host may have had another output_dir.
-                file.write_text(json.dumps(state | {"best_model_checkpoint": str(_local(args, best))}))
-
-    def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        # Either mistake would train from the start, and overwrite the run's checkpoints.
-        if not self._has_looked:
+    def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **_: Any) -> None:
+        # Each of these would train from the start, and overwrite the run's checkpoints.
+        if not self._run:
             raise ValueError("pass the CheckpointCallback to Trainer(callbacks=...), not to add_callback")
-        if self.checkpoint and not state.global_step:
+        if state.is_hyper_param_search and args.save_strategy != "no":
             raise ValueError(
-                f"{self._steps.directory} has checkpoints: pass resume_from_checkpoint=callback.checkpoint to train, "
-                "or use another path and output_dir"
+                f"the trials of a hyperparameter search cannot share {self._steps.directory}: "
+                'set save_strategy="no", or search without the CheckpointCallback'
             )
+        _adapters.expose_resized_base(model, self._steps.client)
+        self._follow()
+        with _world() as ranks:
+            if self._run.look(ranks) is not None and not state.global_step:
+                raise ValueError(
+                    f"{self._steps.directory} has checkpoints: pass resume_from_checkpoint=callback.checkpoint to the "
+                    "train of a new Trainer, or use another path and output_dir"
+                )
+
+    # A save after SIGTERM, or by another callback, comes without `on_save`. So the other events look for it.
+
+    def on_step_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        # Ranks notice a signal at different points of a step, and are in step only at its end.
+        if control.should_training_stop and _world().size == 1:
+            self.on_step_end(args, state, control)
+
+    on_pre_optimizer_step = on_step_begin
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        # A save has the number of the last finished step. A run may have thousands of others.
+        self._follow([state.global_step - 1, state.global_step])
+
+    on_epoch_end = on_train_end = on_step_end
 
     def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        step = state.global_step
-        with _world() as ranks:
-            if ranks.rank == 0:
-                save = StepSave(self._steps, step, self._keep or max(args.save_total_limit or 0, 0))
-            directory = f"{self._steps.directory}/{step}"
-            _folder.upload(self._steps.client, _local(args, step), directory, ranks, lambda: save.record())
-            ranks.once(lambda: save.rotate(state.best_global_step))
+        self._follow([state.global_step], state.global_step)
+
+    def _follow(self, steps: list[int] | None = None, saved: int | None = None) -> None:
+        if self._run and (step := self._run.follow(_world(), steps, saved)) is not None:
+            self.checkpoint = str(self._run.folder(step))
 
 
 def _world() -> Group:
     return Group(dist.group.WORLD if dist.is_initialized() else None)
-
-
-def _local(args: Any, step: int) -> Path:
-    return Path(args.output_dir, f"checkpoint-{step}")

@@ -26,6 +26,32 @@ MIB = 1 << 20
 TIMEOUT = 120
 
 
+class Killed(BaseException):
+    """Stands for the death of a process, which no handler of errors sees."""
+
+
+class Mortal(Client):
+    """A client that dies after `allowed` writes and deletes. Each of those is complete when the next starts."""
+
+    def __init__(self, allowed: int) -> None:
+        super().__init__()
+        self._allowed = allowed
+
+    def _change(self, start: Callable[[], Any]) -> Any:
+        self._allowed -= 1
+        if self._allowed < 0:
+            raise Killed
+        operation = start()
+        assert operation.poll(1000 * TIMEOUT)
+        return operation
+
+    def _put(self, *arguments: Any) -> Any:  # type: ignore[override]
+        return self._change(lambda: Client._put(self, *arguments))
+
+    def _delete(self, *arguments: Any) -> Any:  # type: ignore[override]
+        return self._change(lambda: Client._delete(self, *arguments))
+
+
 def until(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -33,6 +34,12 @@ def assert_same(found: Mapping[str, Any], expected: Mapping[str, Any]) -> None:
             assert_same(found[name], value)
         else:
             assert found[name] == value, name
+
+
+def contents(folder: str | Path) -> dict[str, bytes]:
+    """Returns the files below a directory, without the library's record."""
+    files = (file for file in Path(folder).rglob("*") if file.is_file() and file.name != ".infinicache.json")
+    return {file.relative_to(folder).as_posix(): file.read_bytes() for file in files}
 
 
 def mutations(data: bytes, count: int) -> Iterator[bytes]:

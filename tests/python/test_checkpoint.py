@@ -156,6 +156,14 @@ def test_write_back_needs_no_origin(cache: Cache, origin: Minio, monkeypatch: py
     assert_loads(FsspecReader("s3://origin/ckpt/outage"), tensors())
 
 
+def test_async_save_keeps_the_signs_of_views(path: str) -> None:
+    values = torch.polar(torch.ones(6), torch.arange(6.0))
+    state = {"conjugate": values.conj(), "negated": values.conj().imag}
+    saving: Any = dcp.async_save(state, storage_writer=Writer(path))
+    saving.result()
+    assert_loads(Reader(path), {name: view.resolve_conj().resolve_neg() for name, view in state.items()})
+
+
 def sharded(tensor: torch.Tensor, dimension: int) -> Any:
     return distribute_tensor(tensor, dist.init_device_mesh("cpu", (dist.get_world_size(),)), [Shard(dimension)])
 
@@ -165,9 +173,8 @@ def save_rows(path: str) -> None:
     dist.init_process_group("gloo")
     state = {"large": sharded(assorted()["large"], 0), "ones": torch.ones(8)}
     shard = sharded_tensor.Shard.from_tensor_and_offsets(torch.ones(2), [2 * dist.get_rank()], dist.get_rank())
-    # The package's staging must copy FSDP1's kind of sharded tensor too. That of PyTorch 2.13 refuses it.
-    if hasattr(Writer, "stage"):
-        state["ones"] = sharded_tensor.init_from_local_shards([shard], 8)
+    # The staging must copy FSDP1's kind of sharded tensor too.
+    state["ones"] = sharded_tensor.init_from_local_shards([shard], 8)
     saving: Any = dcp.async_save(state, storage_writer=Writer(path))
     state["large"].zero_()
     shard.tensor.zero_()

@@ -2,7 +2,9 @@
 
 import os
 import random
+import weakref
 from typing import Any
+from unittest import mock
 
 import pytest
 import torch
@@ -14,7 +16,9 @@ from samples import assert_same, assorted
 from torch.distributed._tensor import Replicate, Shard, distribute_tensor
 from torch.distributed.device_mesh import init_device_mesh
 
-from infinicache import Client, _blocks, _model_writer, _stream
+from infinicache import Client, _blocks, _model_writer, _stream, _tensors
+from infinicache._group import Group
+from infinicache._model import Model
 from infinicache.checkpoint import Reader, Writer
 from infinicache.safetensors import iterate, load, load_into, save
 
@@ -102,6 +106,67 @@ def load_random_slices(group: Any, path: str) -> None:
 def test_each_rank_gets_its_own_slices(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCAL_WORLD_SIZE", "2")
     run(load_random_slices, path)
+
+
+def iterate_in_order(group: Any, path: str) -> None:
+    _blocks.BLOCK_BYTES = 600
+    _stream.AHEAD_BYTES = 2000
+    torch.manual_seed(0)
+    tensors = {str(number): torch.rand(number * number) for number in range(30)}
+    save(path, tensors, group=group)
+    stored: Any = Model.open(path, None, None, Group(None)).tensors
+    order = random.Random(0).sample(list(tensors), len(tensors))
+    own = random.Random(group.rank())
+    # The ranks want the same sequence, parts of one, and sequences that contradict each other.
+    for names in order, [name for name in order if own.random() < 0.6], own.sample(order, 20):
+        with Group(group) as ranks:
+            wanted = [(name, stored[name]) for name in names]
+            found = dict(_stream.iterate(Client(), wanted, ranks, torch.device("cpu"), progress=False, is_ordered=True))
+        assert list(found) == names
+        assert_same(found, {name: tensors[name] for name in names})
+
+
+def test_ranks_get_tensors_in_their_own_order(path: str) -> None:
+    run(iterate_in_order, path)
+
+
+def share_large_tensors(group: Any, path: str) -> None:
+    _blocks.BLOCK_BYTES = MIB // 2
+    _stream.AHEAD_BYTES = MIB
+    lengths: list[int] = []
+    arenas: Any = weakref.WeakSet()
+    new_arena = _tensors._map
+    broadcast = Group.broadcast
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_tensors, "_map", lambda length: arenas.add(arena := new_arena(length)) or arena)
+        patch.setattr(Group, "broadcast", lambda *it: lengths.append(it[1].nbytes) or broadcast(*it))  # type: ignore[func-returns-value]
+        for name, tensor in iterate(path, group=group):
+            assert len(arenas) == 1 and torch.equal(tensor, weights()[name])
+            del tensor
+    assert lengths == [MIB // 2] * 48
+
+
+def test_large_tensors_are_broadcast_in_pieces_and_held_once(path: str) -> None:
+    save(path, weights())
+    run(share_large_tensors, path)
+
+
+@pytest.mark.parametrize(
+    ("backends", "bound", "given", "expected"),
+    [
+        ("cuda:nccl", "cuda:3", "cuda:1", ("cuda:3", "cuda:3")),
+        ("cuda:nccl", None, "cuda:1", ("cuda:1", "cuda:1")),
+        ("cuda:nccl", None, "cpu", ("cuda", "cuda")),
+        ("cpu:gloo,cuda:nccl", "cuda:3", "cpu", ("cpu", "cuda:3")),
+        ("cpu:gloo,cuda:gloo", None, "cuda:1", ("cpu", "None")),
+    ],
+)
+def test_devices_of_a_group(backends: str, bound: Any, given: str, expected: Any, monkeypatch: Any) -> None:
+    """This covers only the choice, because the tests have no GPU."""
+    monkeypatch.setattr(dist, "get_backend_config", lambda _: backends)
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
+    ranks = Group(mock.Mock(dist.ProcessGroup, bound_device_id=bound and torch.device(bound)), torch.device(given))
+    assert (str(ranks.device), str(ranks.gpu)) == expected
 
 
 def fail_in_one_rank(group: Any, path: str) -> None:

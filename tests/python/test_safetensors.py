@@ -92,6 +92,17 @@ def test_tied_weights(client: Client, path: str) -> None:
     assert tied.tolist() == [1] * 4
 
 
+def test_views_of_a_stored_tensor(client: Client, path: str) -> None:
+    client.put(path, reference.save({"whole": torch.ones(4, 4)}))
+    memory = torch.zeros(8, 4)
+    whole = memory[2:6]
+    load_into(path, {"rows": whole[:2], "whole": whole, "columns": whole.T[1:]})
+    assert memory.sum() == whole.sum() == 16
+    for whole, outside in (memory[2:6], memory[5:7]), (memory[::2], memory[1]):
+        with pytest.raises(KeyError):
+            load_into(path, {"whole": whole, "outside": outside})
+
+
 def test_bad_target_changes_nothing(client: Client, path: str) -> None:
     client.put(path, reference.save({"a": torch.ones(4), "b": torch.ones(4)}))
     good = torch.zeros(4)

@@ -1,14 +1,13 @@
 """The files beside a saved model, its rotation, and the command that checks it."""
 
-from pathlib import Path
+import json
 from typing import Any
 
 import pytest
 import torch
-from samples import assorted
+from samples import assorted, contents
 
-from infinicache import Client, _config_files, _folder, check
-from infinicache._group import Group
+from infinicache import Client, check, fetch_directory
 from infinicache._model import Model
 from infinicache.safetensors import save
 
@@ -22,14 +21,15 @@ class KilledBeforeIndex(Client):
 
 
 def config_files(path: str) -> dict[str, bytes]:
-    return _config_files.read(Model.open(path, None, None, Group(None)))
+    with fetch_directory(path, exclude="*.safetensors") as folder:
+        return contents(folder)
 
 
 def test_configuration_belongs_to_the_weights_unless_the_user_edits_it(client: Client, path: str) -> None:
     files = {"config.json": b"1", "tokenizer.json": b"", "1_Pooling/config.json": b""}
     save(path, WEIGHTS, files=files)
-    client.put_many({f"{path}/optimizer.pt": b"", f"{path}/10/config.json": b""})
-    assert config_files(path).keys() == {*files, "model.safetensors.index.json"}
+    client.put(f"{path}/notes.txt", b"")
+    assert config_files(path).keys() == {*files, "notes.txt", "model.safetensors.index.json"}
     with pytest.raises(OSError, match="killed"):
         save(path, WEIGHTS, files={"config.json": b"2"}, client=KilledBeforeIndex())
     with pytest.raises(OSError, match="another save"):
@@ -53,6 +53,25 @@ def test_files_of_an_earlier_save_do_not_join_a_later_one(client: Client, path: 
     assert config_files(path)["config.json"] == b"2"
 
 
+def test_directory_has_the_shards_of_one_save(client: Client, path: str) -> None:
+    def names(source: str) -> set[str]:
+        with fetch_directory(source) as folder:
+            return set(contents(folder))
+
+    client.put_many({f"{path}/notes.txt": b"", f"{path}/2/config.json": b""})
+    for step in 1, 2:
+        with pytest.raises(OSError, match="killed"):
+            save(f"{path}/{step}", WEIGHTS, client=KilledBeforeIndex())
+    with pytest.raises(FileNotFoundError, match="interrupted"):
+        names(f"{path}/1")
+    save(f"{path}/1", WEIGHTS)
+    [shard] = json.loads(client.get(f"{path}/1/model.safetensors.index.json"))["weight_map"].values()
+    assert names(path) == {"notes.txt", f"1/{shard}", "1/model.safetensors.index.json"}
+    client.delete_many(file.path for file in client.list(f"{path}/1/model-"))
+    with pytest.raises(FileNotFoundError, match=f"{shard}.*evicted"):
+        names(f"{path}/1")
+
+
 def test_keep(client: Client, path: str) -> None:
     client.put(f"{path}/0/model-00001-of-00002.safetensors", b"in progress")
     for step in 1, 2, 10:
@@ -60,15 +79,6 @@ def test_keep(client: Client, path: str) -> None:
     assert {file.path.split("/")[2] for file in client.list(path)} == {"0", "2", "10"}
     with pytest.raises(ValueError, match="must be a step"):
         save(f"{path}/final", WEIGHTS, keep=2)
-
-
-@pytest.mark.parametrize("name", ["../outside", "/outside", "absent"])
-def test_bad_manifest_changes_nothing_on_the_disk(client: Client, path: str, tmp_path: Path, name: str) -> None:
-    (tmp_path / "checkpoint/old").mkdir(parents=True)
-    client.put(f"{path}/{_folder.MANIFEST}", b'{"files": ["%s"]}' % name.encode())
-    with pytest.raises(FileNotFoundError if name == "absent" else ValueError):
-        _folder.download(client, path, tmp_path / "checkpoint")
-    assert [file.name for file in tmp_path.rglob("*")] == ["checkpoint", "old"]
 
 
 def test_check_finds_a_wrong_tensor(path: str, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:

@@ -16,6 +16,7 @@ use crate::{
     outcome::{Failure, Output, describe},
     runtime::{ProcessLocal, runtime},
     slow_path,
+    source::{Source, SourceOptions},
 };
 
 /// The limit on a client's bytes in transit.
@@ -243,7 +244,7 @@ impl Connection {
             slow_path::observe(&bucket);
             let _ = time::timeout(RELEASE_TIMEOUT, released.recv()).await;
             let etag = etag.map_err(|it| Failure::of_write(it, options.if_absent))?;
-            Ok(Output::Etag(etag))
+            Ok(Output::Text(etag))
         })
     }
 
@@ -320,6 +321,10 @@ impl Connection {
         })
     }
 
+    fn source(&self, py: Python<'_>, name: String, options: SourceOptions) -> PyResult<Source> {
+        Source::new(py, &self.client(py)?, name, options)
+    }
+
     fn buckets(&self, py: Python<'_>) -> PyResult<Operation> {
         let client = self.client(py)?;
         Operation::start(py, "/", Exports::default(), async move {
@@ -364,7 +369,7 @@ impl Upload {
             let etag = writer.ok_or(Failure::UploadEnded)?.finish().await;
             slow_path::observe(&bucket);
             let etag = etag.map_err(|it| Failure::of_write(it, if_absent))?;
-            Ok(Output::Etag(etag))
+            Ok(Output::Text(etag))
         })
     }
 }

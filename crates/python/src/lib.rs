@@ -9,17 +9,21 @@
 //! - `slow_path`: the warning about unreachable nodes;
 //! - `operation`: a running request, which Python waits for or cancels;
 //! - `completions`: wakes an asyncio loop when operations end;
-//! - `connection`: starts operations.
+//! - `source`: the operations of a directory; `files`: its files in memory;
+//! - `connection`: starts all other operations.
 
 #![cfg(feature = "extension")]
 
 mod completions;
 mod connection;
+#[cfg(target_os = "linux")]
+mod files;
 mod memory;
 mod operation;
 mod outcome;
 mod runtime;
 mod slow_path;
+mod source;
 
 use infinicache_client::load;
 use pyo3::prelude::*;
@@ -41,5 +45,12 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<connection::Reader>()?;
     module.add_class::<connection::Upload>()?;
     module.add_class::<operation::Operation>()?;
+    module.add_class::<source::OriginRequest>()?;
+    module.add_class::<source::Source>()?;
+    #[cfg(target_os = "linux")]
+    {
+        module.add_class::<files::OpenWatch>()?;
+        module.add_function(wrap_pyfunction!(files::memory_file, module)?)?;
+    }
     module.add_function(wrap_pyfunction!(memory::crc32, module)?)
 }

@@ -101,6 +101,14 @@ impl Operation {
         }
     }
 
+    /// Returns whether the request has ended, after waiting for that up to `timeout_ms`.
+    fn poll(&mut self, py: Python<'_>, timeout_ms: u64) -> PyResult<bool> {
+        let Task { runtime, ended, .. } = self.task.get()?;
+        let timeout = Duration::from_millis(timeout_ms);
+        let waiting = async { time::timeout(timeout, ended.changed()).await };
+        Ok(py.detach(|| runtime.block_on(waiting)).is_ok())
+    }
+
     /// Stops the request. Nothing writes to its buffers after this returns.
     fn cancel(&mut self) {
         self.task = ProcessLocal::EMPTY;

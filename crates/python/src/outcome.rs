@@ -1,6 +1,6 @@
 //! The results and errors of operations, which become Python objects only on a Python thread.
 
-use std::{error::Error as _, time::UNIX_EPOCH};
+use std::{error::Error as _, io, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 use infinicache_client::{Error, ErrorKind, ObjectInfo, ObjectPage};
@@ -19,7 +19,7 @@ pub(crate) type Outcome = Result<Output, Failure>;
 pub(crate) enum Output {
     Nothing,
     Size(u64),
-    Etag(String),
+    Text(String),
     Names(Vec<String>),
     Contents(Bytes),
     Info(ObjectInfo),
@@ -51,7 +51,7 @@ impl Output {
         match self {
             Self::Nothing => Ok(py.None().into_bound(py)),
             Self::Size(size) => size.into_bound_py_any(py),
-            Self::Etag(etag) => etag.into_bound_py_any(py),
+            Self::Text(text) => text.into_bound_py_any(py),
             Self::Names(names) => names.into_bound_py_any(py),
             Self::Contents(contents) => new_bytes(py, &contents),
             Self::Info(info) => class("ObjectInfo")?.call1(fields(info)),
@@ -100,6 +100,11 @@ impl Failure {
                 }
                 ErrorKind::Unreachable => {
                     PyConnectionError::new_err(arguments(Errno::NOTCONN, describe(&error)))
+                }
+                ErrorKind::Io => {
+                    let cause = error.source().and_then(|it| it.downcast_ref::<io::Error>());
+                    let errno = cause.and_then(Errno::from_io_error).unwrap_or(Errno::IO);
+                    PyOSError::new_err(arguments(errno, describe(&error)))
                 }
                 kind => PyOSError::new_err(arguments(errno(kind), describe(&error))),
             },

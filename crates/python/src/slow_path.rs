@@ -16,7 +16,11 @@ static HAS_WARNED: AtomicBool = AtomicBool::new(false);
 
 /// Records how the transfers of `bucket` have gone. It needs no GIL.
 pub(crate) fn observe(bucket: &Bucket) {
-    if bucket.found_nodes_unreachable() {
+    record(bucket.found_nodes_unreachable());
+}
+
+pub(crate) fn record(found_nodes_unreachable: bool) {
+    if found_nodes_unreachable {
         IS_SLOW.store(true, Relaxed);
     }
 }

@@ -1,24 +1,26 @@
-"""Loading, saving and training with the real transformers."""
+"""Loading and saving with the real transformers."""
 
-import functools
+import gc
 import json
-import os
 from pathlib import Path
 from typing import Any
 
+import peft
 import pytest
 import safetensors.torch as reference
 import torch
 import torch.distributed as dist
 import transformers
-from harness import CHAT_MODEL, chat_model, recipe
+from harness import CHAT_MODEL, MIB, Cache, chat_model, recipe
 from mirrored import Mirror
 from ranks import job, wait
-from samples import assert_same
+from samples import assert_same, contents
+from torch.distributed.fsdp import fully_shard
 
-from infinicache import Client
+from infinicache import Client, fetch_directory
+from infinicache._source import Source
 from infinicache.safetensors import load
-from infinicache.transformers import CheckpointCallback, from_pretrained, save_pretrained
+from infinicache.transformers import from_pretrained, save_pretrained
 
 pytestmark = pytest.mark.usefixtures("patient_saves")
 SIZES = {"vocab_size": 32, "hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 1}
@@ -77,57 +79,248 @@ def test_same_tensors_as_the_own_save_of_transformers(path: str, tmp_path: Path,
     assert_same(from_pretrained(path)[0].state_dict(), model.state_dict())
 
 
-def training(folder: Path, steps: int, **options: Any) -> dict[str, Any]:
-    options |= {"max_steps": steps, "save_steps": 1, "per_device_train_batch_size": 2, "use_cpu": True}
-    arguments = transformers.TrainingArguments(str(folder), lr_scheduler_type="constant", report_to=[], **options)
-    data = [{"input_ids": [number, 1, 2], "labels": [number, 1, 2]} for number in range(32)]
-    return {"model": tiny_model(), "arguments": arguments, "data": data}
+def upload(folder: Path, path: str) -> None:
+    Client().put_many({f"{path}/{name}": data for name, data in contents(folder).items()})
 
 
-def train(path: str, folder: Path, steps: int) -> Any:
-    variables = training(folder, steps, save_total_limit=2)
-    exec(recipe("frameworks", "Trainer").replace("ckpt/run-1", path), variables)
-    return variables
+def edit(file: Path, **fields: Any) -> None:
+    changed = json.loads(file.read_text()) | fields
+    file.write_text(json.dumps({name: value for name, value in changed.items() if value is not None}))
 
 
-def steps_in(path: str) -> set[str]:
-    return {prefix.split("/")[-2] for prefix in Client().list_page(f"{path}/", delimiter="/").prefixes}
+def with_adapter(model: Any) -> Any:
+    return peft.get_peft_model(model, peft.LoraConfig(target_modules=["q_proj"], init_lora_weights=False))
 
 
-def interrupt_and_resume(path: str, folder: Path, size: int) -> None:
-    rank = 0
-    pytest.MonkeyPatch().setattr("infinicache._background.LOOKUP_TIMEOUT", 60)
-    if size > 1:
-        dist.init_process_group("gloo")
-        rank = dist.get_rank()
-        os.environ.update(RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE=str(size), LOCAL_WORLD_SIZE=str(size))
-        os.environ.update(MASTER_ADDR="127.0.0.1")
-    expected = train(f"{path}/whole", folder / "whole", 5)["model"].state_dict()
-    # The ranks have disks of their own, then one in common, and then their own again.
-    train(f"{path}/run", folder / f"first-{rank}", 3)
-    assert train(f"{path}/run", folder / "second", 4)["callback"].checkpoint == str(folder / "second/checkpoint-3")
-    assert_same(train(f"{path}/run", folder / f"third-{rank}", 5)["model"].state_dict(), expected)
-    assert_same(from_pretrained(f"{path}/run/5")[0].state_dict(), expected)
-    assert steps_in(f"{path}/run") == {"4", "5"}
+def assert_equal_models(found: Any, expected: Any) -> None:
+    assert type(found).__name__ == type(expected).__name__
+    assert_same(found.state_dict(), expected.state_dict())
+    assert found.config.to_diff_dict() == expected.config.to_diff_dict()
+    assert getattr(found, "generation_config", None) == getattr(expected, "generation_config", None)
 
 
-@pytest.mark.parametrize("size", [1, 2])
-def test_trainer_resumes_on_other_hosts(path: str, tmp_path: Path, size: int) -> None:
-    with job(size, interrupt_and_resume, f"ckpt/{path}", tmp_path, size) as ranks:
+@pytest.fixture
+def fetched(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The name of each file that is fetched."""
+    names: list[str] = []
+    fill = Source.fill
+
+    def record(source: Source, files: Any, folder: str) -> None:
+        names.extend(file["name"] for file in files)
+        fill(source, files, folder)
+
+    monkeypatch.setattr(Source, "fill", record)
+    return names
+
+
+@pytest.mark.parametrize(
+    ("options", "weights"),
+    [
+        ({}, "model.safetensors"),
+        (dict.fromkeys(["config", "generation_config", "gguf_file", "token", "variant"]), "model.safetensors"),
+        ({"use_safetensors": False}, "pytorch_model.bin"),
+        ({"variant": "ema"}, "model.ema-*"),
+        ({"subfolder": "other"}, "other/model.safetensors"),
+        ({"subfolder": "named"}, "named/weights.safetensors"),
+        ({"device_map": {"model": "disk", "lm_head": "cpu"}}, "model.safetensors"),
+    ],
+)
+def test_transformers_chooses_the_files(path: str, tmp_path: Path, fetched: Any, options: Any, weights: str) -> None:
+    model = tiny_model()
+    model.generation_config.eos_token_id = [2, 9]
+
+    def changed() -> Any:
+        model.lm_head.weight.data += 1
+        return model
+
+    changed().save_pretrained(tmp_path)
+    changed().save_pretrained(tmp_path, variant="ema", max_shard_size="1KB")
+    torch.save(changed().state_dict(), tmp_path / "pytorch_model.bin")
+    for subfolder in "other", "named":
+        changed().save_pretrained(tmp_path / subfolder)
+    reference.save_file(changed().state_dict(), tmp_path / "named/weights.safetensors")
+    edit(tmp_path / "named/config.json", transformers_weights="weights.safetensors")
+    for name in "LICENSE.txt", "predictions.json", "vocab_notes.txt", "optimizer.pt":
+        (tmp_path / name).write_text("unrelated")
+    upload(tmp_path, path)
+    Client().put(f"{path}/../outside", b"")
+
+    found, tokenizer = from_pretrained(path, **options)
+    expected = transformers.LlamaForCausalLM.from_pretrained(tmp_path, **options)
+    gc.collect()
+    words = torch.tensor([[3, 4, 5]])
+    assert torch.equal(found(words).logits, expected(words).logits)
+    assert found.generation_config.eos_token_id == [2, 9] and tokenizer is None
+    others = [name for name in fetched if not name.endswith("config.json") and ".index." not in name]
+    assert sorted(others) == sorted(file.relative_to(tmp_path).as_posix() for file in tmp_path.glob(weights))
+
+
+def test_discarded_round_changes_no_new_layer(path: str, tmp_path: Path, monkeypatch: Any) -> None:
+    tiny_model().save_pretrained(tmp_path)
+    upload(tmp_path, path)
+    # Without guesses, the last round is discarded only after the new head has got its values.
+    monkeypatch.setattr("infinicache._pretrained_loader.Load._fetch", lambda *_: None)
+    kind = transformers.LlamaForCausalLM
+    options: dict[str, Any] = {"vocab_size": 40, "ignore_mismatched_sizes": True}
+    torch.manual_seed(1)
+    expected = kind.from_pretrained(tmp_path, **options)
+    torch.manual_seed(1)
+    assert_equal_models(from_pretrained(path, kind, **options)[0], expected)
+
+
+def test_part_of_a_composite_model_and_mixed_dtypes(path: str, tmp_path: Path) -> None:
+    vision = {"hidden_size": 8, "intermediate_size": 8, "num_attention_heads": 2, "image_size": 8, "patch_size": 4}
+    config = transformers.CLIPConfig(text_config=SIZES | HEADS, vision_config=vision)
+    transformers.CLIPModel(config).save_pretrained(tmp_path / "clip")
+    (model := tiny_model().bfloat16()).save_pretrained(tmp_path / "mixed")
+    edit(tmp_path / "mixed/config.json", dtype=None)
+    mixed = {name: tensor.float() if "norm" in name else tensor for name, tensor in model.state_dict().items()}
+    reference.save_file(mixed, tmp_path / "mixed/model.safetensors")
+    upload(tmp_path, path)
+    for name, kind in ("clip", transformers.CLIPTextModel), ("mixed", transformers.AutoModelForCausalLM):
+        assert_equal_models(from_pretrained(f"{path}/{name}", kind)[0], kind.from_pretrained(tmp_path / name))
+
+
+def test_adapters(path: str, tmp_path: Path) -> None:
+    auto = transformers.AutoModelForCausalLM
+    tiny_model().save_pretrained(tmp_path / "base")
+    (tuned := with_adapter(auto.from_pretrained(tmp_path / "base"))).save_pretrained(tmp_path / "alone")
+    for _ in range(2):
+        save_pretrained(f"{path}/alone", tuned)
+    assert contents(fetch_directory(f"{path}/alone")) == contents(tmp_path / "alone")
+    expected = auto.from_pretrained(tmp_path / "alone")
+    assert_equal_models(from_pretrained(f"{path}/alone", auto)[0], expected)
+    with pytest.raises(FileNotFoundError, match="adapter.*model_class"):
+        from_pretrained(f"{path}/alone")
+
+    for model in tiny_model(), tuned:
+        save_pretrained(f"{path}/both", model)
+    assert_same((both := from_pretrained(f"{path}/both")[0]).state_dict(), expected.state_dict())
+    assert both.peft_config["default"].base_model_name_or_path in (str(tmp_path / "base"), both.name_or_path)
+    with pytest.raises(ValueError, match="is an adapter"):
+        from_pretrained(f"{path}/both/adapter_model.safetensors")
+
+    Client().put(f"{path}/alone/config.json", (tmp_path / "base/config.json").read_bytes())
+    with pytest.raises(OSError, match=f"no file named model.safetensors.*{path}/alone.*has an adapter"):
+        from_pretrained(f"{path}/alone")
+
+
+def test_adapter_of_a_base_in_a_bucket(path: str) -> None:
+    save_pretrained(f"{path}/base", tiny_model())
+    save_pretrained(f"{path}/tuned", tuned := with_adapter(from_pretrained(f"{path}/base")[0]).eval())
+    words = torch.tensor([[3, 4, 5]])
+    assert torch.equal(from_pretrained(f"{path}/tuned")[0](words).logits, tuned(words).logits)
+    (resized := from_pretrained(f"{path}/base")[0]).resize_token_embeddings(40)
+    save_pretrained(f"{path}/resized", with_adapter(resized))
+    assert load(f"{path}/resized")["base_model.model.model.embed_tokens.weight"].shape == (40, 8)
+
+
+def test_save_without_a_tokenizer_keeps_the_stored_one(path: str) -> None:
+    save_pretrained(path, tiny_model(), transformers.AutoTokenizer.from_pretrained(CHAT_MODEL))
+    save_pretrained(path, tiny_model().half())
+    model, tokenizer = from_pretrained(path)
+    assert model.dtype == torch.float16 and tokenizer.chat_template
+
+
+def test_weights_under_another_name(path: str, tmp_path: Path) -> None:
+    (model := tiny_model()).save_pretrained(tmp_path)
+    (tmp_path / "model.safetensors").rename(tmp_path / "mine.safetensors")
+    upload(tmp_path, path)
+    assert_same(from_pretrained(path)[0].state_dict(), model.state_dict())
+    Client().put(f"{path}/model.safetensors", reference.save({"other": torch.ones(1)}))
+    assert_same(from_pretrained(f"{path}/mine.safetensors")[0].state_dict(), model.state_dict())
+    with pytest.raises(ValueError, match="does not have the weights of a LlamaForCausalLM"):
+        from_pretrained(f"{path}/model.safetensors")
+    with pytest.raises(ValueError, match="not an index"):
+        from_pretrained(f"{path}/config.json")
+
+
+def test_saved_model_has_its_code(path: str, tmp_path: Path) -> None:
+    tiny_model().save_pretrained(tmp_path)
+    classes = {"AutoConfig": "settings.OwnConfig", "AutoModelForCausalLM": "layers.Own"}
+    edit(tmp_path / "config.json", model_type="own", architectures=["Own"], auto_map=classes)
+    code = "from transformers import LlamaConfig\nclass OwnConfig(LlamaConfig):\n    model_type = 'own'\n"
+    (tmp_path / "settings.py").write_text(code)
+    code = "from transformers import LlamaForCausalLM\nfrom .settings import OwnConfig\n"
+    (tmp_path / "layers.py").write_text(f"{code}class Own(LlamaForCausalLM):\n    config_class = OwnConfig\n")
+    upload(tmp_path, f"{path}/first")
+    save_pretrained(f"{path}/second", model := from_pretrained(f"{path}/first", trust_remote_code=True)[0])
+    assert_equal_models(from_pretrained(f"{path}/second", trust_remote_code=True)[0], model)
+    with pytest.raises(ValueError, match="trust_remote_code=True"):
+        from_pretrained(f"{path}/second")
+
+
+def test_quantized_model(path: str, tmp_path: Path) -> None:
+    sizes = SIZES | {"hidden_size": 32, "intermediate_size": 32}
+    model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes, **HEADS))
+    model.config.quantization_config = {"quant_method": "bitnet"}
+    tensors = model.state_dict()
+    for name in [name for name in tensors if name.endswith("proj.weight")]:
+        tensors[name] = torch.randint(0, 3, (8, 32), dtype=torch.uint8)
+        tensors[f"{name}_scale"] = torch.rand(1)
+    model.save_pretrained(tmp_path, state_dict=tensors)
+    upload(tmp_path, f"{path}/first")
+    expected = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
+    assert expected.is_quantized
+    save_pretrained(f"{path}/second", from_pretrained(f"{path}/first")[0])
+    assert_same(from_pretrained(f"{path}/second")[0].state_dict(), expected.state_dict())
+
+
+def test_processor(path: str, fetched: list[str]) -> None:
+    tokenizer = transformers.AutoTokenizer.from_pretrained(CHAT_MODEL)
+    processor = transformers.Wav2Vec2Processor(transformers.Wav2Vec2FeatureExtractor(sampling_rate=123), tokenizer)
+    save_pretrained(path, tiny_model(), processor)
+    found = from_pretrained(path, transformers.AutoProcessor)[0]
+    assert (type(found), found.feature_extractor.sampling_rate) == (type(processor), 123)
+    assert not [name for name in fetched if name.endswith(".safetensors")]
+
+
+def test_wrappers_and_shared_layers(path: str) -> None:
+    model = tiny_model()
+    save_pretrained(path, torch.compile(model, backend="eager"))
+    with pytest.raises(TypeError, match="DataParallel.*pass its module"):
+        save_pretrained(path, torch.nn.DataParallel(model))
+    shared = tiny_model()
+    shared.model.layers[0].mlp.up_proj = shared.model.layers[0].mlp.gate_proj
+    with pytest.raises(RuntimeError, match="shared tensors"):
+        save_pretrained(path, shared)
+    assert_same(from_pretrained(path)[0].state_dict(), model.state_dict())
+
+
+def test_unrelated_file_stops_no_load_while_the_hub_is_down(mirror: Mirror, tmp_path: Path) -> None:
+    (model := tiny_model()).save_pretrained(tmp_path)
+    mirror.hub.add("acme/licensed", contents(tmp_path) | {"LICENSE.txt": b"text"}).commit({}, "empty")
+    with pytest.raises(FileNotFoundError):
+        from_pretrained("hf://acme/licensed", revision="empty")
+    patterns = [f"hf://acme/licensed/*.{end}" for end in ("json", "safetensors")]
+    mirror.cache.run("warm", "--mirror-url", mirror.url, *patterns)
+    with mirror.hub.down():
+        assert_same(from_pretrained("hf://acme/licensed")[0].state_dict(), model.state_dict())
+
+
+def load_and_save_in_ranks(path: str, client: Client) -> None:
+    dist.init_process_group("gloo")
+    group = dist.group.WORLD
+    model, _ = from_pretrained(f"{path}/first", group=group, client=client)
+    # Any rank may save by itself.
+    save_pretrained(f"{path}/rank-{dist.get_rank()}", tiny_model(), client=client)
+    mlp = model.model.layers[0].mlp
+    mlp.up_proj = mlp.gate_proj
+    expected = {name: tensor.clone() for name, tensor in model.state_dict().items()}
+    fully_shard(model, mesh=dist.init_device_mesh("cpu", (3,)))
+    save_pretrained(f"{path}/second", model, group=group, client=client)
+    assert "lm_head.weight" not in load(f"{path}/second", select=lambda *_: slice(0), client=client)
+    assert_same(from_pretrained(f"{path}/second", group=group, client=client)[0].state_dict(), expected)
+    assert_same(load(f"{path}/rank-{dist.get_rank()}", client=client), tiny_model().state_dict())
+    model.extra = torch.nn.Linear(1, 1)
+    with pytest.raises((ValueError, RuntimeError), match="a load would not restore extra"):
+        save_pretrained(f"{path}/third", model, group=group, client=client)
+
+
+def test_ranks_share_a_load_and_save_a_sharded_model(own_cache: Cache, path: str) -> None:
+    config = transformers.LlamaConfig(**SIZES | {"vocab_size": MIB}, **HEADS, tie_word_embeddings=True)
+    save_pretrained(f"{path}/first", transformers.LlamaForCausalLM(config), client=own_cache.client())
+    with job(3, load_and_save_in_ranks, path, own_cache.client()) as ranks:
         wait(ranks)
-
-
-def test_best_checkpoint_survives_and_a_run_is_never_overwritten(path: str, tmp_path: Path) -> None:
-    def new_trainer(host: str, steps: int) -> Any:
-        options = {"eval_strategy": "steps", "eval_steps": 1, "load_best_model_at_end": True}
-        model, arguments, data = training(tmp_path / host, steps, metric_for_best_model="score", **options).values()
-        new = functools.partial(transformers.Trainer, model, arguments, train_dataset=data, eval_dataset=data)
-        return new(callbacks=[callback], compute_metrics=lambda _: {"score": 1})
-
-    callback = CheckpointCallback(path, keep=1)
-    new_trainer("first", 3).train()
-    with pytest.raises(ValueError, match="resume_from_checkpoint"):
-        new_trainer("second", 4).train()
-    (trainer := new_trainer("third", 4)).train(resume_from_checkpoint=callback.checkpoint)
-    assert steps_in(path) == {"1", "4"}
-    assert_same(trainer.model.state_dict(), load(f"{path}/1"))
+    # Two loads of 32 MiB. Hedged reads add up to half on a busy machine.
+    assert own_cache.sent_by_nodes() < 1.7 * 64 * MIB

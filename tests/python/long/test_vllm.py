@@ -26,14 +26,10 @@ FLAGS = (
     '--kv-cache-memory-bytes 16777216 -cc {"custom_ops":["none"]} --worker-extension-cls vllm_worker.Extension'
 )
 VARIABLES = {
-    "DO_NOT_TRACK": "1",
     "HF_HUB_OFFLINE": "0",
     "TORCHDYNAMO_DISABLE": "1",
     "VLLM_CPU_OMP_THREADS_BIND": "nobind",
-    "VLLM_HOST_IP": "127.0.0.1",
-    "VLLM_NO_USAGE_STATS": "1",
     "VLLM_SERVER_DEV_MODE": "1",
-    "VLLM_TARGET_DEVICE": "cpu",
 }
 SIZE = (CHAT_MODEL / "model.safetensors").stat().st_size
 
