@@ -7,6 +7,7 @@ import mmap
 import os
 import pickle
 import random
+import re
 import resource
 import signal
 import subprocess
@@ -43,6 +44,14 @@ def fetched_bytes(source: str, folder: Path, **options: Any) -> int:
     totals = [0]
     fetch_directory(source, folder, progress=lambda _done, total: totals.append(total), **options)
     return totals[-1]
+
+
+def forward(url: str, request: Any) -> Any:
+    """Returns the reply of the server in `url`."""
+    with closing(http.client.HTTPConnection(url.split("/")[2], timeout=TIMEOUT)) as connection:
+        connection.request(request.method, re.sub("^http://[^/]+", "", request.target), headers=request.headers)
+        response = connection.getresponse()
+        return Reply(response.status, {name.title(): value for name, value in response.getheaders()}, response.read())
 
 
 def test_only_changed_files_are_fetched(client: Client, path: str, tmp_path: Path) -> None:
@@ -232,16 +241,13 @@ def test_fetch_starts_again_if_a_file_changes(cache: Cache, client: Client, path
     client.put(f"{path}/a", b"new")
     [new] = client.list(path)
 
-    def forward(request: Any) -> Any:
-        connection = http.client.HTTPConnection(cache.url.removeprefix("http://"), timeout=TIMEOUT)
-        with closing(connection):
-            connection.request(request.method, request.target, headers=request.headers)
-            response = connection.getresponse()
-            body = response.read().replace(new.etag.strip('"').encode(), old.etag.strip('"').encode())
-            return Reply(response.status, {name.title(): value for name, value in response.getheaders()}, body)
+    def answer(request: Any) -> Any:
+        reply = forward(cache.url, request)
+        reply.body = reply.body.replace(new.etag.strip('"').encode(), old.etag.strip('"').encode())
+        return reply
 
     with Sandbox() as sandbox:
-        stale = Client(Server(sandbox, Network(), forward).url)
+        stale = Client(Server(sandbox, Network(), answer).url)
         for folder in tmp_path / "model", None:
             assert contents(fetch_directory(path, folder, client=stale)) == {"a": b"new"}
 
@@ -292,6 +298,31 @@ def test_hub_as_fallback_is_asked_for_few_links(mirror: Mirror, tmp_path: Path, 
             )
         assert contents(folder) == model(5) and len(warnings) == 1
         assert len([request for request in sent if request.status == 302]) == links
+
+
+def test_mirror_fails_after_the_listing(mirror: Mirror, tmp_path: Path) -> None:
+    mirror.hub.add("acme/midway", model(7))
+
+    def answer(request: Any) -> Any:
+        return Reply(503) if request.method == "GET" and "/resolve/" in request.path else forward(mirror.url, request)
+
+    with Sandbox() as sandbox, pytest.warns(RuntimeWarning, match="unreachable") as warnings:
+        client = Client(mirror_url=Server(sandbox, Network(), answer).url, fallback={"hf": mirror.hub.url}, timeout=5)
+        assert contents(fetch_directory("hf://acme/midway", tmp_path / "model", client=client)) == model(7)
+    assert len(warnings) == 1
+
+
+def test_hub_behind_a_proxy(mirror: Mirror, monkeypatch: pytest.MonkeyPatch) -> None:
+    mirror.hub.add("acme/proxied", files := {"model.safetensors": b"weights"})
+    client = Client(mirror_url=closed_port(), fallback={"hf": mirror.hub.url}, timeout=3)
+    with Sandbox() as sandbox, pytest.warns(RuntimeWarning, match="unreachable"):
+        proxy = Server(sandbox, Network(), lambda request: forward(request.target, request))
+        for name, value in {"HTTP_PROXY": proxy.url, "NO_PROXY": "", "no_proxy": ""}.items():
+            monkeypatch.setenv(name, value)
+        assert contents(fetch_directory("hf://acme/proxied", client=client)) == files
+    assert {request.headers["host"] for request in proxy.requests} == {
+        server.address for server in mirror.hub.servers[:2]
+    }
 
 
 def test_origin_as_fallback(origin: Minio, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
