@@ -83,8 +83,8 @@ class Load:
 
         model = result[0] if self._options.get("output_loading_info") else result
         self._rename(model, tokenizer)
-        # Offloaded layers are read from the files again. Some tokenizers copy theirs when they are saved.
-        if "disk" in getattr(model, "hf_device_map", {}).values() or not isinstance(model, torch.nn.Module):
+        # Offloaded layers are read from the files again, and tokenizers and processors may copy theirs in a save.
+        if "disk" in (getattr(model, "hf_device_map", None) or {}).values() or not is_model_class(model_class):
             users = [model, tokenizer]
         else:
             directory.free(directory.fetched - before_weights)
