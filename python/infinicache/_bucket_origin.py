@@ -14,11 +14,11 @@ from ._types import ObjectInfo, Page
 def for_load(client: Client, path: str, has_switched: bool = False) -> Client:
     """Returns the client for one load of `BUCKET/KEY`, which uses the bucket's fallback if it has one."""
     url = client._sources.fallback.get(path.partition("/")[0])
-    return FailoverClient(client, BucketOrigin(url), has_switched) if url else client
+    return FailoverClient(client, _BucketOrigin(url), has_switched) if url else client
 
 
-class BucketOrigin:
-    """The files at an fsspec URL, under their paths in the cache."""
+class _BucketOrigin:
+    """The files at an fsspec URL, under their paths in the cache. Pickles of all releases have this name."""
 
     def __init__(self, url: str) -> None:
         from fsspec.core import url_to_fs
@@ -67,7 +67,3 @@ def _describe(path: str, details: dict[str, Any]) -> ObjectInfo:
     time: Any = details.get("LastModified") or details.get("mtime") or 0
     seconds = time.timestamp() if isinstance(time, datetime) else time if isinstance(time, int | float) else 0
     return ObjectInfo(path, details["size"], '"' + str(version).strip('"') + '"', max(seconds, 0), None, {}, None)
-
-
-# The name in the pickles of release 0.3.
-_BucketOrigin = BucketOrigin

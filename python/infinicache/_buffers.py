@@ -23,13 +23,18 @@ def is_plain(tensor: Tensor) -> bool:
     )
 
 
+def span_of(tensor: Tensor) -> int:
+    """Returns the number of bytes from a tensor's first element to the end of its last."""
+    last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    return (last + 1) * tensor.element_size()
+
+
 def check_allocated(tensor: Tensor) -> None:
     """Raises ValueError if the tensor has no memory for its elements, for instance because FSDP has freed it."""
     if tensor.is_meta:
         raise ValueError("the tensor is on the device meta, which has no memory")
     if is_plain(tensor) and tensor.numel():
-        last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
-        if (tensor.storage_offset() + last + 1) * tensor.element_size() > tensor.untyped_storage().nbytes():
+        if tensor.storage_offset() * tensor.element_size() + span_of(tensor) > tensor.untyped_storage().nbytes():
             raise ValueError("the tensor's storage has been freed")
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias, TypeVar
 
 from . import _fallback
-from ._bucket_origin import BucketOrigin
+from ._bucket_origin import _BucketOrigin
 from ._client import Client
 from ._native import Operation, OriginRequest
 from ._settings import HUB, hub_token, is_hub_url, mirror_url
@@ -59,7 +59,7 @@ class Source:
         is_hub = is_hub_url(name)
         place = HUB if is_hub else name.split("://", 1)[-1].partition("/")[0]
         self._fallback_url = client._sources.fallback.get(place) if may_fall_back else None
-        self._origin = BucketOrigin(self._fallback_url) if self._fallback_url and not is_hub else None
+        self._origin = _BucketOrigin(self._fallback_url) if self._fallback_url and not is_hub else None
         self._origin_error: Exception | None = None
         self._poll_ms = _POLL_MS
         self._progress = progress

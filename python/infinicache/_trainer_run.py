@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
 import warnings
 from collections.abc import Iterable
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Any
 
 from . import _folder
 from ._group import Group
-from ._steps import Steps, StepSave
+from ._steps import Steps, StepSave, parse_step
 
 # Trainer writes this last, in its first rank.
 _STATE = "trainer_state.json"
@@ -21,8 +20,8 @@ _INCOMPLETE = "checkpoint-is-incomplete.txt"
 
 
 def _step_of(path: str | Path | None) -> int | None:
-    match = re.fullmatch("checkpoint-(0|[1-9][0-9]*)", Path(path or "").name)
-    return int(match[1]) if match else None
+    kind, _, step = Path(path or "").name.partition("-")
+    return parse_step(step) if kind == "checkpoint" else None
 
 
 class TrainerRun:

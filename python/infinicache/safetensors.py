@@ -8,6 +8,7 @@ import torch
 from torch.distributed import ProcessGroup
 
 from ._base import strip_scheme
+from ._buffers import span_of
 from ._client import Client, or_default
 from ._dtensor import local_reads, local_tensor
 from ._group import Group
@@ -121,10 +122,6 @@ def _is_part_of(view: torch.Tensor, whole: torch.Tensor) -> bool:
         return False
     if view.dtype == whole.dtype and view.is_set_to(whole):
         return True
-    has_gaps = _end(whole) - whole.data_ptr() != whole.nbytes
-    return not has_gaps and view.numel() > 0 and whole.data_ptr() <= view.data_ptr() and _end(view) <= _end(whole)
-
-
-def _end(tensor: torch.Tensor) -> int:
-    last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
-    return tensor.data_ptr() + (last + 1) * tensor.element_size()
+    start = view.data_ptr() - whole.data_ptr()
+    has_gaps = span_of(whole) != whole.nbytes
+    return not has_gaps and view.numel() > 0 and start >= 0 and start + span_of(view) <= whole.nbytes

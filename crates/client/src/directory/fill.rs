@@ -53,7 +53,7 @@ const SMALL_BYTES: u64 = 1 << 20;
 
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What the files of one fill share.
+/// The limits and buffers that the files of one fill share.
 struct Fill {
     source: Source,
     done: Arc<AtomicU64>,

@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorKind};
 const HUB_SCHEME: &str = "hf://";
 const BUCKET_SCHEMES: [&str; 2] = ["infinicache://", "s3://"];
 
-/// What a caller has named.
+/// The parsed name of a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     /// `BUCKET/` or `BUCKET/PREFIX/`.

@@ -22,7 +22,7 @@ pub struct DirectoryOptions {
     pub(super) observer: Observer,
 }
 
-/// What a caller may want to show.
+/// A progress report or a warning.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<'a> {

@@ -42,7 +42,7 @@ pub(super) struct Listing {
     pub(super) doubtful: BTreeSet<String>,
 }
 
-/// What the last file of a save says. Its names are relative to its own directory.
+/// The contents of the file that commits a save. Its names are relative to its own directory.
 pub(super) enum CommitFile {
     Index {
         shards: BTreeSet<String>,

@@ -17,7 +17,7 @@ const LOCK: &str = "lock";
 const NEW: &str = "new";
 const OLD: &str = "old";
 
-/// What the holder of the lock tells those who wait for it, through the lock's file.
+/// The progress of the lock's holder, which waiting callers read from the lock's file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Heartbeat {
     /// Changes for as long as the holder runs.
