@@ -31,11 +31,11 @@ jobs:
       # buildah mounts file systems, and tests leave killed processes to be reaped.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # scripts/check-wheel needs the history.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -51,7 +51,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # Use the same base images as users.
       - run: >-
           sudo RUST_IMAGE=docker.io/library/rust:1.95-bookworm RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
@@ -62,7 +62,7 @@ jobs:
     timeout-minutes: 60
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory '*'

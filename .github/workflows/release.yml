@@ -19,11 +19,11 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The earlier releases are built from the history.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -40,7 +40,7 @@ jobs:
     # Linked against the runner's newer C library, the programs would not start on the systems below.
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$PWD"
       - run: scripts/release/notes "$GITHUB_REF_NAME"
       - run: scripts/release/binaries
@@ -49,7 +49,7 @@ jobs:
       # The artifacts are merged, so only one of them may have the source archive.
       - if: runner.arch == 'ARM64'
         run: rm target/dist/infinicache-[0-9]*.tar.gz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: binaries-${{ matrix.runner }}
           path: |
@@ -65,8 +65,8 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           name: binaries-${{ matrix.runner }}
           path: target
@@ -85,8 +85,8 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           name: binaries-${{ matrix.runner }}
           path: target
@@ -104,8 +104,8 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           pattern: binaries-*
           merge-multiple: true
@@ -120,16 +120,29 @@ jobs:
       - run: helm push target/dist/*.tgz "oci://$REGISTRY/charts"
       - run: gh release create "$GITHUB_REF_NAME" --notes-file notes.md target/dist/*
 
+  # PyPI allows one pending publisher for each environment of a workflow, so each project has its own.
   python-index:
     needs: publish
+    strategy:
+      fail-fast: false
+      matrix:
+        project: [infinicache, infinicache-cli]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
+    environment: pypi-${{ matrix.project }}
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: binaries-*
           merge-multiple: true
-      - run: rm dist/*-linux.tar.gz
+      # A digit follows the name only in wheels and source archives.
+      - run: mkdir upload && mv dist/"${PROJECT//-/_}"-[0-9]* upload
+        env:
+          PROJECT: ${{ matrix.project }}
       - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: upload
+          # Lets the job be repeated after it has uploaded some of the files.
+          skip-existing: true

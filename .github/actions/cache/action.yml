@@ -10,7 +10,7 @@ runs:
   using: composite
   steps:
     # The scripts check their own keys, which also cover the compilers. This one decides when to upload.
-    - uses: actions/cache@v4
+    - uses: actions/cache@v6
       with:
         path: ~/.cache/infinicache
         key: ${{ inputs.name }}-${{ hashFiles('Cargo.*', 'scripts/cache-crates', 'scripts/common.sh', 'scripts/install-tools', 'tests/clients/*/requirements.txt', 'tests/clients/node/package-lock.json') }}
