@@ -1930,6 +1930,9 @@ spec:
                 description: Number of hosts that have an awake node
                 format: int64
                 type: integer
+              kept:
+                description: "Total size of what is never evicted: unflushed writes, pins, and values with evict never"
+                type: string
               lastMove:
                 description: Last move of a node that was meant to restore the spread over hosts
                 properties:
@@ -2165,6 +2168,21 @@ spec:
                   proxyMemory:
                     default: ""
                     description: Replaces proxies.memory
+                    type: string
+                type: object
+              storage:
+                description: Buckets and the store that may have data which exists nowhere else
+                properties:
+                  buckets:
+                    description: >-
+                      Entries of spec.buckets. One that the spec no longer has is served until it is
+                      flushed or empty
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  store:
+                    description: URL of the backing store
                     type: string
                 type: object
               transfers:

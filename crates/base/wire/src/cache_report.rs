@@ -47,6 +47,9 @@ pub struct CacheReport {
     /// See [`KeptReport::room_bytes`]. It is reported even if nothing is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinnable_bytes: Option<u64>,
+    /// The size of all that is never evicted, including unflushed writes. Reported since 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_size: Option<KeptSize>,
     /// Number of objects that are missing chunks.
     pub degraded_objects: u64,
     /// Number of nodes that can fail simultaneously without data loss.
@@ -227,6 +230,8 @@ pub struct CollectionReport {
     pub name: String,
     /// Size of what it has on the nodes, without parity.
     pub stored_bytes: u64,
+    /// True if a new leader has not computed `stored_bytes` yet.
+    pub is_size_unknown: bool,
     /// Reads whose bytes were all cached.
     pub hits: u64,
     /// Other reads.
@@ -251,6 +256,16 @@ pub struct KeptReport {
     pub used_bytes: u64,
     /// Size of the pinned pages.
     pub pinned_bytes: u64,
+}
+
+/// The size of objects that are never evicted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptSize {
+    /// Their bytes without parity.
+    pub bytes: u64,
+    /// The bytes that their chunks take on the nodes.
+    pub chunk_bytes: u64,
 }
 
 impl KeptReport {

@@ -9,7 +9,7 @@ use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     NodeClass,
     cache_report::{
-        CacheReport, ClosedReason, HostReport, OriginReport, StoreReport, TransferReport,
+        CacheReport, ClosedReason, HostReport, KeptSize, OriginReport, StoreReport, TransferReport,
     },
     control::{ClassUsage, NodeState},
 };
@@ -82,6 +82,7 @@ impl Cache {
                 .filter(|node| node.member.is_some() && node.class.is_memory())
         };
         let all = self.metadata().catalog.tally(&Prefix::default());
+        let kept = self.metadata().catalog.kept();
         let last_eviction = self.writes().reservations.since_last_eviction();
         CacheReport {
             closed: self.closed_reason(),
@@ -95,6 +96,10 @@ impl Cache {
             write_back: self.backlog_reports(),
             pinnable_bytes: Some(self.kept().room_bytes),
             kept: Some(self.kept()).filter(|it| it.reserved_bytes > 0 || it.pinned_bytes > 0),
+            kept_size: Some(KeptSize {
+                bytes: kept.bytes,
+                chunk_bytes: kept.footprint,
+            }),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,
             epoch: self.settings().epoch.get(),

@@ -75,6 +75,8 @@ pub struct Desired<'a> {
     pub ignored_pods: usize,
     /// Whether the scheduler must not put all nodes on one host. A write-back bucket counts once it is set.
     pub requires_hosts: bool,
+    /// The buckets of `cache` that the user has removed, and that are served until they are empty.
+    pub removed_buckets: Vec<String>,
     /// The operator's settings.
     pub settings: &'a OperatorSettings,
     /// The names of the cache's objects.
@@ -155,6 +157,7 @@ impl<'a> Desired<'a> {
             links: LinkEncryption::Off,
             ignored_pods: 0,
             requires_hosts: cache.spec.code.survive == Some(Survive::Host),
+            removed_buckets: Vec::new(),
             front_memory: front_memory.transpose()?,
             settings,
             names: Names::of(cache),

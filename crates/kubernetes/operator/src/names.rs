@@ -27,6 +27,10 @@ pub const CACHE_LABEL: &str = "infinicache.io/cache";
 /// The annotation that requests a rotation of the pool secret whenever its value changes.
 pub const ROTATE: &str = "infinicache.io/rotate";
 
+/// The annotation that lets a change continue although it may lose data that is never evicted. Its value is
+/// the `metadata.generation` of that change, so it never applies to a later one.
+pub const ALLOW_DATA_LOSS: &str = "infinicache.io/allow-data-loss";
+
 /// The finalizer that delays the deletion of a cache for its unflushed writes.
 pub const FINALIZER: &str = "infinicache.io/flush";
 

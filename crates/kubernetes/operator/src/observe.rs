@@ -19,7 +19,7 @@ use kube::{
 use crate::{
     desired::{Desired, secrets::password_entry},
     kinds::Kind,
-    observed::{Observed, ObservedPod, condition, has_ended},
+    observed::{MissingSecret, Observed, ObservedPod, component_of, condition, has_ended},
     proxies::Proxies,
     resource::{Cache, nodes::Runtime},
     roster,
@@ -112,7 +112,7 @@ impl Observed {
             // Set on the proxy Deployment, or on that of a node.
             let failure = condition(&object, "ReplicaFailure").filter(|it| it.is_true());
             self.refused_pods
-                .extend(failure.map(|it| it.message.to_owned()));
+                .extend(failure.map(|it| (component_of(&object), it.message.to_owned())));
             if is_controlled(&object, uid) {
                 self.parts.insert((kind, object.name_any()), object);
             } else if is_controlled_by_any_cache(&object) {
@@ -160,9 +160,19 @@ async fn secrets(
     let password = cache.spec.access.password_secret_ref.as_ref();
     for name in desired.user_secrets() {
         let Some(secret) = api.get_opt(&name).await? else {
-            observed.missing_secrets.push(name);
+            observed
+                .missing_secrets
+                .push(MissingSecret { name, key: None });
             continue;
         };
+        for key in desired.keys_in(&name) {
+            if secret.data["data"][&key].is_null() {
+                observed.missing_secrets.push(MissingSecret {
+                    name: name.clone(),
+                    key: Some(key),
+                });
+            }
+        }
         if let Some(it) = password.filter(|it| it.name == name) {
             observed.own_password = password_entry(&secret, &it.key);
         }

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use self::doormen::Doormen;
 use crate::{
+    fields::Component,
     kinds::Kind,
     names::{
         COMPONENT, LINKS_LABEL, PLAIN_PODS_LABEL, RESPONSIVE_LABEL, SET_LABEL, TEMPLATE_LABEL,
@@ -43,9 +44,9 @@ pub struct Observed {
     /// True if other objects of a deleted cache with the same name still exist.
     pub has_leftover_parts: bool,
     /// The `ReplicaFailure` messages of Deployments that cannot create pods.
-    pub refused_pods: Vec<String>,
-    /// The names of user-provided Secrets that pods need but that do not exist.
-    pub missing_secrets: Vec<String>,
+    pub refused_pods: Vec<(Component, String)>,
+    /// The user-provided Secrets and keys that pods need but that do not exist.
+    pub missing_secrets: Vec<MissingSecret>,
     /// The user-provided password, if any.
     pub own_password: Option<String>,
     /// A digest of the Secret that `store.secretRef` names, if it exists.
@@ -64,6 +65,24 @@ pub struct Observed {
     pub unready_since: Option<Timestamp>,
     /// The doormen, if hibernation is enabled and the operator has permission to list them.
     pub doormen: Option<Doormen>,
+}
+
+/// A Secret that does not exist, or a key that it lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingSecret {
+    /// The name of the Secret.
+    pub name: String,
+    /// The key, if the Secret exists.
+    pub key: Option<String>,
+}
+
+/// Returns the kind of pods that a Deployment or DaemonSet of a cache runs.
+pub fn component_of(workload: &DynamicObject) -> Component {
+    match workload.labels().get(COMPONENT).map(String::as_str) {
+        Some("proxy") => Component::Proxy,
+        Some("front") => Component::Front,
+        _ => Component::Node,
+    }
 }
 
 /// An observed pod of a cache.
@@ -128,6 +147,15 @@ impl ObservedPod {
                 .or(pod.creation_timestamp().map(|Time(time)| time)),
             terminating: pod.metadata.deletion_timestamp.is_some(),
             trouble: trouble(pod),
+        }
+    }
+
+    /// Returns whether the pod is a node, a proxy or a front.
+    pub fn component(&self) -> Component {
+        match self.node {
+            Some(_) => Component::Node,
+            None if self.is_front => Component::Front,
+            None => Component::Proxy,
         }
     }
 

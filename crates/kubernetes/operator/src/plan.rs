@@ -25,13 +25,15 @@ use self::{
     step::{ObservedRef, PlanStep, delete, scale_to, step_toward},
 };
 use crate::{
+    act::Problem,
     desired::{
         CachePart, Desired,
         secrets::{NewSecrets, entry},
     },
+    kept,
     kinds::Kind,
     observed::{Observed, is_observed},
-    resource::nodes::Runtime,
+    resource::{nodes::Runtime, storage::Storage},
     version::Version,
 };
 
@@ -44,6 +46,10 @@ pub struct ReconcilePlan {
     pub work: Option<Work>,
     /// The hibernation state.
     pub sleep: Sleep,
+    /// The changes that wait because they could lose data.
+    pub problems: Vec<Problem>,
+    /// The next `status.storage`.
+    pub storage: Storage,
 }
 
 impl ReconcilePlan {
@@ -57,19 +63,24 @@ impl ReconcilePlan {
         if observed.has_leftovers() {
             return Self::delete_leftovers(observed);
         }
+        // The pods of a refused spec keep their templates, like those of another version.
+        let refusal = kept::refusal(desired, observed);
+        let is_rendered = version.is_rendered() && refusal.is_none();
         let mut steps = secrets(desired, observed, fresh);
         steps.extend(rotation::rotate(desired, observed, fresh));
         let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
         let store_keys = observed.store_keys.as_deref();
-        let deployment = version
-            .is_rendered()
-            .then(|| desired.proxies(proxies, store_keys));
+        let deployment = is_rendered.then(|| desired.proxies(proxies, store_keys));
         let deployment = deployment.and_then(|part| step_toward(part, observed));
         let are_proxies_changing =
             matches!(deployment, Some(PlanStep::Apply(..))) || !are_rolled_out(desired, observed);
-        let NodePlan { steps: more, work } = if observed.lacks_knative() {
+        let NodePlan {
+            steps: more,
+            work,
+            problem,
+        } = if observed.lacks_knative() {
             NodePlan::default()
-        } else if version.is_rendered() {
+        } else if is_rendered {
             nodes::plan(desired, observed, are_proxies_changing)
         } else {
             nodes::grow_only(desired, observed)
@@ -84,14 +95,14 @@ impl ReconcilePlan {
         );
         steps.extend(deployment);
         steps.extend(endpoints::mark(observed));
-        steps.extend(endpoints::fronts(desired, version, observed, sleep));
+        steps.extend(endpoints::fronts(desired, is_rendered, observed, sleep));
         steps.extend(hibernation::door(desired, observed, sleep));
         // A proxy of the previous runtime finds no node, and never ends its candidacy. A rolling
         // update would wait forever for a new one to lead.
         let is_switching = observed
             .proxies()
             .any(|pod| pod.discovers != observed.runtime);
-        let replicas = if is_switching && version.is_rendered() {
+        let replicas = if is_switching && is_rendered {
             0
         } else {
             hibernation::replicas(desired, observed, sleep)
@@ -103,7 +114,22 @@ impl ReconcilePlan {
             Runtime::Pods => node_pods::scale(desired, observed, sleep),
         });
         steps.extend(delete_other_runtime(desired, observed));
-        Self { steps, work, sleep }
+        let mut problems = kept::buckets::problems(desired, observed);
+        problems.extend(refusal.into_iter().chain(problem));
+        let storage = if is_rendered {
+            let has_old_leader = observed.proxies().any(|pod| pod.terminating);
+            kept::storage(desired, observed, !are_proxies_changing && !has_old_leader)
+        } else {
+            let status = desired.cache.status.as_ref();
+            status.map(|it| it.storage.clone()).unwrap_or_default()
+        };
+        Self {
+            steps,
+            work,
+            sleep,
+            problems,
+            storage,
+        }
     }
 }
 
@@ -122,6 +148,8 @@ impl ReconcilePlan {
                 .collect(),
             work: None,
             sleep: Sleep::Awake,
+            problems: Vec::new(),
+            storage: Storage::default(),
         }
     }
 }

@@ -12,6 +12,7 @@ use tracing::info;
 use crate::{
     desired::{Desired, part::fingerprint},
     hosts::HostList,
+    kept::Guard,
     kinds::Kind,
     observed::{Observed, ObservedPod},
     resource::status::NodeMove,
@@ -30,9 +31,9 @@ pub(crate) async fn move_node(
     desired: &Desired<'_>,
     observed: &Observed,
 ) -> Result<Option<NodeMove>, Error> {
-    let nodes = observed.nodes(&desired.names);
-    let nodes = nodes.iter().filter(|node| node.class.is_memory());
-    let pods = Vec::from_iter(nodes.flat_map(|node| node.pods.iter().copied()));
+    let mut nodes = observed.nodes(&desired.names);
+    nodes.retain(|node| node.class.is_memory());
+    let pods = Vec::from_iter(nodes.iter().flat_map(|node| node.pods.iter().copied()));
     let used_hosts = BTreeSet::from_iter(pods.iter().map(|pod| &pod.host));
     if used_hosts.len() == pods.len() || !desired.spreads_nodes() || !is_calm(desired, observed) {
         return Ok(None);
@@ -53,7 +54,8 @@ pub(crate) async fn move_node(
             && other_pods(&pods, &last.node) == last.other_pods
             && (is_recent || next.hosts == last.hosts)
     });
-    if was_futile {
+    let mut chosen = nodes.iter().filter(|node| node.name == next.node);
+    if was_futile || !chosen.all(|node| Guard::new(desired, observed).admit(node, "nodes")) {
         return Ok(None);
     }
     let namespace = &desired.names.namespace;

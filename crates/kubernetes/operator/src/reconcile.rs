@@ -21,12 +21,13 @@ use crate::{
     features::ClusterFeatures,
     finalizer,
     hosts::HostList,
+    kept,
     kinds::Kind,
     metrics::OperatorMetrics,
     names::{Names, SET_LABEL},
     observe::{self, observe},
     observed::{Observed, ObservedPod, nodes::ObservedNode},
-    plan::{ReconcilePlan, content::may_hold_backlog, links, step::PlanStep},
+    plan::{ReconcilePlan, links, step::PlanStep},
     proxies::Proxies,
     rebalance,
     resource::{
@@ -144,6 +145,7 @@ async fn attempt(
     if is_sized {
         cache.spec = cache.sized_spec();
     }
+    let removed_buckets = kept::buckets::restore_removed(&mut cache);
     let set_finalizer = async |is_needed| {
         finalizer::set(&caches, &cache, is_needed).await?;
         if is_deleted(&cache) {
@@ -163,10 +165,11 @@ async fn attempt(
     if !is_sized {
         return record_sizes(&caches, context, &desired).await;
     }
+    desired.removed_buckets = removed_buckets;
     let knative = &context.settings.knative_namespace;
     desired.features = ClusterFeatures::detect(&context.client, &cache.spec, knative).await?;
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
-    if may_hold_backlog(&desired, &observed) {
+    if observed.leader().is_none() && kept::may_hold_data(&desired, &observed) {
         keep_nodes_awake(&context.proxies, &cache, &observed.pods).await;
     }
     // No proxy may write back before the finalizer is in place.
@@ -175,8 +178,9 @@ async fn attempt(
         return set_finalizer(is_needed).await;
     }
     context.leaders.record(namespace, name, Some(&observed));
-    desired.links = links::next_mode(&desired, &observed);
     desired.requires_hosts |= backlog_requires_hosts(context, &desired, &observed).await?;
+    // This compares the nodes with their templates, so those must be complete.
+    desired.links = links::next_mode(&desired, &observed);
     desired.ignored_pods = observed.dispensable_pods();
     let version = Version::of(&cache, &observed, &context.settings.version);
     let fresh = NewSecrets::generate().map_err(|error| Error::Service(error.into()))?;
@@ -185,7 +189,8 @@ async fn attempt(
         // The garbage collector may be at work. Other steps still apply, such as a corrected origin.
         plan.steps.retain(|it| !matches!(it, PlanStep::Create(_)));
     }
-    let (done, problems) = execute_plan(context, namespace, &plan).await?;
+    let (done, mut problems) = execute_plan(context, namespace, &plan).await?;
+    problems.append(&mut plan.problems);
     let view = View {
         cache: &cache,
         desired: &desired,
@@ -193,6 +198,7 @@ async fn attempt(
         observed: &observed,
         work: plan.work,
         sleep: plan.sleep,
+        storage: &plan.storage,
         problems: &problems,
     };
     let is_handover = observed.proxies().any(|pod| pod.terminating);
@@ -219,8 +225,8 @@ async fn refuse(
 ) -> Result<Reconciled, Error> {
     let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
     update_status(caches, context, cache, invalid(cache, stalled), false).await?;
-    // Nothing else is observed, so there may be a backlog without a leader.
-    if finalizer::is_set(cache) {
+    // Nothing else is observed, so the nodes may hold data that is never evicted without a leader.
+    if kept::is_expected(cache) {
         let pods = observe::list(&context.client, Kind::POD, &Names::of(cache)).await?;
         let pods = Vec::from_iter(pods.iter().map(ObservedPod::read));
         keep_nodes_awake(&context.proxies, cache, &pods).await;
@@ -272,15 +278,18 @@ async fn keep_nodes_awake(proxies: &impl Proxies, cache: &Cache, pods: &[Observe
 /// Returns whether a write-back bucket's nodes must be on several hosts.
 ///
 /// It does not apply on a small cluster, where pods would stay pending. Once it applies it stays, because
-/// the hosts that an autoscaler removes must not lift it.
+/// the hosts that an autoscaler removes must not lift it, and lifting it replaces all nodes. Only an
+/// explicit `survive: Nodes` does that.
 async fn backlog_requires_hosts(
     context: &Context<impl Proxies>,
     desired: &Desired<'_>,
     observed: &Observed,
 ) -> Result<bool, Error> {
-    let buckets = desired.cache.spec.buckets.iter().flatten();
+    let spec = &desired.cache.spec;
+    let buckets = spec.buckets.iter().flatten();
     let mut settings = buckets.filter_map(|bucket| bucket.write_back.as_ref());
-    if settings.all(|write_back| write_back.survive == Some(Survive::Nodes)) {
+    let is_wanted = settings.any(|write_back| write_back.survive != Some(Survive::Nodes));
+    if !is_wanted && (spec.writes_back() || spec.code.survive == Some(Survive::Nodes)) {
         return Ok(false);
     }
     let has_set = |node: &ObservedNode<'_>| {
@@ -288,6 +297,8 @@ async fn backlog_requires_hosts(
     };
     if observed.nodes(&desired.names).iter().any(has_set) {
         return Ok(true);
+    } else if !is_wanted {
+        return Ok(false);
     }
     let pod = desired.node_pod();
     // An affinity may allow fewer hosts than the list has.

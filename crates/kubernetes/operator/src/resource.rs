@@ -2,7 +2,7 @@
 //!
 //! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`], [`buckets`], [`mirrors`], [`fronts`],
 //!   [`preload`], [`scheduling`]: sections of the spec;
-//! - [`status`], [`sizes`]: the status;
+//! - [`status`], [`sizes`], [`storage`]: the status;
 //! - [`schema`]: validation rules that the API server enforces;
 //! - [`units`]: sizes, durations and dates;
 //! - [`crd`]: the CustomResourceDefinition.
@@ -29,6 +29,7 @@ pub mod scheduling;
 pub mod schema;
 pub mod sizes;
 pub mod status;
+pub mod storage;
 pub mod tiers;
 pub mod units;
 pub mod write_back;
@@ -285,6 +286,19 @@ impl CacheSpec {
             fronts.cpu = sizes.front_cpu;
         }
         self
+    }
+
+    /// Returns the bucket with this name.
+    pub fn bucket(&self, name: &str) -> Option<&Bucket> {
+        self.buckets.iter().flatten().find(|it| it.name == name)
+    }
+
+    /// Returns whether a bucket or a policy has `evict: never`.
+    pub fn has_evict_never(&self) -> bool {
+        let of_buckets = self.buckets.iter().flatten().map(|it| &it.evict);
+        let of_policies = self.policies.iter().flatten().map(|it| &it.evict);
+        let mut settings = of_buckets.chain(of_policies).flatten();
+        settings.any(|evict| evict == "never")
     }
 
     /// Returns whether a bucket acknowledges writes before its origin has them.

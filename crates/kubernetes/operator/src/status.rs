@@ -87,6 +87,7 @@ impl View<'_> {
             version: Some(self.running().to_owned()),
             nodes: Some(figures::nodes(self, NodeClass::Memory)),
             sizes: before.sizes.clone(),
+            storage: self.storage.clone(),
             max_nodes: Some(self.cache.spec.nodes.max),
             last_move: before.last_move.clone(),
             losses,
@@ -148,6 +149,9 @@ impl View<'_> {
                 "RotatingSecret",
                 "the pool secret was rotated; the previous one is accepted for 10 minutes".into(),
             ),
+            None if self.has_old_proxies() => {
+                ("Upgrading", "the proxies are being replaced".into())
+            }
             None => return None,
             Some(Work::Growing { defined, max }) => (
                 "Growing",

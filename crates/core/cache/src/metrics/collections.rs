@@ -1,6 +1,6 @@
 //! Metrics of each bucket and mirror.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use infinicache_daemon::register_metrics;
 use infinicache_wire::cache_report::CollectionReport;
@@ -23,13 +23,14 @@ pub(crate) struct CollectionMetrics {
     fetched: Family<Labels, Counter>,
     /// In the order of the collections.
     each: Vec<Counters>,
+    has_sizes: AtomicBool,
 }
 
 /// The metrics of one collection.
 #[derive(Debug)]
 pub(crate) struct Counters {
     collection: Collection,
-    pub(crate) stored: Gauge<u64, AtomicU64>,
+    stored: Gauge<u64, AtomicU64>,
     /// Hits and misses.
     reads: [Counter; 2],
     read_bytes: [Counter; 2],
@@ -71,6 +72,14 @@ impl CollectionMetrics {
         &self.each
     }
 
+    /// Sets the stored bytes of each collection, in the order of [`Self::all`].
+    pub(crate) fn set_sizes(&self, sizes: Vec<u64>) {
+        for (counters, bytes) in self.each.iter().zip(sizes) {
+            counters.stored.set(bytes);
+        }
+        self.has_sizes.store(true, Ordering::Release);
+    }
+
     /// Returns the index in [`Self::all`] of the collection of a stored key.
     pub(crate) fn index_of(&self, key: &[u8]) -> Option<usize> {
         self.each.iter().position(|it| it.collection.contains(key))
@@ -82,10 +91,12 @@ impl CollectionMetrics {
     }
 
     pub(crate) fn report(&self) -> Vec<CollectionReport> {
+        let is_size_unknown = !self.has_sizes.load(Ordering::Acquire);
         let report = |it: &Counters| CollectionReport {
             kind: it.collection.kind().to_owned(),
             name: it.collection.name().to_owned(),
             stored_bytes: it.stored.get(),
+            is_size_unknown,
             hits: it.reads[0].get(),
             misses: it.reads[1].get(),
             hit_bytes: it.read_bytes[0].get(),

@@ -115,9 +115,7 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     sweep.finish();
     heads::retire_abandoned(cache);
     metadata.probation.sweep();
-    for (counters, bytes) in collections.all().iter().zip(stored) {
-        counters.stored.set(bytes);
-    }
+    collections.set_sizes(stored);
     let metrics = &cache.metrics().tiers;
     metrics.backed_up.set(backed_up.objects);
     metrics.backed_up_bytes.set(backed_up.bytes);

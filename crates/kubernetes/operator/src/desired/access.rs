@@ -123,6 +123,20 @@ impl Desired<'_> {
             .collect()
     }
 
+    /// Returns the keys that pods mount from the user's Secret `name`.
+    pub fn keys_in(&self, name: &str) -> BTreeSet<String> {
+        let volume = self.access().volume;
+        let sources = volume["projected"]["sources"].as_array();
+        let secrets = sources
+            .into_iter()
+            .flatten()
+            .map(|source| &source["secret"]);
+        secrets
+            .filter(|secret| secret["name"] == name && secret["optional"] == false)
+            .filter_map(|secret| Some(secret["items"][0]["key"].as_str()?.to_owned()))
+            .collect()
+    }
+
     /// Returns the names of the user-provided Secrets that pods need.
     pub fn user_secrets(&self) -> Vec<String> {
         let access = &self.cache.spec.access;

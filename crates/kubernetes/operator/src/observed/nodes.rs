@@ -92,6 +92,17 @@ impl<'a> ObservedNode<'a> {
         self.staying_pods().any(|pod| pod.ready)
     }
 
+    /// Returns whether the leader reports that the node holds no chunks.
+    pub fn is_empty(&self) -> bool {
+        let mut reported = self.observed.leader().into_iter().flat_map(|it| &it.nodes);
+        reported.any(|it| it.name == self.name && it.used == 0 && it.chunks == 0)
+    }
+
+    /// Returns whether the node has a running pod that is not known to be empty.
+    pub fn may_hold_chunks(&self) -> bool {
+        self.pods.iter().any(|pod| pod.running) && !self.is_empty()
+    }
+
     /// Returns whether the node has non-terminating pods, none of which is ready.
     pub fn is_pending(&self) -> bool {
         self.staying_pods().next().is_some() && !self.is_awake()

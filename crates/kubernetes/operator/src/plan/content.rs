@@ -3,29 +3,18 @@
 use infinicache_platform::witness::{Electorate, Record};
 use kube::ResourceExt;
 
-use crate::{desired::Desired, kinds::Kind, names::FINALIZER, observed::Observed};
+use crate::{desired::Desired, kinds::Kind, observed::Observed};
 
 /// The annotation in which proxies record the leader, and whether the nodes hold data.
 const LEADER: &str = "infinicache.io/leader";
 
 /// Returns whether the proxies have recorded that all nodes are empty.
-pub(super) fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool {
+pub(crate) fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool {
     electorate(desired, observed) == Some(Electorate::Nobody)
 }
 
-/// Returns whether the nodes may hold unflushed writes that no leader looks after.
-pub(crate) fn may_hold_backlog(desired: &Desired<'_>, observed: &Observed) -> bool {
-    // The finalizer outlasts the removal of a bucket from the spec.
-    let writes_back = desired
-        .cache
-        .finalizers()
-        .iter()
-        .any(|name| name == FINALIZER);
-    writes_back && has_members(desired, observed) && observed.leader().is_none()
-}
-
 /// Returns whether the cache has never served, so that all nodes are empty.
-pub(super) fn is_unused(desired: &Desired<'_>, observed: &Observed) -> bool {
+pub(crate) fn is_unused(desired: &Desired<'_>, observed: &Observed) -> bool {
     // A restored cache has no status. But a leader writes the Lease before it stores anything.
     !observed.has_served && observed.leader().is_none() && !has_members(desired, observed)
 }

@@ -16,7 +16,6 @@ use crate::{
     kinds::Kind,
     names::RESPONSIVE_LABEL,
     observed::{Observed, ObservedPod},
-    version::Version,
 };
 
 /// Returns the selector of the client Service.
@@ -74,13 +73,13 @@ pub(super) fn mark(observed: &Observed) -> impl Iterator<Item = PlanStep> {
 /// Returns the step for the DaemonSet of the fronts, if it needs one.
 pub(super) fn fronts(
     desired: &Desired<'_>,
-    version: &Version,
+    is_rendered: bool,
     observed: &Observed,
     sleep: Sleep,
 ) -> Option<PlanStep> {
     let live = observed.part(Kind::DAEMON_SET, &desired.names.front());
     let is_awake = sleep == Sleep::Awake;
-    let part = if version.is_rendered() {
+    let part = if is_rendered {
         desired.fronts(live, observed.store_keys.as_deref(), is_awake)
     } else {
         desired.fronts_like(live?, is_awake)

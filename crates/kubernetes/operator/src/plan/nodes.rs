@@ -16,7 +16,9 @@ use super::{
     supply,
 };
 use crate::{
+    act::Problem,
     desired::Desired,
+    kept::Guard,
     observed::{
         Observed,
         nodes::{ObservedNode, START_SECONDS},
@@ -55,6 +57,8 @@ pub enum Work {
 pub(super) struct NodePlan {
     pub(super) steps: Vec<PlanStep>,
     pub(super) work: Option<Work>,
+    /// The reason why nodes wait, if a person should know it.
+    pub(super) problem: Option<Problem>,
 }
 
 pub(super) fn plan(
@@ -69,15 +73,24 @@ pub(super) fn plan(
         .chain(desired.classes())
         .collect();
     let mut all = NodePlan::default();
+    let mut guard = Guard::new(desired, observed);
     for class in classes {
-        let plan = plan_class(desired, observed, class, &nodes, are_proxies_changing);
+        let plan = plan_class(
+            desired,
+            observed,
+            class,
+            &nodes,
+            are_proxies_changing,
+            &mut guard,
+        );
         all.steps.extend(plan.steps);
         all.work = all.work.or(plan.work);
     }
+    all.problem = guard.into_problem();
     all
 }
 
-/// Plans for a cache whose version this operator cannot render. Existing nodes are not updated, but
+/// Plans for a cache whose pods do not get the current spec. Existing nodes are not updated, but
 /// nodes that the leader requests are created as copies of an existing one.
 pub(super) fn grow_only(desired: &Desired<'_>, observed: &Observed) -> NodePlan {
     let mut plan = NodePlan::default();
@@ -107,13 +120,14 @@ fn plan_class(
     class: NodeClass,
     nodes: &[ObservedNode<'_>],
     are_proxies_changing: bool,
+    guard: &mut Guard<'_>,
 ) -> NodePlan {
     let max = desired.pool(class).nodes;
     let (wanted, superfluous): (Vec<&ObservedNode<'_>>, Vec<_>) = nodes
         .iter()
         .filter(|node| node.class == class)
         .partition(|node| node.number < max);
-    let (changes, unfinished) = replace(desired, observed, &wanted, are_proxies_changing);
+    let (changes, unfinished) = replace(desired, observed, &wanted, are_proxies_changing, guard);
     let missing = supply::missing(desired, observed, class, &wanted);
     let work = if !superfluous.is_empty() {
         Some(Work::Shrinking {
@@ -132,8 +146,16 @@ fn plan_class(
     let mut steps: Vec<_> = missing.into_iter().map(create).collect();
     steps.extend(supply::abandon(desired, observed, &wanted));
     steps.extend(changes);
-    steps.extend(remove(desired, observed, &superfluous));
-    NodePlan { steps, work }
+    // The nodes that stay may need their new size first, and a new leader does not find an unlisted node.
+    let may_unlist = !guard.is_on() || unfinished == 0 && !are_proxies_changing;
+    let field = desired.count_field(class);
+    let admits = |node: &ObservedNode<'_>| may_unlist && guard.admit(node, field);
+    steps.extend(remove(desired, observed, &superfluous, admits));
+    NodePlan {
+        steps,
+        work,
+        problem: None,
+    }
 }
 
 /// Returns the work of a class in which nodes are being created or started for the first time.
@@ -157,6 +179,7 @@ fn remove(
     desired: &Desired<'_>,
     observed: &Observed,
     nodes: &[&ObservedNode<'_>],
+    mut admits: impl FnMut(&ObservedNode<'_>) -> bool,
 ) -> Vec<PlanStep> {
     let seen = |node: &ObservedNode<'_>| ObservedRef::of(node.kind, node.live);
     let is_unused = is_unused(desired, observed);
@@ -174,7 +197,7 @@ fn remove(
         Some(..FLUSH_SECONDS) => 0,
         _ => desired.batch().saturating_sub(out.len()),
     };
-    let next = staying.iter().rev().take(slots);
+    let next = staying.iter().rev().take(slots).filter(|node| admits(node));
     steps.extend(next.map(|node| PlanStep::Unlist(seen(node))));
     let empty = out.iter().filter(|node| is_released(observed, &node.name));
     steps.extend(empty.map(|node| PlanStep::Delete(seen(node))));

@@ -3,17 +3,18 @@
 //! - A node briefly has two pods while it is updated. A batch is as large as the number of
 //!   tolerated failures, and the next one starts when the old pods are gone.
 //! - Proxies are updated first, and nodes wait for a leader, which moves their chunks.
-//! - None of these waits may prevent a corrected spec from taking effect, unless that could lose a backlog.
+//! - None of these waits may prevent a corrected spec from taking effect. Only the [`Guard`] may.
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
 use super::{
-    content::{holds_nothing, is_unused, may_hold_backlog},
+    content::{holds_nothing, is_unused},
     step::{ObservedRef, PlanStep, adopt_fields},
 };
 use crate::{
     desired::{Desired, part::Difference},
+    kept::Guard,
     kinds::Kind,
     observed::{
         Observed, ObservedPod, condition,
@@ -45,10 +46,15 @@ pub(super) fn replace(
     observed: &Observed,
     nodes: &[&ObservedNode<'_>],
     are_proxies_changing: bool,
+    guard: &mut Guard<'_>,
 ) -> (Vec<PlanStep>, usize) {
     let apply = |node: &ObservedNode<'_>| {
         let uid = node.live.uid().unwrap_or_default();
         PlanStep::Apply(desired.node(node.class, node.number), uid)
+    };
+    let mut admits = |node: &ObservedNode<'_>| {
+        let wanted = desired.node(node.class, node.number).object;
+        guard.admit(node, desired.changed_field(node.class, node.live, &wanted))
     };
     let delete = |node: &ObservedNode<'_>| PlanStep::Delete(ObservedRef::of(node.kind, node.live));
     // The old pods occupy resources that the new ones need, and hold no data.
@@ -73,7 +79,7 @@ pub(super) fn replace(
             steps.push(delete(node));
         } else if node.has_pending_revision() {
             // Its last template has not started, so correcting it disturbs no further node.
-            steps.push(apply(node));
+            steps.extend(admits(node).then(|| apply(node)));
         } else {
             waiting.push(*node);
             occupies_slot = false;
@@ -83,17 +89,17 @@ pub(super) fn replace(
     // Failed nodes come first, because the change may fix them. Sleeping nodes come last, because
     // updating one starts a pod. Empty nodes can free resources for their own replacements.
     waiting.sort_by_key(|node| {
-        let is_empty = is_empty(observed, node);
         (
             node.is_settled(),
             node.pods.is_empty(),
-            !is_empty,
+            !node.is_empty(),
             node.number,
         )
     });
     if !must_wait(desired, observed, nodes, are_proxies_changing) {
         let slots = desired.batch().saturating_sub(in_flight);
-        steps.extend(waiting.iter().take(slots).map(|node| apply(node)));
+        let admitted = waiting.into_iter().take(slots).filter(|node| admits(node));
+        steps.extend(admitted.map(apply));
     }
     (steps, unfinished)
 }
@@ -113,9 +119,6 @@ fn must_wait(
     if is_unused(desired, observed) || !nodes.iter().any(|node| node.is_settled()) {
         return false;
     }
-    if may_hold_backlog(desired, observed) && nodes.iter().any(|node| node.is_awake()) {
-        return true;
-    }
     let longest = if holds_nothing(desired, observed) {
         EMPTY_LEADER_WAIT
     } else {
@@ -132,12 +135,6 @@ fn are_proxies_blocked(desired: &Desired<'_>, observed: &Observed) -> bool {
     refusal.is_some_and(|it| it.is_true()) || observed.proxies().any(ObservedPod::is_unschedulable)
 }
 
-/// Returns whether the leader reports that a node holds no chunks.
-fn is_empty(observed: &Observed, node: &ObservedNode<'_>) -> bool {
-    let mut reported = observed.leader().into_iter().flat_map(|it| &it.nodes);
-    reported.any(|it| it.name == node.name && it.used == 0 && it.chunks == 0)
-}
-
 /// Returns whether the new pod of an empty node is blocked, but would fit in place of the old one.
 fn blocks_own_successor(observed: &Observed, node: &ObservedNode<'_>) -> bool {
     if !node.is_being_replaced() || !node.is_awake() {
@@ -151,7 +148,7 @@ fn blocks_own_successor(observed: &Observed, node: &ObservedNode<'_>) -> bool {
         None => !observed.refused_pods.is_empty(),
     };
     let is_stuck = node.has_pending_revision() && observed.age(new) >= START_SECONDS;
-    is_stuck && is_blocked && fits_in_place(old, new) && is_empty(observed, node)
+    is_stuck && is_blocked && fits_in_place(old, new) && node.is_empty()
 }
 
 /// Returns whether a pod of revision `new` can run wherever a pod of `old` does.

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use super::{access::SecretName, preload::PreloadStatus, sizes::Sizes};
+use super::{access::SecretName, preload::PreloadStatus, sizes::Sizes, storage::Storage};
 
 /// Returns the schema of a standard list of conditions, keyed by type.
 fn conditions(_: &mut SchemaGenerator) -> Schema {
@@ -77,6 +77,10 @@ pub struct CacheStatus {
     /// Number and resources of the pods, as derived from spec.capacity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizes: Option<Sizes>,
+
+    /// Buckets and the store that may have data which exists nowhere else
+    #[serde(skip_serializing_if = "Storage::is_empty")]
+    pub storage: Storage,
 
     /// Maximum number of memory nodes, from spec.nodes.max or spec.capacity
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -250,6 +254,10 @@ pub struct CacheFigures {
     /// Total size of the acknowledged writes that the origins do not have yet
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unflushed: Option<String>,
+
+    /// Total size of what is never evicted: unflushed writes, pins, and values with evict never
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<String>,
 
     /// Node counts and usage of the classes other than memory
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -12,6 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{conditions::seconds, view::View};
 use crate::{
+    kept,
     plan::hibernation::Sleep,
     preload,
     quantity::rounded_size as size,
@@ -45,18 +46,16 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
         };
     }
     let Some(report) = view.observed.leader() else {
-        // The nodes still hold the backlog.
-        let unflushed = view
-            .cache
-            .status
-            .as_ref()
-            .and_then(|status| status.figures.unflushed.clone());
+        // The nodes still hold what is never evicted.
+        let last = view.cache.status.as_ref().map(|status| &status.figures);
         return CacheFigures {
-            unflushed,
+            unflushed: last.and_then(|figures| figures.unflushed.clone()),
+            kept: last.and_then(|figures| figures.kept.clone()),
             ..unknown
         };
     };
     let hosts = report.hosts.as_ref();
+    let kept = kept::size_in(report);
     // Proxies of 0.1.0 report parked values without their bytes.
     let has_parked_bytes = report.parked_bytes > 0 || report.parked_objects == 0;
     CacheFigures {
@@ -72,6 +71,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
             .map(|it| it.bytes)
             .reduce(u64::saturating_add)
             .map(size),
+        kept: (kept.chunk_bytes > 0).then(|| size(kept.bytes)),
         degraded_objects: Some(rounded(damaged_objects(report))),
         losses_survivable: i32::try_from(report.losses_survivable).ok(),
         host_losses_survivable: hosts.map(|it| it.losses_survivable.into()),

@@ -3,14 +3,16 @@
 use super::{conditions::Verdict, view::View};
 use crate::{
     act::{KNATIVE_MISSING, Problem},
+    fields::Component,
     kinds::Kind,
-    observed::{condition, is_observed},
+    observed::{MissingSecret, ObservedPod, condition, is_observed},
     version::Version,
 };
 
 /// Reasons by priority. Causes come before their consequences.
-const ORDER: [&str; 13] = [
+const ORDER: [&str; 16] = [
     "InvalidSpec",
+    "WouldLoseData",
     "VersionUnknown",
     "Forbidden",
     "NameTaken",
@@ -23,7 +25,12 @@ const ORDER: [&str; 13] = [
     "Unschedulable",
     "NodeFailed",
     "PodFailed",
+    "DataAtRisk",
+    "BucketNotEmpty",
 ];
+
+/// How long a proxy or front may be unready without a known cause, in seconds. It allows for a slow pull.
+const STUCK_SECONDS: i64 = 300;
 
 /// Returns a condition with the first problem and the number of others, or `None` if all is well.
 pub(super) fn stalled(view: &View<'_>) -> Option<Verdict> {
@@ -60,32 +67,32 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
         let message = "idle.hibernateAfter requires an operator with cluster-wide permissions";
         add("Forbidden", message.into());
     }
-    for name in &observed.missing_secrets {
-        add(
-            "SecretMissing",
-            format!("Secret {name} is referenced by the spec but does not exist"),
-        );
+    let desired = view.desired;
+    for MissingSecret { name, key } in &observed.missing_secrets {
+        let fields = desired.secret_fields(name, key.as_deref());
+        let message = match key {
+            Some(key) => format!("Secret {name} has no key {key:?}; check {fields}"),
+            None => format!(
+                "Secret {name} is referenced by the spec but does not exist; check {fields}"
+            ),
+        };
+        add("SecretMissing", message);
     }
-    for message in &observed.refused_pods {
+    for (component, message) in &observed.refused_pods {
         let reason = if message.contains("exceeded quota") {
             "QuotaExceeded"
         } else {
             "PodFailed"
         };
-        add(reason, message.clone());
+        add(
+            reason,
+            format!("{message}; check {}", desired.placement_fields(*component)),
+        );
     }
     for pod in observed.pods.iter().filter(|pod| !pod.terminating) {
-        let Some((reason, message)) = &pod.trouble else {
-            continue;
-        };
-        let known = match &**reason {
-            "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => {
-                "ImagePull"
-            }
-            "Unschedulable" => "Unschedulable",
-            _ => "PodFailed",
-        };
-        add(known, format!("pod {}: {reason}: {message}", pod.name));
+        if let Some(problem) = pod_problem(view, pod) {
+            add(problem.reason, problem.message);
+        }
     }
     for node in observed
         .of_kind(Kind::NODE)
@@ -101,13 +108,48 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
             continue;
         };
         // Knative resolves images itself, before it creates a pod.
-        let reason = if failure.message.contains("image") {
-            "ImagePull"
+        let (reason, fields) = if failure.message.contains("image") {
+            ("ImagePull", Component::Node.image_field().to_owned())
         } else {
-            "NodeFailed"
+            ("NodeFailed", desired.placement_fields(Component::Node))
         };
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        add(reason, format!("node {name}: {}", failure.message));
+        add(
+            reason,
+            format!("node {name}: {}; check {fields}", failure.message),
+        );
     }
     problems
+}
+
+fn pod_problem(view: &View<'_>, pod: &ObservedPod) -> Option<Problem> {
+    let component = pod.component();
+    let cause = match &pod.trouble {
+        Some((reason, message)) => format!("{reason}: {message}"),
+        None if is_stuck(view, pod) => {
+            let minutes = STUCK_SECONDS / 60;
+            format!("not ready after {minutes} minutes; its events and its log have the cause")
+        }
+        None => return None,
+    };
+    let (reason, fields) = match pod.trouble.as_ref().map(|(reason, _)| &**reason) {
+        Some("ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull") => {
+            ("ImagePull", component.image_field().to_owned())
+        }
+        Some("Unschedulable") => ("Unschedulable", view.desired.placement_fields(component)),
+        _ => ("PodFailed", view.desired.start_fields(component)),
+    };
+    let message = format!("pod {}: {cause}; check {fields}", pod.name);
+    Some(Problem { reason, message })
+}
+
+/// Returns whether a pod has not started, or holds up the rolling update of the proxies, for too long.
+///
+/// A volume that cannot be mounted only shows in the pod's events. Other running pods that are not ready
+/// are on a dead host or lack a leader, which `Ready` and `Degraded` report.
+fn is_stuck(view: &View<'_>, pod: &ObservedPod) -> bool {
+    let blocks_update = pod.component() == Component::Proxy && view.has_old_proxies();
+    !pod.ready
+        && (!pod.running || blocks_update)
+        && view.observed.seconds_since(pod.since) >= STUCK_SECONDS
 }

@@ -3,9 +3,10 @@
 use crate::{
     act::Problem,
     desired::Desired,
+    kinds::Kind,
     observed::Observed,
     plan::{hibernation::Sleep, nodes::Work},
-    resource::Cache,
+    resource::{Cache, storage::Storage},
     version::Version,
 };
 
@@ -23,6 +24,21 @@ pub struct View<'a> {
     pub work: Option<Work>,
     /// The hibernation state.
     pub sleep: Sleep,
-    /// The steps that failed in this reconcile.
+    /// The next `status.storage`.
+    pub storage: &'a Storage,
+    /// The steps that failed in this reconcile, and the changes that wait.
     pub problems: &'a [Problem],
+}
+
+impl View<'_> {
+    /// Returns whether a rolling update of the proxies is unfinished.
+    pub(super) fn has_old_proxies(&self) -> bool {
+        let name = self.desired.names.proxy();
+        self.observed
+            .part(Kind::DEPLOYMENT, &name)
+            .is_some_and(|live| {
+                let count = |field: &str| live.data["status"][field].as_u64().unwrap_or(0);
+                count("updatedReplicas") < count("replicas")
+            })
+    }
 }

@@ -20,8 +20,9 @@ async fn apply(world: &World, spec: Value) {
     assert_eq!(world.condition("media", "Stalled"), None);
 }
 
-fn add_secret(world: &World, name: &str) {
-    let secret = json!({ "metadata": { "name": name }, "data": {} });
+fn add_secret(world: &World, name: &str, entries: &[&str]) {
+    let data = Value::from_iter(entries.iter().map(|entry| (*entry, "eA==")));
+    let secret = json!({ "metadata": { "name": name }, "data": data });
     world.api.state().store.add(key(Kind::SECRET, name), secret);
 }
 
@@ -57,7 +58,7 @@ fn column(list: &Value, field: &str) -> Value {
 /// A scenario, which also runs against a real API server.
 pub(crate) async fn buckets_and_mirrors_get_ports_and_a_stable_key(world: World) {
     world.start_doormen(2);
-    add_secret(&world, "minio");
+    add_secret(&world, "minio", &["env"]);
     let idle = json!({ "hibernateAfter": "1h" });
     apply(&world, json!({ "idle": idle })).await;
     let plain = pod(&world);
@@ -169,7 +170,7 @@ async fn key_file_and_variables_follow_the_access_settings() {
     world.run("media", 3, 1).await;
     let [_, reason, _] = world.condition("media", "Stalled").unwrap();
     assert_eq!(reason, "SecretMissing");
-    add_secret(&world, "keys");
+    add_secret(&world, "keys", &["s3-keys", "tls.crt", "tls.key"]);
     apply(&world, with(own)).await;
     assert_eq!(mounted(&world, "s3-keys"), Some(json!(["keys", "s3-keys"])));
     assert_eq!(client_variable(&world, "AWS_ACCESS_KEY_ID"), None);
@@ -214,7 +215,7 @@ async fn mirror_gets_its_credentials_and_repositories() {
     world.run("media", 3, 1).await;
     let [_, reason, _] = world.condition("media", "Stalled").unwrap();
     assert_eq!(reason, "SecretMissing");
-    add_secret(&world, "pull");
+    add_secret(&world, "pull", &[".dockerconfigjson"]);
     apply(&world, spec).await;
     assert_eq!(
         proxy_variable(&world, "INFINICACHE_BUCKETS").unwrap(),

@@ -57,6 +57,8 @@ pub(super) struct Ring {
 /// The size of the objects on nodes that are never evicted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KeptUsage {
+    /// Their size without parity.
+    pub(crate) bytes: u64,
     /// The bytes of all their chunks.
     pub(crate) footprint: u64,
     /// The size of the pages and written extents among them.
@@ -75,6 +77,7 @@ impl KeptUsage {
     fn of(object: &Object) -> Self {
         let chunks = 0..object.code().width();
         Self {
+            bytes: object.stored_size(),
             footprint: chunks.map(|index| object.footprint(index)).sum(),
             pinned_bytes: if object.has_origin_bytes() {
                 object.stored_size()
@@ -233,6 +236,7 @@ impl Ring {
         self.change_tenants(object, |it| _ = it.queues.of_mut(worth).insert(position));
         if worth == Worth::Kept {
             let usage = KeptUsage::of(object);
+            self.kept.bytes += usage.bytes;
             self.kept.footprint += usage.footprint;
             self.kept.pinned_bytes += usage.pinned_bytes;
         }
@@ -244,6 +248,7 @@ impl Ring {
         let level = &mut self.levels[usize::from(object.residence.level())];
         if level.of_mut(worth).remove(&position) && worth == Worth::Kept {
             let usage = KeptUsage::of(object);
+            self.kept.bytes -= usage.bytes;
             self.kept.footprint -= usage.footprint;
             self.kept.pinned_bytes -= usage.pinned_bytes;
         }
