@@ -139,14 +139,16 @@ impl FromStr for DirectPort {
     }
 }
 
-/// Bytes that the process needs in addition to its chunks, for buffers and replies in flight.
+/// Bytes that even the smallest node needs in addition to its chunks, for the process and its links.
 const OVERHEAD: u64 = 32 << 20;
+
+/// The part of [`OVERHEAD`] for the process itself and its link to the proxy.
+const PROCESS_BYTES: u64 = 10 << 20;
 
 /// Returns the capacity in bytes of a node whose container has a memory limit of `limit` bytes.
 ///
-/// This reserves 32 MiB and an eighth of the remainder. Resident memory exceeds the stored bytes by
-/// at most 10% plus 24 MiB, and the rest covers other memory that counts against the limit, such as
-/// socket buffers. A node that exceeds the limit is killed and loses all its chunks.
+/// This reserves 32 MiB and an eighth of the remainder, for the process, its allocator, and its links with
+/// their socket queues. A node that exceeds the limit is killed and loses all its chunks.
 pub fn capacity_within(limit: u64) -> u64 {
     limit.saturating_sub(OVERHEAD) / 8 * 7
 }
@@ -157,6 +159,12 @@ pub fn limit_for(capacity: u64) -> u64 {
         .div_ceil(7)
         .saturating_mul(8)
         .saturating_add(OVERHEAD)
+}
+
+/// Returns what the [least memory limit](limit_for) of a full node leaves for its direct links. The allocator
+/// needs up to a tenth of the content.
+pub(crate) fn memory_for_links(capacity: u64) -> u64 {
+    capacity / 7 - capacity / 10 + OVERHEAD - PROCESS_BYTES
 }
 
 /// Returns the minimum memory that a node needs for a disk of this size.

@@ -27,13 +27,6 @@ use crate::{
     transfer::Transfers,
 };
 
-/// The number of clients that any node accepts, if it has the descriptors: 1,024 ranks and a front for each.
-const MIN_CLIENTS: u64 = 2048;
-
-/// The capacity for which a node accepts one more client, so 64 GiB allow 18,432. The buffers and tokens of a
-/// link take less than a twentieth of this.
-const BYTES_PER_CLIENT: u64 = 4 << 20;
-
 /// Connections for other nodes, of which a pool has at most 500, and for handshakes.
 const RESERVED_FOR_NODES: usize = 1024;
 
@@ -44,8 +37,7 @@ pub(crate) async fn serve(
     transfers: Arc<Transfers>,
     max_clients: Option<usize>,
 ) {
-    let affordable = MIN_CLIENTS + instance.service.capacity() / BYTES_PER_CLIENT;
-    let wanted = max_clients.unwrap_or(affordable as usize);
+    let wanted = max_clients.unwrap_or(instance.link_memory.clients);
     let limit = connection_limit(wanted + RESERVED_FOR_NODES, 2);
     let clients = ClientSlots::new(wanted.min(limit - RESERVED_FOR_NODES.min(limit / 4)));
     accept_each(listener, limit, |stream, peer| {
@@ -68,7 +60,7 @@ async fn serve_connection(
     clients: Arc<ClientSlots>,
 ) {
     let accepted = timeout(HANDSHAKE_DEADLINE, accept(stream, &instance, clients)).await;
-    let link = match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
+    let mut link = match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
         Ok(link) => link,
         // The client retries, so one burst would fill the log.
         Err(HandshakeError::TooMany) => {
@@ -87,6 +79,9 @@ async fn serve_connection(
         }
     };
     let ended = link.serve(&instance, &transfers).await;
+    if ended.is_err() {
+        link.abandon();
+    }
     debug!(%peer, ?ended, "direct connection closed");
 }
 
@@ -105,14 +100,15 @@ async fn accept(
     let mut decoder = Decoder::new();
     let first = read(&mut stream, &mut decoder).await?;
     if first.header.kind == Kind::Token {
-        let mut tokens = Tokens::default();
+        let mut tokens = Tokens::new(instance.link_memory.tokens.share());
         tokens.add(&first, identity)?;
         let Some(slot) = clients.take() else {
             write(&mut stream, ByeReason::Busy.to_frame()).await?;
             let _ = timeout(CLOSE_TIMEOUT, shut_down(&mut stream)).await;
             return Err(HandshakeError::TooMany);
         };
-        return Ok(Link::new(stream, decoder, Rights::Client(tokens, slot)));
+        let rights = Rights::Client(tokens, slot);
+        return Ok(Link::new(stream, decoder, rights).within(instance));
     }
     let call = DirectCall::from_frame(&first)?;
     let secret = identity.secret.bound_to(stream.binding);
@@ -121,5 +117,5 @@ async fn accept(
     let seal = DirectProof::from_frame(&read(&mut stream, &mut decoder).await?)?;
     seal.check(&call, &answer, &secret)?;
     let rights = Rights::Peer { epoch: call.epoch };
-    Ok(Link::new(stream, decoder, rights))
+    Ok(Link::new(stream, decoder, rights).within(instance))
 }

@@ -84,6 +84,11 @@ impl Disk {
             .ok()
     }
 
+    /// Returns the bytes that [`admit`](Self::admit) would accept now.
+    pub(crate) fn free_write_buffers(&self) -> usize {
+        self.write_buffers.available_permits()
+    }
+
     /// Waits for memory for a reply of `length` bytes. Returns a function that attaches the
     /// reservation to the reply's bytes, so that it is held until they are sent.
     ///

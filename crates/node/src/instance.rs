@@ -7,7 +7,7 @@ use infinicache_socket::link::LinkServer;
 use infinicache_wire::{InstanceId, LinkEncryption, Secret};
 use tokio_util::sync::CancellationToken;
 
-use crate::{disk::Disk, service::Service, session_timer::SessionTimer};
+use crate::{disk::Disk, link_memory::LinkMemory, service::Service, session_timer::SessionTimer};
 
 /// The node's identity, which it presents in every hello.
 #[derive(Debug)]
@@ -36,6 +36,7 @@ pub(crate) struct Instance {
     pub(crate) service: Service,
     /// The file that stores the units, or `None` if they are kept in memory.
     pub(crate) disk: Option<Arc<Disk>>,
+    pub(crate) link_memory: LinkMemory,
     pub(crate) exit: Exit,
     pub(crate) session_timer: SessionTimer,
     /// The server of encrypted direct links.
@@ -45,15 +46,26 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    pub(crate) fn new(identity: Identity, service: Service) -> Self {
+    pub(crate) fn new(identity: Identity, service: Service, disk: Option<Arc<Disk>>) -> Self {
+        let memory = disk.as_ref().map_or(service.capacity(), |disk| disk.memory);
         Self {
             identity,
             service,
-            disk: None,
+            disk,
+            link_memory: LinkMemory::new(memory),
             exit: Exit::default(),
             session_timer: SessionTimer::default(),
             links: LinkServer::default(),
             encrypt_links: watch::Sender::new(LinkEncryption::Off),
         }
+    }
+
+    /// Returns the bytes of memory that are free for new units.
+    pub(crate) fn free_memory(&self) -> usize {
+        if let Some(disk) = &self.disk {
+            return disk.free_write_buffers();
+        }
+        let store = self.service.store();
+        store.limits().capacity.saturating_sub(store.usage().used) as usize
     }
 }

@@ -27,15 +27,15 @@ use infinicache_wire::{
 };
 use infinicache_zero_copy::spare;
 use tokio::{
-    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncReadExt, AsyncWriteExt},
     task::JoinSet,
     time::{sleep, timeout},
 };
 use tokio_util::io::poll_read_buf;
 
 use crate::{
-    client_slots::ClientSlot, instance::Instance, session_timer::LinkActivity, spill,
-    tokens::Tokens, transfer::Transfers,
+    client_slots::ClientSlot, instance::Instance, intake::Intake, send_queue::SendQueue,
+    session_timer::LinkActivity, spill, tokens::Tokens, transfer::Transfers,
 };
 
 /// Maximum number of queued replies before reading pauses.
@@ -133,6 +133,9 @@ pub(crate) struct Link {
     stream: LinkStream,
     decoder: Decoder,
     outbox: Outbox,
+    send_queue: SendQueue,
+    /// `None` for the proxy's link.
+    intake: Option<Intake>,
     /// Total weight of the replies that are waiting for other nodes or for the disk.
     deferred: usize,
     /// Bytes read since the last write.
@@ -161,9 +164,20 @@ impl Link {
             stream,
             decoder: decoder.allocate_with(spare::allocate),
             outbox: Outbox::new(),
+            send_queue: SendQueue::unlimited(),
+            intake: None,
             deferred: 0,
             input: 0,
             progress: clock::now(),
+        }
+    }
+
+    /// Makes the link share the memory of the node's direct links.
+    pub(crate) fn within(self, instance: &Instance) -> Self {
+        Self {
+            send_queue: SendQueue::within(&instance.link_memory, &self.stream.writer),
+            intake: Some(Intake::new(instance)),
+            ..self
         }
     }
 
@@ -173,7 +187,7 @@ impl Link {
     ///
     /// Fails if the link is lost. Returns `Ok` only after `exit.now` is cancelled.
     pub(crate) async fn serve(
-        mut self,
+        &mut self,
         instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
     ) -> Result<(), LinkError> {
@@ -229,7 +243,15 @@ impl Link {
                     self.progress = clock::now();
                     self.outbox.push(reason.to_frame());
                 }
-                LinkNotice::StallCheck => notices.push(stall_check(self.until_stalled()?)),
+                LinkNotice::StallCheck => {
+                    if let Some(intake) = &mut self.intake {
+                        intake.expire_writer();
+                    }
+                    if self.send_queue.take_progress() {
+                        self.progress = clock::now();
+                    }
+                    notices.push(stall_check(self.until_stalled()?));
+                }
                 LinkNotice::EncryptionRequired => return Err(LinkError::Unencrypted),
                 LinkNotice::Exit => break,
             }
@@ -254,6 +276,9 @@ impl Link {
         while self.has_capacity()
             && let Some(frame) = self.decoder.decode()?
         {
+            if let Some(intake) = &mut self.intake {
+                intake.end_frame();
+            }
             // Once per batch. The proxy counts any reply as a lease renewal, so renew before
             // replying.
             let now = *read_at.get_or_insert_with(|| {
@@ -315,6 +340,16 @@ impl Link {
                 reply.map(move |it| (it.into_frame(id), weight)),
             ));
         }
+        if self.has_capacity()
+            && let Some(intake) = &mut self.intake
+            && let Err(refused) = intake.admit(instance, &self.stream, &mut self.decoder)
+        {
+            if refused.kind != Kind::Put {
+                return Err(FrameError::Unexpected(refused.kind));
+            }
+            instance.service.counters.full.inc();
+            self.outbox.push(Reply::Full.into_frame(refused.id));
+        }
         Ok(())
     }
 
@@ -325,8 +360,11 @@ impl Link {
         }
         let silence = clock::now() - self.progress;
         let left = STALL_TIMEOUT.saturating_sub(silence);
-        let is_idle =
-            silence >= CROWDED_IDLE_TIMEOUT && !self.outbox.has_remaining() && self.deferred == 0;
+        let is_busy = self.outbox.has_remaining()
+            || self.deferred > 0
+            || self.send_queue.is_backed_up()
+            || self.intake.as_ref().is_some_and(Intake::is_receiving);
+        let is_idle = silence >= CROWDED_IDLE_TIMEOUT && !is_busy;
         match &self.rights {
             _ if left.is_zero() => Err(LinkError::Stalled),
             Rights::Client(_, slot) if is_idle && slot.is_needed() => Err(LinkError::Idle),
@@ -357,20 +395,18 @@ impl Link {
         if enough && let Poll::Ready(written) = self.poll_write(context) {
             return Poll::Ready(written);
         }
-        if self.has_capacity() {
-            let buffer = &mut self.decoder.buffer();
-            let reader = Pin::new(&mut self.stream.reader);
-            if let Poll::Ready(read) = poll_read_buf(reader, context, buffer)? {
-                self.record_input();
-                self.input = self.input.saturating_add(read);
-                return Poll::Ready(if read > 0 {
-                    Ok(())
-                } else {
-                    Err(LinkError::Closed)
-                });
-            }
+        if self.has_capacity()
+            && let Poll::Ready(read) = self.poll_read(context)?
+        {
+            self.record_input();
+            self.input = self.input.saturating_add(read);
+            return Poll::Ready(if read > 0 {
+                Ok(())
+            } else {
+                Err(LinkError::Closed)
+            });
         }
-        if !enough && self.outbox.has_remaining() {
+        if !enough {
             return self.poll_write(context);
         }
         Poll::Pending
@@ -383,12 +419,20 @@ impl Link {
         }
     }
 
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if let Some(intake) = &mut self.intake {
+            return intake.poll_read(context, &mut self.stream, &mut self.decoder);
+        }
+        let reader = Pin::new(&mut self.stream.reader);
+        poll_read_buf(reader, context, &mut self.decoder.buffer())
+    }
+
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
-        let mut slices = [io::IoSlice::new(&[]); 64];
-        let count = self.outbox.chunks_vectored(&mut slices);
-        let writer = Pin::new(&mut self.stream.writer);
-        let written = ready!(writer.poll_write_vectored(context, &slices[..count]))?;
-        self.outbox.advance(written);
+        let writer = &mut self.stream.writer;
+        ready!(
+            self.send_queue
+                .poll_write(context, writer, &mut self.outbox)
+        )?;
         (self.progress, self.input) = (clock::now(), 0);
         Poll::Ready(Ok(()))
     }
@@ -397,6 +441,11 @@ impl Link {
         self.outbox.frames() < MAX_FRAMES
             && self.outbox.remaining() < MAX_BYTES
             && self.deferred < MAX_DEFERRED
+    }
+
+    /// Closes a lost link, without trying to deliver what it has queued.
+    pub(crate) fn abandon(self) {
+        self.send_queue.abandon(&self.stream.writer);
     }
 
     /// Flushes the outbox and closes the connection gracefully, so that the peer reads every byte.

@@ -8,7 +8,7 @@ use infinicache_daemon::{SecretSource, signals};
 use infinicache_host::{clock, random, task};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_wire::{InstanceId, footprint};
-use infinicache_zero_copy::spare;
+use infinicache_zero_copy::{close_idle_pipes, spare};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     task::JoinSet,
@@ -172,10 +172,7 @@ impl Node {
             workers,
             max_clients: config.max_clients,
             supervisor: Arc::new(Supervisor::new(
-                Arc::new(Instance {
-                    disk,
-                    ..Instance::new(identity, service)
-                }),
+                Arc::new(Instance::new(identity, service, disk)),
                 direct_address,
             )),
             secret: config.secret,
@@ -292,5 +289,6 @@ async fn tick(supervisor: Arc<Supervisor>) {
         ticks.tick().await;
         supervisor.instance.service.expire(clock::now());
         spare::tick(supervisor.instance.service.used());
+        close_idle_pipes();
     }
 }

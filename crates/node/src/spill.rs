@@ -178,7 +178,7 @@ mod tests {
                 dead_timeout,
             });
             Self(
-                Arc::new(Instance::new(identity, service)),
+                Arc::new(Instance::new(identity, service, None)),
                 Disk::new(file.try_clone().unwrap(), CAPACITY, 2 << 20),
             )
         }

@@ -6,9 +6,8 @@
 //! with the store rather than copied. A caller waits until the destination has acknowledged every
 //! unit or the deadline passes, after which the remaining units are not sent.
 
-use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, time::Duration};
 
-use bytes::Buf;
 use infinicache_host::{hash::HashMap, task};
 use infinicache_socket::{link::LinkStream, maybe_tls::MaybeTlsReader};
 use infinicache_wire::{
@@ -18,7 +17,7 @@ use infinicache_wire::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::AsyncReadExt,
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until, timeout},
 };
@@ -28,6 +27,7 @@ use crate::{
     dial::{connect, start_link},
     handshake::{HANDSHAKE_DEADLINE, HandshakeError, nonce, read, write},
     instance::Instance,
+    send_queue::SendQueue,
     spill,
 };
 
@@ -206,7 +206,8 @@ impl<'a> TransferTask<'a> {
     /// Runs transfers until the task has been idle for [`IDLE_TIMEOUT`].
     async fn run(mut self, stream: LinkStream, mut decoder: Decoder) -> Result<(), HandshakeError> {
         let mut reader = stream.reader;
-        let mut writer = stream.writer.into_copying();
+        let mut writer = stream.writer;
+        let mut queue = SendQueue::within(&self.from.link_memory, &writer).copying();
         let mut due = Instant::now() + IDLE_TIMEOUT;
         loop {
             self.fill().await;
@@ -220,7 +221,7 @@ impl<'a> TransferTask<'a> {
                     }
                     self.enqueue(job);
                 }
-                written = writer.write_buf(&mut self.outbox), if self.outbox.has_remaining() => {
+                written = poll_fn(|context| queue.poll_write(context, &mut writer, &mut self.outbox)) => {
                     written?;
                     due = Instant::now() + IDLE_TIMEOUT;
                 }
@@ -236,6 +237,7 @@ impl<'a> TransferTask<'a> {
                     }
                 }
                 () = sleep_until(due) => {
+                    queue.abandon(&writer);
                     return if is_idle { Ok(()) } else { Err(HandshakeError::TimedOut) };
                 }
             }

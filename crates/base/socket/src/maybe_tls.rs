@@ -10,6 +10,7 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, split},
+    net::TcpStream,
     runtime::Handle,
 };
 use tokio_rustls::TlsStream;
@@ -114,6 +115,35 @@ impl MaybeTlsWriter {
         match self {
             Self::Plain(half) => Box::new(half),
             other => Box::new(other),
+        }
+    }
+
+    /// Writes like [`AsyncWrite::poll_write_vectored`], but always copies.
+    pub fn poll_write_copying(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(half) => Pin::new(half).poll_write_vectored(context, slices),
+            other => Pin::new(other).poll_write_vectored(context, slices),
+        }
+    }
+
+    /// Returns the kernel's socket of a plain connection or an encrypted link, unless it is simulated.
+    pub fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Plain(half) => half.tcp(),
+            Self::Link(half) => half.socket.tcp(),
+            Self::Tls(_) | Self::Local(_) => None,
+        }
+    }
+
+    /// Returns the memory in bytes of an encrypted link's records that wait for the kernel.
+    pub fn buffer_bytes(&self) -> usize {
+        match self {
+            Self::Link(half) => half.buffer_bytes(),
+            _ => 0,
         }
     }
 }

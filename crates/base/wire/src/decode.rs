@@ -163,6 +163,23 @@ impl Decoder {
         self.header.as_ref()
     }
 
+    /// Drops the [pending](Self::pending_header) frame, and returns how many of its bytes the caller must skip.
+    pub fn abandon_frame(&mut self) -> usize {
+        let Some(header) = self.header.take() else {
+            return 0;
+        };
+        let received =
+            std::mem::take(&mut self.ahead).len() + std::mem::take(&mut self.payload).len();
+        header.length as usize - received
+    }
+
+    /// Frees the buffer for small frames if it is empty, for a connection that may now be idle.
+    pub fn release_buffer(&mut self) {
+        if self.ahead.is_empty() && self.expected.is_none() {
+            self.ahead = BytesMut::new();
+        }
+    }
+
     /// Returns whether no part of the next frame has been read.
     pub fn is_between_frames(&self) -> bool {
         self.header.is_none() && self.ahead.is_empty()

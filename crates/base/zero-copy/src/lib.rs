@@ -12,10 +12,15 @@
 //! - `threshold`: the smallest buffer that is worth it;
 //! - `registry`: the registered buffers, and their release;
 //! - [`spare`]: released buffers that wait for their next use;
-//! - `splice`: the system calls, and the fallback to copying.
+//! - `pipes`: the pipes that threads share;
+//! - `splice`: the system calls, and the fallback to copying;
+//! - [`queues`]: the memory of a socket's queues.
 
 #![deny(unsafe_code)]
 
+#[cfg(target_os = "linux")]
+mod pipes;
+pub mod queues;
 #[cfg(target_os = "linux")]
 mod registry;
 pub mod spare;
@@ -37,6 +42,15 @@ use tokio::net::TcpStream;
 pub use threshold::MIN_BYTES;
 
 static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
+
+#[cfg(target_os = "linux")]
+static PIPES: pipes::Pipes = pipes::Pipes::new();
+
+/// Closes the pipes that no write has used since the last call, which leaves them to the user's other processes.
+pub fn close_idle_pipes() {
+    #[cfg(target_os = "linux")]
+    PIPES.close_idle();
+}
 
 /// Returns the number of bytes that this process has sent without a copy.
 pub fn sent_bytes() -> u64 {
@@ -71,7 +85,7 @@ pub fn poll_write(
         ready!(socket.poll_write_ready(context))?;
         #[cfg(target_os = "linux")]
         let written = socket.try_io(tokio::io::Interest::WRITABLE, || {
-            splice::write(socket, slices, &SENT_BYTES)
+            splice::write(socket, slices, &PIPES, &SENT_BYTES)
         });
         #[cfg(not(target_os = "linux"))]
         let written = socket.try_write_vectored(slices);

@@ -9,8 +9,9 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    pipes::{Pipe, Pipes},
     registry::{register, share},
-    splice::{break_pipe, is_refused, write},
+    splice::write,
 };
 
 fn pattern(length: usize) -> Bytes {
@@ -38,16 +39,20 @@ fn bytes_are_copied_if_the_kernel_refuses() {
         received
     });
 
-    break_pipe();
+    // `vmsplice` fails on this pipe, as it does under some seccomp profiles.
+    let mut broken = Pipe::new().unwrap();
+    broken.writer = broken.null.try_clone().unwrap().into();
+    let pipes = Pipes::new();
+    pipes.put_back(broken);
     let unit = register(pattern(600_000), 0);
     let shared = AtomicU64::new(0);
     let mut rest = &mut [IoSlice::new(b"head"), IoSlice::new(&unit)][..];
     while !rest.is_empty() {
-        let written = write(&sender, rest, &shared).unwrap();
+        let written = write(&sender, rest, &pipes, &shared).unwrap();
         IoSlice::advance_slices(&mut rest, written);
     }
     drop(sender);
     assert!(receiving.join().unwrap() == [b"head", &unit[..]].concat());
     assert_eq!(shared.into_inner(), 0);
-    assert!(is_refused());
+    assert!(pipes.is_forbidden());
 }

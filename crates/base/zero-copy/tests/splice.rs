@@ -7,10 +7,12 @@ use std::{
     future::poll_fn,
     io::{self, ErrorKind, IoSlice},
     process::ExitCode,
+    sync::{Barrier, Mutex},
+    thread,
 };
 
 use bytes::Bytes;
-use infinicache_zero_copy::{poll_write, register, sent_bytes, spare};
+use infinicache_zero_copy::{close_idle_pipes, poll_write, register, sent_bytes, spare};
 use libtest_mimic::{Arguments, Trial};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -31,6 +33,16 @@ fn main() -> ExitCode {
             "broken_connection_leaves_nothing_for_the_next_one",
             broken_connection_leaves_nothing_for_the_next_one,
         ),
+        trial(
+            "threads_share_a_pipe_that_closes_when_idle",
+            threads_share_a_pipe_that_closes_when_idle,
+        ),
+        #[cfg(target_os = "linux")]
+        trial(
+            "splicing_resumes_once_the_user_has_room_for_a_pipe",
+            splicing_resumes_once_the_user_has_room_for_a_pipe,
+        )
+        .with_ignored_flag(!kernel_splices() || as_other_user(|| ()).is_none()),
     ];
     let arguments = Arguments {
         // `sent_bytes` counts for the whole process.
@@ -150,4 +162,85 @@ async fn broken_connection_leaves_nothing_for_the_next_one() {
     let error = write(&sender, &inner).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::BrokenPipe);
     assert!(transfer(&[&unit]).await > 0);
+}
+
+/// Sends a registered unit, and returns how many bytes were not copied.
+#[tokio::main(flavor = "current_thread")]
+async fn transfer_unit(unit: &[u8]) -> u64 {
+    transfer(&[unit]).await
+}
+
+fn pipe_descriptors() -> usize {
+    let targets = std::fs::read_dir("/proc/self/fd").unwrap();
+    let targets = targets.filter_map(|entry| entry.unwrap().path().read_link().ok());
+    targets
+        .filter(|target| target.to_string_lossy().starts_with("pipe:"))
+        .count()
+}
+
+fn close_all_pipes() {
+    close_idle_pipes();
+    close_idle_pipes();
+}
+
+fn threads_share_a_pipe_that_closes_when_idle() {
+    const THREADS: usize = 32;
+    close_all_pipes();
+    let before = pipe_descriptors();
+    let unit = Mutex::new(register(pattern(100_000), 0));
+    let barrier = Barrier::new(THREADS + 1);
+    let (shared, while_alive) = thread::scope(|scope| {
+        let send = || {
+            let shared = transfer_unit(&unit.lock().unwrap());
+            barrier.wait();
+            barrier.wait();
+            shared
+        };
+        let threads = Vec::from_iter((0..THREADS).map(|_| scope.spawn(send)));
+        barrier.wait();
+        let while_alive = pipe_descriptors();
+        barrier.wait();
+        let shared = threads.into_iter().map(|thread| thread.join().unwrap());
+        (shared.min().unwrap(), while_alive)
+    });
+    assert!(shared > 0);
+    assert_eq!(while_alive, before + 2);
+    close_all_pipes();
+    assert_eq!(pipe_descriptors(), before);
+}
+
+/// Runs `work` on a thread of a user that has no other pipes. Returns `None` without the right to, or a quota.
+#[cfg(target_os = "linux")]
+fn as_other_user<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
+    let quota = std::fs::read_to_string("/proc/sys/fs/pipe-user-pages-soft").ok()?;
+    if !(1..=131_072).contains(&quota.trim().parse::<u64>().ok()?) {
+        return None;
+    }
+    let user = libc::c_long::from(2_000_000_000 + std::process::id());
+    let run = || {
+        // SAFETY: The call takes only integers. Unlike the C library's function, it changes only this thread.
+        let result = unsafe { libc::syscall(libc::SYS_setresuid, user, user, user) };
+        (result == 0).then(work)
+    };
+    thread::scope(|scope| scope.spawn(run).join().unwrap())
+}
+
+#[cfg(target_os = "linux")]
+fn splicing_resumes_once_the_user_has_room_for_a_pipe() {
+    use rustix::pipe::{fcntl_setpipe_size, pipe};
+
+    close_all_pipes();
+    let unit = register(pattern(100_000), 0);
+    let test = || {
+        let large_pipe = |bytes| {
+            let (reader, _) = pipe().unwrap();
+            fcntl_setpipe_size(&reader, bytes).ok().map(|_| reader)
+        };
+        let mut quota = Vec::from_iter(std::iter::from_fn(|| large_pipe(1 << 20)));
+        quota.extend(std::iter::from_fn(|| large_pipe(256 << 10)));
+        assert_eq!(transfer_unit(&unit), 0);
+        drop(quota);
+        assert!((0..2000).any(|_| transfer_unit(&unit) > 0));
+    };
+    as_other_user(test).unwrap();
 }

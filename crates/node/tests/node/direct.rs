@@ -341,6 +341,39 @@ async fn small_node_serves_the_ranks_and_fronts_of_128_hosts() {
 }
 
 #[tokio::test]
+async fn unit_without_memory_is_skipped_and_its_link_goes_on() {
+    let node = TestNode::start(&["--memory=1MiB"]).await;
+    let (_proxy, link) = node.linked().await;
+    // Each of these holds a buffer, until one finds no memory and is refused before its unit has arrived.
+    let mut refusals = tokio::task::JoinSet::new();
+    for _ in 0..16 {
+        let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
+        let mut unit = Outbox::new();
+        unit.push(put(1, 0, 200_000).into_frame(7, infinicache_wire::MemberId(0)));
+        let mut start = bytes::Buf::take(&mut unit, 20_000);
+        stream.write_all_buf(&mut start).await.unwrap();
+        refusals.spawn(async move {
+            let refusal = next(&mut stream, &mut decoder).await.unwrap();
+            (refusal, stream, decoder, unit)
+        });
+    }
+    let (refusal, mut stream, mut decoder, mut rest) =
+        soon(refusals.join_next()).await.unwrap().unwrap();
+    assert_eq!(refusal.header.id, 7);
+    assert_eq!(Reply::from_frame(refusal).unwrap(), Reply::Full);
+    stream.write_all_buf(&mut rest).await.unwrap();
+    let small = ask(&mut stream, &mut decoder, put(1, 0, 1000)).await;
+    assert_eq!(small, Some(Reply::DONE));
+
+    refusals.shutdown().await;
+    soon(async {
+        let large = put(1, 1, 200_000);
+        while ask(&mut stream, &mut decoder, large.clone()).await != Some(Reply::DONE) {}
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn large_node_serves_clients_while_its_first_thread_is_blocked() {
     let node = TestNode::start(&["--memory=8GiB"]).await;
     let (_proxy, mut link) = node.linked().await;

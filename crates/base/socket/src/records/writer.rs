@@ -64,6 +64,10 @@ impl RecordWriter {
         Poll::Ready(Ok(mem::take(&mut self.taken)))
     }
 
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.records.capacity()
+    }
+
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let rest @ [_, ..] = &self.records[self.sent..] {
             match ready!(Pin::new(&mut self.socket).poll_write(context, rest))? {

@@ -121,7 +121,11 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) async fn bind() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::bind_to("127.0.0.1").await
+    }
+
+    pub(crate) async fn bind_to(ip: &str) -> Self {
+        let listener = TcpListener::bind((ip, 0)).await.unwrap();
         Self {
             listener,
             epoch: 1,
