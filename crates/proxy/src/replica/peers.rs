@@ -47,6 +47,9 @@ const MAX_PEERS: usize = 64;
 /// The label format that every release can recover, which is assumed for a peer that does not reply.
 const OLDEST_FORMAT: u8 = 1;
 
+/// The label format of an address at which no proxy has run yet. It restricts nothing.
+const ANY_FORMAT: u8 = u8::MAX;
+
 /// How long a new address has the format of the other peers. A drain adds one that replies only seconds
 /// later, and with the oldest format each write-back write would wait for its whole backlog.
 const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,7 +84,8 @@ struct PeerEntry {
     /// The label format of the last status. It outlasts the connection, because a peer that is cut
     /// off can still take over, and one that has failed restarts with the same release.
     label_format: u8,
-    /// When `label_format` becomes the oldest, until the first status arrives.
+    /// When `label_format` becomes the oldest, until the first status arrives. Each refused
+    /// connection postpones it.
     reply_deadline: Option<Instant>,
     /// The [`Status::plain_port`] of the last status.
     plain_port: Option<u16>,
@@ -223,10 +227,26 @@ impl Peers {
         loop {
             let ended = self.receive_status(address, &mut failures).await;
             debug!(%address, ?ended, "connection to peer failed");
+            if ended.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+                self.record_refusal(address);
+            }
             self.record_status(address, None);
             let random = random::u32().unwrap_or(u32::MAX);
             time::sleep(BACKOFF.jittered(failures, random)).await;
             failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Records that nothing listens at `address`, as in a pod whose container cannot start.
+    ///
+    /// A replica opens its peer port before it can become a candidate, so a refusal proves that none
+    /// there can take over. Silence does not: it may come from an old release that is cut off.
+    fn record_refusal(&self, address: SocketAddr) {
+        if let Some(entry) = self.known().get_mut(&address)
+            && let Some(deadline) = &mut entry.reply_deadline
+        {
+            *deadline = clock::now() + FIRST_REPLY_TIMEOUT;
+            entry.label_format = ANY_FORMAT;
         }
     }
 
@@ -336,5 +356,53 @@ mod tests {
         assert_eq!(format.borrow(), OLDEST_FORMAT, "it may only be cut off");
         peers.update_addresses(&[a].into(), true);
         assert_eq!(format.borrow(), 7);
+    }
+
+    /// Waits until a connection to `address` has been tried again.
+    async fn until_tried(peers: &Peers, address: SocketAddr) {
+        peers.known().get_mut(&address).unwrap().is_tried = false;
+        while !peers.known()[&address].is_tried {
+            time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn pod_that_never_started_does_not_lower_the_format() {
+        let secret = Secret::new(b"0123456789abcdef").unwrap();
+        let peers = Peers::new(RunId(1), secret, Vec::new());
+        let format = peers.common_format();
+        // The port is reserved, but refuses connections.
+        let pod = tokio::net::TcpSocket::new_v4().unwrap();
+        pod.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = pod.local_addr().unwrap();
+        let listed = BTreeSet::from([address]);
+        let expire = || {
+            peers.known().get_mut(&address).unwrap().reply_deadline = Some(clock::now());
+            peers.update_addresses(&listed, true);
+            assert_eq!(format.borrow(), OLDEST_FORMAT);
+        };
+
+        peers.update_addresses(&listed, true);
+        until_tried(&peers, address).await;
+        assert_eq!(format.borrow(), ANY_FORMAT, "it predates this replica");
+        expire();
+        until_tried(&peers, address).await;
+        peers.update_addresses(&listed, true);
+        assert_eq!(format.borrow(), ANY_FORMAT, "it has been stuck for long");
+
+        // A process that runs but does not tell its release may be of any release.
+        let port = pod.listen(8).unwrap();
+        let (stream, _) = port.accept().await.unwrap();
+        expire();
+        drop(stream);
+        until_tried(&peers, address).await;
+        assert_eq!(format.borrow(), OLDEST_FORMAT);
+
+        peers.record_status(address, status(r#","label_format":3"#));
+        drop(port);
+        for _ in 0..2 {
+            until_tried(&peers, address).await;
+        }
+        assert_eq!(format.borrow(), 3, "it restarts with the same release");
     }
 }
