@@ -1,4 +1,4 @@
-# RBAC for the proxies: they watch their nodes and record the leader in a Lease.
+# RBAC for the proxies: they watch their nodes, stop idle ones, and record the leader in a Lease.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -27,6 +27,14 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
+  # To stop the idle nodes of an empty cache without waiting for --survive-outage. Knative chooses the
+  # names, so this covers all Deployments of the namespace. Everything else works without it.
+  - apiGroups: [serving.knative.dev]
+    resources: [revisions]
+    verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments/scale]
+    verbs: [patch]
   # To elect a leader while no node is awake.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]

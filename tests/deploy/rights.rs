@@ -25,6 +25,8 @@ fn proxy_role_is_minimal() {
         let rules = json!([
             { "apiGroups": ["serving.knative.dev"], "resources": ["services"], "verbs": read },
             { "apiGroups": [""], "resources": ["pods"], "verbs": read },
+            { "apiGroups": ["serving.knative.dev"], "resources": ["revisions"], "verbs": ["list"] },
+            { "apiGroups": ["apps"], "resources": ["deployments/scale"], "verbs": ["patch"] },
             { "apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["create"] },
             {
                 "apiGroups": ["coordination.k8s.io"],

@@ -297,6 +297,10 @@ fn discover(
             nodes.wakes().start_nodes_with(activator);
         }
         nodes.observer().inherit(&inherited.nodes);
+        let pool = nodes.clone();
+        // An operator does this itself, so that its proxies cannot scale other Deployments.
+        let is_unneeded = move || pool.platform().max_nodes() == 0 && pool.is_known_empty();
+        tasks.spawn(watcher.clone().end_retention(is_unneeded));
         tasks.spawn(watcher.run(
             move |reason| failing.record_watch_failure(reason),
             move |seen| nodes.observer().observe(seen),

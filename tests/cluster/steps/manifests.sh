@@ -183,8 +183,8 @@ outage() {
 
 zero() {
     [ "$(redis FLUSHALL)" = OK ] || fail "FLUSHALL"
-    # Allow for the idle window, the pod retention period and Knative's reaction time.
-    until_true 1200 "no node runs" no_node_runs
+    # Allow for the idle window and Knative's reaction time, but not for the pod retention period.
+    until_true 400 "no node runs" no_node_runs
     for size in "${sizes[@]}"; do
         store "value-$size" "$size"
         check "value-$size"

@@ -45,7 +45,7 @@ pub struct Manifests {
     #[arg(long, value_name = "SECRET")]
     pull_secret: Option<String>,
 
-    /// How long nodes keep their data during a proxy outage; empty nodes keep their pods as long
+    /// How long nodes keep their data during a proxy outage; those of an empty cache stop sooner
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse_duration)]
     survive_outage: Duration,
 

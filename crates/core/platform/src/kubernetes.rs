@@ -5,6 +5,7 @@ mod cluster;
 mod deployment;
 mod lease;
 mod pod;
+mod retention;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use self::{
     cluster::{Cluster, ResourceKind},
     lease::LeaseWitness,
     pod::Deadlines,
+    retention::Running,
 };
 use crate::{
     config::{Discovery, NodeRuntime},
@@ -54,6 +56,7 @@ pub struct ClusterWatcher {
     host_dead_after: Duration,
     runtime: NodeRuntime,
     routes: Sender<Option<Routes>>,
+    running: Sender<Running>,
 }
 
 impl ClusterWatcher {
@@ -82,6 +85,7 @@ impl ClusterWatcher {
             host_dead_after: discovery.host_dead_after,
             runtime: discovery.node_runtime,
             routes: Sender::default(),
+            running: Sender::default(),
         })
     }
 
@@ -144,6 +148,7 @@ impl ClusterWatcher {
                 continue;
             };
             self.routes.send_replace(Some(cluster.routes()));
+            self.running.send_replace(cluster.running());
             if reported.as_ref() != Some(&seen) {
                 on_change(seen.clone());
                 reported = Some(seen);

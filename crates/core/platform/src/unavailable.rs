@@ -32,6 +32,11 @@ impl ClusterWatcher {
     }
 
     /// Cannot be called, because no value of this type exists.
+    pub async fn end_retention(self, _: impl Fn() -> bool + Send + Sync) {
+        match self.0 {}
+    }
+
+    /// Cannot be called, because no value of this type exists.
     pub async fn run(self, _: impl Fn(&'static str) + Clone + Send, _: impl FnMut(Observation)) {
         match self.0 {}
     }

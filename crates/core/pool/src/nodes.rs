@@ -112,6 +112,14 @@ impl Nodes {
         &self.0.shared.membership
     }
 
+    /// Returns whether this proxy leads, and knows that no member holds anything.
+    pub fn is_known_empty(&self) -> bool {
+        let members = self.members().all();
+        !self.prepare_phase().is_recovering()
+            && self.lease().may_serve()
+            && members.iter().all(|member| member.memory.used() == 0)
+    }
+
     /// Returns the leader lease.
     pub fn lease(&self) -> &ServingLease {
         &self.0.shared.lease

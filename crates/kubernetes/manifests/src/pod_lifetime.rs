@@ -9,7 +9,7 @@
 //!
 //! The proxy wakes each node that holds data three times per window. Without a proxy, nodes keep
 //! running for the rest of the window plus the retention period, which is the outage that they
-//! survive. The cost is that empty nodes keep running for just as long.
+//! survive. If the whole cache is empty, the operator or the leader ends the retention early.
 
 use std::time::Duration;
 

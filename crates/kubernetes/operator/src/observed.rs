@@ -108,6 +108,8 @@ pub struct ObservedPod {
     pub links: LinkEncryption,
     /// The revision of a node's template that the pod runs.
     pub revision: String,
+    /// The name of the Deployment that runs the pod, if one does.
+    pub deployment: Option<String>,
     /// True if the pod is ready.
     pub ready: bool,
     /// True if the pod is in the `Running` phase.
@@ -140,6 +142,10 @@ impl ObservedPod {
             revision: label("serving.knative.dev/revision")
                 .or_else(|| label(TEMPLATE_LABEL))
                 .unwrap_or_default(),
+            deployment: pod.owner_references().iter().find_map(|replica_set| {
+                let suffix = format!("-{}", label("pod-template-hash")?);
+                Some(replica_set.name.strip_suffix(&suffix)?.to_owned())
+            }),
             ready: condition(pod, "Ready").is_some_and(|it| it.is_true()),
             running: pod.data["status"]["phase"] == "Running",
             since: condition(pod, "Ready")

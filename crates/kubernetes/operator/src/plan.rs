@@ -109,10 +109,13 @@ impl ReconcilePlan {
         };
         steps.extend(proxies.and_then(|it| scale_to(it, replicas)));
         steps.extend(more);
-        steps.extend(match observed.runtime {
-            Runtime::Knative => revisions::delete(&desired.names, observed),
-            Runtime::Pods => node_pods::scale(desired, observed, sleep),
-        });
+        match observed.runtime {
+            Runtime::Knative => {
+                steps.extend(revisions::delete(&desired.names, observed));
+                steps.extend(node_pods::end_retention(desired, observed));
+            }
+            Runtime::Pods => steps.extend(node_pods::scale(desired, observed, sleep)),
+        }
         steps.extend(delete_other_runtime(desired, observed));
         let mut problems = kept::buckets::problems(desired, observed);
         problems.extend(refusal.into_iter().chain(problem));

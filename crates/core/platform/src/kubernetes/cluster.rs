@@ -14,6 +14,7 @@ use super::{
     activator::Routes,
     deployment::Deployment,
     pod::{Deadlines, Pod},
+    retention::Running,
     service::{ServiceError, is_terminating, read_service},
 };
 use crate::observation::{Observation, ObservedService};
@@ -95,6 +96,14 @@ impl Cluster {
     /// Returns the destination of wakes for each node that is a Deployment.
     pub(super) fn routes(&self) -> Routes {
         self.of_deployments(Deployment::route)
+    }
+
+    /// Returns the revisions of the pool's Services that have a pod which is not terminating.
+    pub(super) fn running(&self) -> Running {
+        let pods = self.pods.seen.values();
+        pods.filter(|pod| !pod.seen.leaving && self.services.seen.contains_key(&pod.seen.node))
+            .filter_map(|pod| pod.owners.clone())
+            .collect()
     }
 
     /// Calls `read` with each Deployment and the URL of its newest running pod.

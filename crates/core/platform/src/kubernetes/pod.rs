@@ -10,7 +10,10 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::DynamicObject;
 use serde_json::Value;
 
-use super::service::{read_pod, true_condition};
+use super::{
+    retention::read_owners,
+    service::{read_pod, true_condition},
+};
 use crate::observation::ObservedPod;
 
 /// How long a scheduled pod is assumed to be starting. Its status may lag behind its process.
@@ -23,6 +26,8 @@ const SIDECAR: &str = "queue-proxy";
 #[derive(Clone, Debug)]
 pub(super) struct Pod {
     pub(super) seen: ObservedPod,
+    /// The names of its Knative revision and Deployment.
+    pub(super) owners: Option<(String, String)>,
     state: PodState,
     url: Option<Uri>,
     is_ready: bool,
@@ -64,6 +69,7 @@ impl Pod {
         let state = state(object, !seen.site.host.is_empty());
         Some(Self {
             seen,
+            owners: read_owners(object),
             state,
             url: url(object),
             is_ready: true_condition(object, "Ready").is_some(),

@@ -61,8 +61,17 @@ pub(super) fn read_node(
 
 /// Returns the condition of type `name`, if its status is `True`.
 pub(super) fn true_condition<'a>(object: &'a DynamicObject, name: &str) -> Option<&'a Value> {
+    condition(object, name, "True")
+}
+
+/// Returns the condition of type `name`, if it has this `status`.
+pub(super) fn condition<'a>(
+    object: &'a DynamicObject,
+    name: &str,
+    status: &str,
+) -> Option<&'a Value> {
     let mut conditions = object.data["status"]["conditions"].as_array()?.iter();
-    conditions.find(|it| it["type"] == name && it["status"] == "True")
+    conditions.find(|it| it["type"] == name && it["status"] == status)
 }
 
 /// Returns whether an object is being deleted.

@@ -1,6 +1,7 @@
 //! Tests of the watcher against a mock API server.
 
 mod plain_pods;
+mod retention;
 
 use std::{
     collections::VecDeque,
@@ -39,6 +40,7 @@ struct Server {
     failures: Arc<Mutex<Vec<&'static str>>>,
     watching: JoinHandle<()>,
     activator: Option<Arc<Activator>>,
+    watcher: ClusterWatcher,
 }
 
 impl Drop for Server {
@@ -71,13 +73,14 @@ impl Server {
             host_dead_after: Duration::from_secs(30),
             runtime,
             routes: Sender::default(),
+            running: Sender::default(),
         };
         let activator = watched.activator().map(Arc::new);
         let (sender, observations) = mpsc::unbounded_channel();
         let failures = Arc::new(Mutex::new(Vec::new()));
         let counted = failures.clone();
         let failed = move |reason| counted.lock().unwrap().push(reason);
-        let watching = watched.run(failed, move |seen| {
+        let watching = watched.clone().run(failed, move |seen| {
             let _ = sender.send(seen);
         });
         Self {
@@ -86,6 +89,7 @@ impl Server {
             observations,
             failures,
             activator,
+            watcher: watched,
             watching: tokio::spawn(watching),
         }
     }

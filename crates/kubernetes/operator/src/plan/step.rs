@@ -29,8 +29,8 @@ pub enum PlanStep {
         name: String,
         /// The new number of replicas.
         replicas: u32,
-        /// The observed resource version, used as a precondition.
-        resource_version: String,
+        /// The observed resource version, if any, used as a precondition.
+        resource_version: Option<String>,
     },
     /// Removes the pool label from a node, so that the leader drains it and stops waking it. This
     /// restarts nothing.
@@ -114,7 +114,7 @@ pub(super) fn scale_to(live: &DynamicObject, replicas: u32) -> Option<PlanStep> 
     (before != u64::from(replicas)).then(|| PlanStep::Scale {
         name: live.name_any(),
         replicas,
-        resource_version: live.resource_version().unwrap_or_default(),
+        resource_version: live.resource_version(),
     })
 }
 

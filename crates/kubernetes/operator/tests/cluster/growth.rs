@@ -1,5 +1,7 @@
 //! Checks that a cache starts with the minimum of nodes, and grows when its leader requests more.
 
+mod idle_nodes;
+
 use std::{future::pending, time::Duration};
 
 use infinicache_operator::{
