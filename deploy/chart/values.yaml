@@ -9,7 +9,7 @@ nodeSelector: {}
 proxyImage: dev.local/infinicache-proxy:0.4.0
 resources:
   limits:
-    memory: 256Mi
+    memory: 512Mi
   requests:
     cpu: 50m
     memory: 64Mi

@@ -51,6 +51,7 @@ rules:
   - revisions
   verbs:
   - list
+  - watch
   - delete
 - apiGroups:
   - apps
@@ -78,6 +79,7 @@ rules:
   - replicasets
   verbs:
   - list
+  - watch
 - apiGroups:
   - ""
   resources:
@@ -105,6 +107,7 @@ rules:
   - services
   verbs:
   - list
+  - watch
   - create
   - patch
 - apiGroups:
@@ -113,6 +116,7 @@ rules:
   - serviceaccounts
   verbs:
   - list
+  - watch
   - create
   - patch
 - apiGroups:
@@ -138,6 +142,7 @@ rules:
   - roles
   verbs:
   - list
+  - watch
   - create
   - patch
 - apiGroups:
@@ -146,6 +151,7 @@ rules:
   - rolebindings
   verbs:
   - list
+  - watch
   - create
   - patch
 - apiGroups:
@@ -154,6 +160,7 @@ rules:
   - leases
   verbs:
   - list
+  - watch
   - create
   - patch
 - apiGroups:
@@ -187,6 +194,7 @@ rules:
   - endpointslices
   verbs:
   - list
+  - watch
   - create
   - patch
   - delete
@@ -196,6 +204,7 @@ rules:
   - poddisruptionbudgets
   verbs:
   - list
+  - watch
   - create
   - patch
 - apiGroups:
@@ -204,6 +213,7 @@ rules:
   - networkpolicies
   verbs:
   - list
+  - watch
   - create
   - patch
   - delete
@@ -335,7 +345,7 @@ spec:
             port: admin
         resources:
           limits:
-            memory: 256Mi
+            memory: 512Mi
           requests:
             cpu: 50m
             memory: 64Mi
@@ -691,7 +701,7 @@ spec:
             port: admin
         resources:
           limits:
-            memory: 256Mi
+            memory: 512Mi
           requests:
             cpu: 50m
             memory: 64Mi

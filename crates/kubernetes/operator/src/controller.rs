@@ -1,35 +1,45 @@
-//! Reconciles each cache periodically, and whenever it or one of its objects changes.
+//! Reconciles each cache in a task of its own: periodically, and whenever it or a workload of it changes.
+//!
+//! While a cache is settled and the watches report no change, its periodic reconcile uses the API responses
+//! of the last one, and new reports of the proxies. It makes one request: it writes the status, or repeats
+//! one of the reads that no watch covers, such as those of Secrets.
 
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    future::Future,
+    panic,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use futures_util::{FutureExt, StreamExt, future::join_all, stream};
+use futures_util::{FutureExt, future::join_all};
 use infinicache_daemon::chain;
 use infinicache_host::backoff::Backoff;
-use kube::{
-    Api, Client, Error, ResourceExt,
-    api::ListParams,
-    runtime::{
-        Controller,
-        controller::{Action, Config},
-        reflector::ObjectRef,
-        watcher,
-    },
+use kube::Error;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, Semaphore},
+    task::{JoinError, JoinSet},
+    time,
 };
-use parking_lot::{Mutex, MutexGuard};
-use tracing::{debug, warn};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use crate::{
-    client::{WATCH_SECONDS, with_deadline},
-    kinds::Kind,
-    names::CACHE_LABEL,
+    client::with_deadline,
     proxies::Proxies,
-    reconcile::{Context, reconcile},
-    resource::Cache,
+    reader::{Reader, is_not_fresh},
+    reconcile::{Context, Outcome, reconcile_with},
     running_pods,
+    watches::{self, Change, Key, Watches},
 };
 
-/// The number of caches that are reconciled concurrently.
-const CONCURRENCY: u16 = 4;
+/// The most reconciles at a time. It bounds the connections to the API server, and the memory for parsed
+/// objects. Further caches start in the order in which they became due.
+const CONCURRENCY: usize = 64;
 
 /// How long changes to a cache are batched. A rollout causes many.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -52,126 +62,209 @@ pub async fn run<P: Proxies + Clone>(
     scope: Scope,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let reconciler = Arc::new(Reconciler {
+    let shared = Arc::new(Shared {
         context,
-        failures: Mutex::default(),
+        watches: Watches::default(),
+        inboxes: Mutex::default(),
+        permits: Semaphore::new(CONCURRENCY),
+        stop: CancellationToken::new(),
     });
-    let shutdown = shutdown.shared();
-    let namespaces = match scope {
+    let context = &shared.context;
+    let namespaces = match &scope {
         Scope::Cluster => vec![None],
-        Scope::Namespaces(names) => names.into_iter().map(Some).collect(),
+        Scope::Namespaces(names) => names.iter().map(|name| Some(&**name)).collect(),
     };
-    let mut kinds = vec![Kind::DEPLOYMENT, Kind::DAEMON_SET];
-    // A watch that fails delays all others by its backoff. If Knative is installed later, the
-    // periodic reconciles notice the changes of its Services.
-    let any_namespace = namespaces.first().and_then(Option::as_deref);
-    let services = Kind::NODE.api_in(&reconciler.context.client, any_namespace);
-    if with_deadline(services.list(&ListParams::default().limit(1)))
-        .await
-        .is_ok()
-    {
-        kinds.push(Kind::NODE);
+    // Dropping the set cancels the tasks, which is how a replica that has lost the election stops.
+    let tasks = Mutex::new(JoinSet::new());
+    let report = |change| {
+        if let Some(worker) = shared.deliver(change) {
+            tasks.lock().spawn(worker.run());
+        }
+    };
+    let mut watching = Vec::new();
+    let mut patching = Vec::new();
+    for namespace in namespaces {
+        let watch = |kind| {
+            let client = &context.watch_client;
+            shared.watches.run(client, namespace, kind, report)
+        };
+        watching.extend(watches::kinds().map(watch));
+        patching.push(running_pods::run(
+            &context.client,
+            &context.watch_client,
+            namespace,
+        ));
     }
-    let running = namespaces.iter().map(|namespace| {
-        let namespace = namespace.as_deref();
-        let ends = shutdown.clone();
-        controller(&reconciler.context.client, namespace, &kinds)
-            .graceful_shutdown_on(ends)
-            .run(
-                Reconciler::reconcile_cache,
-                Reconciler::failed,
-                reconciler.clone(),
-            )
-            .for_each(async |outcome| {
-                if let Err(error) = outcome {
-                    debug!(error = chain(&error), "reconcile failed");
+    let doormen = async {
+        // Hibernation requires access to all namespaces.
+        if scope == Scope::Cluster {
+            watches::doormen(&context.watch_client, &context.settings.namespace, report).await;
+        }
+    };
+    let demand = async {
+        loop {
+            for cache in context.leaders.poll(&context.proxies).await {
+                report(Change::Urgent(cache));
+            }
+            while let Some(ended) = tasks.lock().try_join_next() {
+                // A cache must not be left without its task.
+                if let Err(Ok(payload)) = ended.map_err(JoinError::try_into_panic) {
+                    panic::resume_unwind(payload);
                 }
-            })
-    });
-    let client = &reconciler.context.client;
-    let pods = namespaces
-        .iter()
-        .map(|namespace| running_pods::run(client, namespace.as_deref()));
+            }
+        }
+    };
     tokio::select! {
-        _ = join_all(running) => {}
-        _ = join_all(pods) => {}
-        () = follow_demand(&reconciler.context) => {}
+        () = shutdown => {}
+        _ = async { tokio::join!(join_all(watching), join_all(patching), doormen, demand) } => {}
     }
+    shared.stop.cancel();
+    tasks.into_inner().join_all().await;
 }
 
-/// Reconciles each cache as soon as its leader wants more nodes. Never returns.
-async fn follow_demand(context: &Context<impl Proxies>) {
-    loop {
-        let caches = stream::iter(context.leaders.poll(&context.proxies).await);
-        let growing =
-            caches.for_each_concurrent(usize::from(CONCURRENCY), |(namespace, name)| async move {
-                match reconcile(context, &namespace, &name).await {
-                    Ok(done) => _ = context.metrics.steps.inc_by(done.steps as u64),
-                    // The periodic reconcile retries, and reports the error if it persists.
-                    Err(error) => {
-                        debug!(namespace, name, error = chain(&error), "reconcile failed");
-                    }
-                }
-            });
-        growing.await;
-    }
-}
-
-/// Creates a controller that watches one namespace, or all if `namespace` is `None`.
-fn controller(client: &Client, namespace: Option<&str>, kinds: &[Kind]) -> Controller<Cache> {
-    let caches = match namespace {
-        Some(namespace) => Api::namespaced(client.clone(), namespace),
-        None => Api::all(client.clone()),
-    };
-    let all = || watcher::Config::default().timeout(WATCH_SECONDS);
-    let config = Config::default()
-        .concurrency(CONCURRENCY)
-        .debounce(DEBOUNCE);
-    let mut controller = Controller::new(caches, all()).with_config(config);
-    for kind in kinds {
-        let parts = kind.api_in(client, namespace);
-        controller = controller.owns_with(parts, kind.resource(), all().labels(CACHE_LABEL));
-    }
-    controller
-}
-
-/// The reconcile context, and the number of consecutive failures of each cache.
-struct Reconciler<P> {
+/// The state that the tasks of all caches share.
+struct Shared<P> {
     context: Context<P>,
-    failures: Mutex<BTreeMap<ObjectRefKey, u32>>,
+    watches: Watches,
+    /// One for each cache that has a task.
+    inboxes: Mutex<BTreeMap<Key, Arc<Inbox>>>,
+    permits: Semaphore,
+    stop: CancellationToken,
 }
 
-/// Namespace and name of a cache.
-type ObjectRefKey = (String, String);
-
-fn key(cache: &Cache) -> ObjectRefKey {
-    (cache.namespace().unwrap_or_default(), cache.name_any())
+/// The changes that a cache's task has not handled yet.
+#[derive(Default)]
+struct Inbox {
+    has_changed: AtomicBool,
+    urgent: Notify,
 }
 
-impl<P: Proxies> Reconciler<P> {
-    async fn reconcile_cache(cache: Arc<Cache>, reconciler: Arc<Self>) -> Result<Action, Error> {
-        let (namespace, name) = key(&cache);
-        let done = reconcile(&reconciler.context, &namespace, &name).await?;
-        reconciler.context.metrics.reconciles.inc();
-        reconciler.context.metrics.steps.inc_by(done.steps as u64);
-        reconciler.failures().remove(&(namespace, name));
-        Ok(done
-            .again
-            .map_or_else(Action::await_change, Action::requeue))
+impl Inbox {
+    fn mark(&self) {
+        self.has_changed.store(true, Ordering::SeqCst);
+    }
+}
+
+impl<P> Shared<P> {
+    /// Tells the tasks about a change. Returns the worker to start, if the cache has no task.
+    fn deliver(self: &Arc<Self>, change: Change) -> Option<Worker<P>> {
+        let mut inboxes = self.inboxes.lock();
+        match change {
+            Change::Doormen => inboxes.values().for_each(|inbox| inbox.mark()),
+            Change::Part(cache) => inboxes.get(&cache)?.mark(),
+            Change::Urgent(cache) => match inboxes.entry(cache.clone()) {
+                Entry::Occupied(inbox) => {
+                    inbox.get().mark();
+                    inbox.get().urgent.notify_one();
+                }
+                Entry::Vacant(place) => {
+                    return Some(Worker {
+                        shared: self.clone(),
+                        cache,
+                        inbox: place.insert(Arc::default()).clone(),
+                        reader: Reader::new(self.context.client.clone()),
+                        wrote_status: false,
+                        failures: 0,
+                    });
+                }
+            },
+        }
+        None
+    }
+}
+
+/// The task of one cache.
+struct Worker<P> {
+    shared: Arc<Shared<P>>,
+    cache: Key,
+    inbox: Arc<Inbox>,
+    reader: Reader,
+    /// True if the last reconcile wrote the status.
+    wrote_status: bool,
+    /// The number of consecutive failures.
+    failures: u32,
+}
+
+impl<P: Proxies> Worker<P> {
+    /// Reconciles the cache until it is deleted, or the operator stops.
+    async fn run(mut self) {
+        let shared = self.shared.clone();
+        let mut delay = DEBOUNCE;
+        loop {
+            let due = async {
+                let changed = time::timeout(delay, self.inbox.urgent.notified()).await;
+                if changed.is_ok() {
+                    time::sleep(DEBOUNCE).await;
+                }
+                shared.permits.acquire().await
+            };
+            let Some(_permit) = shared.stop.run_until_cancelled(due).await else {
+                return;
+            };
+            // The reconcile covers the changes up to here.
+            self.inbox.urgent.notified().now_or_never();
+            if self.inbox.has_changed.swap(false, Ordering::SeqCst) {
+                self.reader.forget();
+            }
+            let result = self.reconcile().await;
+            match self.record(result) {
+                Some(again) => delay = again,
+                None if self.retire() => return,
+                None => delay = DEBOUNCE,
+            }
+        }
     }
 
-    fn failed(cache: Arc<Cache>, error: &Error, reconciler: Arc<Self>) -> Action {
-        reconciler.context.metrics.failures.inc();
-        let mut failures = reconciler.failures();
-        let count = failures.entry(key(&cache)).or_default();
-        let wait = BACKOFF.jittered(*count, getrandom::u32().unwrap_or(0));
-        *count = count.saturating_add(1);
-        let cache = ObjectRef::from_obj(&*cache);
-        warn!(%cache, error = chain(error), ?wait, "reconcile failed; retrying");
-        Action::requeue(wait)
+    async fn reconcile(&mut self) -> Result<Outcome, Error> {
+        let Shared {
+            context, watches, ..
+        } = &*self.shared;
+        let (namespace, name) = &self.cache;
+        if !self.reader.is_fresh() {
+            let since = |kind| watches.since(namespace, kind);
+            // After a failure, the reconcile below repeats the request, and reports the error.
+            if self.wrote_status || with_deadline(self.reader.refresh_one(since)).await.is_ok() {
+                match reconcile_with(context, &self.reader, namespace, name).await {
+                    Err(error) if is_not_fresh(&error) => {}
+                    result => return result,
+                }
+            }
+            self.reader.forget();
+        }
+        reconcile_with(context, &self.reader, namespace, name).await
     }
 
-    fn failures(&self) -> MutexGuard<'_, BTreeMap<ObjectRefKey, u32>> {
-        self.failures.lock()
+    /// Records the result of a reconcile. Returns the delay until the next, unless the cache is gone.
+    fn record(&mut self, result: Result<Outcome, Error>) -> Option<Duration> {
+        let metrics = &self.shared.context.metrics;
+        if result.as_ref().is_ok_and(|outcome| outcome.is_settled) {
+            self.reader.keep();
+        } else {
+            self.reader.forget();
+        }
+        match result {
+            Ok(outcome) => {
+                metrics.reconciles.inc();
+                metrics.steps.inc_by(outcome.done.steps as u64);
+                self.wrote_status = outcome.wrote_status;
+                self.failures = 0;
+                outcome.done.again
+            }
+            Err(error) => {
+                metrics.failures.inc();
+                let wait = BACKOFF.jittered(self.failures, getrandom::u32().unwrap_or(0));
+                self.failures = self.failures.saturating_add(1);
+                let (namespace, cache) = &self.cache;
+                let error = chain(&error);
+                warn!(namespace, cache, error, ?wait, "reconcile failed; retrying");
+                Some(wait)
+            }
+        }
+    }
+
+    /// Removes the inbox of a deleted cache. Returns false if it may have been created again.
+    fn retire(&self) -> bool {
+        let mut inboxes = self.shared.inboxes.lock();
+        !self.inbox.has_changed.load(Ordering::SeqCst) && inboxes.remove(&self.cache).is_some()
     }
 }

@@ -1,6 +1,6 @@
 //! Polls leaders between reconciles, so that nodes are created as soon as a leader requests them.
 //!
-//! A reconcile makes more than a dozen API requests. A poll makes one request to the leader.
+//! A poll makes one request to the leader, and none to the API.
 
 use std::{collections::BTreeMap, time::Duration};
 

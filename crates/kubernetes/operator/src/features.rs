@@ -1,9 +1,12 @@
 //! Detects the optional features of the cluster that a cache would use.
 
-use kube::{Client, Error};
+use k8s_openapi::apimachinery::pkg::version::Info;
+use kube::Error;
+use serde::de::IgnoredAny;
 
 use crate::{
     kinds::Kind,
+    reader::Reader,
     resource::{CacheSpec, nodes::Runtime},
 };
 
@@ -40,42 +43,46 @@ impl ClusterFeatures {
     ///
     /// Fails if an API request fails. A guess could change the nodes' template, and restart them.
     pub async fn detect(
-        client: &Client,
+        reader: &Reader,
         spec: &CacheSpec,
         knative_namespace: &str,
     ) -> Result<Self, Error> {
         let uses_knative = spec.nodes.runtime.unwrap_or_default() == Runtime::Knative;
         Ok(Self {
-            knative_spreads: uses_knative && knative_spreads(client, knative_namespace).await?,
-            prefers_same_host: spec.fronts.is_some() && version(client).await? >= SAME_HOST_VERSION,
-            has_cilium: spec.fronts.is_some() && has_api(client, "cilium.io/v2").await?,
-            assigns_users: has_api(client, "security.openshift.io/v1").await?,
+            knative_spreads: uses_knative && knative_spreads(reader, knative_namespace).await?,
+            prefers_same_host: spec.fronts.is_some() && version(reader).await? >= SAME_HOST_VERSION,
+            has_cilium: spec.fronts.is_some() && has_api(reader, "cilium.io/v2").await?,
+            assigns_users: has_api(reader, "security.openshift.io/v1").await?,
         })
     }
 }
 
-async fn knative_spreads(client: &Client, namespace: &str) -> Result<bool, Error> {
-    let flags = match Kind::CONFIG_MAP
-        .api(client, namespace)
-        .get(KNATIVE_FEATURES)
+async fn knative_spreads(reader: &Reader, namespace: &str) -> Result<bool, Error> {
+    let flags = match reader
+        .get(Kind::CONFIG_MAP, namespace, KNATIVE_FEATURES)
         .await
     {
-        Err(Error::Api(status)) if [403, 404].contains(&status.code) => return Ok(false),
-        flags => flags?,
+        Ok(Some(flags)) => flags,
+        Ok(None) => return Ok(false),
+        Err(Error::Api(status)) if status.code == 403 => return Ok(false),
+        Err(error) => return Err(error),
     };
     let flag = flags.data["data"][SPREAD_FLAG].as_str().unwrap_or_default();
     Ok(matches!(&*flag.to_ascii_lowercase(), "enabled" | "allowed"))
 }
 
-async fn has_api(client: &Client, version: &str) -> Result<bool, Error> {
-    match client.list_api_group_resources(version).await {
+async fn has_api(reader: &Reader, version: &str) -> Result<bool, Error> {
+    match reader
+        .document::<IgnoredAny>(&format!("/apis/{version}"))
+        .await
+    {
         Err(Error::Api(status)) if [403, 404].contains(&status.code) => Ok(false),
         listed => listed.map(|_| true),
     }
 }
 
-async fn version(client: &Client) -> Result<[u32; 2], Error> {
-    let version = client.apiserver_version().await?;
+async fn version(reader: &Reader) -> Result<[u32; 2], Error> {
+    let version: Info = reader.document("/version").await?;
     // Managed clusters report minor versions such as `34+`.
     Ok([version.major, version.minor].map(|it| it.trim_end_matches('+').parse().unwrap_or(0)))
 }

@@ -56,7 +56,7 @@ impl Default for Installation {
             peer_namespaces: [KNATIVE_NAMESPACE, MONITORING_NAMESPACE].map(Value::from),
             resources: json!({
                 "requests": { "cpu": "50m", "memory": "64Mi" },
-                "limits": { "memory": "256Mi" },
+                "limits": { "memory": "512Mi" },
             }),
             pod: json!({}),
         }

@@ -32,6 +32,10 @@ const fn kind(group: &'static str, kind: &'static str, plural: &'static str) -> 
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 impl Kind {
     pub const BUDGET: Self = kind("policy", "PodDisruptionBudget", "poddisruptionbudgets");
+    pub const CACHE: Self = Self {
+        version: "v1alpha1",
+        ..kind("infinicache.io", "Cache", "caches")
+    };
     pub const CONFIG_MAP: Self = kind("", "ConfigMap", "configmaps");
     pub const DAEMON_SET: Self = kind("apps", "DaemonSet", "daemonsets");
     pub const DEPLOYMENT: Self = kind("apps", "Deployment", "deployments");

@@ -1,8 +1,8 @@
 //! The Kubernetes operator, which reconciles `Cache` resources and reports their status.
 //!
-//! Pure functions compute the plan from the spec and the observed state. Each reconcile reads the
-//! state again, and each step has preconditions on what was observed. The operator can therefore
-//! stop at any time and needs no cleanup: owner references delete a cache's objects with it.
+//! Pure functions compute the plan from the spec and the observed state. A reconcile reads the
+//! state again before any step, and each step has preconditions on what was observed. The operator can
+//! therefore stop at any time and needs no cleanup: owner references delete a cache's objects with it.
 //!
 //! In reading order:
 //!
@@ -12,6 +12,7 @@
 //!   features of the cluster;
 //! - [`hosts`]: the cluster's hosts; [`sizing`]: the pods that a capacity needs on them;
 //! - [`observed`]: the observed state, which [`observe`] reads from the API and from [`proxies`];
+//! - [`reader`]: remembers the API's responses until the `watches` report a change;
 //! - `preload`: the progress of declared content;
 //! - `kept`: protects what is never evicted; [`fields`]: names the fields behind a problem;
 //! - [`plan`]: computes the next steps; [`act`]: executes them;
@@ -52,6 +53,7 @@ pub mod plan;
 mod preload;
 pub mod proxies;
 pub mod quantity;
+pub mod reader;
 mod rebalance;
 pub mod reconcile;
 pub mod resource;
@@ -61,6 +63,7 @@ pub mod settings;
 pub mod sizing;
 pub mod status;
 pub mod version;
+mod watches;
 
 pub use reconcile::{Context, reconcile};
 pub use resource::Cache;

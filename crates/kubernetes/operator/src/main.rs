@@ -45,7 +45,8 @@ async fn main() -> anyhow::Result<()> {
     let config = Config::infer()
         .await
         .context("cannot find the Kubernetes API: run in a pod or provide a kubeconfig")?;
-    let client = client::with_timeouts(config).context("invalid Kubernetes configuration")?;
+    let client =
+        client::with_timeouts(config.clone()).context("invalid Kubernetes configuration")?;
     let admin = doorman::listen_on_all(admin_port).await;
     let admin = admin.with_context(|| format!("cannot listen on port {admin_port}"))?;
     if let Some(OperatorCommand::Doorman) = other {
@@ -61,7 +62,9 @@ async fn main() -> anyhow::Result<()> {
         Scope::Namespaces(namespaces)
     };
     info!(version = settings.version, ?scope, "operator started");
-    let context = Context::new(client, ClusterProxies::default(), settings);
+    let mut context = Context::new(client, ClusterProxies::default(), settings);
+    context.watch_client =
+        client::for_watches(config).context("invalid Kubernetes configuration")?;
     let pages = metrics::routes(context.metrics.clone());
     tokio::spawn(infinicache_daemon::pages::serve(
         Arc::new(admin),

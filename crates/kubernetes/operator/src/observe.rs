@@ -1,7 +1,6 @@
 //! Reads the current state of a cache: its objects, pods and Secrets, and its proxies' reports.
 //!
-//! Nothing is cached between reconciles. Lists are quorum reads, so they include the writes of the
-//! previous reconcile.
+//! Lists are quorum reads, so a fresh [`Reader`] sees the writes of the previous reconcile.
 
 use std::{
     cmp::Reverse,
@@ -11,16 +10,14 @@ use std::{
 use futures_util::future::join_all;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use k8s_openapi::jiff::Timestamp;
-use kube::{
-    Client, Error, ResourceExt,
-    api::{DynamicObject, ListParams},
-};
+use kube::{Error, ResourceExt, api::DynamicObject};
 
 use crate::{
     desired::{Desired, secrets::password_entry},
     kinds::Kind,
     observed::{MissingSecret, Observed, ObservedPod, component_of, condition, has_ended},
     proxies::Proxies,
+    reader::Reader,
     resource::{Cache, nodes::Runtime},
     roster,
 };
@@ -31,7 +28,7 @@ use crate::{
 ///
 /// Fails if an API request fails.
 pub async fn observe(
-    client: &Client,
+    reader: &Reader,
     proxies: &impl Proxies,
     cache: &Cache,
     desired: &Desired<'_>,
@@ -64,7 +61,7 @@ pub async fn observe(
     let uid = cache.uid().unwrap_or_default();
     let names = &desired.names;
     for kind in Kind::LISTED {
-        match list(client, kind, names).await {
+        match reader.parts(kind, names).await {
             Ok(objects) => observed.record(kind, objects, &uid),
             Err(Error::Api(status)) if status.code == 404 && kind == Kind::NODE => {
                 observed.has_knative = false;
@@ -74,35 +71,24 @@ pub async fn observe(
     }
     observed.revisions = match observed.runtime {
         Runtime::Knative if observed.lacks_knative() => Vec::new(),
-        Runtime::Knative => list(client, Kind::REVISION, names).await?,
-        Runtime::Pods => list(client, Kind::REPLICA_SET, names).await?,
+        Runtime::Knative => reader.parts(Kind::REVISION, names).await?,
+        Runtime::Pods => reader.parts(Kind::REPLICA_SET, names).await?,
     };
-    let pods = list(client, Kind::POD, names).await?.into_iter();
+    let pods = reader.parts(Kind::POD, names).await?.into_iter();
     let pods = pods.filter(|pod| !has_ended(pod, observed.at));
     let since = cache.creation_timestamp();
     let (left, pods): (Vec<_>, Vec<_>) = pods.partition(|pod| pod.creation_timestamp() < since);
     observed.leftover_pods = left;
     observed.pods = pods.iter().map(ObservedPod::read).collect();
-    secrets(client, cache, desired, &mut observed).await?;
+    secrets(reader, cache, desired, &mut observed).await?;
     if desired.hibernate_after.is_some() {
-        observed.doormen = roster::find(client, &desired.settings.namespace).await?;
+        observed.doormen = roster::find(reader, &desired.settings.namespace).await?;
     }
-    let reports = reports(proxies, &observed.pods).await;
+    let reports = reports(proxies, &observed.pods, reader.is_fresh()).await;
     observed.responsive = reports.iter().map(|(_, pod)| pod.name.clone()).collect();
     (observed.report, observed.reporting) = best_report(reports).unzip();
     observed.leading = observed.leader().and(observed.reporting.clone());
     Ok(observed)
-}
-
-/// Lists a cache's objects of one kind.
-pub(crate) async fn list(
-    client: &Client,
-    kind: Kind,
-    names: &crate::names::Names,
-) -> Result<Vec<DynamicObject>, Error> {
-    let params = ListParams::default().labels(&names.all());
-    let listed = kind.api(client, &names.namespace).list(&params).await?;
-    Ok(listed.items)
 }
 
 impl Observed {
@@ -129,18 +115,18 @@ fn is_controlled(object: &DynamicObject, uid: &str) -> bool {
 
 /// Returns whether any `Cache` controls `object`. With our labels but another UID, that is a
 /// deleted cache with the same name.
-fn is_controlled_by_any_cache(object: &DynamicObject) -> bool {
+pub(crate) fn is_controlled_by_any_cache(object: &DynamicObject) -> bool {
     let mut owners = object.owner_references().iter();
     owners.any(|owner| owner.controller == Some(true) && owner.kind == "Cache")
 }
 
 async fn secrets(
-    client: &Client,
+    reader: &Reader,
     cache: &Cache,
     desired: &Desired<'_>,
     observed: &mut Observed,
 ) -> Result<(), Error> {
-    let api = Kind::SECRET.api(client, &desired.names.namespace);
+    let namespace = &desired.names.namespace;
     let uid = cache.uid().unwrap_or_default();
     let mut generated = vec![
         desired.names.pool_secret(),
@@ -154,12 +140,12 @@ async fn secrets(
         ]);
     }
     for name in generated {
-        let found = api.get_opt(&name).await?;
+        let found = reader.get(Kind::SECRET, namespace, &name).await?;
         observed.record(Kind::SECRET, found.into_iter().collect(), &uid);
     }
     let password = cache.spec.access.password_secret_ref.as_ref();
     for name in desired.user_secrets() {
-        let Some(secret) = api.get_opt(&name).await? else {
+        let Some(secret) = reader.get(Kind::SECRET, namespace, &name).await? else {
             observed
                 .missing_secrets
                 .push(MissingSecret { name, key: None });
@@ -185,14 +171,15 @@ async fn secrets(
 async fn reports<'a>(
     proxies: &impl Proxies,
     pods: &'a [ObservedPod],
+    retries: bool,
 ) -> Vec<(CacheReport, &'a ObservedPod)> {
     let servers = pods.iter().filter(|pod| pod.node.is_none());
     let requests = servers.map(|pod| async move {
         let address = pod.address.as_ref()?;
         let has_clients = pod.ready && !pod.terminating && pod.marked_responsive == Some(true);
         let report = match proxies.report(address).await {
-            // One failure must not take it out of the Service.
-            None if has_clients => proxies.report(address).await,
+            // One failure must not take it out of the Service. Only a fresh reconcile can do that.
+            None if has_clients && retries => proxies.report(address).await,
             report => report,
         };
         Some((report?, pod))

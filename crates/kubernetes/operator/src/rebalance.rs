@@ -15,6 +15,7 @@ use crate::{
     kept::Guard,
     kinds::Kind,
     observed::{Observed, ObservedPod},
+    reader::Reader,
     resource::status::NodeMove,
 };
 
@@ -27,6 +28,7 @@ const RETRY_SECONDS: i64 = 3600;
 /// Moves a node if that is safe and useful, and returns the record of that move.
 pub(crate) async fn move_node(
     client: &Client,
+    reader: &Reader,
     hosts: &HostList,
     desired: &Desired<'_>,
     observed: &Observed,
@@ -58,6 +60,7 @@ pub(crate) async fn move_node(
     if was_futile || !chosen.all(|node| Guard::new(desired, observed).admit(node, "nodes")) {
         return Ok(None);
     }
+    reader.require_fresh()?;
     let namespace = &desired.names.namespace;
     match Kind::POD
         .api(client, namespace)

@@ -25,10 +25,11 @@ use crate::{
     kinds::Kind,
     metrics::OperatorMetrics,
     names::{Names, SET_LABEL},
-    observe::{self, observe},
+    observe::observe,
     observed::{Observed, ObservedPod, nodes::ObservedNode},
     plan::{ReconcilePlan, links, step::PlanStep},
     proxies::Proxies,
+    reader::Reader,
     rebalance,
     resource::{
         Cache,
@@ -68,6 +69,8 @@ struct TimedOut;
 pub struct Context<P> {
     /// The Kubernetes client.
     pub client: Client,
+    /// The client for watches, which is `client` until it is set.
+    pub watch_client: Client,
     /// The source of proxy reports.
     pub proxies: P,
     /// The settings that apply to every cache.
@@ -87,6 +90,7 @@ impl<P> Context<P> {
     pub fn new(client: Client, proxies: P, settings: OperatorSettings) -> Self {
         Self {
             recorder: events::recorder(&client),
+            watch_client: client.clone(),
             client,
             proxies,
             settings,
@@ -106,6 +110,24 @@ pub struct Reconciled {
     pub again: Option<Duration>,
 }
 
+/// The result of a reconcile, with what decides how the next one reads.
+pub(crate) struct Outcome {
+    pub(crate) done: Reconciled,
+    /// True if the cache neither changes nor waits for anything.
+    pub(crate) is_settled: bool,
+    pub(crate) wrote_status: bool,
+}
+
+impl Outcome {
+    fn unsettled(steps: usize, again: Option<Duration>) -> Self {
+        Self {
+            done: Reconciled { steps, again },
+            is_settled: false,
+            wrote_status: false,
+        }
+    }
+}
+
 /// Executes the steps that are currently possible for a cache, and updates its status.
 ///
 /// # Guarantees
@@ -123,23 +145,39 @@ pub async fn reconcile(
     namespace: &str,
     name: &str,
 ) -> Result<Reconciled, Error> {
-    let attempt = time::timeout(DEADLINE, attempt(context, namespace, name)).await;
+    let reader = Reader::new(context.client.clone());
+    Ok(reconcile_with(context, &reader, namespace, name)
+        .await?
+        .done)
+}
+
+/// Like [`reconcile`], with the responses that `reader` may remember.
+///
+/// From those it writes only the timestamp and the statistics of the status. If anything else is to be
+/// done, it fails as [`Reader::require_fresh`] does.
+pub(crate) async fn reconcile_with(
+    context: &Context<impl Proxies>,
+    reader: &Reader,
+    namespace: &str,
+    name: &str,
+) -> Result<Outcome, Error> {
+    let attempt = time::timeout(DEADLINE, attempt(context, reader, namespace, name)).await;
     attempt.map_err(|_| Error::Service(TimedOut.into()))?
 }
 
 async fn attempt(
     context: &Context<impl Proxies>,
+    reader: &Reader,
     namespace: &str,
     name: &str,
-) -> Result<Reconciled, Error> {
+) -> Result<Outcome, Error> {
     let caches = Api::<Cache>::namespaced(context.client.clone(), namespace);
     // The trigger of this reconcile may predate the deletion of the cache.
-    let found = caches.get_opt(name).await?;
+    let found = reader.cache(namespace, name).await?;
     let is_deleted = |cache: &Cache| cache.metadata.deletion_timestamp.is_some();
     let Some(mut cache) = found.filter(|it| !is_deleted(it) || finalizer::is_set(it)) else {
         forget(context, namespace, name);
-        let again = None;
-        return Ok(Reconciled { steps: 0, again });
+        return Ok(Outcome::unsettled(0, None));
     };
     let is_sized = sizing::is_current(&cache);
     if is_sized {
@@ -147,28 +185,29 @@ async fn attempt(
     }
     let removed_buckets = kept::buckets::restore_removed(&mut cache);
     let set_finalizer = async |is_needed| {
+        reader.require_fresh()?;
         finalizer::set(&caches, &cache, is_needed).await?;
         if is_deleted(&cache) {
             forget(context, namespace, name);
         }
-        let again = Some(SOON);
-        Ok(Reconciled { steps: 1, again })
+        Ok(Outcome::unsettled(1, Some(SOON)))
     };
     if finalizer::is_overdue(&cache, Timestamp::now()) {
+        reader.require_fresh()?;
         events::publish(&context.recorder, &cache, vec![finalizer::timed_out()]).await;
         return set_finalizer(false).await;
     }
     let mut desired = match Desired::new(&cache, &context.settings) {
         Ok(desired) => desired,
-        Err(error) => return refuse(&caches, context, &cache, error).await,
+        Err(error) => return refuse(reader, context, &cache, error).await,
     };
     if !is_sized {
-        return record_sizes(&caches, context, &desired).await;
+        return record_sizes(reader, context, &desired).await;
     }
     desired.removed_buckets = removed_buckets;
     let knative = &context.settings.knative_namespace;
-    desired.features = ClusterFeatures::detect(&context.client, &cache.spec, knative).await?;
-    let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
+    desired.features = ClusterFeatures::detect(reader, &cache.spec, knative).await?;
+    let observed = observe(reader, &context.proxies, &cache, &desired).await?;
     if observed.leader().is_none() && kept::may_hold_data(&desired, &observed) {
         keep_nodes_awake(&context.proxies, &cache, &observed.pods).await;
     }
@@ -189,7 +228,7 @@ async fn attempt(
         // The garbage collector may be at work. Other steps still apply, such as a corrected origin.
         plan.steps.retain(|it| !matches!(it, PlanStep::Create(_)));
     }
-    let (done, mut problems) = execute_plan(context, namespace, &plan).await?;
+    let (done, mut problems) = execute_plan(context, reader, namespace, &plan).await?;
     problems.append(&mut plan.problems);
     let view = View {
         cache: &cache,
@@ -206,41 +245,48 @@ async fn attempt(
     if plan.steps.is_empty() && plan.work.is_none() && version.is_rendered() && !is_deleted(&cache)
     {
         let moved =
-            rebalance::move_node(&context.client, &context.hosts, &desired, &observed).await?;
+            rebalance::move_node(&context.client, reader, &context.hosts, &desired, &observed)
+                .await?;
         status.last_move = moved.or(status.last_move);
     }
-    update_status(&caches, context, &cache, status, is_handover).await?;
-    Ok(Reconciled {
-        steps: done,
-        again: Some(if done > 0 { SOON } else { LATER }),
+    let is_waiting = |it: &Condition| ["Reconciling", "Stalled"].contains(&&*it.type_);
+    let is_settled = plan.steps.is_empty() && !status.conditions.iter().any(is_waiting);
+    let wrote_status = cache.status.as_ref() != Some(&status);
+    let is_stored = update_status(reader, context, &cache, status, is_handover).await?;
+    Ok(Outcome {
+        done: Reconciled {
+            steps: done,
+            again: Some(if done > 0 { SOON } else { LATER }),
+        },
+        is_settled: is_settled && is_stored,
+        wrote_status,
     })
 }
 
 /// Reports an invalid spec.
 async fn refuse(
-    caches: &Api<Cache>,
+    reader: &Reader,
     context: &Context<impl Proxies>,
     cache: &Cache,
     error: InvalidSpec,
-) -> Result<Reconciled, Error> {
+) -> Result<Outcome, Error> {
     let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
-    update_status(caches, context, cache, invalid(cache, stalled), false).await?;
+    update_status(reader, context, cache, invalid(cache, stalled), false).await?;
     // Nothing else is observed, so the nodes may hold data that is never evicted without a leader.
     if kept::is_expected(cache) {
-        let pods = observe::list(&context.client, Kind::POD, &Names::of(cache)).await?;
+        let pods = reader.parts(Kind::POD, &Names::of(cache)).await?;
         let pods = Vec::from_iter(pods.iter().map(ObservedPod::read));
         keep_nodes_awake(&context.proxies, cache, &pods).await;
     }
-    let again = Some(LATER);
-    Ok(Reconciled { steps: 0, again })
+    Ok(Outcome::unsettled(0, Some(LATER)))
 }
 
 /// Derives the sizes for the current hosts. No pod gets them before the status has them.
 async fn record_sizes(
-    caches: &Api<Cache>,
+    reader: &Reader,
     context: &Context<impl Proxies>,
     desired: &Desired<'_>,
-) -> Result<Reconciled, Error> {
+) -> Result<Outcome, Error> {
     let cache = desired.cache;
     let hosts = context
         .hosts
@@ -253,11 +299,10 @@ async fn record_sizes(
     let mut status = cache.status.clone().unwrap_or_default();
     status.sizes = match sizing::derive(cache, supply) {
         Ok(sizes) => sizes,
-        Err(error) => return refuse(caches, context, cache, error.into()).await,
+        Err(error) => return refuse(reader, context, cache, error.into()).await,
     };
-    update_status(caches, context, cache, status, false).await?;
-    let again = Some(SOON);
-    Ok(Reconciled { steps: 1, again })
+    update_status(reader, context, cache, status, false).await?;
+    Ok(Outcome::unsettled(1, Some(SOON)))
 }
 
 /// Does the leader's part for Knative's autoscaler. Plain pods stay in any case.
@@ -314,6 +359,7 @@ fn forget(context: &Context<impl Proxies>, namespace: &str, name: &str) {
 /// Executes the steps of `plan`. A rejected step does not block the following ones.
 async fn execute_plan(
     context: &Context<impl Proxies>,
+    reader: &Reader,
     namespace: &str,
     plan: &ReconcilePlan,
 ) -> Result<(usize, Vec<Problem>), Error> {
@@ -321,6 +367,7 @@ async fn execute_plan(
     let mut problems = Vec::new();
     let deadline = Instant::now() + STEPS_DEADLINE;
     for step in &plan.steps {
+        reader.require_fresh()?;
         let acting = time::timeout_at(deadline, act(&context.client, namespace, step));
         let Ok(outcome) = acting.await else {
             warn!(
@@ -342,20 +389,29 @@ async fn execute_plan(
     Ok((done, problems))
 }
 
-/// Writes the status if it changed, and publishes the resulting events.
+/// Writes the status if it changed, and publishes the resulting events. Returns false if the cache was
+/// changed or deleted concurrently, which the next reconcile handles.
 async fn update_status(
-    caches: &Api<Cache>,
+    reader: &Reader,
     context: &Context<impl Proxies>,
     cache: &Cache,
     status: CacheStatus,
     is_handover: bool,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
+    let before = cache.status.clone().unwrap_or_default();
+    let refreshed = CacheStatus {
+        observed_at: status.observed_at.clone(),
+        figures: status.figures.clone(),
+        ..before.clone()
+    };
+    if status != refreshed {
+        reader.require_fresh()?;
+    }
     let namespace = cache.namespace().unwrap_or_default();
     let metrics = &context.metrics;
     metrics.set_conditions(&namespace, &cache.name_any(), Some(&status.conditions));
-    let before = cache.status.clone().unwrap_or_default();
     if status == before {
-        return Ok(());
+        return Ok(true);
     }
     let happened = CacheEvent::of(&before, &status, is_handover);
     let mut document = json!(status);
@@ -365,19 +421,19 @@ async fn update_status(
         "status": document,
     });
     let (name, params) = (cache.name_any(), PatchParams::default());
-    let patched = caches
+    let patched = Api::<Cache>::namespaced(context.client.clone(), &namespace)
         .patch_status(&name, &params, &Patch::Merge(patch))
         .await;
     match patched {
-        Ok(_) => {
+        Ok(stored) => {
+            reader.replace_cache(&stored)?;
             // A recorder counts an event with a known reason, and drops the names in its note.
             let has_names = happened.iter().any(|it| it.reason == UNFLUSHED_LOST);
             let fresh = has_names.then(|| events::recorder(&context.client));
             events::publish(fresh.as_ref().unwrap_or(&context.recorder), cache, happened).await;
-            Ok(())
+            Ok(true)
         }
-        // The cache was changed or deleted concurrently. The next reconcile handles that.
-        Err(Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+        Err(Error::Api(status)) if [404, 409].contains(&status.code) => Ok(false),
         Err(error) => Err(error),
     }
 }

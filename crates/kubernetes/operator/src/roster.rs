@@ -26,6 +26,7 @@ use crate::{
     kinds::Kind,
     names::{CACHE_LABEL, COMPONENT},
     observed::{ObservedPod, doormen::Doormen},
+    reader::Reader,
 };
 
 /// The field manager of what a doorman writes.
@@ -43,12 +44,13 @@ const DEAD_AFTER: Duration = Duration::from_secs(6);
 /// # Errors
 ///
 /// Fails if an API request fails.
-pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, Error> {
+pub async fn find(reader: &Reader, namespace: &str) -> Result<Option<Doormen>, Error> {
     let lists = async {
         // In this order, because a policy that is newer than the slices would look abandoned.
-        let params = ListParams::default().labels(DOOR_LABEL);
-        let policies = with_deadline(Kind::POLICY.api(client, namespace).list(&params)).await?;
-        Ok((policies.items, doors(client).await?))
+        let policies = reader
+            .list(Kind::POLICY, Some(namespace), DOOR_LABEL)
+            .await?;
+        Ok((policies, reader.list(Kind::SLICE, None, DOOR_LABEL).await?))
     };
     let (policies, doors) = match lists.await {
         Err(Error::Api(status)) if status.code == 403 => return Ok(None),
@@ -64,8 +66,9 @@ pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, E
             ports.insert((namespace.clone(), cache.clone(), name.to_owned()), port);
         }
     }
-    let pods = list_doorman_objects(client, Kind::POD, namespace).await?;
-    let leases = list_doorman_objects(client, Kind::LEASE, namespace).await?;
+    let labels = format!("{COMPONENT}={DOORMAN}");
+    let pods = reader.list(Kind::POD, Some(namespace), &labels).await?;
+    let leases = reader.list(Kind::LEASE, Some(namespace), &labels).await?;
     Ok(Some(Doormen {
         ports,
         policies,

@@ -22,7 +22,7 @@ use tokio::time::{self, Instant};
 use tracing::warn;
 
 use crate::{
-    client::{WATCH_SECONDS, unless_changed, with_deadline},
+    client::{unless_changed, watch_config, with_deadline},
     kinds::Kind,
     names::{CACHE_LABEL, COMPONENT},
 };
@@ -34,12 +34,12 @@ const LONGEST_WAIT: Duration = Duration::from_mins(2);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), LONGEST_WAIT);
 
 /// Patches all pods of caches in `namespace`, or in the cluster. Never returns.
-pub(crate) async fn run(client: &Client, namespace: Option<&str>) {
+pub(crate) async fn run(client: &Client, watch_client: &Client, namespace: Option<&str>) {
     let mut failures = 0_u32;
     loop {
         let began = Instant::now();
         // A new watch lists all pods, including one whose patch has just failed.
-        if let Err(error) = follow(client, namespace).await {
+        if let Err(error) = follow(client, watch_client, namespace).await {
             let error = format!("{error:#}");
             warn!(error, "cannot patch running pods");
         }
@@ -51,10 +51,13 @@ pub(crate) async fn run(client: &Client, namespace: Option<&str>) {
     }
 }
 
-async fn follow(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> {
-    let api = Kind::POD.api_in(client, namespace);
-    let config = watcher::Config::default().timeout(WATCH_SECONDS);
-    let mut pods = pin!(watcher(api, config.labels(CACHE_LABEL)).applied_objects());
+async fn follow(
+    client: &Client,
+    watch_client: &Client,
+    namespace: Option<&str>,
+) -> anyhow::Result<()> {
+    let api = Kind::POD.api_in(watch_client, namespace);
+    let mut pods = pin!(watcher(api, watch_config(CACHE_LABEL)).applied_objects());
     while let Some(pod) = pods.try_next().await? {
         let mut patch = shortened(&pod);
         if let Some(zone) = missing_zone(client, &pod).await? {

@@ -36,7 +36,7 @@ fn of_group(group: &'static str, resource: &str, verbs: &'static [&'static str])
 /// It reads Secrets by name and never lists them. An account that can create pods in a namespace
 /// can read all of its Secrets anyway, and the operator must create pods.
 pub fn operator() -> Vec<Rule> {
-    const MANAGE: &[&str] = &["list", "create", "patch"];
+    const MANAGE: &[&str] = &["list", "watch", "create", "patch"];
     vec![
         of_group(
             "infinicache.io",
@@ -45,7 +45,7 @@ pub fn operator() -> Vec<Rule> {
         ),
         of_group("infinicache.io", "caches/status", &["patch"]),
         rule(Kind::NODE, &["list", "watch", "create", "patch", "delete"]),
-        rule(Kind::REVISION, &["list", "delete"]),
+        rule(Kind::REVISION, &["list", "watch", "delete"]),
         rule(
             Kind::DEPLOYMENT,
             &["list", "watch", "create", "patch", "delete"],
@@ -54,7 +54,7 @@ pub fn operator() -> Vec<Rule> {
             Kind::DAEMON_SET,
             &["list", "watch", "create", "patch", "delete"],
         ),
-        rule(Kind::REPLICA_SET, &["list"]),
+        rule(Kind::REPLICA_SET, &["list", "watch"]),
         rule(Kind::HOST, &["get", "list"]),
         Rule {
             name: Some(KNATIVE_FEATURES),
@@ -73,9 +73,12 @@ pub fn operator() -> Vec<Rule> {
         rule(Kind::NODE, &["get"]),
         rule(Kind::DEPLOYMENT, &["get"]),
         rule(Kind::POD, &["get"]),
-        rule(Kind::SLICE, &["list", "create", "patch", "delete"]),
+        rule(Kind::SLICE, &["list", "watch", "create", "patch", "delete"]),
         rule(Kind::BUDGET, MANAGE),
-        rule(Kind::POLICY, &["list", "create", "patch", "delete"]),
+        rule(
+            Kind::POLICY,
+            &["list", "watch", "create", "patch", "delete"],
+        ),
         of_group("events.k8s.io", "events", &["create", "patch"]),
     ]
 }

@@ -64,6 +64,12 @@ pub(crate) struct State {
     pub(crate) faults: Faults,
     /// Requests that need one of these permissions never get a response.
     pub(crate) hung: BTreeSet<Right>,
+    /// Requests whose URI contains this text never get a response.
+    pub(crate) hung_uri: Option<&'static str>,
+    /// True while watches stay open but deliver nothing.
+    pub(crate) are_watches_silent: bool,
+    /// The method and URI of each request, once a test has set this.
+    pub(crate) requests: Option<Vec<String>>,
 }
 
 impl Api {

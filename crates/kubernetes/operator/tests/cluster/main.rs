@@ -18,6 +18,7 @@
 //! - `convergence`: convergence from random states, with injected faults;
 //! - `hibernation`, `doorman`: stopping and restarting the proxies of an idle cache;
 //! - `availability`: leader election and dead doormen; `store_keys`: store credential rotation;
+//! - `watches`: the requests for an idle cache, and what a stale view may do;
 //! - `rights`: the RBAC rules match the requests that the operator makes;
 //! - `program`: the operator binary, over HTTP;
 //! - `scenarios`, `script`: checks that `truth` also runs against a real API server.
@@ -55,4 +56,5 @@ mod trouble;
 mod truth;
 mod units;
 mod upgrade;
+mod watches;
 mod write_back;

@@ -29,6 +29,10 @@ impl Api {
     pub(super) async fn exchange(&self, request: Request<KubeBody>) -> Option<Response<Body>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
+        let uri = head.uri.to_string();
+        if let Some(requests) = &mut self.state().requests {
+            requests.push(format!("{} {uri}", head.method));
+        }
         if head.uri.path() == "/version" {
             let minor = self.state().minor_version.unwrap_or("34");
             return Some(response((200, json!({ "major": "1", "minor": minor }))));
@@ -49,7 +53,8 @@ impl Api {
         }
         let fault = {
             let mut state = self.state();
-            let is_hung = state.hung.contains(&request.right());
+            let is_hung = state.hung.contains(&request.right())
+                || state.hung_uri.is_some_and(|text| uri.contains(text));
             if is_hung {
                 Fault::Hung
             } else {
@@ -91,7 +96,11 @@ impl Api {
                 let version = version?;
                 loop {
                     changes.mark_unchanged();
-                    let next = api.state().store.next(&place, version, &selector);
+                    let next = if api.state().are_watches_silent {
+                        Ok(None)
+                    } else {
+                        api.state().store.next(&place, version, &selector)
+                    };
                     let (version, event) = match next {
                         Ok(Some((version, event))) => (Some(version), event),
                         Ok(None) => {
