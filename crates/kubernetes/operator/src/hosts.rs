@@ -18,12 +18,18 @@ const MAX_AGE: Duration = Duration::from_mins(1);
 /// The number of hosts in one response. Each has up to 50 KB.
 const PAGE: u32 = 100;
 
-/// A host that is ready and not cordoned.
+/// The prefix of the taints that Kubernetes sets while a host is cordoned, down or under pressure.
+const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+
+/// A host that is ready or cordoned.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
     pub(crate) name: String,
     /// The bytes that pods can request.
     pub(crate) memory: Option<u64>,
+    /// The most pods that it runs.
+    pub(crate) pods: Option<usize>,
+    is_cordoned: bool,
     labels: Map,
     taints: Vec<Value>,
 }
@@ -33,9 +39,33 @@ pub(crate) struct Host {
 pub struct HostList(Mutex<Option<(Instant, Arc<[Host]>)>>);
 
 impl HostList {
-    /// Returns the hosts that the selector and the tolerations of the `pod` spec allow. There are none for
-    /// an operator that is restricted to namespaces.
+    /// Returns the hosts on which a pod with this spec may start now. There are none for an operator that
+    /// is restricted to namespaces.
     pub(crate) async fn for_pod(&self, client: &Client, pod: &Value) -> Result<Vec<Host>, Error> {
+        let hosts = self.all(client).await?;
+        let open = hosts.iter().filter(|host| !host.is_cordoned);
+        Ok(open.filter(|host| host.admits(pod)).cloned().collect())
+    }
+
+    /// Like [`Self::for_pod`], with the hosts that are closed only for a while. Sizes outlast a drain.
+    pub(crate) async fn for_sizing(
+        &self,
+        client: &Client,
+        pod: &Value,
+    ) -> Result<Vec<Host>, Error> {
+        let is_temporary = |taint: &Value| {
+            let key = taint["key"].as_str().unwrap_or_default();
+            key.starts_with(CONDITION_TAINTS)
+        };
+        let mut hosts = self.all(client).await?.to_vec();
+        for host in &mut hosts {
+            host.taints.retain(|taint| !is_temporary(taint));
+        }
+        hosts.retain(|host| host.admits(pod));
+        Ok(hosts)
+    }
+
+    async fn all(&self, client: &Client) -> Result<Arc<[Host]>, Error> {
         let mut last = self.0.lock().await;
         let hosts = match &*last {
             Some((listed_at, hosts)) if listed_at.elapsed() < MAX_AGE => hosts.clone(),
@@ -44,11 +74,7 @@ impl HostList {
                 .1
                 .clone(),
         };
-        Ok(hosts
-            .iter()
-            .filter(|host| host.admits(pod))
-            .cloned()
-            .collect())
+        Ok(hosts)
     }
 }
 
@@ -71,10 +97,16 @@ async fn list(client: &Client) -> Result<Vec<Host>, Error> {
 impl Host {
     fn read(host: &DynamicObject) -> Option<Self> {
         let spec = &host.data["spec"];
-        let memory = host.data["status"]["allocatable"]["memory"].as_str();
-        (condition(host, "Ready")?.is_true() && spec["unschedulable"] != true).then(|| Self {
+        let allocatable = |resource: &str| {
+            quantity::bytes(host.data["status"]["allocatable"][resource].as_str()?)
+        };
+        let is_cordoned = spec["unschedulable"] == true;
+        // A drained host is often restarted before it is uncordoned.
+        (condition(host, "Ready")?.is_true() || is_cordoned).then(|| Self {
             name: host.name_any(),
-            memory: memory.and_then(quantity::bytes),
+            memory: allocatable("memory"),
+            pods: allocatable("pods").map(|pods| pods as usize),
+            is_cordoned,
             labels: host.labels().clone(),
             taints: spec["taints"].as_array().cloned().unwrap_or_default(),
         })

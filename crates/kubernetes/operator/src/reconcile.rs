@@ -37,7 +37,7 @@ use crate::{
         status::CacheStatus,
     },
     settings::OperatorSettings,
-    sizing::{self, HostSupply},
+    sizing,
     status::{
         conditions::{Verdict, conditions},
         view::View,
@@ -290,14 +290,10 @@ async fn record_sizes(
     let cache = desired.cache;
     let hosts = context
         .hosts
-        .for_pod(&context.client, &desired.node_pod())
+        .for_sizing(&context.client, &desired.node_pod())
         .await?;
-    let supply = HostSupply {
-        count: hosts.len(),
-        memory: hosts.iter().filter_map(|host| host.memory).min(),
-    };
     let mut status = cache.status.clone().unwrap_or_default();
-    status.sizes = match sizing::derive(cache, supply) {
+    status.sizes = match sizing::derive_for_hosts(cache, &hosts) {
         Ok(sizes) => sizes,
         Err(error) => return refuse(reader, context, cache, error.into()).await,
     };

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::{
     desired::part::fingerprint,
-    quantity::MIN_MEMORY,
+    hosts::Host,
+    quantity::{self, MIN_MEMORY},
     resource::{
         Cache, CacheSpec,
         fronts::Fronts,
@@ -33,6 +34,9 @@ const MAX_NODES: usize = 500;
 
 /// The number of hosts that is assumed while fewer than two are known.
 const ASSUMED_HOSTS: usize = 3;
+
+/// A host with less than the average memory divided by this is too small to matter.
+const SMALL_HOST_DIVISOR: u64 = 3;
 
 /// The capacity from which proxies and fronts get more than their default resources.
 const LARGE: u64 = 64 * GIB;
@@ -124,7 +128,82 @@ fn explicit(cache: &Cache) -> [Value; 7] {
 /// # Errors
 ///
 /// Fails if a field is invalid, or the explicit ones leave too little room.
-pub fn derive(cache: &Cache, mut hosts: HostSupply) -> Result<Option<Sizes>, InvalidField> {
+pub fn derive(cache: &Cache, hosts: HostSupply) -> Result<Option<Sizes>, InvalidField> {
+    derive_within(cache, hosts, None)
+}
+
+/// Like [`derive()`], for the `hosts` of a cluster.
+///
+/// # Errors
+///
+/// Also fails if a running cache would get nodes that are too large for them.
+pub(crate) fn derive_for_hosts(
+    cache: &Cache,
+    hosts: &[Host],
+) -> Result<Option<Sizes>, InvalidField> {
+    // Nodes that fit a small system host would be many, and that host would hold few of them.
+    let total: u64 = hosts.iter().filter_map(|host| host.memory).sum();
+    let least = total / hosts.len().max(1) as u64 / SMALL_HOST_DIVISOR;
+    let matters = |host: &&Host| host.memory.is_none_or(|memory| memory >= least);
+    let counted = || hosts.iter().filter(matters);
+    let supply = HostSupply {
+        count: counted().count(),
+        memory: counted().filter_map(|host| host.memory).min(),
+    };
+    let sizes = derive_within(cache, supply, counted().filter_map(|host| host.pods).min())?;
+    let largest = hosts.iter().filter_map(|host| host.memory).max();
+    if let Some((sizes, largest)) = sizes.as_ref().zip(largest) {
+        check_node_fits(cache, sizes, largest, total)?;
+    }
+    Ok(sizes)
+}
+
+/// Fails if the nodes of a running cache would grow beyond what its hosts can run. These have `total`
+/// bytes together, and the `largest` has that many.
+///
+/// An autoscaler adds hosts only for pending pods, so too few hosts alone are no reason to refuse. Some
+/// also add larger ones: a new cache, which has nothing to lose, may try, and so may a set `nodes.memory`.
+fn check_node_fits(
+    cache: &Cache,
+    sizes: &Sizes,
+    largest: u64,
+    total: u64,
+) -> Result<(), InvalidField> {
+    let is_running = cache
+        .status
+        .as_ref()
+        .is_some_and(|status| status.nodes.is_some());
+    let [_, explicit_memory, ..] = explicit(cache);
+    let memory = quantity::bytes(&sizes.node_memory).unwrap_or(0);
+    let grows = Some(memory) > quantity::bytes(&cache.sized_spec().nodes.memory);
+    // On hosts that are all needed, a node and its replacement must fit side by side.
+    let are_hosts_short = memory.saturating_mul(sizes.nodes as u64) > total;
+    let limit = if are_hosts_short {
+        largest / 2
+    } else {
+        largest
+    };
+    if !is_running || !grows || !explicit_memory.is_null() || memory <= limit {
+        return Ok(());
+    }
+    let reason = format!(
+        "needs {} nodes of {}, but the hosts have {} in all and the largest {}: lower capacity, or add \
+        larger hosts; if an autoscaler adds them, set nodes.memory to {}",
+        sizes.nodes,
+        sizes.node_memory,
+        quantity::rounded_size(total),
+        quantity::rounded_size(largest),
+        sizes.node_memory,
+    );
+    let capacity = cache.spec.capacity.as_deref().unwrap_or_default();
+    Err(InvalidField::new("capacity", capacity, reason))
+}
+
+fn derive_within(
+    cache: &Cache,
+    mut hosts: HostSupply,
+    pods_per_host: Option<usize>,
+) -> Result<Option<Sizes>, InvalidField> {
     let spec = &cache.spec;
     let Some(text) = &spec.capacity else {
         return Ok(None);
@@ -146,6 +225,7 @@ pub fn derive(cache: &Cache, mut hosts: HostSupply) -> Result<Option<Sizes>, Inv
         capacity,
         code,
         hosts,
+        pods_per_host,
         min_nodes: spec.nodes.min.max(0) as usize,
     };
 
@@ -212,6 +292,8 @@ struct Demand {
     capacity: u64,
     code: Code,
     hosts: HostSupply,
+    /// The lowest limit of the hosts on their pods.
+    pods_per_host: Option<usize>,
     min_nodes: usize,
 }
 
@@ -235,10 +317,30 @@ impl Demand {
         // A host needs room for other pods, and for a second one of a node that is being replaced.
         let largest = self.hosts.memory.map_or(u64::MAX, |memory| memory / 4);
         let preferred = enough_of(PREFERRED_MEMORY).min(PREFERRED_NODES);
-        let nodes = fixed.map_or_else(|| preferred.max(enough_of(largest)), enough_of);
+        let derived = || {
+            self.within_pod_limit(preferred.max(enough_of(largest)))
+                .max(least)
+        };
+        let nodes = fixed.map_or_else(derived, enough_of);
         // A value that survives a host puts as much on each, so a host with fewer nodes would fill first.
         nodes
             .next_multiple_of(self.hosts.count.min(nodes))
             .min(MAX_NODES)
+    }
+
+    /// Lowers a number of nodes until they take at most half of the pods that their hosts allow.
+    fn within_pod_limit(&self, nodes: usize) -> usize {
+        let Some(pods) = self.pods_per_host else {
+            return nodes;
+        };
+        // If the hosts lack the memory, those that must be added bring their own pods.
+        let total = self
+            .node_memory(nodes)
+            .map(|memory| memory.saturating_mul(nodes as u64));
+        let needed = total
+            .zip(self.hosts.memory)
+            .map_or(0, |(total, memory)| total.div_ceil(memory.max(1)));
+        let hosts = self.hosts.count.max(needed as usize);
+        nodes.min(hosts.saturating_mul(pods / 2))
     }
 }
