@@ -1,5 +1,7 @@
 //! Computes the `SurvivesHostFailure` condition.
 
+use std::collections::BTreeSet;
+
 use super::{conditions::Verdict, view::View};
 use crate::{
     features::{KNATIVE_FEATURES, SPREAD_FLAG},
@@ -34,9 +36,26 @@ pub(super) fn survives_host(view: &View<'_>) -> Verdict {
             "nodes are starting or stopping; until then, the failure of one host can lose data";
         return Verdict::unknown(SURVIVES_HOST, "NodesChanging", message);
     }
+    // The leader counts only the hosts of members. Other nodes may be asleep, or not have joined yet.
+    let pods = view.observed.pods.iter();
+    let pods = Vec::from_iter(pods.filter(|pod| pod.node.is_some() && pod.running));
+    let is_spread = BTreeSet::from_iter(pods.iter().map(|pod| &pod.host)).len() > 1;
+    let is_pool_partial =
+        hosts.count <= 1 && (is_spread || pods.len() <= 1 && view.cache.spec.nodes.max > 1);
+    let is_empty = view
+        .observed
+        .leader()
+        .is_some_and(|report| report.objects == 0);
+    if is_pool_partial && is_empty {
+        let message = "the cache is empty, and not all of its nodes have joined the pool";
+        return Verdict::unknown(SURVIVES_HOST, "NodesChanging", message);
+    }
     let code = &view.cache.spec.code;
     let (reason, advice) = if code.parity == 0 {
         ("NoParity", "raise spec.code.parity".into())
+    } else if is_pool_partial {
+        let advice = "not all nodes have joined the pool; if this lasts, check their pods";
+        ("Rebalancing", advice.into())
     } else if hosts.count > 1
         && !hosts.code.starts_with("1+")
         && code.survive != Some(Survive::Host)

@@ -111,3 +111,23 @@ async fn zone_applies_to_all_pods_and_selectors_to_their_own() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_have_not_joined_are_no_lack_of_hosts() {
+    let world = serving(plain(json!({})), 3).await;
+    for (hosts, objects, expected) in [
+        ("abc", 0, ["Unknown", "NodesChanging"]),
+        ("abc", 1, ["False", "Rebalancing"]),
+        ("aaa", 0, ["False", "OneHost"]),
+    ] {
+        assert!(!world.warnings().contains(&"OneHost".into()));
+        for (pod, host) in world.pods("node").iter().zip(hosts.chars()) {
+            world.edit(Kind::POD, pod, |pod| pod["spec"]["nodeName"] = json!(host));
+        }
+        let one_member = json!({ "count": 1, "losses_survivable": 0 });
+        world.report("media", json!({ "hosts": one_member, "objects": objects }));
+        world.reconcile("media").await.unwrap();
+        let condition = world.condition("media", "SurvivesHostFailure").unwrap();
+        assert_eq!(condition[..2], expected);
+    }
+}
