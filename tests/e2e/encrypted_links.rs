@@ -6,10 +6,10 @@
 //! - `long`: changes the mode and the secret of a running cache.
 
 mod capture;
-mod long;
 mod recorded;
 mod refusals;
 mod relayed;
+mod rolling;
 
 use std::net::SocketAddr;
 

@@ -73,6 +73,7 @@ impl Server {
                 cache: cache.clone(),
                 metrics: settings.metrics.clone(),
                 timeouts: settings.config.timeouts,
+                has_peers: settings.config.has_peers,
             },
             config: settings.config,
             shedder: settings.shedder.clone(),

@@ -9,14 +9,19 @@
 //! A client may get units, and may put units of open writes on the members that the proxy chose.
 //! Only the proxy may send requests that decide which values exist.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use infinicache_cache::Cache;
 use infinicache_connection::{ConnectionParts, Error, Timeouts};
 use infinicache_engine::{Budget, NodeLink, Pool, budget::Reservation};
-use infinicache_host::task;
+use infinicache_host::{clock, task};
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{Decoder, Frame, FrameError, MAX_PAYLOAD, Outbox, Reply, Request};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::{Semaphore, mpsc},
@@ -37,16 +42,31 @@ const MIN_REQUEST_BYTES: usize = 4 * 1024;
 /// Maximum number of replies waiting to be written.
 const MAX_QUEUED_REPLIES: usize = 64;
 
+/// How long ago a link may have been used last for a handover to wait for it. A transfer may be about
+/// to begin on it, and a client with direct links uses its relay only at first.
+const IN_USE: Duration = Duration::from_secs(10);
+
+/// How long a link must carry no request during a handover before it is closed.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// The longest that a handover waits for a link. It is half of the time that other clients wait for
+/// the next leader by default.
+const MAX_LINGER: Duration = Duration::from_secs(5);
+
 /// The relay for connections that have sent `IC.LINK`.
 #[derive(Clone)]
 pub(crate) struct Relay {
     pub(crate) cache: Cache,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) timeouts: Timeouts,
+    /// True if another proxy takes over after a drain.
+    pub(crate) has_peers: bool,
 }
 
 impl Relay {
-    /// Serves a connection until it ends or `draining` is cancelled.
+    /// Serves a connection until it ends, or until `draining` is cancelled and its transfers are done.
+    ///
+    /// A front streams values from and to its clients, so it cannot repeat them at the next leader.
     pub(crate) async fn take_over(
         self,
         parts: ConnectionParts<MaybeTlsReader, MaybeTlsWriter>,
@@ -54,8 +74,18 @@ impl Relay {
     ) {
         let metrics = self.metrics;
         metrics.links.inc();
-        let relaying = serve(parts, self.cache, self.timeouts);
-        let ended = draining.run_until_cancelled(relaying).await;
+        let last_request = Mutex::new(clock::now());
+        let drained = async {
+            draining.cancelled().await;
+            if self.has_peers && self.cache.check_open().is_ok() {
+                until_quiet(&last_request).await;
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            () = drained => None,
+            ended = serve(parts, self.cache.clone(), self.timeouts, &last_request) => Some(ended),
+        };
         if let Some(Err(error)) = ended {
             debug!(%error, "relayed link ended");
             if let Some(reason) = error.reason() {
@@ -63,6 +93,22 @@ impl Relay {
             }
         }
         metrics.links.dec();
+    }
+}
+
+/// Waits until a link that is in use has become quiet.
+async fn until_quiet(last_request: &Mutex<Instant>) {
+    let began = clock::now();
+    if began >= *last_request.lock() + IN_USE {
+        return;
+    }
+    loop {
+        let quiet_at = began.max(*last_request.lock()) + QUIET;
+        let end = quiet_at.min(began + MAX_LINGER);
+        if clock::now() >= end {
+            return;
+        }
+        time::sleep_until(end.into()).await;
     }
 }
 
@@ -75,6 +121,7 @@ pub(crate) async fn serve<R, W>(
     parts: ConnectionParts<R, W>,
     cache: Cache,
     timeouts: Timeouts,
+    last_request: &Mutex<Instant>,
 ) -> Result<(), Error>
 where
     R: AsyncRead + Unpin + Send,
@@ -84,7 +131,7 @@ where
     let decoder = Decoder::starting_with(parts.ahead);
     tokio::select! {
         biased;
-        ended = read(parts.reader, decoder, answers, cache, timeouts) => ended,
+        ended = read(parts.reader, decoder, answers, cache, timeouts, last_request) => ended,
         ended = write(parts.writer, queue, timeouts.stall) => ended,
     }
 }
@@ -95,11 +142,13 @@ async fn read(
     answers: mpsc::Sender<Frame>,
     cache: Cache,
     timeouts: Timeouts,
+    last_request: &Mutex<Instant>,
 ) -> Result<(), Error> {
     let slots = Arc::new(Semaphore::new(CLIENT_BYTES));
     let mut memory = None;
     loop {
         while let Some(frame) = decoder.decode().map_err(invalid)? {
+            *last_request.lock() = clock::now();
             relay(frame, memory.take(), &slots, &answers, &cache).await?;
         }
         let awaited = decoder
@@ -253,7 +302,13 @@ mod tests {
             writer,
             ahead,
         };
-        let ended = serve(parts, one.cache.clone(), TIMEOUTS).await;
+        let ended = serve(
+            parts,
+            one.cache.clone(),
+            TIMEOUTS,
+            &Mutex::new(clock::now()),
+        )
+        .await;
         assert_eq!(one.cache.budget().used(), 0);
         drop(theirs);
         ended
@@ -264,6 +319,27 @@ mod tests {
         for sent in [1, 40, 1_000, 100_000] {
             let ended = ended_after(sent).await;
             assert!(matches!(ended, Err(Error::Stalled(_))), "{sent}: {ended:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn handover_waits_for_a_link_only_while_it_is_in_use() {
+        for (idle, busy, expected) in [(10, 0, 0), (9, 0, 1), (0, 2, 3), (0, 60, 5)] {
+            let last_request = Mutex::new(clock::now());
+            time::sleep(Duration::from_secs(idle)).await;
+            let began = clock::now();
+            let transferring = async {
+                for _ in 0..2 * busy {
+                    time::sleep(QUIET / 2).await;
+                    *last_request.lock() = clock::now();
+                }
+            };
+            let waiting = async {
+                until_quiet(&last_request).await;
+                clock::now() - began
+            };
+            let (waited, ()) = tokio::join!(waiting, transferring);
+            assert_eq!(waited.as_secs(), expected, "{idle} {busy}");
         }
     }
 
