@@ -112,6 +112,7 @@ async fn serve(
         discovery_timeout,
         checkpoint_every,
         inherited.keys,
+        inherited.is_asleep,
     );
     cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);

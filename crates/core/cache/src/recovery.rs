@@ -10,6 +10,7 @@
 
 mod inventories;
 mod losses;
+mod sleeping;
 
 use std::{collections::BTreeSet, future, sync::Arc, time::Duration};
 
@@ -63,12 +64,14 @@ pub(crate) fn prepare(cache: &Cache, names: usize, timeouts: PrepareTimeouts) {
 /// Recovers the catalog and opens the cache.
 ///
 /// If `discovery_timeout` is set, first waits up to that long for the platform to list the nodes.
-/// `keys_before` is the number of keys that the previous leader last announced. With a backing
-/// store, returns the possible losses, which can be counted only after its log has been read.
+/// `keys_before` is the number of keys that the previous leader last announced, and `was_asleep`
+/// is true if it announced no members. With a backing store,
+/// returns the possible losses, which can be counted only after its log has been read.
 pub(crate) async fn run(
     cache: Cache,
     discovery_timeout: Option<Duration>,
     keys_before: Option<u64>,
+    was_asleep: bool,
 ) -> Option<Losses> {
     let started = clock::now();
     if let Some(timeout) = discovery_timeout {
@@ -77,6 +80,9 @@ pub(crate) async fn run(
     // If the witness records that the pool had no members, no node needs to be woken.
     let record = cache.nodes().leader_record();
     let is_empty = match record {
+        Some(record) if was_asleep && !fail_point("sleeping_nodes_are_not_woken") => {
+            sleeping::is_still_asleep(cache.nodes(), record).await
+        }
         Some(record) => record.confirms_empty_pool().await,
         None => false,
     };
@@ -489,7 +495,6 @@ mod tests {
         longest_deadline: Duration::from_secs(60),
         dead_after: Duration::from_secs(60),
         leader_lease: Duration::from_secs(5),
-        has_members: false,
     };
 
     #[tokio::test]
@@ -510,7 +515,7 @@ mod tests {
         let link = nodes.members().get(member).and_then(|it| it.link());
         // Recovery wakes the node, which then reconnects.
         link.expect("the member is connected").mux().close();
-        let running = run(cache, None, None);
+        let running = run(cache, None, None, false);
         let why = tokio::select! {
             _ = running => panic!("the cache must not open"),
             why = nodes.termination().wait() => why,

@@ -69,20 +69,23 @@ impl Cache {
     /// backing store's log up to date. The returned token is cancelled once the cache is open.
     ///
     /// `discovery_timeout` limits the wait for Kubernetes to list the nodes, if discovery is on.
-    /// `keys_before` is the previous leader's key count, for counting losses.
+    /// `keys_before` is the previous leader's key count, for counting losses. `was_asleep` is true if
+    /// it announced no members.
     pub fn spawn_recovery(
         &self,
         tasks: &mut BackgroundTasks,
         discovery_timeout: Option<Duration>,
         checkpoint_every: u64,
         keys_before: Option<u64>,
+        was_asleep: bool,
     ) -> CancellationToken {
         let open = CancellationToken::new();
         let (cache, opened) = (self.clone(), open.clone());
         tasks.spawn(async move {
             let mut uncounted = None;
             if cache.nodes().prepare_phase().is_recovering() {
-                uncounted = recovery::run(cache.clone(), discovery_timeout, keys_before).await;
+                uncounted =
+                    recovery::run(cache.clone(), discovery_timeout, keys_before, was_asleep).await;
             }
             let log_read = opened.clone();
             let losses = async {

@@ -61,8 +61,6 @@ pub struct PrepareTimeouts {
     pub dead_after: Duration,
     /// How long nodes may keep reporting another leader after it has exited.
     pub leader_lease: Duration,
-    /// True if the witness says that members exist, so replies without a view are not conclusive.
-    pub has_members: bool,
 }
 
 /// The next action in the prepare phase.
@@ -271,13 +269,13 @@ impl Prepare {
             let settled = lease_ends.max(stragglers_end);
             // Count from the first reply, since the other nodes may start just as slowly.
             let first = self.responders.all().map(|it| it.replied_at).min();
-            let timeout = if !self.timeouts.has_members {
-                self.timeouts.deadline
-            } else if heard + self.parity < expected {
-                self.timeouts.dead_after
-            } else {
-                self.timeouts.longest_deadline
-            };
+            // New instances know nothing about the silent nodes, which may have all values.
+            let timeout =
+                if heard + self.parity < expected && !fail_point("silent_nodes_are_awaited") {
+                    self.timeouts.dead_after
+                } else {
+                    self.timeouts.longest_deadline
+                };
             let end = first.map_or(end, |first| end.max(first + timeout));
             if heard < expected && (heard == 0 || now < end) {
                 return PrepareStatus::Wait(end.max(now + self.timeouts.straggler_grace));

@@ -49,6 +49,7 @@ pub use crate::{
     clock::PoolClock,
     events::PoolEvent,
     leadership::{
+        leader_record::LeaderRecord,
         pre_vote::{PreVote, pre_vote},
         step_down::StepDown,
     },

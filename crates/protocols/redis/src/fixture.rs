@@ -47,7 +47,6 @@ pub(crate) const RECOVERY: PrepareTimeouts = PrepareTimeouts {
     longest_deadline: LONG,
     dead_after: LONG,
     leader_lease: LONG,
-    has_members: true,
 };
 
 /// The sizes of a [`TestCache`], in bytes.
@@ -201,7 +200,7 @@ async fn lead(
     cache.spawn_housekeeping(&mut tasks);
     tasks.spawn(nodes.clone().run());
     tasks.spawn(accept_nodes(listener, nodes.admission().clone()));
-    cache.spawn_recovery(&mut tasks, None, u64::MAX, None);
+    cache.spawn_recovery(&mut tasks, None, u64::MAX, None, false);
 
     nodes.wakes().wake_all();
     let is_member = || nodes.members().of_instance(node.instance()).is_some();

@@ -160,8 +160,6 @@ pub(super) fn prepare_timeouts(config: &Config, has_peers: bool) -> Option<Prepa
         longest_deadline: config.recovery_deadline,
         dead_after: config.node_dead_after.max(config.recovery_deadline),
         leader_lease: config.lease,
-        // If there are no members, the witness says so and the nodes are not queried.
-        has_members: has_peers,
     })
 }
 

@@ -45,6 +45,8 @@ pub struct PoolSummary {
     pub nodes: Vec<NodeAddress>,
     /// The number of keys, used to count those lost in a failover.
     pub keys: Option<u64>,
+    /// True if there are no members, so that a successor need not wake any node.
+    pub is_asleep: bool,
 }
 
 /// The status of a term.
@@ -83,6 +85,7 @@ impl Term {
         let pool = PoolSummary {
             nodes: nodes.list().for_successor(),
             keys: Some(cache.key_count()),
+            is_asleep: members.is_empty(),
         };
         self.status.send_if_modified(|reported| {
             let is_same = (reported.epoch, reported.leads) == status

@@ -107,6 +107,7 @@ impl Leadership {
         PoolSummary {
             nodes: self.nodes.as_ref().map_or_else(|| self.members(), parse),
             keys: self.keys,
+            is_asleep: self.members.is_empty(),
         }
     }
 }

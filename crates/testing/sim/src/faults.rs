@@ -217,18 +217,7 @@ fn split(world: &Arc<World>) {
         2 | 3 => Some((second, name)),
         _ => None,
     };
-    let cuts: Vec<_> = (0..world.swarm.names).filter_map(cut).collect();
-    let members = successor::witnesses(world);
-    let is_reached = |member: &Instance| !cuts.contains(&(second, member.name));
-    // A proxy without a witness that reaches only new nodes starts a new pool after its recovery
-    // deadline of 9 s. Before that, a wake that the partition swallowed must time out and be retried.
-    let may_start_empty = !world.has_replicas() && !members.iter().any(is_reached);
-    let longest = if may_start_empty && world.faults == Faults::Within {
-        5_000
-    } else {
-        9_000
-    };
-    separate(world, cuts.into_iter(), 200..longest);
+    separate(world, (0..world.swarm.names).filter_map(cut), 200..9_000);
 }
 
 /// Temporarily partitions each (proxy ID, node index) pair in `cuts`.

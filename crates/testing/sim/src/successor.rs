@@ -37,7 +37,6 @@ const TIMEOUTS: PrepareTimeouts = PrepareTimeouts {
     longest_deadline: Duration::ZERO,
     dead_after: Duration::ZERO,
     leader_lease: Duration::ZERO,
-    has_members: false,
 };
 
 /// Expiry times above this count as no expiry.

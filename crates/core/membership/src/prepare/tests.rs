@@ -9,7 +9,6 @@ const TIMEOUTS: PrepareTimeouts = PrepareTimeouts {
     longest_deadline: Duration::from_secs(20),
     dead_after: DEAD_AFTER,
     leader_lease: Duration::from_secs(5),
-    has_members: false,
 };
 const LEASE: Duration = Duration::from_secs(5);
 const PARITY: usize = 2;
@@ -329,7 +328,7 @@ fn nodes_of_new_pool_may_start_late() {
     let mut prepare = Prepare::new(5, PARITY, TIMEOUTS, start);
     let late = start + 3 * TIMEOUTS.deadline;
     reply(&mut prepare, 0, None, None, late);
-    let end = late + TIMEOUTS.deadline;
+    let end = late + DEAD_AFTER;
     assert_eq!(prepare.status(late), PrepareStatus::Wait(end));
     (1..5).for_each(|instance| reply(&mut prepare, instance, None, None, late));
     assert_eq!(prepare.status(late + STRAGGLING), PrepareStatus::Empty);
@@ -339,7 +338,7 @@ fn nodes_of_new_pool_may_start_late() {
 fn empty_pool_tolerates_missing_nodes_up_to_parity() {
     let start = Instant::now();
     let mut prepare = Prepare::new(5, PARITY, TIMEOUTS, start);
-    let late = start + TIMEOUTS.deadline;
+    let late = start + DEAD_AFTER;
     assert!(matches!(prepare.status(late), PrepareStatus::Wait(_)));
     for (instance, status) in [
         (0, PrepareStatus::NoQuorum),
@@ -352,13 +351,9 @@ fn empty_pool_tolerates_missing_nodes_up_to_parity() {
 }
 
 #[test]
-fn members_known_to_witness_are_awaited() {
-    let timeouts = PrepareTimeouts {
-        has_members: true,
-        ..TIMEOUTS
-    };
+fn silent_nodes_are_awaited_if_only_new_ones_reply() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(5, PARITY, timeouts, start);
+    let mut prepare = Prepare::new(5, PARITY, TIMEOUTS, start);
     reply(&mut prepare, 0, None, None, start);
     let late = start + TIMEOUTS.longest_deadline;
     let end = start + DEAD_AFTER;

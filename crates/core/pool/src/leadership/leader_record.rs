@@ -205,6 +205,18 @@ impl LeaderRecord {
             .is_some_and(|it| it.record.electorate == Electorate::Nobody)
     }
 
+    /// Like [`Self::confirms_empty_pool`], but retries until the witness replies.
+    pub async fn confirms_empty_pool_eventually(&self) -> bool {
+        let mut failures = 0;
+        while let Err(error) = self.read().await {
+            warn!(%error, "cannot read the witness; retrying before any node is woken");
+            back_off(&mut failures).await;
+        }
+        let last = self.last();
+        last.as_ref()
+            .is_some_and(|it| it.record.electorate == Electorate::Nobody)
+    }
+
     /// Returns whether the last known record says that there are members.
     pub fn names_members(&self) -> bool {
         let last = self.last();

@@ -91,7 +91,6 @@ impl Pool {
             longest_deadline: Duration::from_secs(60),
             dead_after: Duration::from_secs(900),
             leader_lease: Duration::from_secs(5),
-            has_members: false,
         };
         let prepare = Prepare::new(0, 0, timeouts, Instant::now());
         self.nodes.prepare_phase().begin(prepare);
