@@ -5,8 +5,9 @@
 //! and references take their place.
 //!
 //! ```text
-//! IC.FRONT address [PAGES [LEASE holder]]
-//!                        -> the leader's run; starts a session for the client at this address
+//! IC.FRONT address [PAGES [LEASE holder] [WAIT]]
+//!                        -> the leader's run; starts a session for the client at this address.
+//!                           With WAIT, the session's ID and the leader's time follow
 //! ...                       commands that restore the client's session from another proxy;
 //!                           they get no replies
 //! IC.AHEAD position ...     one of those: announces a command that the front will retry
@@ -17,6 +18,7 @@
 //! IC.REFUSE text         -> this error; the front has rejected the client's command
 //! IC.AGAIN version          the next command was sent to another proxy after this commit, and got
 //!                           no reply
+//! IC.WAIT session time      the front waits for that session's replies until this time of the leader
 //! ```
 //!
 //! [`FrontCommand`] lists the front's own commands. A front that knows the pool's secret can
@@ -47,6 +49,9 @@ pub const COMMAND: &str = "IC.FRONT";
 
 /// The option of [`COMMAND`] by which a front announces that it can read [by pages](crate::pages).
 pub const PAGES: &str = "PAGES";
+
+/// The option of [`COMMAND`] by which a front announces that it sends [`FrontCommand::Wait`].
+pub const WAIT: &str = "WAIT";
 
 /// The command that echoes an error, so that a front's own error keeps its place among the replies.
 pub const REFUSE: &str = "IC.REFUSE";
@@ -109,6 +114,8 @@ pub enum Mark {
     },
     /// The version of the latest commit.
     Committed(Version),
+    /// The leader's time in milliseconds, from an arbitrary start. It follows a [`FrontCommand::Wait`].
+    Time(u64),
     /// Precedes the commands that would restore the current session, and a line ending.
     Session {
         /// The length of the commands in bytes.
@@ -141,6 +148,7 @@ impl fmt::Display for Mark {
             } => write!(f, "+{commands}"),
             Self::Answered { commands, waiting } => write!(f, "+{commands} {waiting}"),
             Self::Committed(version) => write!(f, "at {version}"),
+            Self::Time(time) => write!(f, "time {time}"),
             Self::Session { length, is_silent } => {
                 let word = if *is_silent { "silent" } else { "session" };
                 write!(f, "{word} {length}")
@@ -169,6 +177,7 @@ impl Mark {
             ("known", "") => Self::Authenticated(true),
             ("unknown", "") => Self::Authenticated(false),
             ("at", version) => Self::Committed(version.parse().map_err(|_| ParseMarkError)?),
+            ("time", time) => Self::Time(time.parse().map_err(|_| ParseMarkError)?),
             ("session" | "silent", length) => Self::Session {
                 length: number(length)?,
                 is_silent: word == "silent",
@@ -203,6 +212,7 @@ mod tests {
                 .prop_map(|(epoch, counter)| Mark::Committed(Version { epoch, counter })),
             any::<(usize, bool)>()
                 .prop_map(|(length, is_silent)| Mark::Session { length, is_silent }),
+            any::<u64>().prop_map(Mark::Time),
             Just(Mark::Bound),
             Just(Mark::End),
             Just(Mark::Away),

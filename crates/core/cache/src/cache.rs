@@ -343,7 +343,8 @@ impl Cache {
         self.with_locks(HeldKeys::default())
     }
 
-    fn with_locks(&self, held: HeldKeys) -> Self {
+    /// Returns a handle that holds `held` instead of this one's locks.
+    pub(crate) fn with_locks(&self, held: HeldKeys) -> Self {
         Self {
             shared: self.shared.clone(),
             held,
@@ -475,6 +476,7 @@ impl Cache {
     /// [`Error::TimedOut`] if the delete is not known to be durable.
     pub(crate) async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.held.requester().confirm().await?;
         self.shared.metadata.admit_change(key).await?;
         // The current value hides earlier versions that are still being deleted. Wait for those
         // first, or a new leader could recover one of them.
@@ -534,6 +536,7 @@ impl Cache {
         at_ms: Option<u64>,
     ) -> Result<bool, Error> {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.held.requester().confirm().await?;
         self.shared.metadata.admit_change(key).await?;
         // The head of a written object stays beyond its time to live, which only its origin can renew.
         let is_valid = |found: &ObjectRef| {

@@ -40,7 +40,9 @@ use crate::{
         namespace::Namespace,
         tenant::PerTenant,
     },
-    metadata::{catalog::ObjectRef, key_changes::KeyChanges},
+    metadata::{
+        catalog::ObjectRef, key_changes::KeyChanges, key_locks::HeldKeys, promise::Promise,
+    },
     tiers::{self, TieredReader, Tiers, check_writable, revalidation},
 };
 
@@ -300,6 +302,14 @@ impl Keyspace {
         }
     }
 
+    /// Returns a handle without locks, whose changes begin only while `promise` holds.
+    pub fn bound_by(&self, promise: Promise) -> Self {
+        Self {
+            cache: self.cache.with_locks(HeldKeys::for_front(promise)),
+            ..self.clone()
+        }
+    }
+
     /// Starts to read `range` of a value, without retrying. Returns `None` if the value is lost.
     pub async fn read(
         &self,
@@ -524,12 +534,14 @@ impl Keyspace {
 
     /// Removes all keys in `scope`.
     pub async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
+        self.cache.held_locks().requester().confirm().await?;
         let FlushScope { prefix, database } = self.revoke_fills(scope).await;
         self.cache.clear(&prefix, database).await
     }
 
     /// Removes all keys in `scope`, but may return before their memory is freed.
     pub async fn clear_in_background(&self, scope: ClearScope) -> Result<(), Error> {
+        self.cache.held_locks().requester().confirm().await?;
         let FlushScope { prefix, database } = self.revoke_fills(scope).await;
         self.cache.clear_in_background(&prefix, database).await
     }

@@ -71,6 +71,7 @@ pub use crate::{
         TenantUsage,
         catalog::{KeyCount, ObjectRef, Tally, retention::Pinned},
         key_changes,
+        promise::Promise,
     },
     policies::Policies,
     status::Usage,

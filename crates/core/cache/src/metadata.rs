@@ -2,6 +2,7 @@
 //!
 //! - [`catalog`]: the objects, indexed by key and by last use;
 //! - [`key_locks`]: serializes changes to a key;
+//! - [`promise`]: stops changes that their front has given up on;
 //! - [`key_changes`]: notifies watchers and listeners of changes;
 //! - [`key_leases`]: lets fronts read keys without asking;
 //! - [`extent_list`] and [`extents`]: values whose bytes are in several objects, or are shared;
@@ -26,6 +27,7 @@ pub(crate) mod key_locks;
 pub(crate) mod origin_record;
 pub(crate) mod origin_records;
 pub(crate) mod probation;
+pub(crate) mod promise;
 pub(crate) mod quotas;
 pub(crate) mod read_leases;
 pub(crate) mod recent_writes;

@@ -13,7 +13,7 @@ use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
 
 use crate::{
-    connection::{Halves, Owner},
+    connection::{Connection, Halves, Owner},
     error_reply::parse_error_reply,
     leader_client::{LeaderClient, located_value::LocatedValue},
 };
@@ -35,6 +35,24 @@ pub struct ForwardedConnection {
     pub received: BytesMut,
     /// A unique ID of the leader's term.
     pub leader_id: Bytes,
+    /// The session's ID and the leader's time, unless the leader is too old to accept `IC.WAIT`.
+    pub session_and_time: Option<(u64, u64)>,
+}
+
+impl ForwardedConnection {
+    /// Creates the connection on which the leader has sent `reply` to `IC.FRONT`.
+    fn new(connection: Connection, reply: &[u8]) -> Self {
+        let (halves, received) = connection.into_inner();
+        let mut words = reply.split(|byte| *byte == b' ');
+        let leader_id = Bytes::copy_from_slice(words.next().unwrap_or_default());
+        let mut number = || str::from_utf8(words.next()?).ok()?.parse().ok();
+        Self {
+            halves,
+            received,
+            leader_id,
+            session_and_time: number().zip(number()),
+        }
+    }
 }
 
 impl LeaderClient {
@@ -57,10 +75,11 @@ impl LeaderClient {
                 holder.lock().id.to_string().into(),
             ]);
         }
+        request.push(front::WAIT.into());
         let starting = async {
             let mut answer = connection.exchange(&request).await?;
-            // Older leaders know one option, or none.
-            for words in [3, 2].into_iter().filter(|it| *it < request.len()) {
+            // Older leaders know two options, one, or none.
+            for words in [5, 3, 2].into_iter().filter(|it| *it < request.len()) {
                 if matches!(&answer, BytesFrame::Error(text) if text.starts_with("ERR ")) {
                     answer = connection.exchange(&request[..words]).await?;
                 }
@@ -69,14 +88,7 @@ impl LeaderClient {
         };
         let answer = time::timeout(SESSION_START_TIMEOUT, starting).await;
         match answer.map_err(|late| connector.connection_error(late.into()))? {
-            Ok(BytesFrame::SimpleString(run)) => {
-                let (halves, received) = connection.into_inner();
-                Ok(ForwardedConnection {
-                    halves,
-                    received,
-                    leader_id: run,
-                })
-            }
+            Ok(BytesFrame::SimpleString(reply)) => Ok(ForwardedConnection::new(connection, &reply)),
             Ok(BytesFrame::Error(text)) => Err(parse_error_reply(&text)),
             Ok(other) => Err(Error::Protocol(format!(
                 "unexpected reply type {:?} when starting a session",

@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_connection::{Connection, Error as ClientError, Input, Output, Value};
 use infinicache_engine::{Pool, Source};
-use infinicache_host::watch;
+use infinicache_host::{clock, watch};
 use infinicache_remote::{LeaderClient, SentValues, format_error_reply};
 use infinicache_resp::{Command, STREAM_THRESHOLD, request};
 use infinicache_wire::{
@@ -52,7 +52,7 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 const FOR_LEADER: [&str; 3] = [front::COMMAND, FrontCommand::PEER, Verb::Link.name()];
 
 /// Commands that only a front may send, in addition to [`FrontCommand::RESTORING`].
-const FRONT_ONLY: [&str; 2] = [FrontCommand::AGAIN, front::REFUSE];
+const FRONT_ONLY: [&str; 3] = [FrontCommand::AGAIN, FrontCommand::WAIT, front::REFUSE];
 
 /// The client-to-leader half of a session.
 pub(crate) struct Commands<'a, R, W> {
@@ -82,7 +82,7 @@ pub(crate) struct Upstream<'a, P> {
 
 impl<P: AsyncWrite + Unpin> Upstream<'_, P> {
     /// Writes all of `bytes`, unless the leader is lost first.
-    async fn write(&mut self, bytes: &mut impl bytes::Buf) -> Result<(), Interruption> {
+    async fn write(&mut self, bytes: &mut impl Buf) -> Result<(), Interruption> {
         tokio::select! {
             biased;
             () = self.lost.cancelled() => Err(Interruption::Lost),
@@ -128,7 +128,10 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         let passing = async {
             to.write(&mut resumption.restore).await?;
             to.lost.run_until_cancelled(may_run).await;
-            to.write(&mut resumption.replay).await?;
+            if !resumption.replay.is_empty() {
+                to.write(&mut self.promise().chain(resumption.replay))
+                    .await?;
+            }
             self.forward_all(&mut to, stop).await?;
             self.flush(&mut to).await?;
             to.socket.shutdown().await.map_err(|_| Interruption::Lost)
@@ -227,11 +230,21 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             // Keep them out of the journal, so that they are not in doubt at the next leader.
             return Err(Interruption::Lost);
         }
-        let mut requests = self.requests.split().freeze();
+        let promise = self.promise();
+        let requests = self.requests.split().freeze();
         let now = self.counters.committed();
         lock(self.journal).send(&requests, &self.lengths, now, to.proxy.budget());
         self.lengths.clear();
-        to.write(&mut requests).await
+        to.write(&mut promise.chain(requests)).await
+    }
+
+    /// Returns the request that tells the leader how long the next commands are waited for, if needed.
+    fn promise(&self) -> Bytes {
+        let mut journal = lock(self.journal);
+        let has_unanswered = journal.unanswered() > 0;
+        journal.promise.as_mut().map_or_else(Bytes::new, |promise| {
+            promise.before_commands(has_unanswered, clock::now())
+        })
     }
 
     async fn forward_one<P: AsyncWrite + Unpin>(
@@ -316,6 +329,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 },
                 _ => {
                     if !mem::replace(&mut is_begun, true) {
+                        self.requests =
+                            BytesMut::from(&[&self.promise()[..], &self.requests].concat()[..]);
                         lock(self.journal).send_large(self.counters.committed());
                     }
                     match self.stream(length, to).await {

@@ -20,7 +20,7 @@ use infinicache_wire::{
     front::{self, FrontCommand},
 };
 
-use crate::leased_reads::LeasedReads;
+use crate::{leased_reads::LeasedReads, promise::Promise};
 
 /// Bytes of commands that each session can always store. More needs spare memory from the budget.
 const GUARANTEED_BYTES: usize = 64 << 10;
@@ -29,7 +29,7 @@ const GUARANTEED_BYTES: usize = 64 << 10;
 const OVERHEAD: usize = 64;
 
 /// The reply to a command that a lost leader may have run and that cannot be replayed.
-const IN_DOUBT: &str =
+pub(crate) const IN_DOUBT: &str =
     "INDOUBT the leader was lost before it replied; the command may or may not have run";
 
 /// The reply to a command that has not run and cannot be replayed.
@@ -59,6 +59,8 @@ pub(crate) struct Journal {
     pub(crate) is_authenticated: bool,
     /// The reads that never reach a leader.
     pub(crate) leased_reads: LeasedReads,
+    /// The promise to the last leader, unless that is too old to accept one.
+    pub(crate) promise: Option<Promise>,
     commands: VecDeque<Sent>,
     /// Number of commands at the front of `commands` that were answered and are queued for `EXEC`.
     waiting: usize,
@@ -88,6 +90,7 @@ impl Default for Journal {
             is_silent: false,
             is_authenticated: false,
             leased_reads: LeasedReads::default(),
+            promise: None,
             commands: VecDeque::new(),
             waiting: 0,
             bytes: 0,

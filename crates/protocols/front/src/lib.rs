@@ -14,7 +14,7 @@
 //!
 //! - `server` accepts clients, `caller` identifies them, and `options` configures the front.
 //! - `session` connects a client to the leader. `leader` tracks the leader, `search` discovers it,
-//!   and `watchdog` detects an unresponsive one.
+//!   and `watchdog` detects an unresponsive one. `promise` tells it how long the session waits.
 //! - `commands` forwards commands. `argument` identifies the values among their arguments, and
 //!   `write` uploads those to the nodes.
 //! - `replies` forwards replies. `scanner` finds the references and marks among them, and
@@ -33,6 +33,7 @@ mod journal;
 mod leader;
 mod leased_reads;
 mod options;
+mod promise;
 mod replies;
 mod scanner;
 mod search;

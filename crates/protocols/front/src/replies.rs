@@ -8,7 +8,7 @@ use std::{collections::VecDeque, future::poll_fn, io, mem, task::Poll};
 use bytes::{Buf, Bytes, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
 use infinicache_engine::Error as PoolError;
-use infinicache_host::watch;
+use infinicache_host::{clock, watch};
 use infinicache_remote::{LeaderClient, format_error_reply};
 use infinicache_resp::Outbox;
 use infinicache_wire::{front::Mark, front::ValueReference};
@@ -88,6 +88,11 @@ impl<W: Output> Replies<'_, W> {
                     }
                     Piece::Mark(Mark::Committed(committed)) => {
                         self.counters.record_commit(committed);
+                    }
+                    Piece::Mark(Mark::Time(time)) => {
+                        if let Some(promise) = &mut lock(self.journal).promise {
+                            promise.record_time(time, clock::now());
+                        }
                     }
                     Piece::Mark(Mark::Bound) => self.set_session(term, None),
                     Piece::Session(session, is_silent) => {

@@ -13,9 +13,10 @@ use crate::{
     caller::Caller,
     commands::{Commands, Upstream, lock},
     error::SessionError,
-    journal::Journal,
+    journal::{IN_DOUBT, Journal},
     leader::LeadingProxy,
     options::FrontOptions,
+    promise::Promise,
     replies::{Ended, Replies},
     subscribers::Subscription,
     values::Values,
@@ -26,7 +27,7 @@ use crate::{
 /// The reply to a command that no leader has started.
 const LOADING: &str = "LOADING no leader is available to run the command";
 
-/// The reply to a command whose leader is silent and has no successor. That leader may only be paused.
+/// The reply to a command whose leader is silent, has no successor, and is too old for a [`Promise`].
 const MAY_STILL_RUN: &str =
     "INDOUBT no leader replied in time; the command may have run, or may still run";
 
@@ -178,6 +179,8 @@ impl<R: Input, W: Output> Session<'_, R, W> {
     ) -> Result<Option<(LeaderClient, ForwardedConnection)>, SessionError> {
         let mut joining = pin!(leader.clone().join(peer));
         let deadline = clock::now() + self.options.failover_wait.saturating_sub(self.waited);
+        let promised = lock(self.journal).promise.as_ref().map(Promise::until);
+        let deadline = deadline.max(promised.unwrap_or(deadline));
         loop {
             let is_asked = lock(self.journal).unanswered() > 0 || self.commands.has_unsent();
             if !is_asked && draining.is_cancelled() {
@@ -228,7 +231,13 @@ impl<R: Input, W: Output> Session<'_, R, W> {
                 "no new leader was available in time",
             ));
         }
-        self.replies.refuse(MAY_STILL_RUN, in_doubt).await?;
+        let has_promised = lock(self.journal).promise.is_some();
+        let unknown = if has_promised {
+            IN_DOUBT
+        } else {
+            MAY_STILL_RUN
+        };
+        self.replies.refuse(unknown, in_doubt).await?;
         self.replies.refuse(LOADING, not_begun).await
     }
 
@@ -245,7 +254,10 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             halves: (mut from_proxy, mut to_proxy),
             received,
             leader_id: run,
+            session_and_time,
         } = spoken;
+        lock(self.journal).promise =
+            session_and_time.map(|it| Promise::new(it, self.options.failover_wait, clock::now()));
         let now = self.options.counters.committed();
         let resumption = lock(self.journal).resume(now);
         let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());

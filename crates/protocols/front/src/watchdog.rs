@@ -1,4 +1,5 @@
-//! Detects a leader that neither replies nor closes the connection.
+//! Detects a leader that neither replies nor closes the connection, and tells a slow one that the
+//! session still waits.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_remote::LeaderClient;
 use parking_lot::Mutex;
-use tokio::time;
+use tokio::{io::AsyncWriteExt, time};
 
 use crate::{
     commands::lock,
@@ -16,6 +17,9 @@ use crate::{
 
 /// Interval at which a session checks for progress.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The timeout for extending a promise. The next check tries again.
+const EXTENSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A watchdog for one session's commands and messages. There is no timeout while the proxy is still the leader.
 pub(crate) struct Watchdog<'a> {
@@ -45,11 +49,43 @@ impl Watchdog<'_> {
             before = awaited;
             let waited = clock::now() - since;
             match status {
-                LeaderStatus::Leads => since = clock::now(),
+                LeaderStatus::Leads => {
+                    since = clock::now();
+                    if self.record_leader() && awaited.is_some() {
+                        let extending = Box::pin(self.extend_promise(proxy, run));
+                        clock::within(EXTENSION_TIMEOUT, extending).await;
+                    }
+                }
                 LeaderStatus::Unknown if waited < self.failover_wait => {}
                 LeaderStatus::Unknown => return waited,
                 LeaderStatus::Replaced => return Duration::ZERO,
             }
         }
+    }
+
+    /// Records that the leader still leads, and returns whether the promise to it is running out.
+    fn record_leader(&self) -> bool {
+        let now = clock::now();
+        lock(self.journal).promise.as_mut().is_some_and(|promise| {
+            promise.record_leader(now);
+            promise.is_running_out(now)
+        })
+    }
+
+    /// Extends the promise over a new connection, because the leader does not read the session's own
+    /// while it runs a command.
+    async fn extend_promise(&self, proxy: &LeaderClient, run: &Bytes) -> Option<()> {
+        let connection = proxy.forward_client(self.peer).await.ok()?;
+        let (_, time) = connection.session_and_time?;
+        if connection.leader_id != *run {
+            return None;
+        }
+        let request = lock(self.journal).promise.as_mut().map(|promise| {
+            promise.record_time(time, clock::now());
+            promise.extend(clock::now())
+        })?;
+        let (_reader, mut writer) = connection.halves;
+        writer.write_all(&request).await.ok()?;
+        writer.shutdown().await.ok()
     }
 }

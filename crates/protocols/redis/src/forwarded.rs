@@ -13,6 +13,7 @@
 //! - [`ahead`]: tracks what later replayed commands may already have changed.
 //! - [`link`]: sends marks to the front between replies.
 //! - [`description`]: builds the commands that restore the session.
+//! - [`promises`]: records how long the front waits for a session's commands.
 //! - [`peer`]: authenticates a front that knows the pool secret.
 //! - [`transport`]: refuses a front on a plain connection, if links must be encrypted.
 
@@ -21,12 +22,17 @@ mod ahead;
 mod description;
 pub(crate) mod link;
 pub(crate) mod peer;
+pub(crate) mod promises;
 pub(crate) mod transport;
 pub(crate) mod turn;
 
 use bytes::Bytes;
 use infinicache_connection::{Input, Output};
-use infinicache_wire::{front::PAGES, key_lease, write_reference::WriteReference};
+use infinicache_wire::{
+    front::{PAGES, WAIT},
+    key_lease,
+    write_reference::WriteReference,
+};
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::link::FrontLink;
@@ -51,7 +57,11 @@ pub(crate) fn attach_front<R: Input, W: Output>(
         ));
     }
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    let holder = match &args[2..] {
+    let (options, makes_promises) = match &args[2..] {
+        [options @ .., last] if is(last, WAIT) => (options, true),
+        options => (options, false),
+    };
+    let holder = match options {
         [] => None,
         [pages] if is(pages, PAGES) => None,
         [pages, lease, holder] if is(pages, PAGES) && is(lease, key_lease::OPTION) => {
@@ -62,19 +72,23 @@ pub(crate) fn attach_front<R: Input, W: Output>(
     };
     session.proof.transport.check_peer()?;
     session.proof.transport.count_peer();
-    let reads_pages = args.len() > 2;
+    let reads_pages = !options.is_empty();
     let mut link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
     link.holder = holder;
     connection::reset(&session.state, &mut session.keyspace, &mut session.client);
     session.keyspace = session.keyspace.through_front(reads_pages);
+    let mut reply = session.state.run_id.clone();
+    if makes_promises && let Some((promised, promise)) = session.state.promises.register() {
+        reply = format!("{reply} {} {}", promised.id, promised.time());
+        session.keyspace = session.keyspace.bound_by(promise);
+        link.promised = Some(promised);
+    }
     session.front = Some(Box::new(link));
     session.connection.limits().allows_references = true;
     session.client.peer = excerpt(&args[1], MAX_ADDRESS_LEN);
     let peer = session.client.peer.clone();
     session.presence.client.attributes().peer = peer;
-    Ok(BytesFrame::SimpleString(
-        session.state.run_id.clone().into(),
-    ))
+    Ok(BytesFrame::SimpleString(reply.into()))
 }
 
 /// Requires the other side to prove that it knows the pool secret before it is served.

@@ -498,8 +498,6 @@ fn refusal(text: &str, otherwise: Completion) -> Completion {
     ];
     if says_so.iter().any(|it| text.contains(it)) {
         Completion::Failed
-    } else if otherwise == Completion::Unsure && text.contains("may still run") {
-        Completion::Unknown
     } else {
         otherwise
     }

@@ -55,6 +55,14 @@ pub enum FrontCommand {
     Begin,
     /// `IC.AGAIN`: the next command was sent to another leader after this commit, and got no reply.
     Again(Version),
+    /// `IC.WAIT`: promises not to give up on the commands of a session before a time. After that time,
+    /// the leader lets none of them begin to change a key. It may be sent on another connection.
+    Wait {
+        /// The ID that the leader gave the session.
+        session: u64,
+        /// The time by the leader's [clock](super::Mark::Time).
+        until: u64,
+    },
 }
 
 impl FrontCommand {
@@ -66,6 +74,9 @@ impl FrontCommand {
 
     /// The command name of [`Self::Again`].
     pub const AGAIN: &str = "IC.AGAIN";
+
+    /// The command name of [`Self::Wait`].
+    pub const WAIT: &str = "IC.WAIT";
 
     /// The command name of [`Self::Setting`].
     pub const SETTING: &str = "IC.SETTING";
@@ -123,6 +134,10 @@ impl FrontCommand {
             }
             Self::Begin => (Self::BEGIN, Vec::new()),
             Self::Again(since) => (Self::AGAIN, vec![since.to_string().into()]),
+            Self::Wait { session, until } => {
+                let numbers = [session, until].map(|it| it.to_string().into());
+                (Self::WAIT, numbers.into())
+            }
         };
         [name.into()].into_iter().chain(rest).collect()
     }
@@ -156,6 +171,10 @@ impl FrontCommand {
             },
             (Self::BEGIN, []) => Self::Begin,
             (Self::AGAIN, [since]) => Self::Again(parse(since)?),
+            (Self::WAIT, [session, until]) => Self::Wait {
+                session: parse(session)?,
+                until: parse(until)?,
+            },
             _ => return None,
         })
     }
@@ -198,6 +217,7 @@ mod tests {
             (any::<u64>(), prop::collection::vec(word(), 0..4))
                 .prop_map(|(position, words)| FrontCommand::Ahead { position, words }),
             Just(FrontCommand::Begin),
+            any::<(u64, u64)>().prop_map(|(session, until)| FrontCommand::Wait { session, until }),
             any::<(u64, u64)>()
                 .prop_map(|(epoch, counter)| FrontCommand::Again(Version { epoch, counter })),
         ]

@@ -176,6 +176,7 @@ impl Commits {
         let current = if keeps_version {
             self.metadata.peek(&write.key)
         } else {
+            held.requester().confirm().await?;
             self.metadata.admit_change(&write.key).await?;
             self.metadata.find(&write.key)
         };

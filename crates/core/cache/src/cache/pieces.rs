@@ -57,6 +57,7 @@ impl Cache {
             return Ok(false);
         }
         self.writes().check_length(end)?;
+        self.held.requester().confirm().await?;
         self.metadata().admit_change(object.key()).await?;
         let growing = object.extents();
         let (list, last) = match growing.and_then(|it| Some((it.clone(), it.last_piece()?))) {

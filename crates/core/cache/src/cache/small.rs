@@ -86,6 +86,7 @@ impl Cache {
         }
         let _memory = reserve(&self.shared.budget, value.len()).await?;
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.held.requester().confirm().await?;
         self.shared.metadata.admit_change(key).await?;
         let current = self.shared.metadata.find(key);
         if !options.condition_holds(current.is_some()) {

@@ -24,6 +24,8 @@ use tokio::{
     task::coop,
 };
 
+use super::promise::{Promise, Requester};
+
 /// The lock table. An unlocked key uses no memory. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyLocks(Arc<Locks>);
@@ -54,9 +56,10 @@ pub(crate) struct KeyGuard {
     guard: Option<OwnedMutexGuard<()>>,
 }
 
-/// A set of key locks, released when the last clone is dropped. The default is empty.
+/// A set of key locks, released when the last clone is dropped, and who they are taken for. The
+/// default is empty.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeldKeys(Option<Arc<HeldGuards>>);
+pub(crate) struct HeldKeys(Option<Arc<HeldGuards>>, Requester);
 
 #[derive(Debug)]
 struct HeldGuards {
@@ -110,7 +113,7 @@ impl KeyLocks {
             return held.clone();
         }
         let group = (guards.len() > 1).then(|| Group::new(self));
-        held.with(guards, group)
+        held.with(guards, group).await
     }
 
     /// Locks `keys` for a sequence of commands. Readers wait until the locks are released, even for
@@ -121,7 +124,7 @@ impl KeyLocks {
             return held.clone();
         }
         let guards = self.lock_missing(keys, held).await;
-        held.with(guards, Some(Group::new(self)))
+        held.with(guards, Some(Group::new(self))).await
     }
 
     /// Adds `keys` to the locks of `held` and of its clones, which [`Self::isolate`] returned.
@@ -196,6 +199,16 @@ impl KeyLocks {
 }
 
 impl HeldKeys {
+    /// Returns the empty set for the commands of a front that makes `promise`.
+    pub(crate) fn for_front(promise: Promise) -> Self {
+        Self(None, Requester::Front(promise))
+    }
+
+    /// Returns who the locks are taken for. A change must confirm it once its key is locked.
+    pub(crate) fn requester(&self) -> &Requester {
+        &self.1
+    }
+
     /// Returns whether the caller is already within a locked section.
     pub(crate) fn has_any(&self) -> bool {
         self.0.is_some()
@@ -219,13 +232,15 @@ impl HeldKeys {
         })
     }
 
-    fn with(&self, guards: Vec<KeyGuard>, group: Option<Group>) -> Self {
-        Self(Some(Arc::new(HeldGuards {
+    async fn with(&self, guards: Vec<KeyGuard>, group: Option<Group>) -> Self {
+        let requester = self.1.settle().await;
+        let held = HeldGuards {
             guards,
             added: parking_lot::Mutex::default(),
             group,
             earlier: self.clone(),
-        })))
+        };
+        Self(Some(Arc::new(held)), requester)
     }
 }
 

@@ -37,7 +37,7 @@ impl FakeProxy {
     async fn accept(&self, run: &str) -> Served {
         let (stream, _) = timeout(SOON, self.0.accept()).await.unwrap().unwrap();
         let mut served = Served(stream);
-        served.read_until("PAGES").await;
+        served.read_until("WAIT").await;
         served.send(&format!("+{run}\r\n")).await;
         served
     }

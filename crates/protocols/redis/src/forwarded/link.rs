@@ -10,7 +10,7 @@ use infinicache_host::hash::HashSet;
 use infinicache_resp::Outbox;
 use infinicache_wire::{Version, front::Mark};
 
-use super::ahead::ChangesAhead;
+use super::{ahead::ChangesAhead, promises::PromisedSession};
 use crate::acl::accounts::Account;
 
 /// The state of a front that forwards one client's commands.
@@ -51,6 +51,10 @@ pub(crate) struct FrontLink {
     pub(super) settled: HashSet<(Database, Bytes)>,
     /// The changes that the replayed commands may have made on a previous leader.
     pub(super) ahead: ChangesAhead,
+    /// The session's registration, unless the front is too old to promise how long it waits.
+    pub(super) promised: Option<PromisedSession>,
+    /// True if the front has made a promise since it was last told the time.
+    pub(super) needs_time: bool,
 }
 
 impl FrontLink {
@@ -75,6 +79,8 @@ impl FrontLink {
             again: None,
             settled: HashSet::default(),
             ahead: ChangesAhead::default(),
+            promised: None,
+            needs_time: false,
         }
     }
 
@@ -154,6 +160,11 @@ impl FrontLink {
         if let Some(committed) = committed.filter(|committed| *committed != self.committed) {
             self.committed = committed;
             mark(replies, &Mark::Committed(committed));
+        }
+        if std::mem::take(&mut self.needs_time)
+            && let Some(promised) = &self.promised
+        {
+            mark(replies, &Mark::Time(promised.time()));
         }
         let commands = (answered - self.reported) as usize;
         self.reported = answered;

@@ -225,10 +225,15 @@ fn is_own<R, W>(session: &RedisSession<R, W>, command: &Command) -> bool {
     };
     let is_restoring = session.front.as_ref().map(|front| front.is_restoring);
     let is = |own: &str| **name == *own.as_bytes();
+    let makes_promises = session
+        .front
+        .as_ref()
+        .is_some_and(|it| it.promised.is_some());
     match is_restoring {
         None => is(FrontCommand::PEER),
         // Everything after `MULTI` comes from the client, so it must not run as a front command.
         Some(true) if session.transaction.is_begun() => is(FrontCommand::BEGIN),
+        Some(_) if is(FrontCommand::WAIT) => makes_promises,
         Some(true) => FrontCommand::RESTORING.into_iter().any(is),
         Some(false) => is(FrontCommand::AGAIN),
     }
@@ -272,6 +277,13 @@ async fn run_front_command<R: Input, W: Output>(
             if let Some(front) = &mut session.front {
                 front.count_own_command();
                 front.again = Some(since);
+            }
+        }
+        FrontCommand::Wait { session: id, until } => {
+            session.state.promises.extend(id, until);
+            if let Some(front) = &mut session.front {
+                front.count_own_command();
+                front.needs_time = true;
             }
         }
         FrontCommand::Begin => return Ok(begin(session)),

@@ -16,6 +16,7 @@ use crate::{
         scripting::script::library::Scripts,
         server::{encoding_bounds::EncodingBounds, runtime_changes::RuntimeChanges},
     },
+    forwarded::promises::Promises,
     notify::Hub,
     settings::ServerSettings,
     stats::{info::Meter, latency::LatencyMonitor, observer::RedisObserver, slow_log::SlowLog},
@@ -37,6 +38,7 @@ pub(crate) struct ServerContext {
     pub(super) last_client: AtomicU64,
     /// A random ID for this server instance: 40 hexadecimal digits.
     pub(crate) run_id: String,
+    pub(crate) promises: Arc<Promises>,
     pub(crate) s3_port: Option<u16>,
     pub(crate) meter: Meter,
     pub(crate) slow_log: Arc<SlowLog>,
@@ -79,6 +81,7 @@ impl ServerContext {
             scripts: Scripts::default(),
             last_client: AtomicU64::new(0),
             run_id: run_id(),
+            promises: Arc::new(Promises::new()),
             s3_port: settings.config.s3_port,
             meter: Meter::default(),
             slow_log: settings.slow_log,
