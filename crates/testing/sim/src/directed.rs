@@ -70,7 +70,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::LateUnit
         | Directed::Uncommitted
         | Directed::UnheardLeader => Swarm::directed((5, 2, 2), Size::Large),
-        Directed::Overwrite | Directed::Covered | Directed::InMinority => {
+        Directed::Overwrite | Directed::Covered | Directed::InMinority | Directed::LateCommand => {
             Swarm::directed((5, 1, 1), Size::Medium)
         }
         Directed::CommittedAgain => Swarm::directed((4, 1, 1), Size::Medium),
@@ -81,7 +81,9 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         Directed::Pieces | Directed::ChangingOrigin | Directed::BusyOrigin => small((5, 2, 1)),
         Directed::Multipart | Directed::SuppliedPages => Swarm::directed((5, 2, 1), Size::Medium),
         Directed::LostExtent => Swarm::directed((5, 2, 1), Size::Medium),
-        Directed::ScaleToZero | Directed::ColdStart => small((3, 1, 2)),
+        Directed::ScaleToZero | Directed::ColdStart | Directed::SleepingTakeover => {
+            small((3, 1, 2))
+        }
         Directed::DeadHost | Directed::NoQuorum => Swarm::directed((6, 4, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
@@ -167,6 +169,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::Overtaken => takeovers::overtaken(world).await,
         Directed::Seesaw => takeovers::seesaw(world).await,
         Directed::OneTooMany => takeovers::one_too_many(world).await,
+        Directed::OnlyNewNodes => takeovers::only_new_nodes(world).await,
         Directed::Split => takeovers::split(world).await,
         Directed::UnheardView => takeovers::unheard_view(world).await,
         Directed::UnheardSuccessor => replicas::unheard_successor(world).await,
@@ -175,6 +178,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::Handover => replicas::handover(world).await,
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
         Directed::CutOffFollower => replicas::cut_off_follower(world).await,
+        Directed::LateCommand => replicas::late_command(world).await,
         Directed::InMinority => replicas::in_minority(world).await,
         Directed::HotReads => replicas::hot_reads(world).await,
         Directed::LeasedKey => key_leases::changes(world).await,
@@ -185,6 +189,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::WithoutWitness => replicas::without_witness(world).await,
         Directed::ScaleToZero => hibernation::scale_to_zero(world).await,
         Directed::ColdStart => hibernation::cold_start(world).await,
+        Directed::SleepingTakeover => hibernation::sleeping_takeover(world).await,
         Directed::DeadHost => dead_host::with_quorum(world).await,
         Directed::NoQuorum => dead_host::without_quorum(world).await,
         Directed::UnloggedChange => store::unlogged_change(world).await,

@@ -23,6 +23,11 @@ const fn rule(name: &'static str, world: Directed, says: &'static str) -> Rule {
 /// All protocol rules, sorted by name.
 pub const RULES: &[Rule] = &[
     rule(
+        "abandoned_commands_change_nothing",
+        Directed::LateCommand,
+        "a forwarded command begins a change only while its front has promised to wait for it",
+    ),
+    rule(
         "absent_members_are_doubtful",
         Directed::LostHost,
         "writes do not wait for the nodes that a new leader has recovered without",
@@ -533,9 +538,19 @@ pub const RULES: &[Rule] = &[
         "an unresponsive member is not declared lost while values cannot be recovered without it",
     ),
     rule(
+        "silent_nodes_are_awaited",
+        Directed::OnlyNewNodes,
+        "a new leader that reaches only new nodes waits for the others until they are dead",
+    ),
+    rule(
         "silent_workers_are_replaced",
         Directed::FrozenWorker,
         "the leader repeats the transfers of a worker that stops reporting",
+    ),
+    rule(
+        "sleeping_nodes_are_not_woken",
+        Directed::SleepingTakeover,
+        "the successor of a leader without members waits for the witness instead of waking nodes",
     ),
     rule(
         "start_with_parity",

@@ -255,6 +255,8 @@ pub enum Directed {
     Seesaw,
     /// A second proxy is started by mistake.
     OneTooMany,
+    /// A restarted proxy without a witness reaches only a new node for a while.
+    OnlyNewNodes,
     /// The nodes are split between two proxies.
     Split,
     /// A new leader misses the last proposed view, but its successor finds it.
@@ -272,6 +274,8 @@ pub enum Directed {
     /// The leader reaches all members, but is partitioned from the follower for longer than the
     /// failover timeout.
     CutOffFollower,
+    /// A forwarded write is held up for longer than the follower waits without a leader.
+    LateCommand,
     /// The leader loses most members while clients of the follower write.
     InMinority,
     /// The leader is killed after it commits a follower's write, but before it replies.
@@ -284,6 +288,8 @@ pub enum Directed {
     ScaleToZero,
     /// Two replicas start after hibernation, before DNS lists them.
     ColdStart,
+    /// The follower takes over a cache without members while it cannot reach the witness.
+    SleepingTakeover,
     /// The leader's host dies with a third of the nodes, under S3 load on a follower and a front.
     DeadHost,
     /// The leader's host dies under the same load, and no quorum responds for a while.
@@ -403,6 +409,7 @@ impl Directed {
         Self::Overtaken,
         Self::Seesaw,
         Self::OneTooMany,
+        Self::OnlyNewNodes,
         Self::Split,
         Self::UnheardView,
         Self::UnheardSuccessor,
@@ -411,12 +418,14 @@ impl Directed {
         Self::Handover,
         Self::UnheardLeader,
         Self::CutOffFollower,
+        Self::LateCommand,
         Self::InMinority,
         Self::Unanswered,
         Self::Uncommitted,
         Self::WithoutWitness,
         Self::ScaleToZero,
         Self::ColdStart,
+        Self::SleepingTakeover,
         Self::DeadHost,
         Self::NoQuorum,
         Self::UnloggedChange,
@@ -513,6 +522,7 @@ impl Directed {
             | Self::Handover
             | Self::UnheardLeader
             | Self::CutOffFollower
+            | Self::LateCommand
             | Self::InMinority
             | Self::Unanswered
             | Self::ChangingOrigin
@@ -526,6 +536,7 @@ impl Directed {
             | Self::SuppliedPages
             | Self::ScaleToZero
             | Self::ColdStart
+            | Self::SleepingTakeover
             | Self::DeadHost
             | Self::NoQuorum
             | Self::WriteBack
@@ -556,6 +567,7 @@ impl Directed {
             | Self::Handover
             | Self::UnheardLeader
             | Self::CutOffFollower
+            | Self::LateCommand
             | Self::InMinority
             | Self::Unanswered
             | Self::ChangingOrigin
@@ -571,6 +583,7 @@ impl Directed {
             | Self::SuppliedPages
             | Self::ScaleToZero
             | Self::ColdStart
+            | Self::SleepingTakeover
             | Self::DeadHost
             | Self::NoQuorum
             | Self::WriteBack

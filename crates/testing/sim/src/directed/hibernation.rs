@@ -7,12 +7,12 @@ use infinicache_socket::simulation::register_name;
 
 use super::{
     replicas::begin,
-    stage::{DELETE, GET, ask, elections, instances, pause, set, until, until_healthy},
+    stage::{DELETE, GET, ask, elections, instances, pause, set, until, until_healthy, until_open},
 };
 use crate::{
     draw::one_of,
     history::{Millis, now},
-    platform::{self, PROXIES, name_proxies, start_proxy},
+    platform::{self, PROXIES, kill_proxy, name_proxies, start_proxy},
     world::World,
 };
 
@@ -49,6 +49,24 @@ pub(super) async fn scale_to_zero(world: &Arc<World>) {
             return world.violation(format!("scaling to zero started a node in cycle {cycle}"));
         }
     }
+}
+
+/// A takeover must leave the nodes asleep, however long the witness takes to reply.
+pub(super) async fn sleeping_takeover(world: &Arc<World>) {
+    world.witness.make_reliable(20);
+    let [leader, other] = begin(world).await;
+    pause(2_000, 3_000).await;
+    let started = world.state().made_instances;
+    world.witness.cut_off(&other.process);
+    kill_proxy(world, &leader);
+    pause(5_000, 30_000).await;
+    world.witness.mend();
+    until_open(world, &other).await;
+    if world.state().made_instances != started {
+        return world.violation("a takeover woke the nodes of a sleeping cache".into());
+    }
+    ask(world, &other, set(0)).await;
+    ask(world, &other, GET).await;
 }
 
 /// One replica must lead immediately, and the other must leave its nodes alone.

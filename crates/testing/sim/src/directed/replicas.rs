@@ -174,6 +174,32 @@ pub(super) async fn cut_off_follower(world: &Arc<World>) {
     }
 }
 
+/// A write through the follower is held up at the leader. It must succeed if the follower still
+/// waits for it, and must not undo a later delete if the follower has given up.
+pub(super) async fn late_command(world: &Arc<World>) {
+    let [leader, other] = begin_with_members(world).await;
+    let barrier = Barrier::new(&leader.process, "commit");
+    let slow = spawn_command(world, &other, set(0));
+    reached(&barrier).await;
+    pause(10_000, 11_000).await;
+    drop(barrier);
+    let answer = slow.await.unwrap_or(Completion::Unknown);
+    if answer != Completion::Done {
+        return world.violation(format!("a slow write ended with {answer:?}"));
+    }
+
+    let barrier = Barrier::new(&leader.process, "commit");
+    let abandoned = spawn_command(world, &other, set(0));
+    reached(&barrier).await;
+    network::partition(leader.process.address(), other.process.address());
+    let _ = abandoned.await;
+    ask(world, &leader, DELETE).await;
+    drop(barrier);
+    pause(4_000, 5_000).await;
+    ask(world, &leader, GET).await;
+    network::heal_partitions();
+}
+
 /// The follower takes over while the witness is unreachable, and stays leader when it returns.
 pub(super) async fn without_witness(world: &Arc<World>) {
     let [leader, other] = begin_with_members(world).await;

@@ -7,16 +7,16 @@ use infinicache_socket::simulation as network;
 
 use super::stage::{
     DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, set, start_after,
-    until, until_open,
+    until, until_healthy, until_open,
 };
 use crate::{
     audit,
     clients::spawn_command,
     faults::{heal_partitions, separate},
-    history::{Invocation, Millis, now},
+    history::{Completion, Invocation, Millis, now},
     platform::{kill_node, kill_proxy, start_proxy},
     successor::witnesses,
-    world::{Run, World},
+    world::{Instance, Run, World},
 };
 
 /// Time within which a proxy must finish recovery once it is the only one.
@@ -184,4 +184,26 @@ pub(super) async fn unheard_view(world: &Arc<World>) {
     unheard.iter().for_each(|it| it.process.thaw());
     let third = fail_over(world, &second).await;
     ask(world, &third, Invocation::Get { key: 1 }).await;
+}
+
+/// A new proxy is partitioned from all members for longer than its recovery deadline, and reaches
+/// only the successor of an unused one. It must not start empty.
+pub(super) async fn only_new_nodes(world: &Arc<World>) {
+    let run = begin(world).await;
+    let stored = ask(world, &run, set(0)).await;
+    until_healthy(world).await;
+    let holders = holders(world, 0);
+    let is_unused = |node: &Instance| holders.iter().all(|it| it.id != node.id);
+    let Some(dead) = instances(world).into_iter().find(is_unused) else {
+        return;
+    };
+    let next = start_after(world, &run);
+    kill_node(world, &dead);
+    let others = (0..world.swarm.names).filter(|name| *name != dead.name);
+    separate(world, others.map(|name| (next.id, name)), 15_000..20_000);
+    until_open(world, &next).await;
+    let found = ask(world, &next, GET).await;
+    if stored == Completion::Done && found == Completion::Absent {
+        world.violation("a proxy started empty although the members were alive".into());
+    }
 }
