@@ -37,7 +37,7 @@ use kube::{Resource, ResourceExt, api::DynamicObject};
 
 pub use self::part::CachePart;
 pub(crate) use self::tiers::POLICIES;
-use self::tiers::TierSettings;
+use self::{access::ClientTls, tiers::TierSettings};
 use crate::{
     features::ClusterFeatures,
     kinds::Kind,
@@ -71,6 +71,8 @@ pub struct Desired<'a> {
     pub features: ClusterFeatures,
     /// The encryption of links that proxies and fronts get now. It is off until it is set.
     pub links: LinkEncryption,
+    /// What the pods serve to clients. It follows the spec until it is set.
+    pub(crate) client_tls: ClientTls,
     /// The number of unschedulable node pods that the disruption budget ignores. It is 0 until it is set.
     pub ignored_pods: usize,
     /// Whether the scheduler must not put all nodes on one host. A write-back bucket counts once it is set.
@@ -155,6 +157,10 @@ impl<'a> Desired<'a> {
             cache,
             features: ClusterFeatures::default(),
             links: LinkEncryption::Off,
+            client_tls: ClientTls {
+                is_published: spec.access.tls.is_some(),
+                is_switching: false,
+            },
             ignored_pods: 0,
             requires_hosts: cache.spec.code.survive == Some(Survive::Host),
             removed_buckets: Vec::new(),

@@ -13,7 +13,7 @@
 //! - [`hosts`]: the cluster's hosts; [`sizing`]: the pods that a capacity needs on them;
 //! - [`observed`]: the observed state, which [`observe`] reads from the API and from [`proxies`];
 //! - [`reader`]: remembers the API's responses until the `watches` report a change;
-//! - `preload`: the progress of declared content;
+//! - `preload`: the progress of declared content; `client_tls`: what the pods serve to clients;
 //! - `kept`: protects what is never evicted; [`fields`]: names the fields behind a problem;
 //! - [`plan`]: computes the next steps; [`act`]: executes them;
 //! - `rebalance`: restores the spread of the nodes;
@@ -32,6 +32,7 @@
 pub mod act;
 pub mod caches;
 pub mod client;
+mod client_tls;
 pub mod controller;
 pub mod demand;
 pub mod desired;

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use self::doormen::Doormen;
 use crate::{
+    desired::access::TLS_PORT,
     fields::Component,
     kinds::Kind,
     names::{
@@ -106,6 +107,8 @@ pub struct ObservedPod {
     pub marked_responsive: Option<bool>,
     /// The encryption of links that a proxy or front was started with.
     pub links: LinkEncryption,
+    /// Whether a proxy or front serves its clients over TLS.
+    pub has_tls: Option<bool>,
     /// The revision of a node's template that the pod runs.
     pub revision: String,
     /// The name of the Deployment that runs the pod, if one does.
@@ -139,6 +142,7 @@ impl ObservedPod {
             links: label(LINKS_LABEL)
                 .and_then(|it| it.parse().ok())
                 .unwrap_or_default(),
+            has_tls: has_tls(&pod.data["spec"]),
             revision: label("serving.knative.dev/revision")
                 .or_else(|| label(TEMPLATE_LABEL))
                 .unwrap_or_default(),
@@ -170,6 +174,15 @@ impl ObservedPod {
         let trouble = self.trouble.as_ref();
         trouble.is_some_and(|(reason, _)| reason == "Unschedulable")
     }
+}
+
+/// Returns whether a pod with this `spec` serves its clients over TLS, if it has a port for them.
+pub(crate) fn has_tls(spec: &Value) -> Option<bool> {
+    let containers = spec["containers"].as_array()?.iter();
+    let mut ports = containers
+        .filter_map(|container| container["ports"].as_array())
+        .flatten();
+    Some(ports.find(|port| port["name"] == "redis")?["containerPort"] == TLS_PORT)
 }
 
 /// How long after its grace period a pod counts as deleted, in seconds.

@@ -15,6 +15,7 @@ use tracing::{debug, info, warn};
 
 use crate::{
     act::{Problem, StepOutcome, act},
+    client_tls,
     demand::Leaders,
     desired::{Desired, InvalidSpec, secrets::NewSecrets},
     events::{self, CacheEvent},
@@ -220,6 +221,7 @@ async fn attempt(
     desired.requires_hosts |= backlog_requires_hosts(context, &desired, &observed).await?;
     // This compares the nodes with their templates, so those must be complete.
     desired.links = links::next_mode(&desired, &observed);
+    desired.client_tls = client_tls::observe(&desired, &observed);
     desired.ignored_pods = observed.dispensable_pods();
     let version = Version::of(&cache, &observed, &context.settings.version);
     let fresh = NewSecrets::generate().map_err(|error| Error::Service(error.into()))?;

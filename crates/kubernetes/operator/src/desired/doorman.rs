@@ -110,7 +110,7 @@ impl Desired<'_> {
 /// Returns how a doorman authenticates the clients of this cache.
 fn login(it: &Desired<'_>, password: Option<&str>) -> Login {
     match password {
-        _ if it.cache.spec.access.tls.is_some() => Login::Tls,
+        _ if it.client_tls.is_published => Login::Tls,
         Some(password) if it.has_generated_password() && password.len() >= MIN_RANDOM_LEN => {
             Login::password(password)
         }

@@ -45,9 +45,10 @@ impl Desired<'_> {
 
     /// Returns the URL of `port` at a host name or IP address, if the proxies serve it.
     pub fn url_at(&self, host: &str, port: NamedPort) -> Option<String> {
-        let scheme = match self.cache.spec.access.tls {
-            Some(_) => "https",
-            None => "http",
+        let scheme = if self.client_tls.is_published {
+            "https"
+        } else {
+            "http"
         };
         let is_served = self.http_ports().contains(&port);
         is_served.then(|| match port {
@@ -78,7 +79,7 @@ impl Desired<'_> {
                 // A Service has no wildcard name.
                 ("RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING", "0".into()),
             ]);
-            if spec.access.tls.is_none() {
+            if !self.client_tls.is_published {
                 // For the `object_store` crate.
                 entries.push(("AWS_ALLOW_HTTP", "true".into()));
             }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     CachePart, Desired,
+    access::TLS_PORT,
     doorman::{DOOR_LABEL, DOORMAN},
     http::{MIRROR, NamedPort},
 };
@@ -82,7 +83,13 @@ impl Desired<'_> {
 
 /// Returns the ports on which proxies and fronts serve clients.
 fn client_ports(it: &Desired<'_>) -> Vec<NamedPort> {
-    [vec![("redis", it.client_port())], it.http_ports()].concat()
+    // Beside TLS, the plain port serves only the cache's own processes, so opening it exposes nothing.
+    let redis = if it.client_tls.is_switching {
+        vec![("redis", REDIS_PORT), ("redis", TLS_PORT)]
+    } else {
+        vec![("redis", it.client_port())]
+    };
+    [redis, it.http_ports()].concat()
 }
 
 /// Returns the rules that admit the cache's clients to the `served` ports.

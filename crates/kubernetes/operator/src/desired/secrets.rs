@@ -96,9 +96,10 @@ impl Desired<'_> {
 
     /// Returns the Secret with the connection details, following the Service Binding specification.
     pub fn binding(&self, password: Option<&str>) -> CachePart {
-        let scheme = match self.cache.spec.access.tls {
-            Some(_) => "rediss",
-            None => "redis",
+        let scheme = if self.client_tls.is_published {
+            "rediss"
+        } else {
+            "redis"
         };
         let host = self.names.host();
         // redis-cli sends an empty user name literally, which the server rejects.

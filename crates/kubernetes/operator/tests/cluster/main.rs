@@ -13,6 +13,7 @@
 //! - `plain_pods`: nodes without Knative; `hosts`: spreading, zones and host failures;
 //! - `fronts`: the pods behind the client Service; `preload`: declared content;
 //! - `write_back`: unflushed writes; `links`: switching encryption on and off;
+//! - `client_tls`: the addresses for clients while TLS is switched on or off;
 //! - `capacity`: derived sizes; `rebalance`: drains and moves; `managed`: admission and other platforms;
 //! - `upgrade`: a new operator with the caches of the last release;
 //! - `convergence`: convergence from random states, with injected faults;
@@ -30,6 +31,7 @@ mod availability;
 mod buckets;
 mod capacity;
 mod changes;
+mod client_tls;
 mod convergence;
 mod creation;
 mod dead_ends;

@@ -162,7 +162,7 @@ pub(super) fn pod(owner: &Value, template: &Value, name: &str) -> Value {
             "annotations": template["metadata"]["annotations"].as_object().cloned().unwrap_or_default(),
             "ownerReferences": [self::owner(owner)],
         },
-        "spec": { "containers": [{ "name": "it", "image": image, "resources": resources }] },
+        "spec": { "containers": [{ "name": "it", "image": image, "resources": resources, "ports": container["ports"] }] },
         "status": {},
     })
 }
